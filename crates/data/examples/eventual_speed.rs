@@ -1,8 +1,8 @@
 //! What a write costs in an eventual space: `cargo run --release -p quorate-data --example eventual_speed`.
 //!
-//! Two copies in one thread, without a node: the first executes commands and the second merges them.
-//! Each 1,000 writes they tell each other what they have, and settle. Memory is what the process grows by,
-//! which only Linux tells.
+//! Two replicas in one thread, without a node: the first executes commands and the second merges
+//! them. Every 1,000 writes they acknowledge and compact. Memory is measured as process growth, on
+//! Linux only.
 
 use quorate_data::Keyspace;
 use quorate_data::testing::Harness;
@@ -29,7 +29,7 @@ fn mean(total: Duration) -> u128 {
 }
 
 fn main() {
-    // First: memory that was freed would be used again.
+    // Measure memory first, before there is freed memory to reuse.
     memory();
     println!();
     time();

@@ -1,5 +1,5 @@
-//! Time of one change and one look-up in a big collection: its cost is memory that is far away.
-//! `cargo run --release -p quorate-data --example sorted_speed [elements]`.
+//! Measures updates and lookups in a big collection, which are dominated by cache misses. `cargo
+//! run --release -p quorate-data --example sorted_speed [elements]`.
 
 use quorate_base::Prng;
 use quorate_data::value::sorted::{Sorted, Sub, warm};

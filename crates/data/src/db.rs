@@ -1,6 +1,6 @@
-//! The shards that are at hand, and keys looked up in them.
+//! The shards that a worker holds, and key lookups across them.
 //!
-//! The node sees to it that every shard of a command's keys is present before it executes.
+//! The node ensures that the shards of all of a command's keys are present before it executes.
 
 pub(crate) mod cursors;
 pub(crate) mod effect_size;
@@ -31,11 +31,11 @@ use std::collections::BTreeSet;
 const UNESCAPED_EVENTUAL: &str = "ERR This key is stored in an older format, which an eventual space \
                                   cannot convert: drop the space with KEEP and use the key once";
 
-/// What the copies for one command may hold together, in bytes.
-/// At the bound: an error that names `{tags}`.
+/// Bytes in the read set of one command.
+/// At the bound: an error that suggests `{tags}`.
 pub const COPIED_BYTES_MAX: usize = 32 << 20;
 
-/// The reply to a command whose keys hold more.
+/// The error for a read set that exceeds its bound.
 pub const TOO_MUCH: &str = "ERR The keys of this command lie in several shards and hold more than \
                             32 MiB together, too much to copy; nothing was changed. Keys with a \
                             common {tag} lie in one shard, where nothing is copied";
@@ -44,30 +44,30 @@ pub const TOO_MUCH: &str = "ERR The keys of this command lie in several shards a
 pub struct Db {
     map: SpaceMap,
     shards: Vec<Option<Box<Keyspace>>>,
-    /// The only shard that commands see, where they execute shard by shard: it was found out before
-    /// that their keys are there, whatever the map says.
+    /// The pinned shard, which is the only one that commands see. The caller has already checked
+    /// that it owns their keys, so it overrides the map.
     only: Option<ShardId>,
-    /// What the cursors of walks over collections mean.
+    /// Positions of recent HSCAN, SSCAN and ZSCAN cursors.
     pub(crate) cursors: Cursors,
-    /// On copies of keys: those that a value has referred to, and their bytes.
+    /// When executing on a read set: the keys that values referred to, and the size of their names.
     referred: Option<(BTreeSet<Vec<u8>>, usize)>,
-    /// Keys stay until somebody deletes them, whenever they were to expire.
+    /// Expired keys stay visible until they are deleted explicitly.
     keeps_expired: bool,
-    /// The key that was routed last, and where it lives: executing asks for it again.
+    /// Caches the last routed key and its place, because execution looks it up again.
     routed: (SmallVec<[u8; 32]>, Place),
     pub(crate) wanted_events: Classes,
-    /// The keys that change are noted, for clients that keep values.
+    /// Whether changed keys are recorded for client-side caching.
     follows_changes: bool,
-    /// Who makes the changes, if he is not to be told of them.
+    /// The writing client, if it opted out of its own invalidations (`NOLOOP`).
     author: Option<Author>,
-    /// What a command misses is noted without its doing.
+    /// Whether failed lookups raise `keymiss` events automatically.
     pub(crate) reading: bool,
-    /// Numbers events, in the order in which they happen.
+    /// Sequence number of the last keyspace event.
     pub(crate) last_event: u64,
 }
 
 impl Db {
-    /// Without any shard yet.
+    /// Creates a `Db` with no shards.
     pub fn new(map: SpaceMap) -> Self {
         let shards = (0..map.shards()).map(|_| None).collect();
         let routed = (SmallVec::new(), map.place(b""));
@@ -92,7 +92,7 @@ impl Db {
         &self.map
     }
 
-    /// Goes on with a map that has more shards.
+    /// Replaces the map. The new one may have more shards.
     pub fn set_map(&mut self, map: SpaceMap) {
         let shards = (map.shards() as usize).max(self.shards.len());
         self.shards.resize_with(shards, || None);
@@ -100,7 +100,7 @@ impl Db {
         self.map = map;
     }
 
-    /// Hands in a shard.
+    /// Adds a shard, which must not be present.
     pub fn insert(&mut self, mut keyspace: Box<Keyspace>) {
         keyspace.want_events(self.wanted_events);
         keyspace.keep_expired(self.keeps_expired);
@@ -111,20 +111,19 @@ impl Db {
         self.shards[at] = Some(keyspace);
     }
 
-    /// Has the keys noted that change in any shard here, or not any more.
+    /// Turns recording of changed keys on or off in all shards.
     pub fn follow_changes(&mut self, on: bool) {
         self.follows_changes = on;
         self.iter_mut().for_each(|keyspace| keyspace.interest().follow_changes(on));
     }
 
-    /// Whether these are noted.
+    /// Whether changed keys are recorded.
     #[inline]
     pub fn follows_changes(&self) -> bool {
         self.follows_changes
     }
 
-    /// Names who makes the changes that follow, if he is not to be told of them; who made those
-    /// before.
+    /// Sets the `NOLOOP` client that makes the following changes. Returns the previous one.
     #[inline]
     pub fn change_for(&mut self, author: Option<Author>) -> Option<Author> {
         if author != self.author {
@@ -133,12 +132,12 @@ impl Db {
         std::mem::replace(&mut self.author, author)
     }
 
-    /// Who that is.
+    /// Returns the client set by [`Db::change_for`].
     pub fn author(&self) -> Option<Author> {
         self.author
     }
 
-    /// Has another keyspace in place of one with the same shard; the one that was there.
+    /// Replaces a shard's keyspace and returns the old one.
     pub(crate) fn swap_shard(&mut self, mut keyspace: Box<Keyspace>) -> Box<Keyspace> {
         keyspace.keep_expired(self.keeps_expired);
         let at = keyspace.shard() as usize;
@@ -156,7 +155,7 @@ impl Db {
         self.shards[shard as usize].as_deref()
     }
 
-    /// A shard that must be here.
+    /// Returns a shard. Panics if it is not present.
     #[inline]
     pub fn shard(&mut self, shard: ShardId) -> &mut Keyspace {
         match self.shards[shard as usize].as_deref_mut() {
@@ -165,8 +164,8 @@ impl Db {
         }
     }
 
-    /// Has keys stay until somebody deletes them, whenever they were to expire: the data is that of
-    /// another server, which decides. Or ends that.
+    /// Sets whether expired keys stay visible until deleted, as needed while following another
+    /// server that controls expiry.
     pub fn keep_expired(&mut self, on: bool) {
         self.keeps_expired = on;
         for keyspace in self.iter_mut() {
@@ -179,7 +178,7 @@ impl Db {
         at <= now && !self.keeps_expired
     }
 
-    /// Has commands see only this shard, or all again; what they saw before.
+    /// Restricts commands to one shard, or lifts the restriction. Returns the previous pin.
     pub fn pin(&mut self, only: Option<ShardId>) -> Option<ShardId> {
         std::mem::replace(&mut self.only, only)
     }
@@ -250,7 +249,7 @@ impl Db {
         Ok(keyspace.fetch(place, key)?)
     }
 
-    /// The same without counting as a use (OBJECT, TYPE, EXISTS as Redis has them with NOTOUCH).
+    /// Like [`Db::entry`], but does not count as an access (Redis' NOTOUCH: OBJECT, TYPE, EXISTS).
     pub fn entry_untouched(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
         let (place, keyspace) = self.at(key);
         keyspace.load(place, key)?;
@@ -262,15 +261,15 @@ impl Db {
         Ok(entry)
     }
 
-    /// The entry of `key`, which a look-up in this step has brought into memory: unlike the other
-    /// look-ups it lets several entries be read side by side.
+    /// Returns an entry that an earlier lookup in this step loaded. Takes `&self`, so several
+    /// entries can be borrowed at once.
     pub fn loaded(&self, key: &[u8]) -> Option<&Entry> {
         let Place { shard, hash } = self.locate(key);
         self.get(shard)?.peek(hash, key)
     }
 
-    /// The live entry of a key that a value refers to. On copies of keys it is noted, and missing
-    /// unless it was copied. The cluster's own keys are always missing.
+    /// Looks up a key that a value refers to, as in `SORT BY`. On a read set the key is recorded,
+    /// and is missing unless it was fetched. Reserved keys are always missing.
     pub(crate) fn referred(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
         if self.map.is_reserved(key) && !mutation::active(Mutation::SortReadsReserved) {
             return Ok(None);
@@ -308,7 +307,7 @@ impl Db {
         Ok(keyspace.rename((place, plain), (place, key))?)
     }
 
-    /// Has the keys noted that values refer to.
+    /// Starts recording the keys that values refer to.
     pub(crate) fn note_referred(&mut self) {
         self.referred = Some(Default::default());
     }
@@ -359,7 +358,7 @@ impl Db {
         Ok(keyspace.set_string(place, key, value, expiry, raw)?)
     }
 
-    /// Tells other copies of an eventual space that the string which is set next is a sum.
+    /// In an eventual space, records the next SET as an increment.
     #[inline]
     pub(crate) fn note_sum(
         &mut self,
@@ -410,8 +409,8 @@ impl Db {
         Ok(())
     }
 
-    /// Sets how much `key`, which exists, counts as used, if that is what is noted here. No replica
-    /// learns of it.
+    /// Sets the idle time or frequency of an existing key, if the eviction policy tracks it. Not
+    /// replicated.
     pub(crate) fn set_usage(&mut self, key: &[u8], usage: Usage) {
         let (place, keyspace) = self.at(key);
         let entry = keyspace.index.get_mut(place, key).expect("the caller has put the key");
@@ -420,20 +419,20 @@ impl Db {
         }
     }
 
-    /// How much `key` is used; to ask is no use.
+    /// Returns the idle time or frequency of `key` without counting an access.
     pub(crate) fn usage(&mut self, key: &[u8]) -> Result<Option<Usage>, Error> {
         let Some(noted) = self.entry_untouched(key)?.map(Entry::accessed) else { return Ok(None) };
         let (_, keyspace) = self.at(key);
         Ok(Some(keyspace.uses.usage(keyspace.recorder.now(), noted)))
     }
 
-    /// Whether other copies of an eventual space merge what changes in `key`.
+    /// Whether `key` is in an eventual shard.
     pub(crate) fn is_merged(&self, key: &[u8]) -> bool {
         self.get(self.locate(key).shard).is_some_and(|shard| shard.recorder.copy().is_some())
     }
 
-    /// Whether a value gets another name without being copied: not between shards, nor in an eventual
-    /// space, as other copies may have more under these names.
+    /// Whether a rename can move the value without copying it. It cannot across shards, or in an
+    /// eventual space, where other replicas may have written to either key.
     pub(crate) fn moves_whole(&self, from: &[u8], to: &[u8]) -> bool {
         let (source, target) = (self.locate(from).shard, self.locate(to).shard);
         source == target && !self.is_merged(from)
@@ -455,7 +454,7 @@ impl Db {
             return self.delete(from).map(drop);
         }
         self.delete(to)?;
-        // From here on nothing is read from a table, which may fail: the collection is nowhere else.
+        // No table read may follow: a failure would lose the only copy of the collection.
         let Coll { kind, encoding, aux, elements, flags, expiry, .. } =
             *self.shard(source.shard).take_coll(source.hash, from);
         let keyspace = self.shard(target.shard);
@@ -499,7 +498,7 @@ impl Db {
             Value::String(bytes, raw) => {
                 let expiry = expiry.map_or(Expiry::Never, Expiry::At);
                 if self.wanted_events.has(Classes::NEW) {
-                    // As in Redis, it is a new key then.
+                    // As in Redis, the key then counts as new.
                     self.delete(key)?;
                 }
                 return self.set_string(key, &bytes, expiry, raw);

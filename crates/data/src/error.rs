@@ -1,4 +1,4 @@
-//! What a command answers when it cannot do what it was asked: Redis' own prefixes and texts.
+//! Error replies of commands, with Redis' prefixes and texts.
 
 use crate::table::TableError;
 use std::borrow::Cow;
@@ -12,9 +12,9 @@ pub enum Error {
     WrongType,
     /// An option word is unknown or misplaced.
     Syntax,
-    /// An argument or a stored value is no 64-bit integer.
+    /// An argument or a stored value is not a 64-bit integer.
     NotInteger,
-    /// An argument is no finite number.
+    /// An argument is not a finite number.
     NotFloat,
     /// A list index is outside the list.
     IndexOutOfRange,
@@ -24,19 +24,19 @@ pub enum Error {
     WrongArity(String),
     /// A string would exceed [`quorate_base::limits::VALUE_BYTES_MAX`].
     TooLong,
-    /// The full text, prefix included, for what only one command says.
+    /// A command-specific message, including its prefix.
     Text(Cow<'static, str>),
     /// The store could not be read; says where and why.
     Store(TableError),
 }
 
 impl Error {
-    /// An error with the generic `ERR` prefix left to the caller: `text` starts with the prefix.
+    /// Creates an error from `text`, which must include a prefix such as `ERR`.
     pub const fn text(text: &'static str) -> Self {
         Self::Text(Cow::Borrowed(text))
     }
 
-    /// The same for a text made at run time.
+    /// Like [`Error::text`], for a message built at run time.
     pub fn owned(text: String) -> Self {
         Self::Text(Cow::Owned(text))
     }

@@ -1,72 +1,71 @@
-//! Eventual spaces: every copy of a shard takes reads and writes, also while it is cut off, and all
-//! come to hold the same. This is the part that merges; it knows neither nodes nor links.
+//! The CRDT behind eventual spaces: every replica of a shard accepts reads and writes, even while
+//! partitioned, and all converge. This module merges; it knows nothing of nodes or links.
 //!
-//! A copy executes commands as any shard does and records their effects. Its log entry is also the
-//! *batch* that it sends to the others, once it is committed. They merge it ([`Keyspace::replay`]) and log
-//! it as it is. After a restart a copy merges its log again, its own batches, too.
+//! A replica executes commands and records their effects like any shard. Once committed, its log
+//! entry is also the *batch* that it sends to the others, which merge it ([`Keyspace::replay`]) and
+//! log it unchanged. After a restart a replica merges its log again, including its own batches.
 //!
-//! | file | what it has |
+//! | file | contents |
 //! |---|---|
-//! | `dot.rs` | names of batches, and what a copy has applied |
-//! | `batch.rs`, `amount.rs` | what is sent, and how it is read |
+//! | `dot.rs` | batch ids and version vectors |
+//! | `batch.rs`, `amount.rs` | the batch format |
 //! | `cell.rs`, `lifetime.rs`, `history.rs`, `histories.rs` | the CRDT state of a value, a TTL, a key and all keys |
 //! | `compaction.rs`, `expiry.rs` | when that state is dropped, and when expired keys are |
-//! | `merge.rs` | how an operation of another copy changes the keyspace |
-//! | `roster.rs` | which copies there are, and what all of them have |
-//! | `backlog.rs` | batches that some copy may lack |
+//! | `merge.rs` | applying a remote operation to the keyspace |
+//! | `roster.rs` | membership and causal stability |
+//! | `backlog.rs` | batches that some replica may lack |
 //! | `adopt.rs`, `rebase.rs`, `timestamps.rs` | how the writes of a retired replica are adopted |
-//! | `conflicts.rs` | values that have lost |
-//! | `digest.rs` | whether two copies hold the same |
-//! | `backup.rs` | what a backup has of other copies |
+//! | `conflicts.rs` | values that lost a last-writer-wins conflict |
+//! | `digest.rs` | detecting divergence between replicas |
+//! | `backup.rs` | restoring batches that only other replicas had |
 //!
-//! # Why copies converge
+//! # Why replicas converge
 //!
-//! This is a *pure operation-based CRDT* (Baquero, Almeida, Shoker: "Pure operation-based replicated
-//! data types", 2017): what is sent are operations, and the value of a key is a function of the set of
-//! operations that a copy has applied and of which had seen which, not of their order.
+//! This is a *pure operation-based CRDT* (Baquero, Almeida, Shoker: "Pure operation-based
+//! replicated data types", 2017). A key's value depends only on the set of applied operations and
+//! their causal relation, not on their order of arrival.
 //!
-//! - Each batch has a [`Dot`], a name that no other one has, and its author's [`VersionVector`]: the batches
-//!   that it had applied. So of any two operations everyone can tell whether one had *seen* the other.
-//! - Batches are merged in *causal order*: after all that their authors had seen, and once each.
-//! - **An operation replaces what it had seen, and nothing else.** What is left of the writes to a value
-//!   are those that no applied operation replaces. Which ones these are does not depend on the order of
-//!   arrival: who replaces a write has seen it, and therefore comes later everywhere.
-//! - Of what is left side by side, the greatest dot shows, the TTL that `lifetime.rs` picks, and every increment.
-//!   These are functions of a set.
+//! - Each batch carries a unique [`Dot`] and its author's [`VersionVector`], so every replica can
+//!   decide whether one operation had *seen* another.
+//! - Batches are merged exactly once and in *causal order*.
+//! - **An operation replaces the writes it had seen, and no others.** The surviving writes do not
+//!   depend on the order of arrival, because a replacing operation follows the replaced write on
+//!   every replica.
+//! - Of the surviving writes, the greatest dot wins, all increments apply, and `lifetime.rs` picks
+//!   the TTL. These are functions of a set.
 //!
-//! # What is remembered
+//! # CRDT state
 //!
-//! To tell what an operation replaces, a copy remembers the dots of writes. But once a write is *causally
-//! stable*, that is every copy is known to have applied it, whatever arrives later has seen it. Then its dot
-//! says nothing any more: it [settles](Keyspace::settle_copies), and the keyspace alone has the value, as in
-//! every other space. A stable write that does not show is dropped: whoever replaces the one that shows has
-//! seen this one, too, and replaces both.
+//! A replica keeps the dots of writes to decide what an operation replaces. A write is *causally
+//! stable* once every replica is known to have applied it. All later arrivals have seen it, so its
+//! dot is [compacted](Keyspace::compact_stable) and only the value remains, as in any other space.
+//! A stable write that lost is dropped: any operation that replaces the winner replaces it too.
 //!
-//! Copies learn what others have applied from their batches alone. One that has nothing to write makes a
-//! batch without operations, a *statement*.
+//! Replicas learn what others have applied only from their batches. An idle replica sends a batch
+//! without operations, a *statement*.
 //!
-//! There are no tombstones, but for one case: one copy deleted a key while another said when it expires. A
-//! third, which knows of neither, may still add to the key, and then it expires. So what was said is
-//! remembered until the deletion is stable.
+//! Only one case needs a tombstone: one replica deletes a key while another sets its TTL. A third
+//! that has seen neither may still add to the key, and the TTL must then apply. So the TTL is kept
+//! until the deletion is stable.
 //!
-//! All this is part of the shard's state. A flush writes what has changed of it.
+//! The CRDT state is part of the shard, and a flush writes its changes.
 //!
-//! # What effects do not say
+//! # Recording intent
 //!
-//! An effect is what has changed, which may not be what was meant. In an eventual space more is recorded:
+//! An effect records the result of a command, not its intent. Eventual spaces record more:
 //!
-//! | command | effect | recorded besides |
+//! | command | effect | also recorded |
 //! |---|---|---|
 //! | INCR, HINCRBYFLOAT, ZINCRBY, … | the sum | what was added |
 //! | ZADD GT, ZADD LT | the score | that it is a lower or upper bound |
 //! | HSET, SADD, … | the elements | the expiry of the key |
 //! | PFADD, PFMERGE | the string | the registers that were raised, instead |
-//! | SADD, ZADD of what is there | none | the element again, so that it wins over a removal |
+//! | SADD, ZADD of an existing member | none | the element again, so that it wins over a removal |
 //! | SET KEEPTTL, INCR, APPEND, … | the expiry as it is | that it is left alone |
-//! | RPUSH, LINSERT, … | a position | which copy gave it, within the position |
+//! | RPUSH, LINSERT, … | a position | the replica id, within the position |
 //! | APPEND, SETRANGE, SETBIT, … | some bytes | the whole string: the last writer wins |
 //! | RENAME | two names | the whole value |
-//! | a script that fails | what it did, and that undone | nothing at all |
+//! | a script that fails | its changes and their rollback | nothing at all |
 //!
 //! # In the table
 //!
@@ -81,7 +80,7 @@
 //! 0x87 │ …           timestamps
 //! ```
 //!
-//! None of it says which copy has written the table: another one may begin with it.
+//! Nothing identifies the replica that wrote the table, so a new replica can start from it.
 
 mod adopt;
 mod amount;
@@ -128,24 +127,25 @@ use timestamps::Timestamps;
 
 const RECORD_FORMAT: u8 = 2;
 
-/// Expired keys that only the table has are looked for with clocks that are at most so old.
+/// The sweep for unloaded expired keys needs clock readings of the other replicas that are at most
+/// this old.
 const CLOCKS_MS_MAX: Millis = 60_000;
 
-/// Who merges batches.
+/// Panic message for calls that need an eventual shard.
 const A_COPY: &str = "only shards of eventual spaces have copies";
 
-/// What a copy of a shard knows of the others, and of changes that not all of them have seen.
+/// A replica's CRDT state and its knowledge of the other replicas.
 #[derive(Debug, Default)]
 pub struct Eventual {
-    /// None where a log is only replayed, as for a restore.
+    /// `None` when a log is only replayed, as in a restore.
     me: Option<ReplicaId>,
     /// The format of the batches that this replica makes.
     format: BatchFormat,
-    /// What this copy has applied.
+    /// The batches that this replica has applied.
     seen: VersionVector,
-    /// The log index of the last batch among that.
+    /// The log index of the last applied batch.
     last_index: Index,
-    /// The greatest [`Header::depth`] among that.
+    /// The greatest [`Header::depth`] of the applied batches.
     depth: u64,
     roster: Roster,
     histories: Histories,
@@ -156,67 +156,67 @@ pub struct Eventual {
     /// The last expired key that was left in place for a retired replica: its expiry and place.
     retained_until: Option<(Millis, u64)>,
     duty: Duty,
-    /// The last batch by which this copy has asked for statements.
+    /// The last batch in which this replica asked for statements.
     asked: Option<Dot>,
 }
 
-/// Whether others wait to hear what a copy has applied.
+/// How urgently a replica must report what it has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Duty {
-    /// They have heard it.
+    /// There is nothing new to report.
     #[default]
     None,
-    /// To settle.
+    /// Other replicas need the report to compact.
     Soon,
-    /// To go on with something.
+    /// Another replica is waiting for the report.
     Now,
 }
 
 /// Whether a batch can be merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// It can.
+    /// The batch is next in causal order.
     Next,
-    /// Something that its author had seen has to come first.
+    /// A causal dependency is missing.
     Early,
-    /// It was merged before.
+    /// The batch is a duplicate.
     Known,
-    /// Its author has forgotten batches of its own, as a copy does that is started with old files.
+    /// The author has lost some of its own batches, for example by starting from old files.
     Forked(ReplicaId),
 }
 
 impl Eventual {
-    /// What this copy has applied.
+    /// Returns the version vector of the applied batches.
     pub fn seen(&self) -> &VersionVector {
         &self.seen
     }
 
-    /// The copies, as far as the batches here tell.
+    /// Returns the membership according to the applied batches.
     pub fn roster(&self) -> &Roster {
         &self.roster
     }
 
-    /// The batches that some copy may lack.
+    /// Returns the batches that some replica may lack.
     pub fn backlog(&self) -> &Backlog {
         &self.backlog
     }
 
-    /// The values that have lost here.
+    /// Returns the conflicts that this replica has observed.
     pub fn conflicts(&self) -> &Conflicts {
         &self.conflicts
     }
 
-    /// Whether it is to [make a statement](Keyspace::acknowledge).
+    /// Returns how urgently this replica must [make a statement](Keyspace::acknowledge).
     pub fn duty(&self) -> Duty {
         self.duty
     }
 
-    /// The number of keys with changes that some copy may not have.
+    /// Returns the number of keys with uncompacted CRDT state.
     pub fn unsettled_keys(&self) -> usize {
         self.histories.len()
     }
 
-    /// Whether every copy is known to have the batch that was logged here at `index`.
+    /// Whether every replica is known to have the batch logged at `index`.
     pub fn is_stable(&self, index: Index) -> bool {
         self.backlog.dot_at(index).is_none_or(|dot| self.stable().has(dot))
     }
@@ -242,7 +242,7 @@ impl Eventual {
         }
     }
 
-    /// Notes that the batch at `index` was applied, and what it tells of its author.
+    /// Updates version vector, roster and backlog after the batch at `index` was applied.
     fn applied(&mut self, index: Index, batch: &Batch<'_>) {
         self.seen.add(batch.dot);
         self.depth = self.depth.max(batch.depth);
@@ -274,7 +274,7 @@ impl Eventual {
         self.backlog.push(index, batch, changes, shared);
     }
 
-    /// What every copy is known to have applied.
+    /// Returns the batches that every replica is known to have applied.
     fn stable(&self) -> VersionVector {
         self.roster.stable(self.me, &self.seen)
     }
@@ -312,17 +312,18 @@ impl Eventual {
 }
 
 impl Keyspace {
-    /// What it knows of other copies, if it is one.
+    /// Returns the CRDT state, if the shard is eventual.
     #[inline]
     pub fn eventual(&self) -> Option<&Eventual> {
         self.eventual.as_deref()
     }
 
-    /// Makes it copy number `me` of its shard, with all that it has. Call it before anything is replayed.
+    /// Makes this keyspace replica `me` of an eventual shard, keeping its data. Call it before any
+    /// replay.
     pub fn become_eventual(&mut self, me: ReplicaId) {
         assert!(me <= REPLICA_ID_MAX, "{me} is no number of a copy");
         let eventual = self.eventual.get_or_insert_default();
-        // What it had said last may never have left.
+        // The last statement before a restart may never have been sent.
         (eventual.me, eventual.duty) = (Some(me), Duty::Soon);
         self.begin_for_copies(self.now());
     }
@@ -332,26 +333,26 @@ impl Keyspace {
         self.eventual.as_mut().expect(A_COPY).format = BatchFormat::V3;
     }
 
-    /// Whether a batch of another copy can be merged now.
+    /// Checks whether a remote batch can be merged now.
     pub fn arrival(&self, payload: &[u8]) -> Result<Arrival, ReplayError> {
         let batch = Batch::parse(payload).map_err(ReplayError::Malformed)?;
         Ok(self.eventual().expect(A_COPY).arrival(&batch))
     }
 
-    /// Has the batch tell the other copies what this one has applied, even if nothing has changed.
+    /// Starts a batch even if nothing has changed, to report this replica's version vector.
     pub fn acknowledge(&mut self) {
         if self.eventual.is_some() {
             self.recorder.begin_for_copies();
         }
     }
 
-    /// Has the batch ask all other copies for a statement.
+    /// Records a request that all other replicas make a statement.
     pub fn ask_copies(&mut self) {
         self.recorder.ask();
     }
 
-    /// Whether something waits for statements that would not come by themselves, and that were not asked
-    /// for yet. It is `now` by this copy's clock.
+    /// Whether compaction or expiry needs statements that have not been requested yet. `now` is the
+    /// local time.
     pub fn needs_statements(&self, now: Millis) -> bool {
         let Some(eventual) = self.eventual() else { return false };
         if eventual.asked.is_some_and(|asked| !eventual.stable().has(asked)) {
@@ -367,13 +368,13 @@ impl Keyspace {
             || self.is_primary() && lacks_clocks()
     }
 
-    /// Has the batch say that these are the copies from this epoch on, and these the retired ones.
+    /// Records the members and retired replicas of a new epoch.
     pub fn follow_roster(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
         self.recorder.roster(epoch, copies, retired);
     }
 
-    /// Whether this copy does what one does for all: it removes expired keys, hands keys over, and adopts
-    /// what former copies wrote. It has all that any primary before it did; `roster.rs` says why.
+    /// Whether this replica is the primary, which removes expired keys, migrates keys and adopts
+    /// the writes of retired replicas. It has all batches of earlier primaries; see `roster.rs`.
     pub fn is_primary(&self) -> bool {
         self.eventual().is_some_and(|eventual| eventual.roster.is_primary(eventual.me))
     }
@@ -413,7 +414,7 @@ impl Keyspace {
         eventual: &mut Eventual,
         batch: &Batch<'_>,
     ) -> Result<(), ReplayError> {
-        // What the clocks of others show says nothing here.
+        // A remote clock must not move the local time.
         let now = if Some(batch.dot.copy) == eventual.me { batch.now } else { self.now() };
         self.recorder.begin(index, now);
         let result = self.unrecorded(|keyspace| keyspace.merge(eventual, batch));
@@ -423,7 +424,7 @@ impl Keyspace {
         })
     }
 
-    /// Before changes are recorded.
+    /// Prepares the header of the next batch. Call it before recording changes.
     pub(crate) fn begin_for_copies(&mut self, now: Millis) {
         let Some(eventual) = &self.eventual else { return };
         let Some(me) = eventual.me else { return };
@@ -433,7 +434,7 @@ impl Keyspace {
         self.recorder.record_for_copies(me, |out| header.encode(&eventual.seen, out));
     }
 
-    /// Remembers what was recorded. Returns what is to be logged of it.
+    /// Adds a local batch to the CRDT state. Returns the payload to log.
     #[inline]
     pub(crate) fn note_for_copies(&mut self, payload: Vec<u8>) -> Vec<u8> {
         let Some(eventual) = self.eventual.as_mut().filter(|_| !payload.is_empty()) else {
@@ -458,7 +459,7 @@ impl Keyspace {
         lean.unwrap_or(payload)
     }
 
-    /// Tells other copies that the string which is set next is a sum.
+    /// Records the next SET as an increment.
     pub(crate) fn note_sum(
         &mut self,
         place: u64,
@@ -474,7 +475,7 @@ impl Keyspace {
 
     // --- the table ---------------------------------------------------------------------------
 
-    /// Reads from the table what this copy knows, if it is one.
+    /// Loads the CRDT state from the table, if there is any.
     pub(crate) fn load_eventual(&mut self) -> Result<(), TableError> {
         let Some(mut eventual) = self.stored_eventual()? else { return Ok(()) };
         eventual.last_index = self.durable.applied;
@@ -488,7 +489,8 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Whether a new copy may begin with the table as it is: all wait for it that hear more from here.
+    /// Whether the stored roster lists this replica. Only then may it start from the table: every
+    /// receiver of later batches will wait for it.
     pub fn table_knows_replica(&self, copy: ReplicaId) -> Result<bool, TableError> {
         Ok(self.stored_eventual()?.is_some_and(|stored| stored.roster.has(copy)))
     }
@@ -500,7 +502,7 @@ impl Keyspace {
         self.table.get(EVENTUAL_KEY)?.map(decode).transpose()
     }
 
-    /// What a flush writes of it; everything if it begins with dropping what the table has.
+    /// Appends the changed CRDT state to a flush, or all of it if the flush clears the table.
     pub(crate) fn flush_eventual(&mut self, clear: bool, ops: &mut Vec<TableOp>) {
         let Some(eventual) = &mut self.eventual else { return };
         ops.push(TableOp::Put(EVENTUAL_KEY.to_vec(), eventual.encode()));

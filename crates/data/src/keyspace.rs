@@ -54,14 +54,14 @@ use quorate_base::{Index, Millis, Prng, ShardId};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-/// What a key takes in the index and among those that expire.
+/// Memory per key in the index and the expiry set.
 pub(crate) const PLACE_BYTES: usize = 20;
 
 /// Bits of a version that number the changes of one log entry.
 const OPERATION_BITS: u32 = 20;
 
-/// Bytes of effects after which no further expired keys are removed in one go: names may be long.
-/// At the bound: clients first, then the rest.
+/// Bytes of effects from one round of expiry.
+/// At the bound: clients are served before the next round.
 pub(crate) const EXPIRE_BYTES_MAX: usize = 4 << 20;
 
 /// Deletions are remembered by place hash in this many cells, for [`Keyspace::observed`].
@@ -78,54 +78,54 @@ pub struct Keyspace {
     pub(crate) keys: u64,
     pub(crate) expiries: BTreeSet<(Millis, u64)>,
     pub(crate) recorder: Recorder,
-    /// Which flag marks the entries that changed since the last cut was begun.
+    /// Which flag marks the entries that changed since the last flush began.
     pub(crate) cycle: Cycle,
-    /// Their places; may repeat.
+    /// Places of the dirty entries; may repeat.
     pub(crate) dirty: Vec<u64>,
-    /// The cut under way.
+    /// The flush being built.
     pub(crate) cutting: Option<Cutting>,
     pub(crate) dirty_bytes: usize,
-    /// Collections whose elements the table may hold and that are gone: place and generation.
+    /// Place and generation of deleted collections whose elements may still be in the table.
     pub(crate) dead: Vec<(u64, u64)>,
-    /// Everything was dropped since the last cut.
+    /// The shard was cleared since the last flush began.
     pub(crate) cleared: bool,
     /// Tombstones that a running flush makes unnecessary.
     pub(crate) flushing: Option<Vec<u64>>,
     pub(crate) durable: Checkpoint,
-    /// Where loading the table into memory goes on.
+    /// The table key at which background loading resumes.
     pub(crate) load_from: Option<Vec<u8>>,
-    /// Keys that somebody waits for while they come into memory, with their places.
+    /// Places and names of the keys that are being loaded on request.
     pub(crate) wanted: BTreeSet<(u64, Box<[u8]>)>,
-    /// The place from which on the next of them is taken.
+    /// The place at which loading of `wanted` resumes.
     pub(crate) wanted_from: u64,
-    /// The collections in memory that lack elements.
+    /// Totals of the partially loaded collections.
     pub(crate) parts: Parts,
-    /// Where looking for expired keys in the table goes on; empty: at the beginning.
+    /// The table key at which the expiry sweep resumes; empty for the start.
     pub(crate) sweep_from: Vec<u8>,
     pub(crate) entry_bytes: usize,
-    /// What of it belongs to deleted keys.
+    /// The tombstones' share of the entries.
     pub(crate) tombs: Tombs,
     pub(crate) uses: Uses,
     /// Kept only by the replicas of an eventual cache.
     pub(crate) reads: Option<ReadLog>,
-    /// Where looking for keys to evict goes on.
+    /// The place at which eviction resumes.
     pub(crate) evict_from: u64,
-    /// Tells what keys take that are in the table only.
+    /// Estimates the size of keys that are not in memory.
     pub(crate) sample: Sample,
     pub(crate) requests: Requests,
     pub(crate) ownership: SlotOwnership,
-    /// The table has another one.
+    /// `ownership` has changed since the last flush.
     pub(crate) ownership_changed: bool,
     pub(crate) kept: Kept,
-    /// What this copy knows of the others, if its space is eventual.
+    /// The CRDT state, if the space is eventual.
     pub(crate) eventual: Option<Box<Eventual>>,
-    /// What it takes to take back the changes of the script that runs.
+    /// The undo log of the running script.
     pub(crate) undo: Option<Undo>,
     pub(crate) transactions: ShardTransactions,
     pub(crate) interest: Interest,
-    /// What happened to keys in the batch.
+    /// The keyspace events of the current batch.
     pub(crate) noted: Noted,
-    /// Keys stay until somebody deletes them, whenever they were to expire.
+    /// Expired keys stay visible until they are deleted explicitly.
     keeps_expired: bool,
     look_ups: Cell<LookUps>,
     deletions: Box<[u64; DELETION_CELLS]>,
@@ -141,7 +141,6 @@ pub(crate) struct Tombs {
 }
 
 impl Tombs {
-    /// Counts an entry if it is one.
     #[inline]
     pub(crate) fn add(&mut self, entry: &Entry) {
         if entry.is_tomb() {
@@ -149,7 +148,6 @@ impl Tombs {
         }
     }
 
-    /// The same for one that goes.
     #[inline]
     pub(crate) fn remove(&mut self, entry: &Entry) {
         if entry.is_tomb() {
@@ -158,17 +156,17 @@ impl Tombs {
     }
 }
 
-/// How often commands have looked for a key.
+/// Counts of key lookups by commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LookUps {
-    /// It was there.
+    /// Hits.
     pub found: u64,
-    /// It was not.
+    /// Misses.
     pub missed: u64,
 }
 
 impl LookUps {
-    /// Both together.
+    /// Returns the sum of both counts.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self { found: self.found + other.found, missed: self.missed + other.missed }
@@ -194,11 +192,11 @@ pub enum Expiry {
 }
 
 impl Keyspace {
-    /// The data of `shard` as its table holds it. `seed` keys the place hash.
+    /// Opens `shard` on its table. `seed` keys the place hash.
     pub fn new(shard: ShardId, seed: u64, table: Box<dyn Table>) -> Self {
         let durable = table.mark();
         let resident = durable.keys == 0;
-        // What was deleted before is not known any more; it was not later than this.
+        // The versions of earlier deletions are unknown; this is an upper bound.
         let deletions = Box::new([version(durable.applied, u32::MAX); DELETION_CELLS]);
         Self {
             shard,
@@ -248,8 +246,8 @@ impl Keyspace {
         self.shard
     }
 
-    /// The number of keys, expired ones included until they are removed, and without those that
-    /// are handed over.
+    /// Returns the number of keys, including expired ones not yet removed, but not those hidden by
+    /// a migration.
     pub fn keys(&self) -> u64 {
         if self.ownership.is_plain() {
             return self.keys;
@@ -257,17 +255,18 @@ impl Keyspace {
         self.keys.saturating_sub(self.ownership.hidden_keys())
     }
 
-    /// The number of all keys that are here.
+    /// Returns the number of keys, including those hidden by a migration.
     pub fn keys_held(&self) -> u64 {
         self.keys
     }
 
-    /// About how many bytes all of its data would take in memory; none before that is known.
+    /// Estimates the memory that all of the shard's data would take. Returns `None` until the table
+    /// has been sampled.
     pub fn data_bytes(&self) -> Option<u64> {
         if self.resident {
             return Some(self.held_bytes());
         }
-        // Without collections that are there in part.
+        // Leave out partially loaded collections.
         let bytes = self.held_bytes() - self.parts.bytes as u64;
         let held = (self.index.len() - self.tombs.count - self.parts.count) as u64;
         match self.keys.saturating_sub(held) {
@@ -278,24 +277,24 @@ impl Keyspace {
         }
     }
 
-    /// About how many more bytes it would take to have all of its data in memory; none before that
-    /// is known.
+    /// Estimates the memory needed to load the rest of the shard. Returns `None` until the table
+    /// has been sampled.
     pub fn missing_bytes(&self) -> Option<u64> {
         Some(self.data_bytes()?.saturating_sub(self.held_bytes()))
     }
 
-    /// What the keys in memory take there, without the room that others have left in the index.
+    /// Returns the memory used by loaded keys, excluding spare index capacity.
     pub fn held_bytes(&self) -> u64 {
         let keys = self.index.len() - self.tombs.count;
         (self.entry_bytes - self.tombs.bytes + keys * PLACE_BYTES) as u64
     }
 
-    /// Which of its keys are handed over.
+    /// Returns the shard's migration state.
     pub fn ownership(&self) -> &SlotOwnership {
         &self.ownership
     }
 
-    /// Notes how handovers stand.
+    /// Sets and logs the migration state.
     pub fn set_ownership(&mut self, ownership: SlotOwnership) {
         self.recorder.ownership(&ownership.encode());
         self.place_ownership(ownership);
@@ -325,8 +324,8 @@ impl Keyspace {
         self.entry_bytes + self.index.table_bytes() + self.expiries.len() * 24
     }
 
-    /// The log index that the changes recorded from now on will get. Call it whenever a batch was
-    /// taken and proposed.
+    /// Sets the log index and time of the changes that follow. Call it after each batch is taken
+    /// and proposed.
     pub fn begin_batch(&mut self, index: Index, now: Millis) {
         self.recorder.begin(index, now);
         self.begin_for_copies(now);
@@ -348,9 +347,8 @@ impl Keyspace {
         self.note_for_copies(batch)
     }
 
-    /// Reads from the table which requests were executed, which transactions over several shards
-    /// are under way, what is handed over, and what is kept. Call it once, before anything is
-    /// replayed.
+    /// Loads executed requests, prepared transactions, migration state, metadata and CRDT state
+    /// from the table. Call it once, before any replay.
     pub fn load_requests(&mut self) -> Result<(), TableError> {
         self.load_kept()?;
         if let Some(record) = self.table.get(REQUESTS_KEY)? {
@@ -368,25 +366,24 @@ impl Keyspace {
         self.load_eventual()
     }
 
-    /// Its table holds nothing of worth: the first flush begins with dropping it all.
+    /// Ignores the table's contents; the first flush clears it.
     pub fn distrust_table(&mut self) {
         self.cleared = true;
         (self.resident, self.load_from) = (true, None);
     }
 
-    /// Gives up what is in memory and keeps the table.
+    /// Drops the in-memory state and returns the table.
     pub fn into_table(self) -> Box<dyn Table> {
         self.table.into_inner()
     }
 
-    /// What was wrong with this copy of the shard when it was last used, unless that was asked
-    /// before: its table could not be read, or held what makes no sense. Whoever serves the shard
-    /// asks after each use, whatever became of it, and gets another copy where there is one.
+    /// Takes the last read error or corruption found in the table. The caller must check this after
+    /// every use of the shard, successful or not, and replace the replica if it can.
     pub fn take_damage(&self) -> Option<TableError> {
         self.table.take_damage()
     }
 
-    /// Something that was stored cannot be read.
+    /// Records and returns an error for a record that cannot be decoded.
     pub(crate) fn fail(&self, what: &str) -> TableError {
         self.table.fail(TableError(format!(
             "shard {}: {what} cannot be read: it was written by a newer version, or it is damaged",
@@ -394,13 +391,13 @@ impl Keyspace {
         )))
     }
 
-    /// The table as it is now, for as long as the result lives.
+    /// Returns a snapshot of the table.
     pub fn table_snapshot(&self) -> Box<dyn Table> {
         self.table.snapshot()
     }
 
-    /// About how many bytes of its table belong to keys below a slot, all keys being below slot
-    /// `end`; 0 if the table cannot tell.
+    /// Estimates the table bytes of keys below `slot`, given that all keys are below slot `end`.
+    /// Returns 0 if unknown.
     pub fn table_bytes_below(&self, slot: u16, end: u16) -> u64 {
         let [key, end] = [slot, end].map(|slot| (u64::from(slot) << HASH_BITS).to_be_bytes());
         self.table.bytes_below(&key, &end)
@@ -411,36 +408,35 @@ impl Keyspace {
         self.recorder.now()
     }
 
-    /// Has keys stay until somebody deletes them, whenever they were to expire; or ends that. What was
-    /// before.
+    /// Sets whether expired keys stay visible. Returns the previous setting.
     pub(crate) fn keep_expired(&mut self, on: bool) -> bool {
         std::mem::replace(&mut self.keeps_expired, on)
     }
 
-    /// Keys that expire by then are gone.
+    /// Returns the time up to which keys count as expired.
     #[inline]
     pub(crate) fn expired_until(&self) -> Millis {
         if self.keeps_expired { 0 } else { self.recorder.now() }
     }
 
-    /// What became of a request.
+    /// Returns the recorded state of a request.
     pub fn fate(&self, id: RequestId) -> RequestState {
         self.requests.fate(id)
     }
 
-    /// Begins a session of requests; one that exists goes on.
+    /// Opens a request session, unless it exists.
     pub fn open_session(&mut self, session: u64) {
         self.recorder.session(session);
         self.requests.open(session, self.recorder.now());
     }
 
-    /// Notes that a request was executed by the changes recorded last and answered with `reply`,
-    /// and that all up to number `floor` of its session were answered.
+    /// Records that the preceding effects executed a request with `reply`, and that its session's
+    /// requests up to `floor` were answered.
     pub fn request_executed(&mut self, id: RequestId, floor: u64, reply: &[u8]) {
         self.request_done(id, floor, outcome_of(reply));
     }
 
-    /// Notes that a request was not executed, so that it never will be.
+    /// Records that a request was not executed and never will be.
     pub fn void_request(&mut self, id: RequestId) {
         self.request_done(id, 0, Outcome::Void);
     }
@@ -451,8 +447,8 @@ impl Keyspace {
         self.requests.done(id, floor, index, outcome, now);
     }
 
-    /// What WATCH remembers of `key`, the same on every replica: whether it exists, and a number
-    /// that is another one after every change.
+    /// Returns the WATCH token of `key`: whether it exists, and a version that changes with every
+    /// write. It is equal on all replicas.
     pub fn watch_token(&mut self, key: &[u8]) -> Result<(bool, u64), TableError> {
         let place = crate::place::place_hash(self.index.seed(), key);
         self.load_head(place, key)?;
@@ -464,8 +460,7 @@ impl Keyspace {
         Ok((live, version))
     }
 
-    /// Gives a key, or its absence, back the version of an earlier change: nothing has happened to
-    /// it since.
+    /// Restores the earlier version of a key, or of its absence, after a rollback.
     pub(crate) fn set_version(&mut self, place: u64, key: &[u8], version: u64) {
         match self.index.get_mut(place, key) {
             Some(entry) if !entry.is_tomb() => entry.set_version(version),
@@ -473,7 +468,7 @@ impl Keyspace {
         }
     }
 
-    /// Who waits for keys of this shard or watches them.
+    /// Returns the waiters and watchers of this shard's keys.
     pub fn interest(&mut self) -> &mut Interest {
         &mut self.interest
     }
@@ -491,7 +486,7 @@ impl Keyspace {
         version_index(self.observed.get())
     }
 
-    /// Says that a reply depends on everything in this shard (DBSIZE, SCAN).
+    /// Marks the reply as dependent on the whole shard (DBSIZE, SCAN).
     pub fn observe_all(&self) {
         self.observed.set(u64::MAX);
     }
@@ -509,7 +504,7 @@ impl Keyspace {
         entry.is_live(self.expired_until()).then_some(entry)
     }
 
-    /// The same after loading; also notes the time of use.
+    /// Loads `key`, records the access and returns its live entry.
     #[inline]
     pub(crate) fn fetch(&mut self, place: u64, key: &[u8]) -> Result<Option<&Entry>, TableError> {
         self.load(place, key)?;
@@ -534,7 +529,7 @@ impl Keyspace {
         Ok(live)
     }
 
-    /// How often commands have looked for a key since the shard was opened.
+    /// Returns the hits and misses since the shard was opened.
     #[inline]
     pub fn look_ups(&self) -> LookUps {
         self.look_ups.get()
@@ -567,7 +562,7 @@ impl Keyspace {
         }
     }
 
-    /// Removes a key that has expired, wherever it is.
+    /// Removes `key` if it has expired, loading it if necessary.
     pub fn drop_expired(&mut self, key: &[u8]) -> Result<(), TableError> {
         let place = crate::place::place_hash(self.index.seed(), key);
         self.load_head(place, key)?;
@@ -604,7 +599,7 @@ impl Keyspace {
             && entry.is_plain_string()
             && !matches!(expiry, Expiry::At(_))
         {
-            // By far the most frequent case gets by with one look-up.
+            // Fast path: overwriting a plain string takes one lookup.
             if let Some(cutting) = &mut self.cutting {
                 cutting.settle(self.cycle, place, entry);
             }
@@ -723,7 +718,7 @@ impl Keyspace {
             return self.set_string(place, key, &value, Expiry::Never, true);
         }
         if self.recorder.copy().is_some() {
-            // Other copies may have another string: they take the whole or nothing.
+            // Other replicas may hold a different string, so log the whole value.
             let entry = self.index.get(place, key);
             let mut value = entry.and_then(Entry::value).unwrap_or_default().to_vec();
             value.resize(value.len().max(offset + data.len()), 0);
@@ -784,12 +779,12 @@ impl Keyspace {
         Ok(true)
     }
 
-    /// Deletes the collection `key`, which is in memory, and hands it over.
+    /// Deletes the loaded collection `key` and returns it.
     pub(crate) fn take_coll(&mut self, place: u64, key: &[u8]) -> Box<Coll> {
         let coll = self.index.get(place, key).and_then(Entry::coll);
         let coll = coll.expect("the caller loaded the collection");
         let dead = coll.generation;
-        // Who may take this back keeps the one that was there.
+        // The undo log keeps the original.
         let copy = self.undo.is_some().then(|| Box::new(coll.clone()));
         self.recorder.delete(key, false, dead);
         match (self.place_delete(place, key, false, dead), copy) {
@@ -798,7 +793,7 @@ impl Keyspace {
         }
     }
 
-    /// Returns what was there, unless it is kept to take this back.
+    /// Returns the old entry, unless the undo log took it.
     pub(crate) fn place_delete(
         &mut self,
         place: u64,
@@ -815,7 +810,7 @@ impl Keyspace {
         };
         self.deletions[place as usize % DELETION_CELLS] = version;
         self.keys = self.keys.checked_sub(1).unwrap_or_else(|| {
-            // The table says how many there were.
+            // The count came from the table, so an underflow means corruption.
             self.fail("the number of its keys");
             0
         });
@@ -844,7 +839,8 @@ impl Keyspace {
             }
             Some(old)
         };
-        // Where other copies may keep a key that has expired, taking back brings it back.
+        // In an eventual shard a rollback also restores an expired key, since other replicas may
+        // keep it.
         let notes_expired = !because_expired || self.recorder.copy().is_some();
         if let Some(undo) = &mut self.undo
             && let Some(old) =
@@ -859,7 +855,7 @@ impl Keyspace {
     /// Drops every key.
     pub(crate) fn clear(&mut self) {
         if self.keys == 0 {
-            // That nothing is left to drop may be news that is not committed yet.
+            // The deletions that emptied the shard may not be committed yet.
             self.observe_all();
             return;
         }
@@ -892,13 +888,13 @@ impl Keyspace {
         }
     }
 
-    /// Tells who is interested in keys that are about to be dropped.
+    /// Notifies the waiters and watchers of keys that are about to be cleared.
     fn tell_cleared(&mut self) {
         let now = self.expired_until();
         self.interest.cleared();
         for key in self.interest.keys() {
             let place = crate::place::place_hash(self.index.seed(), &key);
-            // What cannot be read may be there.
+            // Assume that an unreadable key exists.
             let unknown = self.load_head(place, &key).is_err();
             if unknown || self.index.get(place, &key).is_some_and(|entry| entry.is_live(now)) {
                 self.interest.changed(&key);
@@ -1017,7 +1013,7 @@ impl Keyspace {
             self.expiries.remove(&(at, place));
         }
         while let Some(key) = self.interest.take_unloaded(now) {
-            // The sweep finds what is locked, and a table that cannot be read says so to a command.
+            // The sweep picks up locked keys later, and commands report read errors.
             let place = crate::place::place_hash(self.index.seed(), &key);
             let stays = self.transactions.locks(&key) || self.may_be_prolonged(place, &key);
             if !stays && self.drop_expired(&key).is_ok() {
@@ -1027,8 +1023,8 @@ impl Keyspace {
         removed
     }
 
-    /// When the next key expires that is in memory, or that somebody waits for. A copy of an eventual
-    /// space tells of it only once it may remove the key, which depends on what others say.
+    /// Returns the next expiry of a key that is loaded or watched. An eventual replica reports it
+    /// only once the other replicas' clocks allow the removal.
     pub fn next_expiry(&self) -> Option<Millis> {
         self.first_expiry().filter(|at| *at <= self.agreed_time())
     }
@@ -1040,7 +1036,7 @@ impl Keyspace {
 
     // --- shared by the primitives ------------------------------------------------------------
 
-    /// Numbers one change of `key`, which gets another value or none, and tells who is interested.
+    /// Assigns a version to a replacement or deletion of `key`, and notifies watchers.
     #[inline]
     pub(crate) fn bump(&mut self, key: &[u8]) -> u64 {
         let version = self.recorder.bump();
@@ -1050,7 +1046,7 @@ impl Keyspace {
         version
     }
 
-    /// The same for a change of a value in place, or of its expiry.
+    /// Like [`Keyspace::bump`], for an in-place change of the value or expiry.
     pub(crate) fn bump_within(&mut self, key: &[u8]) -> u64 {
         if !self.interest.is_empty() {
             self.interest.changed_within(key);
@@ -1058,14 +1054,14 @@ impl Keyspace {
         self.recorder.bump()
     }
 
-    /// The same for one that watchers of the key do not see.
+    /// Like [`Keyspace::bump`], for a change that WATCH ignores.
     pub(crate) fn bump_quietly(&mut self, key: &[u8], wakes: bool) -> u64 {
         self.interest.changed_quietly(key, wakes);
         self.recorder.bump()
     }
 
-    /// Before an entry changes: if the cut under way still has to write it, writes it now. Its
-    /// elements stay as they are, or are settled by themselves.
+    /// Adds an entry that is about to change to the flush being built, if it is still due. Elements
+    /// are handled separately.
     #[inline]
     pub(crate) fn settle(&mut self, place: u64, key: &[u8]) {
         if let Some(cutting) = &mut self.cutting
@@ -1075,7 +1071,7 @@ impl Keyspace {
         }
     }
 
-    /// The same, but what is settled is the entry with all elements.
+    /// Like [`Keyspace::settle`], including all elements.
     #[inline]
     pub(crate) fn settle_whole(&mut self, place: u64, key: &[u8]) {
         if let Some(cutting) = &mut self.cutting
@@ -1085,7 +1081,7 @@ impl Keyspace {
         }
     }
 
-    /// Applies `f` to an entry in memory and keeps the books.
+    /// Applies `f` to a loaded entry, marks it dirty and updates the memory accounting.
     pub(crate) fn change(&mut self, place: u64, key: &[u8], f: impl FnOnce(&mut Entry)) {
         self.settle(place, key);
         let dirty = self.cycle.dirty();
@@ -1121,8 +1117,8 @@ impl Keyspace {
         self.index.insert(place, tomb);
     }
 
-    /// Forgets that `key` was deleted, if it was. Whether the table may still have a record of it:
-    /// [`STORED`] or 0.
+    /// Removes the tombstone of `key`, if any. Returns [`STORED`] if the table may still have a
+    /// record of the key, else 0.
     pub(crate) fn remove_tomb(&mut self, place: u64, key: &[u8]) -> u8 {
         let Some(tomb) = self.index.remove(place, key) else { return 0 };
         assert!(tomb.is_tomb(), "a live entry was taken for a deleted one");
@@ -1131,8 +1127,8 @@ impl Keyspace {
         tomb.flags() & STORED
     }
 
-    /// Buries the collection at `key` with this generation, if the table may hold elements of it:
-    /// what the log says of it does not depend on what which replica has flushed.
+    /// Buries a replaced collection if the local table may hold its elements. The log cannot know
+    /// that, because replicas flush independently.
     fn bury_replaced(&mut self, place: u64, key: &[u8], generation: u64) {
         let stored = match self.index.get(place, key) {
             Some(entry) => stored_generation(entry),
@@ -1142,7 +1138,7 @@ impl Keyspace {
         self.bury(place, stored);
     }
 
-    /// Remembers that the elements of a dead collection must leave the table.
+    /// Schedules the elements of a dead collection for deletion from the table.
     pub(crate) fn bury(&mut self, place: u64, generation: u64) {
         if generation != 0 {
             self.dead.push((place, generation));
@@ -1150,7 +1146,7 @@ impl Keyspace {
     }
 }
 
-/// What it takes to take back a patch of so many bytes.
+/// Returns the undo record for a patch of `len` bytes.
 fn patched(entry: &Entry, offset: usize, len: usize) -> Note {
     let key = entry.key();
     let value = entry.value().expect("only strings are patched");

@@ -1,7 +1,7 @@
 //! Where a key lives: its space by prefix, its shard by slot, its place by hash.
 //!
-//! Spaces are prefixes within database 0. Any other database (`place/database.rs`) that has shards of its own
-//! is one more space, apart from them.
+//! Spaces are prefixes within database 0. Every other database (`place/database.rs`) that has
+//! shards forms one separate space.
 
 pub mod database;
 
@@ -17,7 +17,7 @@ use std::ops::Range;
 /// Bits of a place hash below the slot.
 pub const HASH_BITS: u32 = 49;
 
-/// All places are below.
+/// Exclusive upper bound of place hashes.
 pub const PLACES: u64 = 1 << 63;
 
 /// Bits of a place that its group leaves out.
@@ -50,18 +50,18 @@ pub struct Place {
     pub hash: u64,
 }
 
-/// One space's share of the shards: each has a range of its slots.
+/// The shards of one space, each with a range of slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpaceShards {
     /// The space.
     pub id: SpaceId,
     /// Keys with this prefix belong to it, unless a longer prefix matches.
     pub prefix: Vec<u8>,
-    /// While its shards have equal ranges: the first of them. The others follow.
+    /// With equal ranges: the first of the consecutive shard ids.
     first: ShardId,
-    /// How many they are, then; at least 1.
+    /// The number of shards; at least 1.
     equal: u32,
-    /// Otherwise: the first slot of each shard, ascending from 0.
+    /// With unequal ranges: the first slot of each shard, ascending from 0.
     ranges: Vec<(u16, ShardId)>,
 }
 
@@ -72,53 +72,53 @@ pub struct SpaceMap {
     spaces: Vec<SpaceShards>,
     /// Databases 1 and up that have shards, ascending.
     databases: Vec<SpaceShards>,
-    /// Where each is there, counted from 1; 0 for none.
+    /// Each database's 1-based position in `databases`; 0 if absent.
     numbers: [u8; DATABASES as usize],
-    /// All shards of them are from this one on.
+    /// The lowest shard id in `databases`.
     databases_from: ShardId,
-    /// The shard for what the cluster keeps of itself, if there is one.
+    /// The meta shard, if any.
     meta: Option<ShardId>,
-    /// What is on its way between shards.
+    /// Migrations in progress.
     moving: Vec<Migration>,
-    /// All ids of shards are below.
+    /// Exclusive upper bound of shard ids.
     shards: u32,
-    /// Of each shard: where its space is in `spaces`, or behind them in `databases`, and which one of
-    /// that space's it is.
+    /// Per shard: its space's position in `spaces` followed by `databases`, and its position in
+    /// that space.
     owners: Vec<Option<(u32, u32)>>,
     seed: u64,
 }
 
-/// Keys that one shard hands over to another.
+/// A move of keys from one shard to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Migration {
-    /// Later ones have greater ids.
+    /// Ids increase over time.
     pub id: u64,
-    /// Who has them.
+    /// The source shard.
     pub from: ShardId,
-    /// Who gets them.
+    /// The target shard.
     pub to: ShardId,
-    /// Which keys of those that `from` has.
+    /// The keys that move.
     pub part: Part,
-    /// `to` has them now.
+    /// The target now owns the keys.
     pub done: bool,
 }
 
-/// Some keys of a shard.
+/// A subset of a shard's keys, by prefix and slot range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    /// They begin with this.
+    /// The key prefix.
     pub prefix: Vec<u8>,
-    /// Their first slot.
+    /// The first slot.
     pub first: u16,
-    /// And the last.
+    /// The last slot, inclusive.
     pub last: u16,
 }
 
-/// Keys with this prefix are the cluster's own, where it has a shard for them.
+/// The prefix of keys reserved for the meta shard, if there is one.
 pub const META_PREFIX: &[u8] = b"\0quorate:";
 
 impl Part {
-    /// Whether `key`, which has this place hash, is one of them.
+    /// Whether the part contains `key`, whose place hash is `place`.
     pub fn contains(&self, place: u64, key: &[u8]) -> bool {
         (self.first..=self.last).contains(&slot_at(place))
             && database::unescape(key).starts_with(&self.prefix)
@@ -196,7 +196,7 @@ impl SpaceMap {
         }
     }
 
-    /// The same map with `count` further shards for each database from 1 on, and ids for their spaces.
+    /// Adds a space of `count` shards for each database from 1 on.
     pub fn with_databases(self, count: u32) -> Self {
         let (mut shard, seed) = (self.shards, self.seed);
         let mut spaces = [self.spaces, self.databases].concat();
@@ -208,23 +208,22 @@ impl SpaceMap {
         Self::new(spaces, seed)
     }
 
-    /// The same map with a shard, beside those of the spaces, that has all keys which begin with
-    /// [`META_PREFIX`].
+    /// Adds the meta shard, which holds all keys that begin with [`META_PREFIX`].
     pub fn with_meta(mut self, shard: ShardId) -> Self {
         self.meta = Some(shard);
         self.shards = self.shards.max(shard + 1);
         self
     }
 
-    /// The same map while keys are handed over. All ids of shards are below `shards`, also of those
-    /// that belong to no space any more.
+    /// Sets the migrations in progress. `shards` exceeds every shard id, including ids that no
+    /// longer belong to a space.
     pub fn with_moving(mut self, moving: Vec<Migration>, shards: u32) -> Self {
         self.moving = moving;
         self.shards = self.shards.max(shards);
         self
     }
 
-    /// The shard of the cluster's own keys, which clients do not reach.
+    /// Returns the meta shard, which clients cannot access.
     pub fn meta(&self) -> Option<ShardId> {
         self.meta
     }
@@ -250,7 +249,7 @@ impl SpaceMap {
         &self.databases
     }
 
-    /// Those of a database.
+    /// Returns the spaces of a database.
     pub fn spaces_of(&self, database: u8) -> &[SpaceShards] {
         if database == 0 {
             return &self.spaces;
@@ -266,13 +265,12 @@ impl SpaceMap {
         !self.spaces_of(database).is_empty()
     }
 
-    /// What is on its way between shards.
+    /// Returns the migrations in progress.
     pub fn moving(&self) -> &[Migration] {
         &self.moving
     }
 
-    /// All ids of shards are below: those of the spaces, of the cluster's own keys, and of shards
-    /// that are no more.
+    /// Returns an exclusive upper bound of shard ids, including the meta shard and removed shards.
     pub fn shards(&self) -> u32 {
         self.shards
     }
@@ -283,13 +281,13 @@ impl SpaceMap {
         self.holders_of(spaces, self.moving.iter())
     }
 
-    /// Those that hold the keys of a database.
+    /// Returns the shards that hold the keys of a database.
     pub fn shards_of(&self, database: u8) -> impl Iterator<Item = ShardId> + Clone + use<> {
         let moving = self.moving.iter().filter(|migration| migration.part.database() == database);
         self.holders_of(self.spaces_of(database).iter(), moving)
     }
 
-    /// Those that may hold keys of a database whose names begin with `prefix`.
+    /// Returns the shards of a database that may hold keys beginning with `prefix`.
     pub fn shards_with_prefix(&self, database: u8, prefix: &[u8]) -> Vec<ShardId> {
         let mut shards = Vec::new();
         for space in self.spaces_with_prefix(database, prefix) {
@@ -351,7 +349,7 @@ impl SpaceMap {
             return space;
         }
         let key = database::unescape(key);
-        // Most maps have the empty prefix alone, and comparing nothing costs a call as well.
+        // Most maps have only the empty prefix, and even an empty comparison costs a call.
         self.spaces
             .iter()
             .find(|s| s.prefix.is_empty() || key.starts_with(&s.prefix))
@@ -372,7 +370,7 @@ impl SpaceMap {
         self.space_of_shard(shard).map_or(0, SpaceShards::database)
     }
 
-    /// The space that `shard` belongs to; none for the cluster's own, and for one that is no more.
+    /// Returns the space of `shard`, or `None` for the meta shard and removed shards.
     pub fn space_of_shard(&self, shard: ShardId) -> Option<&SpaceShards> {
         self.owner(shard).map(|(space, _)| space)
     }
@@ -414,7 +412,7 @@ impl SpaceMap {
         Place { shard: self.holder(shard, part), hash }
     }
 
-    /// The shard that has a client's `key` once all handovers have ended.
+    /// Returns the shard that will own `key` once all migrations have finished.
     pub fn destination(&self, key: &[u8]) -> ShardId {
         let hash = place_hash(self.seed, key);
         let shard = self.space_of(key).shard_at(slot_at(hash));
@@ -424,7 +422,8 @@ impl SpaceMap {
         self.moving.iter().find(leaves).map_or(shard, |migration| migration.to)
     }
 
-    /// Who has keys of a `part` that should be with `shard`, while some are on their way.
+    /// Returns the current owner of keys that map to `shard`, allowing for migrations whose part
+    /// matches.
     fn holder(&self, shard: ShardId, part: impl Fn(&Part) -> bool) -> ShardId {
         let theirs = |migration: &&Migration| {
             let concerned = if migration.done { migration.from } else { migration.to };
@@ -437,13 +436,13 @@ impl SpaceMap {
         }
     }
 
-    /// Who has keys of a database at a place, whichever space they belong to, and up to where that is
-    /// so.
+    /// Returns the shards that own `place` in any space of a database, and the place up to which
+    /// that holds.
     pub fn holders(&self, database: u8, place: u64) -> (SmallVec<[ShardId; 4]>, u64) {
         self.holders_with_prefix(database, b"", place)
     }
 
-    /// The same for the keys whose names begin with `prefix`.
+    /// Like [`SpaceMap::holders`], for keys that begin with `prefix`.
     pub fn holders_with_prefix(
         &self,
         database: u8,
@@ -462,7 +461,7 @@ impl SpaceMap {
         (shards, end)
     }
 
-    /// Who has the keys of `space` at a place, and up to where that is so.
+    /// Returns the shard that owns `place` in `space`, and the place up to which that holds.
     pub(crate) fn stretch(&self, space: &SpaceShards, place: u64) -> (ShardId, u64) {
         let slot = slot_at(place);
         let shard = space.shard_at(slot);
@@ -491,7 +490,7 @@ impl SpaceShards {
         Self { id, prefix, first: 0, equal: ranges.len() as u32, ranges }
     }
 
-    /// The database that its keys are in: all those of any but 0 are in one space.
+    /// Returns the space's database.
     pub fn database(&self) -> u8 {
         database::of_prefix(&self.prefix).unwrap_or(0)
     }
@@ -513,7 +512,7 @@ impl SpaceShards {
         self.ranges.iter().copied().chain(equal)
     }
 
-    /// Whether `shard` is one of them.
+    /// Whether `shard` belongs to this space.
     pub fn has(&self, shard: ShardId) -> bool {
         if self.ranges.is_empty() {
             return (self.first..self.first + self.equal).contains(&shard);
@@ -531,7 +530,7 @@ impl SpaceShards {
         self.ranges[behind - 1].1
     }
 
-    /// The first and last slot of `shard`, which is one of them.
+    /// Returns the first and last slot of `shard`, which must belong to this space.
     pub fn slots(&self, shard: ShardId) -> (u16, u16) {
         if self.ranges.is_empty() {
             return self.slots_of(shard - self.first);
@@ -649,7 +648,7 @@ mod tests {
         };
         let to = map().place(b"a:1").shard;
         let moving = |migration| map().with_moving(vec![migration], 30);
-        // A space that has just been made, and one that is going.
+        // A space being created, and one being dropped.
         let made = moving(migration(3, to, "a:", false));
         assert_eq!((made.place(b"a:1").shard, made.shards()), (3, 30));
         assert_eq!(moving(migration(3, to, "a:", true)).place(b"a:1").shard, to);

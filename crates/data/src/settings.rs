@@ -1,4 +1,4 @@
-//! Settings that commands look at, and what executes them. `CONFIG SET` changes them at run time.
+//! Settings for commands and their execution. `CONFIG SET` changes them at run time.
 
 /// Thresholds below which Redis would use its compact encodings (`OBJECT ENCODING` answers as if
 /// we did) and other limits, with Redis' names and defaults.
@@ -36,11 +36,11 @@ pub struct Settings {
     pub slowlog_log_slower_than: i64,
     /// `slowlog-max-len`: entries that the slow log shows
     pub slowlog_max_len: usize,
-    /// `tracking-table-max-keys`: remembered for clients that keep values; 0: any number
+    /// `tracking-table-max-keys`: keys tracked for client-side caching; 0 is unlimited
     pub tracking_table_max_keys: usize,
-    /// The most bytes of effects that a command may record of what keys hold; not one of Redis'
+    /// Bytes of stored data that one command may log; not a Redis setting
     pub command_bytes_max: usize,
-    /// PFCOUNT records the count it has found; not one of Redis'
+    /// Whether PFCOUNT caches its result in the value; not a Redis setting
     pub records_counts: bool,
 }
 

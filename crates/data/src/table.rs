@@ -1,9 +1,8 @@
-//! The seam to the durable half of a shard's store.
+//! The interface to a shard's on-disk state.
 //!
-//! A shard's state on disk is one ordered map of byte strings, its *table*. It is read here,
-//! one call at a time; it changes only by [`Flush`] batches, each of which takes effect whole
-//! or not at all and carries the log index up to which the shard is contained in it.
-//! Implemented by an LSM tree in `storage` and by a simulated disk in `sim`.
+//! That state is one ordered map of byte strings, the *table*. It changes only by atomic [`Flush`]
+//! batches, each of which carries the log index that the table then covers. Implemented by an LSM
+//! tree in `storage` and by a simulated disk in `sim`.
 
 use crate::keyspace::loading::take_from;
 use crate::keyspace::size_estimate::weigh;
@@ -12,8 +11,8 @@ use quorate_base::{Index, ShardId, Term};
 
 /// Called with each key in order and its value; returning false ends the scan.
 ///
-/// A key without a value was removed, and the table still has to pass over it. There may be millions
-/// in a row: whoever scans little by little counts them, or goes on behind them.
+/// A key without a value is a tombstone. There may be millions in a row, so an incremental scan
+/// must count them against its budget or seek past them.
 pub type Visit<'a> = dyn FnMut(&[u8], Option<&[u8]>) -> bool + 'a;
 
 /// Reads one shard's durable state as of its last completed [`Flush`].
@@ -25,31 +24,31 @@ pub trait Table: Send {
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>)
     -> Result<(), TableError>;
 
-    /// About how many bytes the pairs below `key` take, all pairs being below `end`; only good to be
-    /// compared with what it says of other keys, and 0 for a table that cannot tell.
+    /// Estimates the bytes of the pairs below `key`, given that all pairs are below `end`. Results
+    /// are meaningful only relative to each other; 0 means unknown.
     fn bytes_below(&self, _key: &[u8], _end: &[u8]) -> u64 {
         0
     }
 
-    /// What the last completed flush recorded; all zero for a new table.
+    /// Returns the checkpoint of the last completed flush; all zero for a new table.
     fn mark(&self) -> Checkpoint;
 
-    /// The same state for as long as the returned table lives, whatever is flushed meanwhile.
+    /// Returns a view that later flushes do not affect.
     fn snapshot(&self) -> Box<dyn Table>;
 }
 
-/// A stretch of a table that was read.
+/// Statistics of a scanned range of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stretch {
-    /// The key behind it; none if these were the last.
+    /// The key to resume at; `None` at the end.
     pub until: Option<Vec<u8>>,
-    /// The keys of the shard that begin in it.
+    /// The number of key records in the range.
     pub keys: u64,
-    /// What its pairs take in memory, about.
+    /// The approximate size of the range in memory.
     pub bytes: u64,
 }
 
-/// Goes through about `pairs` pairs of a table, counting big ones more, from a key on.
+/// Scans about `pairs` pairs from `from`. Large values count as several pairs.
 pub fn read_stretch(
     table: &dyn Table,
     from: &[u8],
@@ -75,8 +74,8 @@ pub fn read_stretch(
 /// A key of a table and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
-/// Pairs from a key on and in front of `until`: so many bytes, unless a single pair is larger. With
-/// them where to go on; none behind the last pair.
+/// Reads pairs in `from..until` until they reach `bytes_max`. Also returns the key to resume at, or
+/// `None` at the end of the table.
 pub fn read_pairs(
     table: &dyn Table,
     from: &[u8],
@@ -97,7 +96,7 @@ pub fn read_pairs(
     Ok((pairs, next))
 }
 
-/// A table that holds nothing: of a shard that is elsewhere, or whose data is in memory only.
+/// An empty table, for shards that are remote or only in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct NoTable;
 
@@ -119,7 +118,7 @@ impl Table for NoTable {
     }
 }
 
-/// How much of the shard's log a table contains, and what cannot be had without a full scan.
+/// The log position that a table covers, and its key count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoint {
     /// Every entry up to this index is contained, none after it.
@@ -133,16 +132,16 @@ pub struct Checkpoint {
 /// An atomic change of one shard's table.
 #[derive(Debug)]
 pub struct Flush {
-    /// Whose table.
+    /// The shard whose table changes.
     pub shard: ShardId,
     /// The state of the table after this flush.
     pub mark: Checkpoint,
     /// Drop everything the table held before applying `ops`.
     pub clear: bool,
-    /// Completed only once the table keeps it through a crash; otherwise as soon as it is read.
+    /// If set, the flush completes once it is crash-safe; otherwise once it is visible to reads.
     pub durable: bool,
-    /// The changes, in no particular order. No key is set twice; one that is removed as well is set.
-    /// None is set that lies in the range of a `DeletePrefix`.
+    /// The changes, unordered. No key is set twice, a put wins over a delete, and no put falls
+    /// under a `DeletePrefix`.
     pub ops: Vec<TableOp>,
 }
 
@@ -155,7 +154,7 @@ pub enum TableOp {
     Delete(Vec<u8>),
     /// Remove every key that starts with this prefix.
     DeletePrefix(Vec<u8>),
-    /// Set and remove keys that begin alike.
+    /// Set and remove keys with a common prefix.
     Run(Run),
 }
 
@@ -197,14 +196,14 @@ impl Run {
         self.count == 0
     }
 
-    /// Sets the key that goes on with `rest`, which is greater than those before, to `value`.
+    /// Sets the key with the suffix `rest`. Suffixes must ascend.
     pub fn put(&mut self, rest: &[u8], value: &[u8]) {
         self.count(rest);
         put_varint(&mut self.packed, value.len() as u64 + 1);
         self.packed.extend_from_slice(value);
     }
 
-    /// Removes the key that goes on with `rest`, which is greater than those before.
+    /// Removes the key with the suffix `rest`. Suffixes must ascend.
     pub fn delete(&mut self, rest: &[u8]) {
         self.count(rest);
         put_varint(&mut self.packed, 0);
@@ -218,7 +217,7 @@ impl Run {
         put_bytes(&mut self.packed, rest);
     }
 
-    /// Hands each key, whole, to `visit` with its value; none if it is removed.
+    /// Visits each full key with its value, or `None` for a removal.
     pub fn each(&self, mut visit: impl FnMut(&[u8], Option<&[u8]>)) {
         let mut reader = Reader::new(&self.packed);
         let mut key = self.first[..self.prefix_len].to_vec();
@@ -236,8 +235,7 @@ impl Run {
     }
 }
 
-/// Why a table could not be read: the machine failed, or the disk holds something that was
-/// never written.
+/// A failed table read: an I/O error or corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableError(
     /// What failed and where, for the operator.

@@ -77,7 +77,7 @@ impl MemoryTable {
         content.mark = flush.mark;
     }
 
-    /// Nothing can be read any more, until a flush clears it.
+    /// Makes reads fail until a flush clears the table.
     pub fn damage(&self) {
         self.content().damaged = true;
     }
@@ -153,7 +153,7 @@ fn open_as(map: SpaceMap, tables: &[MemoryTable]) -> Db {
     db
 }
 
-/// All that a shard holds, expired keys included, wherever it lies.
+/// The contents of a shard in memory and in its table, including expired keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dump {
     /// The number of keys as the shard counts them.
@@ -162,7 +162,7 @@ pub struct Dump {
     pub entries: Vec<KeyDump>,
 }
 
-/// All that a shard holds of one key.
+/// The state of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyDump {
     /// The key.
@@ -175,13 +175,13 @@ pub struct KeyDump {
     pub expiry: Option<Millis>,
     /// A string with the flag that it was changed in place.
     pub string: Option<(Vec<u8>, bool)>,
-    /// A collection's generation, encoding number, and what the family keeps beside the elements.
+    /// A collection's generation, encoding number and type-specific data.
     pub coll: Option<(u64, u8, Vec<u8>)>,
     /// A collection's elements.
     pub elements: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Dumps a shard and asserts that its books agree with its entries. Brings everything into memory.
+/// Loads and dumps a shard, asserting that its accounting matches its entries.
 pub fn dump(keyspace: &mut Keyspace) -> Dump {
     let stored = if keyspace.resident {
         Vec::new()
@@ -294,7 +294,7 @@ impl Harness {
         }
     }
 
-    /// An empty one with a shard for each database beside 0, where commands are for this one.
+    /// Creates a harness with shards for all databases, and selects database `number`.
     pub fn in_database(number: u8) -> Self {
         let tables: Vec<_> = (0..1 + DATABASES).map(|_| MemoryTable::default()).collect();
         let space = SpaceShards::equal(0, "", 0, 2);
@@ -309,7 +309,7 @@ impl Harness {
         }
     }
 
-    /// The same, with a replica that replays every batch, see [`Harness::check_replica`].
+    /// Creates a harness with a replica that replays every batch; see [`Harness::check_replica`].
     pub fn with_replica(shards: u32) -> Self {
         let tables: Vec<MemoryTable> = (0..shards).map(|_| MemoryTable::default()).collect();
         Self { replica: Some(open(&tables)), ..Self::new(shards) }
@@ -333,7 +333,7 @@ impl Harness {
         });
     }
 
-    /// Has `f` change a shard, as one log entry.
+    /// Applies `f` to a shard as one log entry.
     pub fn change<T>(&mut self, shard: ShardId, f: impl FnOnce(&mut Keyspace) -> T) -> T {
         let (now, index) = (self.now, self.index);
         self.db.iter_mut().for_each(|keyspace| keyspace.begin_batch(index, now));
@@ -347,8 +347,8 @@ impl Harness {
         self.run_transaction(&[args])
     }
 
-    /// Executes commands whose changes share one log entry, as those of a transaction do, and
-    /// returns their replies in RESP; more than one and none blocks.
+    /// Executes commands in one log entry and returns their replies in RESP. If there are several,
+    /// none blocks.
     pub fn run_transaction(&mut self, commands: &[&[&[u8]]]) -> Vec<u8> {
         let (now, index) = (self.now, self.index);
         self.db.iter_mut().for_each(|keyspace| keyspace.begin_batch(index, now));
@@ -360,7 +360,7 @@ impl Harness {
         out
     }
 
-    /// Executes commands as a transaction and takes back what they changed.
+    /// Executes commands as a transaction and rolls them back.
     pub fn run_and_undo(&mut self, commands: &[&[&[u8]]]) {
         let (now, index) = (self.now, self.index);
         for keyspace in self.db.iter_mut() {
@@ -377,8 +377,7 @@ impl Harness {
         self.finish_batches();
     }
 
-    /// Executes commands as parts of a transaction over several shards, with all keys locked, and
-    /// keeps what they would change; its name in each shard.
+    /// Prepares commands as a distributed transaction. Returns its id in each shard.
     pub fn prepare(&mut self, commands: &[&[&[u8]]]) -> Vec<TransactionId> {
         let (now, index) = (self.now, self.index);
         let mut trials = Vec::new();
@@ -413,7 +412,7 @@ impl Harness {
         here.map(|key| key.to_vec()).collect()
     }
 
-    /// Makes true, or drops, what was prepared in each shard.
+    /// Commits or aborts the prepared transaction in each shard.
     pub fn settle(&mut self, ids: &[TransactionId], committed: bool) {
         let (now, index) = (self.now, self.index);
         for (keyspace, id) in self.db.iter_mut().zip(ids) {
@@ -474,7 +473,7 @@ impl Harness {
         self.index += 1;
     }
 
-    /// The same for words separated by single spaces.
+    /// Executes a space-separated command and returns its reply, with `|` for CR LF.
     pub fn run(&mut self, line: &str) -> String {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         String::from_utf8_lossy(&self.run_args(&args)).replace("\r\n", "|")

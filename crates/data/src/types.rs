@@ -1,6 +1,6 @@
 //! The layout of each Redis type, shared by commands, log replay, loading and merging.
 //!
-//! How each type lies in its collection's elements (see [`crate::value::sorted`]; the order is bytewise):
+//! The elements of each type, in bytewise order (see [`crate::value::sorted`]):
 //!
 //! ```text
 //! hash     field                                → value

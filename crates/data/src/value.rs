@@ -7,10 +7,10 @@ pub mod sorted;
 use entry::Kind;
 use sorted::Sorted;
 
-/// How many keys are looked at together; more would push each other out of the cache.
+/// Lookups prefetched together; more would evict each other from the CPU cache.
 pub const WARM_MAX: usize = 64;
 
-/// A whole value apart from any key, to move it between keys and shards.
+/// A value detached from its key, to move it between keys and shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// A string and whether its encoding is `raw`.
@@ -19,9 +19,9 @@ pub enum Value {
     Coll {
         /// Its type.
         kind: Kind,
-        /// The family's encoding number.
+        /// The type-specific encoding number.
         encoding: u8,
-        /// What the family keeps beside the elements.
+        /// Type-specific data stored with the elements.
         aux: Vec<u8>,
         /// The elements.
         elements: Sorted,

@@ -3,14 +3,14 @@
 use crate::value::sorted::Sub;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The most places that are remembered.
-/// At the bound: a forgotten one costs a pass over the collection.
+/// Cached cursors of collection scans.
+/// At the bound: an evicted cursor costs a pass over the collection.
 const CURSORS_MAX: usize = 4096;
-/// The most bytes of elements that are remembered.
-/// At the bound: a forgotten one costs a pass over the collection.
+/// Bytes of element names in cached cursors.
+/// At the bound: an evicted cursor costs a pass over the collection.
 const CURSOR_BYTES_MAX: usize = 1 << 20;
 
-/// The places that cursors name, the latest of them: forgetting one costs a pass, not correctness.
+/// A cache of recent cursor positions. Eviction affects only speed.
 #[derive(Debug, Default)]
 pub(crate) struct Cursors {
     places: BTreeMap<u64, Sub>,

@@ -1,25 +1,23 @@
-//! How many bytes of effects a change is going to record, asked before it is made.
+//! Estimates the size of a command's effects before it changes anything.
 //!
-//! All effects of a turn are one frame of the journal, whose length is bounded, and what a command
-//! has changed it cannot take back. Most commands record about what their arguments hold, which
-//! the protocol bounds. Those that record what *keys* hold (a copy, a stored result, the removal of
-//! many elements) ask here first, and change nothing if it is too much.
+//! All effects of a turn form one journal frame of bounded length, and a command cannot roll back.
+//! Most commands log about as much as their arguments, which the protocol bounds. Those that log
+//! *stored* data (a copy, a stored result, a bulk removal) check here first.
 
 use crate::error::Error;
 use crate::settings::Settings;
 use crate::value::Value;
 use crate::value::entry::{Coll, Entry};
 
-/// What setting or removing an element records beside name and value, at most: the operation and
-/// two lengths.
+/// Maximum log overhead per element: the opcode and two lengths.
 const ELEMENT_BYTES: usize = 11;
 
-/// What is recorded of a key beside its elements or value, at most: operations, flags, an expiry,
-/// a generation, and what the family keeps beside the elements. The key is an argument.
+/// Maximum log overhead per key: opcodes, flags, expiry, generation and `aux`. The key name counts
+/// as an argument.
 const KEY_BYTES: usize = 128;
 
 impl Settings {
-    /// Refuses to record so many bytes for one command.
+    /// Fails if one command may not log this many bytes.
     pub(crate) fn check_logged(&self, bytes: usize) -> Result<(), Error> {
         if bytes <= self.command_bytes_max {
             return Ok(());
@@ -31,32 +29,32 @@ impl Settings {
         )))
     }
 
-    /// Refuses to remove these elements of `coll` in one command.
+    /// Fails if removing these elements of `coll` would log too much.
     pub(crate) fn check_removed<'a>(
         &self,
         coll: &Coll,
         names: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), Error> {
-        // In memory an element takes more than its removal records.
+        // An element is larger in memory than its removal is in the log.
         if coll.bytes() <= self.command_bytes_max {
             return Ok(());
         }
         self.check_logged(names.map(|name| element_bytes(name, b"")).sum())
     }
 
-    /// How many of so small records, an element each, one command may make.
+    /// Returns how many elements of this size one command may log.
     pub(crate) fn records_max(&self, bytes: usize) -> usize {
         self.command_bytes_max / (bytes + ELEMENT_BYTES)
     }
 }
 
-/// What setting an element records, at most.
+/// Upper bound on the bytes logged for setting an element.
 pub(crate) fn element_bytes(name: &[u8], value: &[u8]) -> usize {
     ELEMENT_BYTES + name.len() + value.len()
 }
 
 impl Entry {
-    /// What setting another key to the same value records, at most.
+    /// Upper bound on the bytes logged for copying this entry.
     pub(crate) fn logged_bytes(&self) -> usize {
         KEY_BYTES
             + match self.coll() {
@@ -67,7 +65,7 @@ impl Entry {
 }
 
 impl Value {
-    /// What setting a key to this value records, at most.
+    /// Upper bound on the bytes logged for storing this value.
     pub(crate) fn logged_bytes(&self) -> usize {
         KEY_BYTES
             + match self {
@@ -85,8 +83,7 @@ mod tests {
 
     const MEMBER_BYTES: usize = 40;
 
-    /// A harness with small collections that are too large to be recorded at once, each `big*`,
-    /// and others half as large.
+    /// Builds `big:*` values that are too large to log at once, and `half:*` values that fit.
     fn harness() -> Harness {
         let mut h = Harness::new(16);
         h.settings.command_bytes_max = 4096;

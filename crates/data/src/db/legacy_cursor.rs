@@ -1,12 +1,12 @@
-//! SCAN by the cursors of earlier releases, space after space.
+//! SCAN with the cursor format of earlier releases, one space at a time.
 //!
 //! ```text
 //! cursor u64 = 0 (1 bit) │ rank of the space by id (8) │ slot (14) │ high bits of the hash (41)
 //! ```
 //!
-//! When spaces come and go, ranks shift, and keys that change their space are passed over. So these
-//! cursors are given only where an older node may have to go on with them: in clusters that are being
-//! upgraded, and in those of fixed nodes, whose spaces stay as they are.
+//! Creating or dropping a space shifts the ranks, and keys that change space are skipped. So these
+//! cursors are issued only where an older node may have to resume them: during a rolling upgrade,
+//! and in static clusters, whose spaces never change.
 
 use crate::db::Db;
 use crate::db::scan::VisitKey;
@@ -22,7 +22,7 @@ const PLACE_BITS: u32 = 63 - LEFT_OUT_BITS;
 const _: () = assert!(GROUP_BITS >= LEFT_OUT_BITS, "a cursor can name each group");
 
 impl Db {
-    /// The shard in which a walk goes on that has come to `cursor`.
+    /// Returns the shard in which a scan resumes at `cursor`.
     pub fn shard_at(&self, cursor: u64) -> ShardId {
         let (spaces, rank, place) = self.ranked(cursor);
         self.map().stretch(spaces[rank.min(spaces.len() - 1)], place).0
@@ -36,7 +36,7 @@ impl Db {
         (spaces, rank, (cursor & ((1 << PLACE_BITS) - 1)) << LEFT_OUT_BITS)
     }
 
-    /// One step of such a walk in the only shard that is seen; as [`Db::scan`].
+    /// Like [`Db::scan`], with a legacy cursor and in the pinned shard.
     pub(crate) fn scan_ranked(
         &self,
         shard: ShardId,
@@ -48,12 +48,12 @@ impl Db {
         let Some(space) = spaces.get(rank) else { return Ok(0) };
         let (holder, end) = self.map().stretch(space, from);
         if holder != shard {
-            // Whoever asks has another map, and asks again.
+            // The caller has a different map and will retry.
             return Ok(cursor);
         }
         let keyspace = self.get(shard).expect("the only shard that is seen is here");
         keyspace.observe_all();
-        // While keys are handed over, a shard has some of other spaces.
+        // During a migration a shard also holds keys of other spaces.
         let is_own = space.has(shard);
         let (_, next) = keyspace.walk(from, count, &mut |name, kind| {
             if is_own || name.starts_with(&space.prefix) {

@@ -1,5 +1,4 @@
-//! Keys on their way from one shard to another: with everything that belongs to them, whole values
-//! or, of big ones, pieces.
+//! Encodes and applies the keys that migrate between shards. Big values travel in pieces.
 //!
 //! ```text
 //! items   ( key │ kind u8 │ … ) …
@@ -25,16 +24,16 @@ use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::limits::VALUE_BYTES_MAX;
 
-/// Keys that are looked at in one go.
+/// Keys scanned per step.
 const KEYS_MAX: usize = 512;
 
 /// The kind of an item that is a part of a value.
 const PART: u8 = 255;
 
-/// How much goes into one piece.
+/// Size limits of one piece.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// About so many bytes.
+    /// Approximate size in bytes.
     pub bytes: usize,
     /// Elements of one value that are loaded for it at once; see [`crate::Keyspace::want`].
     pub loads: usize,
@@ -74,11 +73,11 @@ impl Db {
         result
     }
 
-    /// Appends what is next of `part`, which is being copied out of `shard`, to `items`, until
-    /// these have about as much as `limits` say: what changed since it was copied, and more keys,
-    /// from the place `from` on, which moves. True if nothing is left, unless something changes
-    /// again. What takes long to load is wanted from then on, and stays for later pieces. The
-    /// shard's trail was begun before the first piece.
+    /// Appends the next piece of `part` from the source `shard` to `items`, up to about `limits`:
+    /// first keys that changed since they were copied, then further keys from the place `from`,
+    /// which advances. Values that are slow to load are requested in the background and left for
+    /// later pieces. Returns true if nothing is left for now. Change tracking must have started
+    /// before the first piece.
     pub fn migrate_piece(
         &mut self,
         shard: ShardId,
@@ -102,7 +101,7 @@ impl Db {
         let mut far = Vec::new();
         let Some(trail) = self.shard(shard).interest().trail() else { return Ok(false) };
         let mut later = std::mem::take(&mut trail.changed);
-        // However much changes, what was not copied yet gets its share.
+        // Reserve half of the piece for uncopied keys, so that writes cannot starve the copy.
         let is_copying = from.is_some() || trail.is_unfinished();
         let changes_max = if is_copying { bytes_max / 2 } else { bytes_max };
         while items.len() < changes_max
@@ -133,9 +132,8 @@ impl Db {
         Ok(is_all)
     }
 
-    /// Appends the keys of `part` that `shard` serves, from the place `from` on, to `items` until
-    /// these are full or a big value is begun: [`Db::migrate_more`] goes on with that. Returns the
-    /// place to go on from unless that was all.
+    /// Appends keys of `part` from the place `from` until `items` is full or a big value is
+    /// started, which [`Db::migrate_more`] continues. Returns the place to resume at, if any.
     fn migrate_some(
         &mut self,
         shard: ShardId,
@@ -154,7 +152,8 @@ impl Db {
                 names.push((place, name.to_vec()));
             }
         })?;
-        // Whole groups, in which a walk begins: what is deleted of a copied one is noted.
+        // A scan resumes only at a group boundary, so copy whole groups. Later deletions are
+        // tracked.
         for (nth, keys) in names.chunk_by(|a, b| group(a.0) == group(b.0)).enumerate() {
             let start = keys[0].0;
             let trail = self.shard(shard).interest().trail();
@@ -173,8 +172,8 @@ impl Db {
         Ok(next.filter(|next| *next < end))
     }
 
-    /// Appends a key of `shard` that was not copied yet, or has changed since. Of a big value that
-    /// is what changed behind its copy, until `items` have `bytes_max`: false if there is more.
+    /// Appends an uncopied or changed key. For a big value, appends the changes to its copied part,
+    /// up to `bytes_max`, and returns false if more remain.
     fn migrate_changed(
         &mut self,
         shard: ShardId,
@@ -201,7 +200,7 @@ impl Db {
         }
     }
 
-    /// Goes on with the big values that were begun, until `items` are full.
+    /// Continues unfinished big values until `items` is full.
     fn migrate_more(
         &mut self,
         shard: ShardId,
@@ -225,7 +224,7 @@ impl Db {
         Ok(())
     }
 
-    /// Has `f` look at a value for whoever copies the shard; none if there is none any more.
+    /// Calls `f` with the change tracker and the entry of `key`. Returns `None` if either is gone.
     fn big_value<T>(
         &mut self,
         shard: ShardId,
@@ -258,8 +257,8 @@ impl Db {
         Ok(())
     }
 
-    /// Puts what was carried into `shard`, in place of what it has of these keys; none if it makes
-    /// no sense.
+    /// Applies `items` to the target `shard`, replacing existing keys. Returns `None` if they are
+    /// malformed.
     pub fn take_in(&mut self, shard: ShardId, items: &[u8]) -> Result<Option<()>, Error> {
         let before = self.pin(Some(shard));
         let events = self.shard(shard).noted.len();
@@ -289,7 +288,7 @@ impl Db {
             if part.replaces {
                 self.set_string(key, b"", Expiry::Never, true)?;
             } else if !self.exists(key)? {
-                // It got its expiry before, and that has passed.
+                // An earlier piece set the expiry, which has passed.
                 return Ok(Some(()));
             }
             for (name, bytes) in &part.changes {
@@ -323,8 +322,8 @@ impl Db {
         Ok(Some(()))
     }
 
-    /// Deletes up to `limit` keys of `part` from `shard`, whoever they belong to, from the place
-    /// `from` on. Returns how many, and the place to go on from unless that was all.
+    /// Deletes up to `limit` keys of `part` from the place `from` on, regardless of ownership.
+    /// Returns their number and the place to resume at, if any.
     pub fn drop_some(
         &mut self,
         shard: ShardId,
@@ -356,13 +355,13 @@ impl Db {
 }
 
 impl Db {
-    /// Drops all keys of `shard`, whoever they belong to.
+    /// Drops all keys of `shard`, regardless of ownership.
     pub fn drop_all(&mut self, shard: ShardId) {
         self.shard(shard).clear();
     }
 }
 
-/// The keys of which `items` bring more: their values are needed where they go.
+/// Returns the keys that `items` continue. The target must load their values first.
 pub fn continued_keys(items: &[u8]) -> Vec<Vec<u8>> {
     let mut reader = Reader::new(items);
     let mut keys = Vec::new();
@@ -392,13 +391,13 @@ enum Item<'a> {
 
 /// A piece of a big value.
 struct ValuePart<'a> {
-    /// It is the first one.
+    /// This is the first piece.
     replaces: bool,
     kind: Kind,
     encoding: u8,
     expiry: Option<Millis>,
     aux: &'a [u8],
-    /// Elements with their values, or without if they are gone.
+    /// Elements and their values; `None` for a removal.
     changes: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
@@ -472,7 +471,7 @@ mod tests {
         h.now += prng.below(30);
     }
 
-    /// What counts of the keys that are there at `now`.
+    /// Dumps the keys that are live at `now`, without shard-local details.
     fn live(db: &mut Db, now: Millis) -> Vec<KeyDump> {
         let mut entries = dump(db.shard(0)).entries;
         entries.retain(|entry| entry.expiry.is_none_or(|at| at > now));

@@ -4,18 +4,18 @@ use crate::db::Db;
 use crate::keyspace::events::{Classes, Event, MISS, Stored};
 
 impl Db {
-    /// Which events are noted from now on.
+    /// Sets the event classes to record.
     pub fn want_events(&mut self, wanted: Classes) {
         self.wanted_events = wanted;
         self.iter_mut().for_each(|keyspace| keyspace.want_events(wanted));
     }
 
-    /// Which events are noted.
+    /// Returns the event classes that are recorded.
     pub fn wanted_events(&self) -> Classes {
         self.wanted_events
     }
 
-    /// Notes what a command has done to `key`.
+    /// Records a keyspace event for `key`.
     #[inline]
     pub fn notify(&mut self, class: Classes, name: &'static str, key: &[u8]) {
         if !self.wanted_events.is_empty() {
@@ -23,7 +23,7 @@ impl Db {
         }
     }
 
-    /// Notes what a command that writes has looked for to read it, if it `found` nothing.
+    /// Records `keymiss` if a write command did not find a key that it reads.
     #[inline]
     pub(crate) fn notify_read(&mut self, key: &[u8], found: bool) {
         if !found && !self.wanted_events.is_empty() && !self.reading {
@@ -31,7 +31,7 @@ impl Db {
         }
     }
 
-    /// It has ended.
+    /// Stops recording misses, and orders the recorded ones by their position in `args`.
     pub fn end_reading(&mut self, args: &[&[u8]]) {
         if !self.reading {
             return;
@@ -53,7 +53,7 @@ impl Db {
         self.iter_mut().for_each(|keyspace| keyspace.noted.reading = reading);
     }
 
-    /// The same for a command that may have left nothing of `key`, which is then deleted.
+    /// Records an event, followed by `del` if the command emptied `key`.
     #[inline]
     pub fn notify_taken(&mut self, class: Classes, name: &'static str, key: &[u8]) {
         if !self.wanted_events.is_empty() {
@@ -64,7 +64,7 @@ impl Db {
         }
     }
 
-    /// The same for one that has set when `key` expires: if that was in the past, it is gone.
+    /// Records `expire`, or `del` if the new expiry was in the past.
     #[inline]
     pub fn notify_expiry(&mut self, key: &[u8]) {
         if !self.wanted_events.is_empty() {
@@ -73,7 +73,7 @@ impl Db {
         }
     }
 
-    /// The same for one that has stored a result there, or has deleted `key` if there was none.
+    /// Records the event of a stored result, or `del` if an empty result deleted `key`.
     #[inline]
     pub fn notify_stored(
         &mut self,
@@ -89,7 +89,7 @@ impl Db {
         }
     }
 
-    /// What was noted of `key` so far came before whatever is noted of other keys from now on.
+    /// Orders the pending events of `key`'s shard before all later events.
     #[inline]
     pub(crate) fn place_events(&mut self, key: &[u8]) {
         if !self.wanted_events.is_empty() {
@@ -101,7 +101,7 @@ impl Db {
         }
     }
 
-    /// Deletes what `key` holds before it gets another value: it is not new then.
+    /// Deletes `key` before it is overwritten, suppressing the `new` event.
     pub(crate) fn replace(&mut self, key: &[u8]) -> Result<bool, crate::Error> {
         let existed = self.delete(key)?;
         if existed && self.wanted_events.has(Classes::NEW) {

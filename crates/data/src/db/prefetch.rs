@@ -1,8 +1,7 @@
-//! What the commands of a pipeline are going to read is brought into the processor's cache.
+//! Prefetches the data of pipelined commands into the CPU cache.
 //!
-//! A look-up follows pointers, and waits for memory at each. Done one after the other, the look-ups
-//! of a pipeline wait in turn; done side by side, a step of all before the next step of any, they
-//! wait together.
+//! A lookup chases pointers and stalls on each cache miss. Interleaving the lookups of a pipeline,
+//! one step at a time, overlaps the stalls.
 
 use crate::db::Db;
 use crate::place::database;
@@ -14,7 +13,7 @@ use crate::value::sorted::{self, Sorted, Sub};
 use smallvec::SmallVec;
 use std::hint::black_box;
 
-/// What commands look up.
+/// The lookups to prefetch.
 #[derive(Default)]
 pub struct LookUps<'a>(SmallVec<[LookUp<'a>; WARM_MAX]>);
 
@@ -26,10 +25,10 @@ struct LookUp<'a> {
 }
 
 impl<'a> LookUps<'a> {
-    /// Adds those of the command `args` of a client in `database`; its first argument is usually a key.
+    /// Adds the lookup of a command, assuming that its first argument is a key.
     pub fn add(&mut self, map: &SpaceMap, database: u8, args: &[&'a [u8]]) {
         let args = match args {
-            // A script's first key stands behind the script and the number of keys.
+            // A script's first key follows the script and the key count.
             [name, _, _, _, ..] if is_script(name) => &args[2..],
             _ => args,
         };
@@ -38,7 +37,7 @@ impl<'a> LookUps<'a> {
         self.push(map, database, key, ends);
     }
 
-    /// Adds that of a key.
+    /// Adds the lookup of a key.
     pub fn add_key(&mut self, map: &SpaceMap, database: u8, key: &'a [u8]) {
         self.push(map, database, key, None);
     }
@@ -52,12 +51,12 @@ impl<'a> LookUps<'a> {
         self.0.push(LookUp { key, place, args });
     }
 
-    /// How many they are.
+    /// Returns the number of lookups.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// True without any.
+    /// Whether there are no lookups.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -70,7 +69,7 @@ fn is_script(name: &[u8]) -> bool {
 }
 
 impl LookUp<'_> {
-    /// The element of `entry` that the command probably is about.
+    /// Guesses which element of `entry` the command accesses.
     fn element<'e>(&self, entry: &'e Entry) -> Option<(&'e Sorted, Sub)> {
         let (coll, [first, last]) = (entry.coll()?, self.args?);
         let name = match coll.kind() {

@@ -4,17 +4,14 @@
 //! cursor u64 = 0 (1 bit) │ 255 (8) │ slot (14) │ high bits of the hash (31) │ 0 (10)
 //! ```
 //!
-//! A cursor is a place hash without its low bits, in front of which the walk has returned every key
-//! of every space. All keys of one cursor (a *group*) come in the same call. A key has its place
-//! for ever, whichever space and shard it lies in. So one that exists during the whole walk is
-//! returned, however shards split memory and table, and wherever keys go meanwhile. The cursor says
-//! everything: any node can go on with it.
+//! A cursor is a place hash without its low bits; the scan has returned every key before it, in
+//! every space. All keys that share a cursor (a *group*) are returned in one call. A key's place
+//! never changes, so a key that exists throughout the scan is returned, even if it is unloaded or
+//! migrates. Cursors are stateless: any node can resume one.
 //!
-//! Clients keep cursors as they like: the highest bit is 0 for those that take them for signed
-//! numbers. The low ones are 0 for those that take them for 64-bit floats, as JavaScript does,
-//! which have 53 bits: whatever decimal digits such a client writes are rounded to the cursor. A
-//! number that is no such cursor, like those that earlier releases gave (`db/legacy_cursor.rs`), begins the
-//! walk anew.
+//! The top bit is 0 for clients that parse cursors as signed integers. The low bits are 0 for
+//! clients that use 64-bit floats, as JavaScript does: the digits they send round to the original
+//! cursor. Any other number, including a legacy cursor (`db/legacy_cursor.rs`), restarts the scan.
 
 use crate::db::Db;
 use crate::error::Error;
@@ -31,9 +28,9 @@ use std::ops::{ControlFlow, Range};
 
 /// Bits of a cursor that are 0.
 const CLEAR_BITS: u32 = 10;
-/// What every cursor has in its high bits: no earlier release gave one like that.
+/// The high bits that distinguish these cursors from legacy ones.
 const MARK: u64 = 0xff << 55;
-/// Keys that one step of a whole walk looks at: all of a segment, which is sorted at a time.
+/// Keys per step of a full scan: one segment, which is sorted as a whole.
 const STEP_KEYS: usize = SEGMENT_KEYS_MAX;
 /// How often RANDOMKEY draws before it looks for any live key.
 const DRAWS_MAX: usize = 16;
@@ -46,7 +43,7 @@ pub fn cursor_at(place: u64) -> u64 {
     if place < PLACES { MARK | group(place) << CLEAR_BITS } else { 0 }
 }
 
-/// Where a walk goes on with a cursor of [`cursor_at`]; none if it is no such cursor.
+/// Inverse of [`cursor_at`]. Returns `None` for any other number.
 pub fn place_at(cursor: u64) -> Option<u64> {
     let nearest = cursor as f64 as u64;
     (nearest & MARK == MARK && nearest < PLACES)
@@ -54,9 +51,9 @@ pub fn place_at(cursor: u64) -> Option<u64> {
 }
 
 impl Keyspace {
-    /// Hands the live keys from the group of `from` on to `visit`, looking at about `limit` keys,
-    /// at least 1, and at whole groups. Returns the number looked at, and a place in the group to
-    /// go on from unless none is left. Keys that are handed over are left out.
+    /// Visits live keys from the group of `from` on, examining whole groups and about `limit` keys
+    /// (at least 1). Skips keys hidden by a migration. Returns the number examined and the place to
+    /// resume at, if any.
     pub(crate) fn walk(
         &self,
         from: u64,
@@ -73,7 +70,7 @@ impl Keyspace {
         })
     }
 
-    /// The same with all keys that are here.
+    /// Like [`Keyspace::walk`], but includes keys hidden by a migration.
     pub(crate) fn walk_hidden(
         &self,
         from: u64,
@@ -92,7 +89,7 @@ impl Keyspace {
             }
             held_next = self.index.some_from(start, limit, GROUP_BITS, &mut held);
         }
-        // Below this group everything is known.
+        // Both memory and table have been read up to this group.
         let known = [stored_next, held_next].into_iter().flatten().min();
         let mut keys: Vec<(u64, &[u8], Option<Kind>)> = Vec::with_capacity(held.len());
         keys.extend(
@@ -135,7 +132,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// A live key at or behind a random place of `from..to`, else one before it.
+    /// Returns a live key at or after a random place in `from..to`, wrapping around.
     fn key_near(&self, from: u64, to: u64, prng: &mut Prng) -> Result<Option<Vec<u8>>, TableError> {
         let start = from + prng.below(to - from);
         let mut keys = Vec::new();
@@ -156,9 +153,8 @@ impl Db {
         self.seen(database).inspect(|k| k.observe_all()).map(Keyspace::keys).sum()
     }
 
-    /// One step of SCAN: hands live keys of a database from `cursor` on to `visit`, looking at about
-    /// `count` keys, or as many of each space. Returns the next cursor, 0 at the end. Every shard that is
-    /// seen must be here.
+    /// Runs one SCAN step from `cursor`, examining about `count` keys per space. Returns the next
+    /// cursor, or 0 at the end. All visible shards must be present.
     pub(crate) fn scan(
         &self,
         database: u8,
@@ -186,7 +182,7 @@ impl Db {
         Ok(cursor_at(from))
     }
 
-    /// The same as [`Keyspace::walk`] for shards that all have keys at these places.
+    /// Like [`Keyspace::walk`], for several shards that cover the same places.
     fn walk_side_by_side(
         &self,
         shards: &[ShardId],
@@ -201,7 +197,7 @@ impl Db {
             looked += some;
             end = next.map_or(end, |next| end.min(group_start(next)));
         }
-        // Behind that some shards have not looked yet.
+        // Some shards have not been scanned beyond `end`.
         for (name, kind) in found {
             if place_hash(self.map().seed(), &name) < end {
                 visit(&name, kind);
@@ -225,8 +221,8 @@ impl Db {
         Ok(())
     }
 
-    /// Hands the live keys of a slot in database 0 to `visit`, in order of shards and places, until it says that
-    /// it has enough.
+    /// Visits the live keys of a slot in database 0, in shard and place order, until `visit`
+    /// breaks.
     pub(crate) fn each_in_slot(
         &self,
         slot: u16,
@@ -486,7 +482,7 @@ mod tests {
             let cursor = cursor_at(place);
             assert!(i64::try_from(cursor).is_ok());
             assert_eq!(place_at(cursor), Some(group_start(place)));
-            // As JavaScript writes it: the fewest digits that tell it from others, and zeros.
+            // As JavaScript prints it: the shortest digits that round-trip, padded with zeros.
             let shown = format!("{:e}", cursor as f64);
             let (digits, exponent) = shown.split_once('e').expect("an exponent");
             let width = 1 + exponent.parse::<usize>().expect("a number");

@@ -19,8 +19,8 @@ use crate::value::entry::Entry;
 use quorate_base::{Index, Millis};
 
 impl Keyspace {
-    /// Does at the time `now` what a batch of a former copy did. Returns what is to be logged at `index`;
-    /// none if there is nothing to do.
+    /// Repeats a former replica's batch at the time `now`. Returns the payload to log at `index`,
+    /// or `None` if there is nothing to do.
     pub fn adopt_batch(
         &mut self,
         index: Index,
@@ -29,11 +29,12 @@ impl Keyspace {
     ) -> Result<Option<Vec<u8>>, ReplayError> {
         let old = Batch::parse(payload).map_err(ReplayError::Malformed)?;
         let eventual = self.eventual().expect(A_COPY);
-        // A copy sends its batches itself.
+        // A current member sends its own batches.
         if eventual.seen.has(old.dot) || eventual.roster.has(old.dot.copy) {
             return Ok(None);
         }
-        // Its author may have spoken, and have adopted what another primary has adopted since.
+        // The author may have been the primary, and adopted a batch that a later primary has
+        // adopted too.
         let is_done = old.operations().any(|operation| match operation {
             Operation::Adopted(first) => {
                 eventual.seen.has(first) || eventual.roster.has(first.copy)
@@ -105,7 +106,7 @@ impl Keyspace {
         then: Millis,
     ) -> Result<bool, TableError> {
         Ok(match *operation {
-            // The key may have been written anew since.
+            // The key may have been rewritten since.
             Operation::Delete { key, because_expired: true } => {
                 let place = place_hash(self.index.seed(), key);
                 self.load_head(place, key)?;

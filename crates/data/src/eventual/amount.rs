@@ -1,4 +1,4 @@
-//! What commands add to values: INCRBY, HINCRBYFLOAT, ZINCRBY, PFADD and their like.
+//! The increments of INCRBY, HINCRBYFLOAT, ZINCRBY, PFADD and similar commands.
 //!
 //! ```text
 //! amount  0 │ i64     1 │ text     2 │ f64 bits     3 │ bytes: ( register u16 │ count u8 ) …
@@ -23,13 +23,13 @@ thread_local! {
 /// An amount, in the arithmetic of the command that adds it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Amount {
-    /// To an integer.
+    /// An integer increment.
     Integer(i64),
-    /// To a decimal number, as text.
+    /// A decimal increment, as text.
     Decimal(Val),
-    /// To the score of a member.
+    /// A score increment.
     Score(f64),
-    /// To a HyperLogLog: registers, and what they are to have at least.
+    /// Lower bounds for HyperLogLog registers.
     Registers(hyperloglog::Raised),
     /// `ZADD GT`: raises a lower score to this one.
     AtLeast(f64),
@@ -75,7 +75,7 @@ impl Amount {
         })
     }
 
-    /// Whether it can be added to what a key of this type has.
+    /// Whether the amount applies to a key of this type.
     pub(super) fn fits(&self, kind: Kind) -> bool {
         match self {
             Self::Integer(_) | Self::Decimal(_) => kind != Kind::Zset,
@@ -84,7 +84,7 @@ impl Amount {
         }
     }
 
-    /// What it is added to where nothing was written.
+    /// Returns the starting value when nothing was assigned.
     pub(super) fn zero(&self) -> Val {
         match self {
             Self::Integer(_) | Self::Decimal(_) => Val::from_slice(b"0"),
@@ -94,8 +94,8 @@ impl Amount {
         }
     }
 
-    /// The sum of it and `value`. Integers wrap around, as that does not depend on their order. What is
-    /// no number, or would be none any more, stays.
+    /// Adds the amount to `value`. Integers wrap, which keeps addition order-independent. Returns
+    /// `value` unchanged if it or the sum is not a number.
     pub(super) fn add_to(&self, value: &[u8]) -> Val {
         #[cfg(test)]
         ADDITIONS.set(ADDITIONS.get() + 1);

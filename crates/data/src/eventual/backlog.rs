@@ -1,8 +1,8 @@
-//! The batches that some copy may lack, whoever made them, in the order of this copy's log. That is a
-//! causal order, so any copy can bring any other up to date.
+//! The batches, of any author, that some replica may lack, in local log order. That order is
+//! causal, so any replica can bring any other up to date.
 //!
-//! A batch stays until it is stable. Each flush moves those to the table that have come since the last one;
-//! memory then keeps some 60 bytes of each.
+//! A batch stays until it is stable. A flush moves new batches to the table, leaving about 60 bytes
+//! each in memory.
 
 use super::A_COPY;
 use super::batch::Batch;
@@ -18,19 +18,19 @@ use std::sync::Arc;
 
 type Payload = Arc<Vec<u8>>;
 
-/// See the module.
+/// The batches that are not yet stable.
 #[derive(Debug, Default)]
 pub struct Backlog {
     batches: VecDeque<Kept>,
-    /// What they have together.
+    /// Totals over `batches`.
     bytes: u64,
     changes: u64,
-    /// Those up to here are in the table, or on their way there; and the bytes of the others.
+    /// Batches up to this index are flushed or being flushed.
     stored: Index,
     unstored_bytes: usize,
-    /// Those that have gone and that the table still has.
+    /// Trimmed batches that are still in the table.
     removed: Vec<Index>,
-    /// All that have gone since the copy started.
+    /// All batches trimmed since the replica started.
     pub(super) trimmed: VersionVector,
 }
 
@@ -38,16 +38,16 @@ pub struct Backlog {
 struct Kept {
     index: Index,
     dot: Dot,
-    /// What its author's clock showed.
+    /// The author's wall-clock time.
     now: Millis,
-    /// Its operations on keys.
+    /// Number of operations on keys.
     changes: u32,
     bytes: u32,
     /// None once the table has it.
     payload: Option<Payload>,
 }
 
-/// What a copy lacks of a backlog.
+/// The part of a backlog that a replica lacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lack {
     /// Operations on keys.
@@ -63,7 +63,7 @@ pub struct Lack {
 pub struct Stretch {
     /// In causal order.
     pub batches: Vec<Arc<Vec<u8>>>,
-    /// Up to this index there are no others that were asked for.
+    /// The backlog was searched up to this index.
     pub upto: Index,
 }
 
@@ -73,12 +73,12 @@ impl Backlog {
         self.bytes
     }
 
-    /// The operations on keys in them.
+    /// Returns the number of operations on keys.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// What a copy lacks that has `seen`.
+    /// Returns what a replica with the version vector `seen` lacks.
     pub fn lack(&self, seen: &VersionVector) -> Lack {
         let mut lack = Lack::default();
         for kept in self.batches.iter().filter(|kept| kept.changes > 0 && !seen.has(kept.dot)) {
@@ -89,10 +89,10 @@ impl Backlog {
         lack
     }
 
-    /// Whether a copy that has `seen` has all changes that copy `me` has logged up to `index`.
+    /// Whether `seen` covers all changes that replica `me` has logged up to `index`.
     pub fn is_covered(&self, me: ReplicaId, index: Index, seen: &VersionVector) -> bool {
         let last = self.batches.range(..self.position_after(index)).rev();
-        // Who has a batch has all that its author had.
+        // A replica that has a batch also has its causal past.
         let mut decisive = last.filter(|kept| kept.dot.copy == me || kept.changes > 0);
         let first = decisive.find(|kept| kept.dot.copy == me || !seen.has(kept.dot));
         first.is_none_or(|kept| seen.has(kept.dot))
@@ -127,7 +127,7 @@ impl Backlog {
         self.batches.partition_point(|kept| kept.index <= index)
     }
 
-    /// Adds a batch with so many operations on keys, as others get it.
+    /// Adds a batch with `changes` operations on keys. `shared` is the payload for other replicas.
     pub(super) fn push(&mut self, index: Index, batch: &Batch<'_>, changes: u32, shared: Vec<u8>) {
         self.unstored_bytes += shared.len();
         let bytes = u32::try_from(shared.len()).expect("a batch is shorter than a frame");
@@ -161,7 +161,7 @@ impl Backlog {
         true
     }
 
-    /// What a flush writes of it.
+    /// Appends the backlog's changes to a flush.
     pub(super) fn flush(&mut self, clear: bool, table: &CheckedTable, ops: &mut Vec<TableOp>) {
         let removed = self.removed.drain(..).filter(|_| !clear);
         ops.extend(removed.map(|index| TableOp::Delete(key_of(index))));
@@ -170,7 +170,7 @@ impl Backlog {
             return;
         }
         for kept in self.batches.range(first..) {
-            // Whoever serves the shard hears of a table that cannot be read, and gives the copy up.
+            // The shard's owner learns of a read error from `take_damage` and discards the replica.
             if let Ok(payload) = kept.read(table) {
                 ops.push(TableOp::Put(key_of(kept.index), Arc::unwrap_or_clone(payload)));
             }
@@ -179,7 +179,7 @@ impl Backlog {
         self.unstored_bytes = 0;
     }
 
-    /// The table has what the last flush wrote.
+    /// Frees the payloads that the last flush wrote.
     pub(super) fn flushed(&mut self) {
         let stored = self.position_after(self.stored);
         let held = self.batches.range_mut(..stored).rev().map_while(|kept| kept.payload.take());
@@ -202,8 +202,8 @@ fn key_of(index: Index) -> Vec<u8> {
 }
 
 impl Keyspace {
-    /// The batches behind index `after`, and up to `upto`, that are `wanted`: as many as have `bytes_max`,
-    /// and one more. `wanted` is told the dot of each, and whether it changes keys.
+    /// Returns the batches in `(after, upto]` that `wanted` accepts, stopping once they reach
+    /// `bytes_max`. `wanted` receives each dot and whether the batch changes keys.
     pub fn backlog_between(
         &self,
         (after, upto): (Index, Index),
@@ -244,7 +244,7 @@ impl Keyspace {
         if is_sound { Ok(backlog) } else { Err(self.fail("a batch for other copies")) }
     }
 
-    /// A flush is complete.
+    /// Frees the batches and timestamps that a completed flush wrote.
     pub(crate) fn note_backlog_flushed(&mut self) {
         if let Some(eventual) = &mut self.eventual {
             eventual.backlog.flushed();

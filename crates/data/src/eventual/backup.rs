@@ -1,5 +1,5 @@
-//! A backup follows the log of one copy. What others had and that one lacked, as they do while they are cut
-//! off, is kept beside it, and merged when the backup is restored.
+//! A backup follows the log of one replica. Batches that only other replicas had, as during a
+//! partition, are archived separately and merged on restore.
 
 use super::batch::{Batch, Operation};
 use super::{Arrival, Dot, ReplicaId, VersionVector};
@@ -8,19 +8,19 @@ use crate::keyspace::effects::ReplayError;
 use quorate_base::{Index, Millis};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Batches of other copies, on their way into a shard that is restored.
+/// Batches of other replicas that wait to be merged into a restored shard.
 #[derive(Debug, Default)]
 pub struct Unshared {
-    /// What the restored log has.
+    /// The batches in the restored log.
     logged: VersionVector,
-    /// Of each copy what it had, in a causal order. Some are there twice.
+    /// Each replica's batches in causal order; may contain duplicates.
     waiting: BTreeMap<ReplicaId, VecDeque<(Dot, Vec<u8>)>>,
-    /// How many were left when those that are logged were last dropped.
+    /// The number of batches after the last pruning.
     left: usize,
 }
 
 impl VersionVector {
-    /// Has the batch in this log entry from now on, if it is one of a copy.
+    /// Adds the batch in a log entry, if it is an eventual batch.
     pub fn add_entry(&mut self, payload: &[u8]) {
         if let Some(dot) = Batch::dot_of(payload) {
             self.add(dot);
@@ -29,16 +29,16 @@ impl VersionVector {
 }
 
 impl Unshared {
-    /// An entry of the shard's own log was replayed.
+    /// Records a replayed entry of the shard's own log.
     pub fn note_logged(&mut self, payload: &[u8]) {
         self.logged.add_entry(payload);
     }
 
-    /// Copy `from` had these.
+    /// Adds batches archived from replica `from`.
     pub fn add(&mut self, from: ReplicaId, batches: Vec<Vec<u8>>) {
         let named = batches.into_iter().filter_map(|batch| Some((Batch::dot_of(&batch)?, batch)));
         self.waiting.entry(from).or_default().extend(named);
-        // Most were only on their way.
+        // Most were merely in flight and have reached the log since.
         if self.len() > 2 * self.left {
             self.waiting.values_mut().for_each(|it| it.retain(|(dot, _)| !self.logged.has(*dot)));
             self.left = self.len();
@@ -54,15 +54,15 @@ impl Unshared {
         self.len() == 0
     }
 
-    /// Merges the next batch that was made by the time `until`, as the entry at `index`. False if none is
-    /// left that can be.
+    /// Merges the next batch made no later than `until`, as the entry at `index`. Returns false if
+    /// no mergeable batch remains.
     pub fn merge_next(
         &mut self,
         keyspace: &mut Keyspace,
         index: Index,
         until: Millis,
     ) -> Result<bool, ReplayError> {
-        // What a retired copy had is written anew, on top of all else.
+        // Batches of retired replicas are adopted last.
         for is_member in [true, false] {
             for (from, batches) in &mut self.waiting {
                 let roster = keyspace.eventual().map(|eventual| &eventual.roster);
@@ -77,7 +77,7 @@ impl Unshared {
                         }
                         Some(Arrival::Known) => false,
                         Some(_) if !is_member => keyspace.adopt_alone(index, until, &payload)?,
-                        // A later answer of the same copy may begin earlier, and has it again.
+                        // A later reply from that replica may start earlier and repeat this batch.
                         _ => false,
                     };
                     if is_merged {
@@ -91,8 +91,9 @@ impl Unshared {
 }
 
 impl Keyspace {
-    /// Whether a batch can be merged; none if it does not belong to the moment `until`. So it is with those
-    /// that hand keys over or change the copies: the other shards and the cluster map know nothing of that.
+    /// Checks whether a batch can be merged. Returns `None` if it lies beyond the restore point: it
+    /// is newer than `until`, or changes ownership or membership in a way that the other shards and
+    /// the cluster map do not reflect.
     fn arrival_by(&self, payload: &[u8], until: Millis) -> Result<Option<Arrival>, ReplayError> {
         let batch = Batch::parse(payload).map_err(ReplayError::Malformed)?;
         let Some(eventual) = self.eventual() else { return Ok(None) };
@@ -105,7 +106,8 @@ impl Keyspace {
         Ok(belongs.then(|| eventual.arrival(&batch)))
     }
 
-    /// Adopts a batch in the name of the first copy, which makes no others any more.
+    /// Adopts a batch under the id of the first replica, which writes no further batches of its
+    /// own.
     fn adopt_alone(
         &mut self,
         index: Index,

@@ -1,14 +1,14 @@
-//! Reading a batch as other copies do: what was done, and what its author had seen.
+//! Decodes a batch: its operations and their causal context.
 //!
 //! ```text
 //! format u8 │ time u64, ms │ dot │ depth varint │ epoch varint │ context │ operations …
-//! dot      copy varint │ hybrid time u64
-//! context  count varint │ count × dot           the last batch that the author had of each copy
+//! dot      replica varint │ hybrid time u64
+//! context  count varint │ count × dot           the author's version vector
 //! ```
 //!
-//! The operations are those of [`effects`](crate::keyspace::effects), with these differences: what precedes a
-//! SET or PUT may say what it is meant to be, the change of a part of a string is a SET of the whole,
-//! and a RENAME is a DELETE and the whole value under the other name.
+//! The operations are those of [`effects`](crate::keyspace::effects), except that a prefix may give
+//! the intent of a SET or PUT, a partial string update is a full SET, and a RENAME is a DELETE plus
+//! the whole value under the new name.
 
 use super::amount::Amount;
 use super::conflicts::Conflict;
@@ -40,25 +40,24 @@ impl Format {
     }
 }
 
-/// Greater depths are refused, so that there is always a next one.
+/// Greater depths are rejected, so that the next one cannot overflow.
 const DEPTH_MAX: u64 = 1 << 63;
 
-/// What a batch says of itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
     pub(super) format: Format,
     pub(super) dot: Dot,
     /// The time that its commands saw.
     pub(super) now: Millis,
-    /// More than that of all batches that its author had applied: a Lamport clock. Dots would not do
-    /// for that, as they do not follow a clock that is far ahead.
+    /// A Lamport clock. Dots cannot serve as one, because they do not follow a clock that is far
+    /// ahead.
     pub(super) depth: u64,
-    /// Of the copies that its author knew of.
+    /// The author's membership epoch.
     pub(super) epoch: u64,
 }
 
 impl Header {
-    /// Appends what a batch begins with whose author has applied `context`.
+    /// Appends the header, followed by the author's version vector.
     pub(super) fn encode(self, context: &VersionVector, out: &mut Vec<u8>) {
         out.push(self.format as u8);
         out.extend_from_slice(&self.now.to_le_bytes());
@@ -69,11 +68,11 @@ impl Header {
     }
 }
 
-/// One log entry of a copy, and what it sends to the others.
+/// A log entry of an eventual replica, which is also the unit of replication.
 #[derive(Clone, Debug)]
 pub(super) struct Batch<'a> {
     header: Header,
-    /// What its author had applied.
+    /// The author's version vector before this batch.
     context: VersionVector,
     /// The batch in which its writes were first made: itself, unless it is an adoption.
     pub(super) origin: Dot,
@@ -89,7 +88,7 @@ impl std::ops::Deref for Batch<'_> {
 }
 
 impl<'a> Batch<'a> {
-    /// Reads a batch that a copy made; else the offset at which it stops making sense.
+    /// Decodes and validates a batch. The error is the offset at which it is malformed.
     pub(super) fn parse(payload: &'a [u8]) -> Result<Self, usize> {
         let mut reader = Reader::new(payload);
         let at = |reader: &Reader<'_>| payload.len() - reader.rest().len();
@@ -100,12 +99,12 @@ impl<'a> Batch<'a> {
         Ok(batch)
     }
 
-    /// The same for one that this copy has made, or has read before.
+    /// Decodes a batch that is local or was validated before.
     pub(super) fn own(payload: &'a [u8]) -> Self {
         Self::read(&mut Reader::new(payload)).expect("a batch begins with its header")
     }
 
-    /// The name of the batch in a log entry, if that is one of a copy.
+    /// Returns the dot of a log entry, if it is an eventual batch.
     pub(super) fn dot_of(payload: &'a [u8]) -> Option<Dot> {
         Self::read(&mut Reader::new(payload)).map(|batch| batch.dot)
     }
@@ -120,7 +119,7 @@ impl<'a> Batch<'a> {
         while format == Format::V3 && ahead.u8() == Some(op::ADOPTED) {
             origin = Dot::decode(&mut ahead)?;
         }
-        // An author has all of its own.
+        // A dot must follow its author's earlier dots.
         (context.time_of(dot.copy) < dot.time).then(|| Self {
             header,
             context,
@@ -129,12 +128,11 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// What its author had applied before.
     pub(super) fn context(&self) -> &VersionVector {
         &self.context
     }
 
-    /// Whether its author had seen what has this dot: operations see those before them in the batch.
+    /// Whether the author had seen `dot`. An operation also sees the earlier ones of its batch.
     #[inline]
     pub(super) fn saw(&self, dot: Dot) -> bool {
         dot == self.dot || self.context.has(dot)
@@ -160,8 +158,8 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// The same batch with the operations that `keeps` says so of, and without what only its author
-    /// needs of HyperLogLogs: their whole strings.
+    /// Re-encodes the operations that `keeps` accepts, without the full HyperLogLog strings, which
+    /// only the author needs.
     pub(super) fn rewritten(&self, mut keeps: impl FnMut(&Operation<'a>) -> bool) -> Vec<u8> {
         let mut out = Vec::new();
         self.header.encode(&self.context, &mut out);
@@ -184,26 +182,26 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// What a command did to a key, as another copy has to know it.
+/// An operation in the form that replicas merge.
 #[derive(Debug)]
 pub(super) enum Operation<'a> {
-    /// It has this string.
+    /// Sets a string.
     Set {
         key: &'a [u8],
         value: &'a [u8],
         sum: Option<Sum<'a>>,
         expiry: Option<Millis>,
-        /// Its expiry is left as it is.
+        /// The TTL is unchanged.
         keeps_expiry: bool,
         /// There was no key.
         created: bool,
         raw: bool,
     },
-    /// It expires then, or never.
+    /// Sets or clears the expiry.
     Expire { key: &'a [u8], at: Option<Millis> },
-    /// It is gone.
+    /// Deletes the key.
     Delete { key: &'a [u8], because_expired: bool },
-    /// Its elements changed.
+    /// Changes elements of a collection.
     Open {
         key: &'a [u8],
         kind: Kind,
@@ -213,27 +211,26 @@ pub(super) enum Operation<'a> {
         expiry: Option<Millis>,
         /// There was no key.
         created: bool,
-        /// The key went with its last element.
+        /// Removing the last element deleted the key.
         emptied: bool,
     },
-    /// Every key is gone.
+    /// Deletes every key.
     Clear,
-    /// These are the copies from this epoch on.
+    /// Announces the membership of an epoch.
     Roster { epoch: u64, copies: Vec<ReplicaId>, retired: Vec<ReplicaId> },
-    /// Every copy is to make a statement.
+    /// Asks every replica for a statement.
     Ask,
-    /// The operations that follow are those of this batch of a former copy.
+    /// The following operations are adopted from this batch of a former replica.
     Adopted(Dot),
     /// A value lost in that adoption.
     Conflict(Box<Conflict>),
-    /// How handovers stand, as an effect: the primary says that for all.
+    /// The migration state as an encoded effect, written by the primary.
     Ownership(&'a [u8]),
-    /// It is about the log of its author only.
+    /// An effect that applies only at its author.
     Local(&'a [u8]),
 }
 
 impl<'a> Operation<'a> {
-    /// The key that it is about.
     pub(super) fn key(&self) -> Option<&'a [u8]> {
         match self {
             Self::Set { key, .. }
@@ -275,7 +272,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether what was said before of how long the key is there does not count any more.
+    /// Whether the operation discards the TTLs that it has seen.
     pub(super) fn ends_lifetime(&self) -> bool {
         match *self {
             Self::Set { ref sum, keeps_expiry, created, .. } => {
@@ -288,18 +285,17 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// A value is a sum.
+/// Marks a written value as the result of an increment.
 #[derive(Clone, Debug)]
 pub(super) struct Sum<'a> {
-    /// What was added.
     pub(super) by: Amount,
-    /// What its author had before, if there was any: of use to nobody else.
+    /// The previous value, if any. Only the author uses it.
     before: &'a [u8],
 }
 
 impl Sum<'_> {
     pub(super) fn before(&self) -> Option<Val> {
-        // No number is written without a digit.
+        // A number is never empty.
         (!self.before.is_empty()).then(|| Val::from_slice(self.before))
     }
 }
@@ -320,16 +316,16 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The changes of a collection's elements, in their order, up to what is none.
+/// Iterates over the element changes of one OPEN operation.
 #[derive(Clone, Debug)]
 pub(super) struct Changes<'a> {
     reader: Reader<'a>,
-    /// What the next PUT is.
+    /// The increment that belongs to the next PUT.
     sum: Option<Sum<'a>>,
 }
 
 impl<'a> Changes<'a> {
-    /// Those that are merged in a collection of this type: the rest follows from them.
+    /// Returns the changes to merge, skipping derived elements.
     pub(super) fn merged(&self, kind: Kind) -> impl Iterator<Item = Change<'a>> + use<'a> {
         self.clone().filter(move |change| !is_derived(kind, change.sub()))
     }
@@ -347,7 +343,7 @@ impl<'a> Iterator for Changes<'a> {
                 Change::Put { sub, val, sum: sum.or(self.sum.take()) }
             }
             op::REMOVE => {
-                // A member of a sorted set leaves its place in the order first.
+                // A sorted set removes the member's old order element before the PUT.
                 self.sum = sum.or(self.sum.take());
                 Change::Remove { sub: reader.bytes()? }
             }
@@ -358,7 +354,7 @@ impl<'a> Iterator for Changes<'a> {
     }
 }
 
-/// Whether what follows is a sum; `None` if that makes no sense.
+/// Reads an optional ADDED prefix. Returns `None` if it is malformed.
 fn read_sum<'a>(reader: &mut Reader<'a>) -> Option<Option<Sum<'a>>> {
     if reader.rest().first() != Some(&op::ADDED) {
         return Some(None);
@@ -458,7 +454,7 @@ fn read_collection<'a>(reader: &mut Reader<'a>, expiry: Option<Millis>) -> Optio
     Some(Operation::Open { key, kind, changes, encoding, expiry, created, emptied })
 }
 
-/// Which generation of elements the author buried says nothing to others.
+/// Skips the dead generation, which is local to the author.
 fn pass_dead(reader: &mut Reader<'_>, flags: u8) -> Option<()> {
     if has_flag(flags, op::FLAG_DEAD) {
         reader.varint()?;

@@ -1,7 +1,8 @@
-//! What is remembered of one value: a string, or an element of a collection.
+//! The CRDT state of one value: a string, or an element of a collection.
 //!
-//! It is a register with increments. Writes that did not know of each other stay side by side, and the
-//! one with the greatest dot shows; what was added shows with it, whether it was added before or after.
+//! A cell is a multi-value register with increments. Concurrent writes are all kept, and the one
+//! with the greatest dot is visible. Surviving increments are added to it, whether they are earlier
+//! or later.
 //!
 //! Floating-point sums depend on the order of their terms, so all replicas add in one order. Adding
 //! everything again for each increment that arrives late would take quadratic time. A long list takes
@@ -27,27 +28,26 @@ use smallvec::SmallVec;
 /// At the bound: they are sorted in the background.
 const REORDER_INCREMENTS_MAX: usize = 32;
 
-/// What must be known of a value until every copy has seen its changes.
+/// The state of a value, kept until its changes are stable.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) enum Cell {
-    /// Nothing: whatever the keyspace has, or that it has nothing.
+    /// No state: the keyspace alone holds the value, if any.
     #[default]
     Plain,
-    /// The keyspace has what was written with this dot.
+    /// A single write with this dot, whose value is in the keyspace.
     Shown(Dot),
-    /// It is here, whatever the keyspace has.
+    /// The cell holds the values itself.
     Held(Box<Held>),
 }
 
-/// A value that several operations made.
+/// The surviving writes and increments of a value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Held {
     /// In order of their timestamps. Without any, increments begin at 0.
     writes: SmallVec<[Write; 1]>,
-    /// In an order that is the same everywhere and follows cause and effect: sums of decimal numbers
-    /// depend on it.
+    /// In a causal order that all replicas share, because floating-point sums depend on it.
     increments: SmallVec<[Increment; 1]>,
-    /// There may be others than integers among them.
+    /// Some increments may not be integers.
     has_decimals: bool,
     /// Some increments are not in that order yet.
     is_unordered: bool,
@@ -75,7 +75,7 @@ impl Write {
 
 #[derive(Clone, Debug, PartialEq)]
 struct Increment {
-    /// Of its batch.
+    /// The depth of the increment's batch.
     depth: u64,
     dot: Dot,
     by: Amount,
@@ -124,18 +124,18 @@ impl Held {
     }
 }
 
-/// What is to be seen of a value after a change.
+/// How to compute the visible value after a change.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shows<'a> {
-    /// What was written now.
+    /// The value just written.
     Written,
-    /// What was to be seen before, if that is an integer, and this.
+    /// The previous integer plus this amount.
     More(i64),
-    /// What was to be seen before, if that is a HyperLogLog, with these registers raised.
+    /// The previous HyperLogLog with these registers raised.
     Raised(&'a Raised),
     /// The previous value with one more increment at the end.
     Appended(&'a Amount),
-    /// What the cell says.
+    /// Recompute it from the cell.
     Other,
 }
 
@@ -144,7 +144,7 @@ impl Cell {
         matches!(self, Self::Plain)
     }
 
-    /// Forgets what an operation replaces: that is what its author had seen.
+    /// Drops the writes and increments that an operation's author had seen.
     pub(super) fn forget(&mut self, saw: impl Fn(Dot) -> bool) {
         match self {
             Self::Plain => {}
@@ -164,7 +164,7 @@ impl Cell {
         }
     }
 
-    /// Takes over what the keyspace has, which is about to show something else.
+    /// Copies the value out of the keyspace before it is overwritten there.
     pub(super) fn hold(&mut self, shown: impl FnOnce() -> Option<Val>) {
         if let Self::Shown(dot) = *self {
             let value = shown().expect("the keyspace has what is shown");
@@ -172,8 +172,8 @@ impl Cell {
         }
     }
 
-    /// Notes what was put here: a value, or with `sum` something that was added. `shown` tells what the
-    /// keyspace had before.
+    /// Applies a write, or an increment if `sum` is set. `shown` returns the previously visible
+    /// value.
     pub(super) fn put<'a>(
         &mut self,
         batch: &Batch<'_>,
@@ -236,7 +236,7 @@ impl Cell {
         };
         let last = at.checked_sub(1).map(|last| &mut held.increments[last]);
         match (last, by) {
-            // Many commands of one batch take no more than one.
+            // Coalesce the integer increments of one batch.
             (Some(Increment { dot: same, by: Amount::Integer(sum), .. }), Amount::Integer(by))
                 if *same == dot =>
             {
@@ -253,8 +253,8 @@ impl Cell {
         }
     }
 
-    /// What is to be seen after a change, unless it is what was written. `shown` tells what was to be
-    /// seen before.
+    /// Returns the new visible value, or `None` if it is the written one. `shown` returns the
+    /// previous value.
     pub(super) fn seen(
         &self,
         shows: Shows<'_>,
@@ -277,8 +277,8 @@ impl Cell {
         }
     }
 
-    /// Once the write with this dot was noted: the value that has lost by that, if that is another one
-    /// than shows, with its dot and that of the winner.
+    /// Returns the value that lost in a conflict involving `written`, with the dots of loser and
+    /// winner. Equal values are not a conflict.
     pub(super) fn loser(&self, written: Dot) -> Option<(&[u8], [Dot; 2])> {
         let Self::Held(held) = self else { return None };
         let (winner, others) = held.writes.split_last()?;
@@ -287,7 +287,7 @@ impl Cell {
         (loser.value != winner.value).then_some((&loser.value[..], dots))
     }
 
-    /// What is held, with all that was added; `None` where the keyspace has it.
+    /// Returns the winning write plus all increments, or `None` if only the keyspace has the value.
     pub(super) fn value(&self) -> Option<Val> {
         let Self::Held(held) = self else { return None };
         let written = held.writes.last().map(|write| write.value.clone());
@@ -303,7 +303,7 @@ impl Cell {
         shown.into_iter().chain(held.into_iter().flat_map(|held| held.dots()))
     }
 
-    /// Forgets what no operation to come can tell apart. The keyspace shows this cell.
+    /// Compacts stable writes and increments. The keyspace must hold this cell's value.
     pub(super) fn settle(&mut self, stable: &VersionVector) {
         let held = match self {
             Self::Plain => return,
@@ -316,7 +316,7 @@ impl Cell {
             Self::Held(held) if held.is_unordered => return,
             Self::Held(held) => held,
         };
-        // Whoever replaces the last write has seen the stable ones, and replaces them, too.
+        // An operation that replaces the winner has seen the stable writes and replaces them too.
         let last = held.writes.last().map(|write| write.dot);
         held.writes.retain(|write| Some(write.dot) == last || !stable.has(write.dot));
         if held.writes.iter().any(|write| !stable.has(write.dot)) {
@@ -327,7 +327,7 @@ impl Cell {
             }
             return;
         }
-        // What is added from now on comes after these: sums begin the same everywhere.
+        // Future increments sort after the stable prefix, so all replicas fold it alike.
         let count = held.increments.iter().take_while(|it| stable.has(it.dot)).count();
         if count == held.increments.len() {
             *self = Self::Plain;

@@ -1,5 +1,5 @@
-//! Values that were written and do not show, because another copy wrote to the same place without knowing
-//! of them. Each copy notes what it sees lose, when it merges.
+//! Values that lost a last-writer-wins conflict. Each replica records the conflicts that it
+//! observes while merging.
 //!
 //! ```text
 //! record     count of all │ conflict …
@@ -13,46 +13,45 @@ use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_resp::reply::format_double;
 use std::collections::VecDeque;
 
-/// Conflicts that a copy of a shard remembers.
-/// At the bound: the oldest is forgotten.
+/// Conflicts recorded per replica.
+/// At the bound: the oldest is dropped.
 const CONFLICTS_MAX: usize = 256;
 
-/// Bytes that are remembered of the key, the field and the value of a conflict.
-/// At the bound: the rest is cut off.
+/// Bytes recorded of a conflict's key, field and value.
+/// At the bound: they are truncated.
 const CONFLICT_BYTES_MAX: usize = 1 << 10;
 
-/// Among so many of the last conflicts the same one is looked for: a key that is written again and again
-/// takes one place.
+/// Number of recent conflicts searched for a repeat, so that a hot key takes one entry.
 const RECENT: usize = 32;
 
-/// A value that has lost.
+/// A value that lost to a concurrent write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// Of which key.
+    /// The key.
     pub key: Vec<u8>,
-    /// The type that it belongs to.
+    /// The type of the losing value.
     pub kind: Kind,
     /// The field or member; empty for other values.
     pub field: Vec<u8>,
     /// The value, as clients would see it; empty where a whole collection or a removal has lost.
     pub value: Vec<u8>,
-    /// Who wrote it, and when; time 0 where that is not known any more.
+    /// The losing write; time 0 if it is no longer known.
     pub loser: Dot,
-    /// The same of what has replaced it.
+    /// The winning write.
     pub winner: Dot,
 }
 
-/// See the module.
+/// A replica's most recent conflicts.
 #[derive(Debug, Default)]
 pub struct Conflicts {
     last: VecDeque<Conflict>,
     count: u64,
-    /// The table has others.
+    /// Changed since the last flush.
     changed: bool,
 }
 
 impl Conflict {
-    /// The value of a key, or of its element `sub`, has lost.
+    /// Describes the losing value of a key or of its element `sub`.
     pub(super) fn new(
         key: &[u8],
         kind: Kind,
@@ -65,7 +64,7 @@ impl Conflict {
             Kind::Zset if !sub.is_empty() => {
                 (cut(&sub[1..]), format_double(score_of(value)).into())
             }
-            // Positions say nothing to clients.
+            // List positions are internal.
             Kind::List => (Vec::new(), cut(value)),
             _ => (cut(sub), cut(value)),
         };
@@ -93,7 +92,7 @@ impl Conflict {
         })
     }
 
-    /// Whether one of the two copies has only written once more.
+    /// Whether this repeats `earlier`, with one side having written again.
     fn goes_on(&self, earlier: &Self) -> bool {
         let is_same_write = self.loser == earlier.loser || self.winner == earlier.winner;
         is_same_write
@@ -103,12 +102,12 @@ impl Conflict {
 }
 
 impl Conflicts {
-    /// The last ones, the newest first.
+    /// Returns the recent conflicts, newest first.
     pub fn last(&self) -> impl Iterator<Item = &Conflict> {
         self.last.iter().rev()
     }
 
-    /// How many there ever were.
+    /// Returns the total number of conflicts.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -127,7 +126,7 @@ impl Conflicts {
         self.count += 1;
     }
 
-    /// What the table is to have, if it has something else or is about to be dropped.
+    /// Returns the table record if it has changed or the table is being cleared.
     pub(super) fn record(&mut self, clear: bool) -> Option<Vec<u8>> {
         if !(std::mem::take(&mut self.changed) || clear && self.count > 0) {
             return None;

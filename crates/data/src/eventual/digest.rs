@@ -1,11 +1,11 @@
-//! Whether two copies hold the same, found out while both are written to.
+//! Detects divergence between two replicas while both accept writes.
 //!
-//! One copy tells a hash of each key in a range of places, and what it had applied then. Another one that has
-//! applied as much has the same keys with the same values, but for those that the batches change which it has
-//! besides. These batches are in its backlog, since the first copy lacked them.
+//! One replica sends its version vector and a hash of each key in a range of places. A replica that
+//! covers that vector must have the same keys and values, except where its additional batches
+//! changed them. Those batches are in its backlog, since the sender lacked them.
 //!
-//! A hash has type, expiry and value, and nothing that depends on how a value came about. Of a big collection
-//! it has the length and some elements, other ones in each round.
+//! A hash covers type, expiry and value, and nothing that depends on history. For a big collection
+//! it covers the length and a window of elements that moves each round.
 //!
 //! ```text
 //! digests   context │ round │ from │ until │ ( place u64 │ hash u64 ) …
@@ -24,40 +24,40 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::hash::hash64;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Elements of one collection that count in a hash.
-/// At the bound: the next round has the next ones.
+/// Elements of one collection in a digest.
+/// At the bound: the next round covers the next ones.
 const DIGEST_ELEMENTS_MAX: usize = 512;
 
-/// Bytes of batches that one copy may have more than the other for a comparison.
-/// At the bound: these keys are compared in the next round.
+/// Bytes of batches by which a replica may be ahead in a digest comparison.
+/// At the bound: the keys are compared in the next round.
 const APART_BYTES_MAX: usize = 1 << 20;
 
 /// In place of the hash of a value that would take long to load, or whose increments are unordered.
 const UNKNOWN: u64 = 0;
 
-/// What a copy had in a range of places.
+/// Hashes of a replica's keys in a range of places.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Digests {
-    /// What it had applied.
+    /// The sender's version vector.
     context: VersionVector,
-    /// How often it has gone through all keys before.
+    /// The number of completed passes over all keys.
     round: u64,
     from: u64,
-    /// The place behind the range.
+    /// The exclusive end of the range.
     pub until: u64,
     hashes: BTreeMap<u64, u64>,
 }
 
-/// What a copy makes of the digests of another one.
+/// The result of checking another replica's digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
-    /// It has to apply more first.
+    /// This replica must catch up first.
     Later,
-    /// It has applied too much since.
+    /// This replica is too far ahead.
     Missed,
-    /// It holds the same.
+    /// The replicas agree.
     Same,
-    /// It does not.
+    /// The replicas have diverged.
     Different,
 }
 
@@ -67,7 +67,7 @@ impl Digests {
         self.until == PLACES
     }
 
-    /// Appends them as bytes.
+    /// Appends the encoded digests.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.context.encode(out);
         [self.round, self.from, self.until].into_iter().for_each(|number| put_varint(out, number));
@@ -90,7 +90,7 @@ impl Digests {
 }
 
 impl Keyspace {
-    /// The digests of about `limit` keys from the place `from` on. Nothing is recorded at the moment.
+    /// Hashes about `limit` keys from the place `from`. The current batch must be empty.
     pub fn digests(&mut self, round: u64, from: u64, limit: usize) -> Result<Digests, TableError> {
         let mut keys = Vec::new();
         let keeps = self.keep_expired(true);
@@ -111,7 +111,7 @@ impl Keyspace {
         Ok(Digests { context, round, from, until, hashes })
     }
 
-    /// Compares what is here with what another copy had. Nothing is recorded at the moment.
+    /// Compares the local keys with another replica's digests. The current batch must be empty.
     pub fn compare(&mut self, other: &Digests) -> Result<Comparison, TableError> {
         if !self.eventual().expect(A_COPY).seen.covers(&other.context) {
             return Ok(Comparison::Later);
@@ -119,7 +119,7 @@ impl Keyspace {
         let Some(changed) = self.changed_since(&other.context)? else {
             return Ok(Comparison::Missed);
         };
-        // With more keys than these, one of them is missing there.
+        // Any further key would be one that the other replica lacks.
         let own = self.digests(other.round, other.from, other.hashes.len() + changed.len() + 1)?;
         let places = own.hashes.keys().chain(other.hashes.keys());
         let both = places.filter(|place| **place < own.until.min(other.until));
@@ -130,8 +130,8 @@ impl Keyspace {
         Ok(if differs { Comparison::Different } else { Comparison::Same })
     }
 
-    /// The places of the keys that batches have changed which `context` lacks; none if that is not known, or
-    /// much.
+    /// Returns the places changed by batches that `context` lacks, or `None` if they are unknown or
+    /// too many.
     fn changed_since(&self, context: &VersionVector) -> Result<Option<BTreeSet<u64>>, TableError> {
         if !context.covers(&self.eventual().expect(A_COPY).backlog.trimmed) {
             return Ok(None);

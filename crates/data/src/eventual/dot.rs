@@ -1,47 +1,46 @@
-//! Names of batches, and what a copy has applied of them.
+//! Dots (batch ids) and version vectors.
 
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
 use smallvec::SmallVec;
 
-/// The number of a copy of a shard. It is never given to another one.
+/// Identifies a replica of a shard. Never reused.
 pub type ReplicaId = u16;
 
-/// The greatest number of a copy: positions in lists have room for one more.
+/// The greatest replica id. List positions encode the id plus one.
 pub const REPLICA_ID_MAX: ReplicaId = u16::MAX - 1;
 
-/// Later times are refused, so that there is always a next one.
+/// Later times are rejected, so that the next one cannot overflow.
 const TIME_MAX: u64 = 1 << 63;
 
 /// The bits of a hybrid time that count what happened within a millisecond.
 const COUNT_BITS: u32 = 16;
 
-/// How far the clock of another copy may be ahead.
-/// At the bound: this copy's dots do not follow it, and the node warns of it.
+/// Lead of another replica's clock.
+/// At the bound: local timestamps do not follow it, and the node warns.
 pub const CLOCK_AHEAD_MS_MAX: Millis = 10_000;
 
-/// The name of a batch. Their order is the same everywhere, and decides between batches that do not
-/// know of each other.
+/// The unique id of a batch. The total order of dots resolves conflicts between concurrent batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dot {
     /// A hybrid logical clock (Kulkarni et al., 2014): 48 bits of milliseconds, 16 bits of count.
     pub time: u64,
-    /// Where it was made.
+    /// The author.
     pub copy: ReplicaId,
 }
 
 impl Dot {
-    /// In place of all dots that every copy has seen.
+    /// Stands for any stable dot.
     pub(super) const STABLE: Self = Self { time: 0, copy: 0 };
 
-    /// The next dot of a copy whose clock shows `now` and that has applied `seen`.
+    /// Returns the next dot of a replica, given its wall clock and version vector.
     pub(super) fn next(copy: ReplicaId, now: Millis, seen: &VersionVector) -> Self {
         let counts = |last: &&Self| last.copy == copy || last.ms() <= now + CLOCK_AHEAD_MS_MAX;
         let last = seen.0.iter().filter(counts).map(|last| last.time).max().unwrap_or(0);
         Self { time: (now << COUNT_BITS).max(last + 1), copy }
     }
 
-    /// About when it was made, in milliseconds since 1970.
+    /// Returns the approximate creation time in Unix milliseconds.
     pub fn ms(self) -> Millis {
         self.time >> COUNT_BITS
     }
@@ -59,33 +58,33 @@ impl Dot {
     }
 }
 
-/// What a copy has applied: of each copy, all batches up to a time. A version vector.
+/// A set of applied batches, as the last dot of each author.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VersionVector(SmallVec<[Dot; 3]>);
 
 impl VersionVector {
-    /// Up to when it has the batches of `copy`.
+    /// Returns the time of the last batch by `copy`, or 0.
     pub fn time_of(&self, copy: ReplicaId) -> u64 {
         self.0.iter().find(|last| last.copy == copy).map_or(0, |last| last.time)
     }
 
-    /// Whether it has this batch.
+    /// Whether the set contains this batch.
     #[inline]
     pub fn has(&self, dot: Dot) -> bool {
         dot.time <= self.time_of(dot.copy)
     }
 
-    /// Whether it has all that `other` has.
+    /// Whether this is a superset of `other`.
     pub fn covers(&self, other: &Self) -> bool {
         other.0.iter().all(|last| self.has(*last))
     }
 
-    /// Has all that `other` has from now on.
+    /// Adds all batches of `other`.
     pub fn join(&mut self, other: &Self) {
         other.0.iter().for_each(|last| self.add(*last));
     }
 
-    /// Has this batch, and those that its author made before.
+    /// Adds a batch and its author's earlier ones.
     pub(super) fn add(&mut self, dot: Dot) {
         match self.0.iter_mut().find(|last| last.copy == dot.copy) {
             Some(last) => last.time = last.time.max(dot.time),
@@ -93,7 +92,6 @@ impl VersionVector {
         }
     }
 
-    /// Loses what `other` has not.
     pub(super) fn intersect(&mut self, other: &Self) {
         self.0.iter_mut().for_each(|last| last.time = last.time.min(other.time_of(last.copy)));
     }
@@ -103,7 +101,7 @@ impl VersionVector {
         self.0.retain(|last| keeps(last.copy));
     }
 
-    /// Appends it as bytes.
+    /// Appends the encoded vector.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.0.len() as u64);
         self.0.iter().for_each(|last| last.encode(out));

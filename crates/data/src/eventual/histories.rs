@@ -14,7 +14,7 @@ use hashbrown::HashTable;
 use quorate_base::codec::{Reader, put_bytes};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Room for more histories than these is given back once all have settled, as after a long absence.
+/// Capacity beyond this is released once all histories are compacted, as after a long partition.
 const KEPT_ROOM: usize = 1 << 16;
 
 /// Smaller records get no deltas.
@@ -28,9 +28,9 @@ const DELTA_GROWTH_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Histories {
     keys: HashTable<KeyHistory>,
-    /// Which places changed, in the order in which this copy learnt of it.
+    /// Changed places, in the order of application.
     changed: VecDeque<(Dot, u64)>,
-    /// Places of which the table has histories that are gone.
+    /// Places whose stored histories must be deleted.
     removed: Vec<u64>,
     /// The places whose records have deltas, or may get them.
     deltas: BTreeMap<u64, Deltas>,
@@ -51,13 +51,13 @@ struct KeyHistory {
     place: u64,
     key: Box<[u8]>,
     history: History,
-    /// The table has a history of the key, and whether that is another one.
+    /// The table has a history of the key.
     is_stored: bool,
     is_dirty: bool,
 }
 
 impl Histories {
-    /// Changes the history of a key as a batch with this dot says.
+    /// Applies `f` to a key's history on behalf of the batch `dot`.
     pub(super) fn change<T>(
         &mut self,
         place: u64,
@@ -89,7 +89,7 @@ impl Histories {
         result
     }
 
-    /// The history of a key that is about to be reordered. That lets it settle, so it is the next to try.
+    /// Returns a history to reorder, and queues it first for compaction, which reordering unblocks.
     pub(super) fn for_reorder(&mut self, place: u64, key: &[u8]) -> Option<&mut History> {
         let known = self.keys.find_mut(bucket_hash(place), |known| *known.key == *key)?;
         self.changed.push_front((Dot::STABLE, place));
@@ -102,7 +102,7 @@ impl Histories {
         known.is_some_and(|known| known.history.is_unordered)
     }
 
-    /// Takes out all histories, to change and insert them again: everything is dropped.
+    /// Removes all histories. A clear filters them and reinserts the survivors.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = (Box<[u8]>, History)> + use<> {
         std::mem::take(&mut self.keys).into_iter().map(|known| (known.key, known.history))
     }
@@ -111,8 +111,7 @@ impl Histories {
         self.keys.len()
     }
 
-    /// Forgets what no operation to come can tell apart, as every copy has seen `stable`.
-    /// Looks at up to `limit` changes; true if there may be more.
+    /// Compacts up to `limit` changes that `stable` covers. Returns true if there may be more.
     pub(super) fn settle(&mut self, stable: &VersionVector, limit: usize) -> bool {
         let settled = self.changed.iter().take(limit).take_while(|(dot, _)| stable.has(*dot));
         let (count, before) = (settled.count(), self.changed.len());
@@ -141,7 +140,7 @@ impl Histories {
         count == limit && self.changed.len() < before
     }
 
-    /// What a flush writes of them, at a replica that has applied `seen`.
+    /// Appends the changed histories to a flush. `seen` is the current version vector.
     pub(super) fn flush(
         &mut self,
         clear: bool,
@@ -196,7 +195,7 @@ impl Histories {
         ops.push(if record.is_empty() { TableOp::Delete(key) } else { TableOp::Put(key, record) });
     }
 
-    /// Takes in what the table has under `key`.
+    /// Loads one table record or delta.
     fn decode(&mut self, key: &[u8], record: &[u8]) -> Option<()> {
         let (place, delta_number) = key[HISTORY_PREFIX.len()..].split_first_chunk()?;
         let (place, mut reader) = (u64::from_be_bytes(*place), Reader::new(record));

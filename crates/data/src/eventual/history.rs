@@ -15,12 +15,11 @@ use crate::value::sorted::{Sub, Val};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is remembered of one key.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct History {
     pub(super) lifetime: Lifetime,
     string: Cell,
-    /// Those of elements, by type and name; without plain ones.
+    /// Element cells by type and name. Plain cells are omitted.
     elements: BTreeMap<(Kind, Sub), Cell>,
     /// None if the next flush stores the whole history.
     delta: Option<Box<Delta>>,
@@ -37,12 +36,11 @@ impl History {
         self.lifetime.is_empty() && !self.has_values()
     }
 
-    /// Whether any value is remembered.
     pub(super) fn has_values(&self) -> bool {
         !self.string.is_plain() || !self.elements.is_empty()
     }
 
-    /// Whether a value of another type than `kind` is.
+    /// Whether there is a value of a type other than `kind`.
     pub(super) fn has_other_than(&self, kind: Kind) -> bool {
         let is_other = |name: Option<&(Kind, Sub)>| name.is_some_and(|name| name.0 != kind);
         kind != Kind::String && !self.string.is_plain()
@@ -50,7 +48,7 @@ impl History {
             || is_other(self.elements.keys().next_back())
     }
 
-    /// Forgets what an operation replaces, and notes what it says of how long the key is there.
+    /// Drops the values that an operation replaces, and applies its effect on the TTL.
     pub(super) fn begin(&mut self, operation: &Operation<'_>, batch: &Batch<'_>) {
         match *operation {
             Operation::Set { sum: None, .. } | Operation::Delete { .. } | Operation::Clear => {
@@ -63,7 +61,7 @@ impl History {
         self.lifetime.apply(operation, batch);
     }
 
-    /// Notes an operation that this copy has made itself.
+    /// Records a local operation.
     pub(super) fn note(&mut self, operation: &Operation<'_>, batch: &Batch<'_>) {
         self.begin(operation, batch);
         match operation {
@@ -88,7 +86,7 @@ impl History {
         }
     }
 
-    /// Forgets what the author of a batch had seen of all types but one.
+    /// Drops the values that the batch's author had seen, except those of type `but`.
     fn forget_values(&mut self, but: Option<Kind>, batch: &Batch<'_>) {
         if but.is_some_and(|kind| !self.has_other_than(kind)) {
             return;
@@ -105,7 +103,7 @@ impl History {
         });
     }
 
-    /// Changes what is remembered of one value. That of a string has no name.
+    /// Applies `f` to one cell. `sub` is empty for a string.
     pub(super) fn change<T>(
         &mut self,
         kind: Kind,
@@ -143,7 +141,7 @@ impl History {
         }
     }
 
-    /// All values that are remembered, with type and name.
+    /// Returns all cells with their type and name.
     pub(super) fn values(&self) -> impl Iterator<Item = (Kind, &[u8], &Cell)> {
         let string = (!self.string.is_plain()).then_some((Kind::String, &[][..], &self.string));
         let elements = self.elements.iter().map(|((kind, sub), cell)| (*kind, &sub[..], cell));
@@ -192,7 +190,7 @@ impl History {
         } else if !self.is_unordered
             && self.values().all(|(_, _, cell)| cell.dots().all(|dot| stable.has(dot)))
         {
-            // Which type shows depends on all of them.
+            // The visible type depends on all cells, so they are compacted together.
             self.string = Cell::Plain;
             self.elements.clear();
         }

@@ -1,4 +1,4 @@
-//! Doing here what a command did at another copy, to a key that may have changed since.
+//! Applies a remote operation to a key that may have changed concurrently.
 
 use super::Eventual;
 use super::batch::{Batch, Change, Changes, Format, Operation, Sum};
@@ -64,7 +64,7 @@ impl Keyspace {
         result
     }
 
-    /// What a key has: a string, or an element of a collection of this type.
+    /// Returns the visible string, or the element `sub` of a collection of this type.
     pub(super) fn value_of(&self, place: u64, key: &[u8], kind: Kind, sub: &[u8]) -> Option<Val> {
         let entry = self.peek(place, key)?;
         let value = match kind {
@@ -74,7 +74,7 @@ impl Keyspace {
         value.map(Val::from_slice)
     }
 
-    /// Drops every key but for what the author of the batch had not seen.
+    /// Drops all data except the writes that the batch's author had not seen.
     fn merge_clear(
         &mut self,
         histories: &mut Histories,
@@ -93,7 +93,7 @@ impl Keyspace {
                 left.push((place, key, history));
             }
         }
-        // Also without keys: the table may have histories.
+        // Clear even an empty shard: the table may have histories.
         self.place_clear();
         for (place, key, found) in left {
             histories.change(place, &key, batch.dot, |history| {
@@ -109,7 +109,7 @@ impl Keyspace {
     }
 }
 
-/// One key, as an operation on it is merged.
+/// The context for merging an operation into one key.
 struct Merging<'a> {
     keyspace: &'a mut Keyspace,
     place: u64,
@@ -203,7 +203,7 @@ impl Merging<'_> {
                         (cell.is_plain(), cell.value())
                     });
                     if !is_gone && other.is_none() {
-                        // What is there was not seen.
+                        // The author had not seen the current value.
                         continue;
                     }
                     (other, None)
@@ -218,7 +218,7 @@ impl Merging<'_> {
         Ok(())
     }
 
-    /// The same while the key has values of several types, of which the keyspace shows one.
+    /// Changes elements while the key has values of several types, only one of them visible.
     fn change_unseen_elements(
         &mut self,
         kind: Kind,
@@ -236,7 +236,7 @@ impl Merging<'_> {
         self.show()
     }
 
-    /// Puts a value that the keyspace may not show.
+    /// Puts a value that may not be visible.
     fn put_unseen(&mut self, kind: Kind, sub: &[u8], value: &[u8], sum: Option<&Sum<'_>>) {
         self.history.change(kind, sub, |cell| {
             cell.put(self.batch, value, sum, || None);
@@ -244,15 +244,15 @@ impl Merging<'_> {
         });
     }
 
-    /// Takes over from the keyspace what it shows of the values that are remembered.
+    /// Copies the visible values of all cells out of the keyspace.
     fn hold(&mut self) {
         for (kind, sub, cell) in self.history.values_mut() {
             cell.hold(|| self.keyspace.value_of(self.place, self.key, kind, sub));
         }
     }
 
-    /// Writes the key anew from what is remembered and held: all else was replaced. The type that was
-    /// written last shows.
+    /// Rebuilds the key from its held cells; everything else was replaced. The type written last
+    /// wins.
     fn show(&mut self) -> Result<(), TableError> {
         self.note_hidden_type();
         let (keyspace, place, key) = (&mut *self.keyspace, self.place, self.key);
@@ -272,7 +272,7 @@ impl Merging<'_> {
         Ok(())
     }
 
-    /// Notes the conflict if the key has values of another type than shows.
+    /// Records a conflict if the key has values of a losing type.
     fn note_hidden_type(&mut self) {
         let newest = |but: Option<Kind>| {
             let values = self.history.values().filter(|(kind, ..)| Some(*kind) != but);
@@ -285,8 +285,8 @@ impl Merging<'_> {
         self.conflicts.note(Conflict::new(self.key, kind, (b"", &value), [loser, winner]));
     }
 
-    /// Notes what an operation of the adopted batch `old` is about to replace: it may not have seen that.
-    /// Batches of format 3 list their conflicts themselves.
+    /// Records the values that the adopted batch `old` replaces as conflicts, since it may not have
+    /// seen them. Batches of format 3 list their own conflicts.
     fn note_replaced(&mut self, operation: &Operation<'_>, old: Dot) {
         let Some(entry) = self.keyspace.peek(self.place, self.key) else { return };
         let mut note = |lost: (&[u8], &[u8])| {
@@ -310,7 +310,7 @@ impl Merging<'_> {
         }
     }
 
-    /// Has the key expire when it is to, if there is one.
+    /// Applies the merged expiry, if the key exists.
     fn show_lifetime(&mut self, expiry: Option<Millis>, applied: &VersionVector) {
         let found = self.entry().map(Entry::expiry);
         let is_said = self.history.lifetime.until().is_some();

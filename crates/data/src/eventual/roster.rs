@@ -1,25 +1,26 @@
-//! Which copies a shard has, what each has said last, and what follows from that: what all of them have.
+//! The membership of an eventual shard, each replica's last statement, and the causal stability
+//! that follows from them.
 //!
-//! The cluster map decides on the copies and numbers its decisions, the *epochs*. A copy that learns of one
-//! says so in a batch, so whoever merges what it says later knows of that epoch as well.
+//! The cluster map decides the membership and numbers its decisions, the *epochs*. A replica
+//! announces a new epoch in a batch, so every receiver of its later batches knows that epoch too.
 //!
-//! # Why copies may come and go
+//! # Why membership changes are safe
 //!
-//! Nothing settles here that an operation which is still to come has not seen:
+//! A write is never compacted while an operation that has not seen it can still arrive:
 //!
-//! - **A new copy** begins with the table of one that knows of it. What that one said before is in the
-//!   table. What it says later makes everybody wait for the new one, too.
-//! - **Batches of a former copy** may still be on their way from one copy to another. But a copy takes
-//!   batches only from those that it knows to be copies. So once all have spoken in this epoch, and this
-//!   one has merged what they said, it has all of them that any copy will ever have. Until then nothing
-//!   more is stable. What only the former copy has is written anew (`adopt.rs`).
+//! - **A new replica** starts from the table of a member that knows of it. That member's earlier
+//!   batches are in the table, and its later ones make every replica wait for the new one.
+//! - **Batches of a former replica** may still be in flight between members. But a replica accepts
+//!   batches only from known members. So once it has merged a statement of this epoch from every
+//!   member, it has all such batches that any member will ever have. Until then nothing more
+//!   becomes stable. Writes that only the former replica has are adopted (`adopt.rs`).
 //!
-//! For the same reason the *primary*, which is the copy with the lowest number once all have spoken in
-//! this epoch, has everything that earlier primaries did, as far as anybody will ever have it.
+//! The *primary* is the replica with the lowest id, once it has those statements. By the same
+//! argument it has every batch of earlier primaries that any member will ever have.
 //!
 //! ```text
-//! roster   epoch │ count │ count × ( copy │ epoch │ context │ time u64, ms )
-//! retired  count │ count × ( copy │ epoch │ has timestamps u8 )
+//! roster   epoch │ count │ count × ( replica │ epoch │ version vector │ time u64, ms )
+//! retired  count │ count × ( replica │ epoch │ has timestamps u8 )
 //! ```
 
 use super::batch::Batch;
@@ -28,12 +29,12 @@ use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::mutation::{EventualBug, Mutation, active};
 
-/// See the module.
+/// The members of an eventual shard and their last known state.
 #[derive(Debug, Default)]
 pub struct Roster {
-    /// 0 before the first one.
+    /// 0 before the first epoch.
     epoch: u64,
-    /// Ascending.
+    /// Sorted by id.
     pub(super) copies: Vec<KnownReplica>,
     retired: Vec<Retired>,
 }
@@ -48,35 +49,34 @@ struct Retired {
     has_timestamps: bool,
 }
 
-/// What is known of a copy from its last batch.
+/// A replica's state as of its last batch.
 #[derive(Debug, Default)]
 pub(super) struct KnownReplica {
     pub(super) id: ReplicaId,
-    /// The epoch that it knew of.
     epoch: u64,
-    /// What it had applied, that batch included.
+    /// The version vector, including that batch.
     pub(super) seen: VersionVector,
-    /// What its clock showed.
+    /// The wall-clock time.
     pub(super) now: Millis,
 }
 
 impl Roster {
-    /// The newest epoch that a batch here has told of.
+    /// Returns the newest epoch announced by an applied batch.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The copies then, ascending.
+    /// Returns the members' ids in ascending order.
     pub fn copies(&self) -> impl Iterator<Item = ReplicaId> {
         self.copies.iter().map(|copy| copy.id)
     }
 
-    /// Whether this is one of them.
+    /// Whether the replica is a member.
     pub fn has(&self, copy: ReplicaId) -> bool {
         self.stated(copy).is_some()
     }
 
-    /// What one of them has said that it has.
+    /// Returns a member's last reported version vector.
     pub fn stated(&self, copy: ReplicaId) -> Option<&VersionVector> {
         self.copies.iter().find(|known| known.id == copy).map(|known| &known.seen)
     }
@@ -91,7 +91,7 @@ impl Roster {
         self.retired.iter().any(|retired| retired.id == id && retired.has_timestamps)
     }
 
-    /// Goes on with the copies of an epoch, if that is a later one.
+    /// Switches to the membership of `epoch`, if it is newer.
     pub(super) fn follow(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
         if epoch <= self.epoch {
             return;
@@ -111,7 +111,7 @@ impl Roster {
         }
     }
 
-    /// Notes what a batch tells of its author, who knew of `epoch` at its end.
+    /// Updates the author's state from a batch that ends in `epoch`.
     pub(super) fn hear(&mut self, batch: &Batch<'_>, epoch: u64) {
         let Some(author) = self.copies.iter_mut().find(|copy| copy.id == batch.dot.copy) else {
             return;
@@ -122,7 +122,7 @@ impl Roster {
             (epoch, crate::keyspace::clock::advance(author.now, batch.now));
     }
 
-    /// What every copy is known to have applied, where `me` has applied `seen`.
+    /// Returns the intersection of all members' version vectors. `seen` is that of `me`.
     pub(super) fn stable(&self, me: Option<ReplicaId>, seen: &VersionVector) -> VersionVector {
         if !self.have_all_spoken(me) {
             return VersionVector::default();

@@ -1,4 +1,4 @@
-//! Properties over random histories of several copies, and cases that tell one rule each.
+//! Property tests over random histories of several replicas, and one example per rule.
 //!
 //! `HISTORIES=100000 cargo test --release -p quorate-data eventual` runs more histories than usual.
 
@@ -22,7 +22,7 @@ fn count(usual: u64) -> u64 {
     wanted.unwrap_or(usual)
 }
 
-/// Runs histories, and the first wrong one again to tell what happened.
+/// Runs random histories, and reruns the first failing one with a trace.
 fn check(mix: Mix, usual: u64) {
     let mut commands = 0;
     for seed in 0..count(usual) {
@@ -51,7 +51,7 @@ fn copies_agree_whatever_commands_they_execute() {
     check(Mix::Every, 200);
 }
 
-/// The same seeds find the same mistakes each time.
+/// Fixed seeds make this test deterministic.
 #[test]
 fn the_model_finds_mistakes() {
     let bugs = [
@@ -74,7 +74,7 @@ fn the_model_finds_mistakes() {
     }
 }
 
-/// Two copies, of which each has what the other did.
+/// Delivers each replica's batch to the other.
 fn exchange(copies: &mut [Copy; 2], batches: [Option<Vec<u8>>; 2]) {
     let [first, second] = batches;
     let [a, b] = copies;
@@ -83,13 +83,13 @@ fn exchange(copies: &mut [Copy; 2], batches: [Option<Vec<u8>>; 2]) {
     );
 }
 
-/// Has two copies execute `before`, then each a line of its own without knowing of the other's.
+/// Applies `before` on two replicas, then runs one line on each concurrently and merges.
 fn concurrently(before: &str, lines: [&str; 2]) -> [Copy; 2] {
     let mut copies = [0, 1].map(|me| Copy::new(me, 2));
     let before: Vec<&str> = before.split(';').filter(|line| !line.is_empty()).collect();
     let batch = copies[0].execute(&before, false);
     exchange(&mut copies, [batch, None]);
-    // The second one's clock is ahead: it is the later one.
+    // The second replica's clock is ahead, so its write is later.
     copies[1].harness.now += 5;
     let [a, b] = &mut copies;
     let batches = [a.execute(&[lines[0]], false), b.execute(&[lines[1]], false)];
@@ -139,14 +139,14 @@ fn an_expired_key_comes_back_if_another_copy_has_prolonged_its_life() {
     copies.iter_mut().for_each(|copy| copy.harness.now += 200);
     let batches = [0, 1].map(|me| Some(copies[me].acknowledge()));
     exchange(&mut copies, batches);
-    // Now nobody can do that any more, and the first copy removes it.
+    // No replica can extend the TTL now, so the primary removes the key.
     for (copy, left) in copies.iter_mut().zip([":0|", ":1|"]) {
         copy.harness.expire_due(0, 100);
         copy.harness.check("DBSIZE", left);
     }
 }
 
-/// What is meant is recorded for copies only: all other shards log the bytes that they always did.
+/// Only eventual shards record intent.
 #[test]
 fn other_spaces_record_no_more_than_before() {
     let mut h = Harness::new(1);
@@ -174,7 +174,7 @@ fn batches_are_merged_once_and_after_what_their_authors_had_seen() {
     assert!(keyspace.replay(1, &second).is_err());
     assert!(copies[2].receive(&first) && copies[2].receive(&second));
     copies[2].harness.check("GET k", "$1|2|");
-    // As if the first copy were started with old files.
+    // As if the first replica had started from old files.
     let mut forgetful = Copy::new(0, 3);
     forgetful.harness.now += 5;
     assert_eq!(copies[1].keyspace().arrival(&forgetful.acknowledge()), Ok(Arrival::Forked(0)));
@@ -187,7 +187,7 @@ fn batches_that_make_no_sense_are_refused() {
     let batch = batch.expect("something changed");
     let keyspace = copies[1].harness.db.shard(0);
     for len in 0..batch.len() {
-        // Where an operation ends, the rest is a batch, too.
+        // A prefix that ends between operations is a valid batch.
         if let Ok(arrival) = keyspace.arrival(&batch[..len]) {
             assert_eq!(arrival, Arrival::Next);
         }

@@ -146,7 +146,7 @@ impl Record {
 }
 
 impl Timestamps {
-    /// Those of a table that has this generation.
+    /// Opens the records of a table at this generation.
     pub(super) fn stored(generation: u32) -> Self {
         Self { generation, stored_generation: generation, ..Self::default() }
     }
@@ -283,7 +283,7 @@ impl Timestamps {
         self.changed.len() * RECORD_BYTES
     }
 
-    /// Appends what a flush writes of them.
+    /// Appends the changed records to a flush.
     pub(super) fn flush(&mut self, clear: bool, ops: &mut Vec<TableOp>) {
         let stored = std::mem::replace(&mut self.stored_generation, self.generation);
         if stored != self.generation && !clear {
@@ -296,7 +296,7 @@ impl Timestamps {
         }));
     }
 
-    /// The table has what the last flush wrote.
+    /// Frees the records that the last flush wrote.
     pub(super) fn flushed(&mut self) {
         self.flushing.clear();
     }

@@ -1,59 +1,60 @@
-//! When a key was last used, and how often, where a policy of eviction asks for that.
+//! Last access time and access frequency of a key, for eviction.
 //!
 //! ```text
 //! usually        seconds u32, wrapping
 //! with counts    seconds / 256 in the upper 24 bits │ frequency u8
 //! ```
 //!
-//! So the time is right to 256 seconds whichever way the policy changes. The frequency is Redis':
-//! it grows ever more rarely, is full after about a million uses, and sinks by one a minute.
+//! The time stays accurate to 256 seconds across a change of policy. The frequency is Redis'
+//! logarithmic LFU counter: it saturates after about a million accesses and decays by one per
+//! minute.
 
 use crate::keyspace::seconds;
 use quorate_base::Millis;
 
-/// A key begins with this frequency, so that it is not the first to go.
+/// Initial frequency, so that a new key is not evicted first.
 const FREQUENCY_AT_FIRST: u8 = 5;
 
-/// The higher it is, the more uses it takes until the frequency grows.
+/// Redis' `lfu-log-factor`: higher values slow the counter's growth.
 const LOG_FACTOR: u64 = 10;
 
-/// Bits of a frequency, which the time lacks.
+/// Low bits of the time that the frequency replaces.
 const FREQUENCY_BITS: u32 = 8;
 
-/// How the uses of a shard's keys are noted.
+/// Encodes and decodes the access stamps of a shard's keys.
 #[derive(Debug, Default)]
 pub(crate) struct Uses {
     counts: bool,
-    /// When counting began: what was noted before has no frequency.
+    /// When counting began. Older stamps have no frequency.
     since: u32,
-    /// Chance needs no better source here.
+    /// State of a cheap pseudo-random generator.
     draw: u64,
 }
 
 /// How much a key is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// Not for so many seconds.
+    /// Seconds since the last access.
     Idle(u32),
-    /// So often.
+    /// The LFU counter.
     Frequency(u8),
 }
 
 impl Uses {
-    /// Whether frequencies are kept from now on.
+    /// Turns frequency counting on or off.
     pub(crate) fn count(&mut self, counts: bool, now: Millis) {
         if self.counts != counts {
             (self.counts, self.since) = (counts, seconds(now));
         }
     }
 
-    /// What to note for a key that is used now, and had `before`; 0 for a new one.
+    /// Returns the stamp after an access. `before` is 0 for a new key.
     #[inline]
     pub(crate) fn used(&mut self, now: Millis, before: u32) -> u32 {
         if self.counts { self.used_again(seconds(now), before) } else { seconds(now) }
     }
 
-    /// The same where the use was counted already.
+    /// Returns the stamp after a change whose access was already counted.
     #[inline]
     pub(crate) fn changed(&self, now: Millis, before: u32) -> u32 {
         let now = seconds(now);
@@ -81,7 +82,7 @@ impl Uses {
         (noted as u8).saturating_sub(u8::try_from(minutes).unwrap_or(u8::MAX))
     }
 
-    /// What was noted for a key, as users are told it.
+    /// Decodes a stamp as OBJECT reports it.
     pub(crate) fn usage(&self, now: Millis, noted: u32) -> Usage {
         let now = seconds(now);
         if self.counts {
@@ -98,7 +99,7 @@ impl Uses {
         u64::from(frequency) << 32 | u64::from(u32::MAX - now.wrapping_sub(noted))
     }
 
-    /// What to note for a key that comes with this usage; none if that says nothing here.
+    /// Encodes `usage` as a stamp, or returns `None` if the policy does not track it.
     pub(crate) fn noted(&self, now: Millis, usage: Usage) -> Option<u32> {
         let now = seconds(now);
         match usage {

@@ -1,18 +1,17 @@
-//! What changes in a shard while its keys are copied to another one.
+//! Tracks writes to the source shard during a migration.
 //!
-//! A small value is copied again whenever it has changed. One with more than `piece_bytes` goes over
-//! piece by piece, and so does what changes of it behind the copy, element by element:
+//! A small value is sent again whenever it changes. A value larger than `piece_bytes` is sent in
+//! pieces, and changes to its copied part are sent per element:
 //!
 //! ```text
 //!                            next
 //!  ├── copied ────────────────┼── still to come ──────┤
-//!      what changes here is noted, and sent again
+//!      changes here are tracked and sent again
 //! ```
 //!
-//! The elements of a string are blocks of its bytes, the last one first, so that the copy gets its
-//! full length at once and is not moved about while it grows. A copy in pieces expires only when
-//! nothing changes any more: the other shard's clock may be ahead, and what it had dropped would be
-//! missed if the key's expiry was taken back here.
+//! The elements of a string are byte blocks, sent last block first so that the target allocates the
+//! full length once. A big value gets its expiry only after writes have stopped: the target's clock
+//! may be ahead, and it could drop a key whose TTL the source then removes.
 //!
 //! ```text
 //! part     replaces u8 │ tag u8 │ encoding u8 │ expiry u64 │ aux │ change … │ 0
@@ -29,49 +28,49 @@ use quorate_base::codec::put_bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// A string has at least so many blocks to a piece.
+/// Minimum number of string blocks per piece.
 const BLOCKS_PER_PIECE: usize = 32;
 
-/// So many big values that came after all keys were copied once keep the last changes waiting.
+/// After its first pass, a migration waits for at most this many new big values.
 const LATE_MAX: u64 = 64;
 
-/// An element follows, with its value or without.
+/// Opcodes of element changes.
 pub(crate) const PUT: u8 = 1;
 pub(crate) const REMOVE: u8 = 2;
 
-/// What changed since somebody last looked.
+/// The changes that have not been sent to the target yet.
 #[derive(Debug, Default)]
 pub struct Trail {
-    /// Keys, also those that were deleted. That one expired is left out: its copies expire too.
+    /// Changed or deleted keys. Expirations are omitted, because the key expires on the target too.
     pub changed: BTreeSet<Vec<u8>>,
     /// All keys were dropped.
     pub cleared: bool,
-    /// Values with more bytes go over in pieces, which have about as many.
+    /// Approximate size of a piece. Larger values are split.
     piece_bytes: usize,
-    /// Those that were begun.
+    /// The big values that were started.
     big: BTreeMap<Vec<u8>, Big>,
-    /// Those that are not copied to their end.
+    /// The big values that are not fully copied.
     unfinished: BTreeSet<Vec<u8>>,
-    /// How many were begun since all keys were copied once; none: they were not.
+    /// Big values started since the first pass ended; `None` during that pass.
     late: Option<u64>,
-    /// Elements that changed behind the copies of big values.
+    /// Number of changed elements in the copied parts of big values.
     elements: usize,
-    /// Nothing of what is copied changes any more.
+    /// Writes to the migrating keys have stopped.
     is_final: bool,
 }
 
-/// A value that goes over in pieces.
+/// Progress of a value that is sent in pieces.
 #[derive(Debug)]
 struct Big {
-    /// The first element still to come; none: all were copied.
+    /// The next element to send; `None` when done.
     next: Option<Sub>,
-    /// Those before it that changed since they were copied.
+    /// Elements that changed after they were sent.
     changed: BTreeSet<Sub>,
-    /// Its first piece has gone.
+    /// The first piece was sent.
     begun: bool,
-    /// The key has another value by now, or none.
+    /// The key was overwritten or deleted.
     replaced: bool,
-    /// It expires, which its copy does not.
+    /// The key has an expiry that the target does not have yet.
     expires: bool,
 }
 
@@ -80,7 +79,7 @@ impl Trail {
         Self { piece_bytes, ..Self::default() }
     }
 
-    /// A key has another value, or, if `within`, its value changed in place.
+    /// Records that a key was replaced or, if `within`, changed in place.
     pub(crate) fn note(&mut self, key: &[u8], within: bool) {
         if !self.changed.contains(key) {
             self.changed.insert(key.to_vec());
@@ -90,12 +89,11 @@ impl Trail {
         }
     }
 
-    /// Whether it matters which elements of a value change.
+    /// Whether changes to `key` are tracked per element.
     pub(crate) fn follows(&self, key: &[u8]) -> bool {
         self.big.contains_key(key)
     }
 
-    /// An element of a value changed, or went.
     pub(crate) fn note_element(&mut self, key: &[u8], sub: &[u8]) {
         if let Some(big) = self.big.get_mut(key)
             && !big.replaced
@@ -105,7 +103,6 @@ impl Trail {
         }
     }
 
-    /// Bytes of a string changed.
     pub(crate) fn note_bytes(&mut self, key: &[u8], from: usize, to: usize) {
         let block = self.block_bytes();
         for at in (from / block * block..to).step_by(block) {
@@ -113,35 +110,35 @@ impl Trail {
         }
     }
 
-    /// All keys were copied once.
+    /// Marks the end of the first pass.
     pub(crate) fn note_all_copied(&mut self) {
         self.late.get_or_insert(0);
     }
 
-    /// From now on nothing of what is copied changes. What went in pieces gets its expiry.
+    /// Marks that writes have stopped, and queues the expiries of big values.
     pub fn finish(&mut self) {
         self.is_final = true;
         let expires = self.big.iter().filter(|(_, big)| big.expires);
         self.changed.extend(expires.map(|(key, _)| key.clone()));
     }
 
-    /// Whether a big value is still to come.
+    /// Whether a big value is not fully copied.
     pub fn is_unfinished(&self) -> bool {
         !self.unfinished.is_empty()
     }
 
-    /// How many changes were not looked at: keys, and elements of big values.
+    /// Returns the number of unsent keys and elements.
     pub fn left(&self) -> usize {
         self.changed.len() + self.elements
     }
 
-    /// Whether it is worth while to wait until all big values were copied: where others come, or replace
-    /// them, again and again, that never is so.
+    /// Whether to wait for unfinished big values. Returns false if new ones keep appearing, since
+    /// the wait might never end.
     pub fn is_copying(&self) -> bool {
         self.is_unfinished() && self.late.is_none_or(|late| late <= LATE_MAX)
     }
 
-    /// Whether a value goes in pieces; if so it is begun, unless it was.
+    /// Returns whether a value is sent in pieces, and starts tracking it if so.
     pub(crate) fn takes(&mut self, key: &[u8], entry: &Entry) -> bool {
         if self.big.get(key).is_some_and(|big| !big.replaced) {
             return true;
@@ -163,7 +160,7 @@ impl Trail {
         true
     }
 
-    /// The value is gone, or small.
+    /// Stops tracking a value that was deleted or replaced.
     pub(crate) fn forget(&mut self, key: &[u8]) {
         if let Some(big) = self.big.remove(key) {
             self.elements -= big.changed.len();
@@ -171,20 +168,19 @@ impl Trail {
         }
     }
 
-    /// The next big value to go on with.
     pub(crate) fn next_unfinished(&mut self) -> Option<Vec<u8>> {
         while let Some(key) = self.unfinished.first() {
             if self.big.get(key).is_some_and(|big| !big.replaced) {
                 return Some(key.clone());
             }
-            // It is among the changed ones, and is begun anew from there.
+            // The key is in `changed` and restarts from there.
             self.unfinished.pop_first();
         }
         None
     }
 
-    /// Appends what changed of a big value behind its copy, until `items` have `bytes_max`. False if
-    /// that was not all.
+    /// Appends the changes to the copied part of a big value, up to `bytes_max`. Returns false if
+    /// more remain.
     pub(crate) fn put_changes(
         &mut self,
         key: &[u8],

@@ -1,7 +1,7 @@
-//! A shard's table as its keyspace reads it: that it could not be read, or made no sense, is remembered.
+//! A table wrapper that remembers read errors and corruption.
 //!
-//! A table fails in many places, and few of them can do anything about it. So none has to: whoever
-//! serves the shard asks [`Keyspace::take_damage`](crate::Keyspace::take_damage) after each use.
+//! Reads can fail in many places, few of which can recover. Instead, the shard's owner calls
+//! [`Keyspace::take_damage`](crate::Keyspace::take_damage) after each use.
 
 use crate::table::{Table, TableError, Visit};
 use std::cell::Cell;
@@ -20,13 +20,12 @@ impl CheckedTable {
         self.table
     }
 
-    /// What was found in the table makes no sense.
+    /// Records an error and returns it.
     pub(crate) fn fail(&self, error: TableError) -> TableError {
         self.damage.set(Some(error.clone()));
         error
     }
 
-    /// What was wrong when it was last read, unless that was asked before.
     pub(crate) fn take_damage(&self) -> Option<TableError> {
         self.damage.take()
     }

@@ -6,8 +6,8 @@
 
 use quorate_base::Millis;
 
-/// A wall clock that is behind the logged time by more than this is believed.
-/// At the bound: logged time goes back to the wall clock.
+/// Lead of logged time over the wall clock.
+/// At the bound: logged time is reset to the wall clock.
 pub const LOGGED_AHEAD_MS_MAX: Millis = 10_000;
 
 /// The time that follows `logged` when the wall clock shows `wall`.

@@ -16,7 +16,7 @@ use std::ops::Deref;
 pub struct CollMut<'a> {
     keyspace: &'a mut Keyspace,
     place: u64,
-    /// Until it is put back.
+    /// `None` once returned to the index.
     coll: Option<Box<Coll>>,
     state: State,
     existed: bool,
@@ -26,14 +26,13 @@ pub struct CollMut<'a> {
     quiet: bool,
     /// A quiet change wakes blocked commands.
     wakes: bool,
-    /// Whoever copies the shard must know which elements change.
+    /// A migration tracks the changed elements.
     followed: bool,
-    /// What the log says of whether it is left empty.
+    /// During replay: the log says that the collection ends up empty.
     doomed: bool,
     bytes_before: usize,
 }
 
-/// Why the collection is there.
 const OPEN: &str = "a collection is put back only when its guard is dropped";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -127,7 +126,7 @@ impl<'a> CollMut<'a> {
             elements = merge::own(self.kind, elements, copy);
         }
         self.keyspace.recorder.put_all(&elements);
-        // They may be marked as they were elsewhere.
+        // The elements may carry another shard's dirty flags.
         elements.change_all(self.keyspace.cycle.dirty());
         self.coll().elements = elements;
     }
@@ -148,8 +147,8 @@ impl<'a> CollMut<'a> {
         inserted
     }
 
-    /// Says that an element is there which a command adds again: no change, but at another copy of an
-    /// eventual space it may be removed at the same time, and has to stay.
+    /// In an eventual space, logs that an existing element was added again, so that it survives a
+    /// concurrent removal.
     pub(crate) fn repeat(&mut self, sub: &[u8]) {
         if self.copy().is_some() {
             self.begin();
@@ -158,7 +157,7 @@ impl<'a> CollMut<'a> {
         }
     }
 
-    /// Tells other copies of an eventual space that what is put next into `sub` is a sum.
+    /// In an eventual space, records the next put of `sub` as an increment.
     pub(crate) fn note_sum(&mut self, sub: &[u8], by: impl FnOnce() -> Amount) {
         if self.copy().is_some() {
             self.begin();
@@ -172,7 +171,7 @@ impl<'a> CollMut<'a> {
         self.keyspace.recorder.is_v3()
     }
 
-    /// Which copy of an eventual space this is.
+    /// Returns the replica id, if the shard is eventual.
     #[inline]
     pub(crate) fn copy(&self) -> Option<ReplicaId> {
         self.keyspace.recorder.copy()
@@ -199,12 +198,13 @@ impl<'a> CollMut<'a> {
         old
     }
 
-    /// What the log says of whether it is left empty: a replica may not have all elements in memory.
+    /// Sets whether the collection ends up empty according to the log. A follower cannot check this
+    /// if it has loaded only some elements.
     pub(crate) fn note_doomed(&mut self, doomed: bool) {
         self.doomed = doomed;
     }
 
-    /// Replaces what the family keeps beside the elements.
+    /// Replaces the type-specific data stored with the elements.
     pub fn set_aux(&mut self, aux: &[u8]) {
         if self.aux != aux {
             self.begin();
@@ -222,8 +222,8 @@ impl<'a> CollMut<'a> {
         }
     }
 
-    /// From now on WATCH does not see what changes, unless the key is created. Whoever waits for
-    /// the key does.
+    /// Hides the following changes from WATCH, unless they create the key. Blocked commands still
+    /// wake.
     pub fn be_quiet(&mut self) {
         self.quiet = self.existed;
     }
@@ -238,7 +238,7 @@ impl<'a> CollMut<'a> {
         self.begin();
     }
 
-    /// Before an element changes.
+    /// Lets the flush being built capture the elements around `sub` before it changes.
     #[inline]
     fn settle_near(&mut self, sub: &[u8]) {
         let (cycle, coll) = (self.keyspace.cycle, self.coll.as_deref_mut().expect(OPEN));
@@ -287,7 +287,7 @@ impl<'a> CollMut<'a> {
         }
     }
 
-    /// An element changes, or goes.
+    /// Reports a changed or removed element to the migration's change tracker.
     #[inline]
     fn follow(&mut self, sub: &[u8]) {
         if self.followed
@@ -370,7 +370,7 @@ impl Drop for CollMut<'_> {
 mod tests {
     use crate::testing::{Harness, dump, open};
 
-    /// Elements are marked as they were where they came from: as written, or not, by other flushes.
+    /// Moved elements carry the dirty flags of their source shard.
     #[test]
     fn what_came_from_another_shard_is_written_whole() {
         const SHARDS: u32 = 4;

@@ -1,4 +1,4 @@
-//! Effects: what a shard's log entries say, and how they are replayed.
+//! Effects: the format of a shard's log entries, and their replay.
 //!
 //! A leader executes a command once, on arrival, and logs what it changed. Replaying needs no
 //! clock, no randomness and, for plain sets and deletes, no read of the table. The payload of an
@@ -22,26 +22,26 @@
 //! 14 SETTLED   transaction │ committed u8
 //! 15 DECIDED   session u64 │ number varint │ shards
 //! 16 FORGOTTEN count varint │ count × ( session u64 │ number varint )
-//! 17 VERSIONS  count varint │ count × ( key │ version varint )   nothing has happened to these keys
-//! 18 TENURE    record                          how handovers stand, see `keyspace/slot_ownership.rs`
-//! 19 EVENT     name │ key                      what whoever leads tells when it makes this true
+//! 17 VERSIONS  count varint │ count × ( key │ version varint )   versions after a rollback
+//! 18 TENURE    record                          migration state, see `keyspace/slot_ownership.rs`
+//! 19 EVENT     name │ key                      a keyspace event that the leader publishes
 //! 20 ADDED     amount │ before                 the SET or PUT that follows is a sum
 //! 21 KEEPS                                     the SET that follows leaves the expiry as it is
-//! 22 ROSTER    epoch varint │ count varint │ count × copy varint   the copies of the shard
-//! 23 ASK                                       every copy is to say what it has
-//! 24 ADOPTED   dot                             what follows is what a former copy did
+//! 22 ROSTER    epoch varint │ count varint │ count × replica varint   the shard's replicas
+//! 23 ASK                                       every replica must report its version vector
+//! 24 ADOPTED   dot                             the writes of a retired replica follow
 //! 25 INHERITS  expiry u64                      the key of the OPEN that follows had this expiry
-//! 26 RETIRED   count varint │ count × copy varint   the retired replicas of the ROSTER before it
+//! 26 RETIRED   count varint │ count × replica varint   retired replicas, after a ROSTER
 //! 27 CONFLICT  see `eventual/conflicts.rs`     a value lost when a batch was adopted
-//! 32 KEEP    bytes                             what the node keeps here, see `keyspace/metadata.rs`
+//! 32 KEEP    bytes                             node metadata, see `keyspace/metadata.rs`
 //! ```
 //!
-//! What 11 and 12 say, and what an outcome looks like, is explained in `keyspace/requests.rs`; the rest in
-//! `keyspace/prepared.rs`. The effects of a part are operations, which SETTLED replays: a SET and a DELETE
-//! among them say nothing of what they replace, since that may have been written anew.
+//! `keyspace/requests.rs` explains 11, 12 and outcomes; `keyspace/prepared.rs` explains the
+//! transaction operations. SETTLED replays the prepared effects. A SET or DELETE among them does
+//! not describe the entry it replaces, which may have been rewritten since.
 //!
-//! What 20 to 27 say only copies of an eventual space have to know: batches elsewhere are without them.
-//! Those of such a space have format 2 or 3 and begin with more, see `eventual/batch.rs`.
+//! Operations 20 to 27 occur only in eventual spaces, whose batches have format 2 or 3 and a longer
+//! header; see `eventual/batch.rs`.
 //!
 //! Byte strings carry a varint length. *dead* is the generation of a replaced or deleted
 //! collection, whose elements must leave the table of each replica that has flushed any. Nothing
@@ -66,8 +66,7 @@ use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
 
-/// Room behind a string for what usually follows it in a batch: above all, that its request was
-/// executed.
+/// Capacity reserved after a string for the operations that usually follow, above all DONE.
 const FOLLOWS_BYTES: usize = 128;
 
 /// Format and time.
@@ -111,10 +110,9 @@ pub(crate) const FLAG_DEAD: u8 = 8;
 /// Why a log entry could not be replayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplayError {
-    /// The payload is not one this version writes: the offset at which it stops making sense.
+    /// The payload is malformed at this offset.
     Malformed(usize),
-    /// The entry makes sense, but not on top of what the shard holds: at this offset it does
-    /// something that cannot be done.
+    /// The entry is well formed, but the operation at this offset does not fit the shard's state.
     Unfit(usize, &'static str),
     /// The table could not be read.
     Table(TableError),
@@ -175,14 +173,14 @@ pub(crate) struct Recorder {
     operation: u32,
     now: Millis,
     replaying: bool,
-    /// What is replayed was not executed on what is there now, but on its like.
+    /// Prepared effects are being applied. They were recorded on an equivalent but not identical
+    /// state.
     settling: bool,
-    /// Another replica has executed it.
+    /// The entry is being replayed from the log.
     following: bool,
-    /// Which copy of an eventual space this is: others merge what is recorded, and must learn what was
-    /// meant.
+    /// The replica id, if the shard is eventual. Intent is then recorded along with effects.
     copy: Option<ReplicaId>,
-    /// What a batch begins with there.
+    /// The batch header of an eventual shard.
     header: Vec<u8>,
 }
 
@@ -215,7 +213,7 @@ impl Recorder {
         std::mem::take(&mut self.batch)
     }
 
-    /// Which copy of an eventual space this is.
+    /// Returns the replica id, if the shard is eventual.
     #[inline]
     pub(crate) fn copy(&self) -> Option<ReplicaId> {
         self.copy
@@ -226,7 +224,7 @@ impl Recorder {
         self.header.first() == Some(&(BatchFormat::V3 as u8))
     }
 
-    /// Batches are those of a copy from now on, and begin with what `put_header` writes.
+    /// Switches to eventual batches with the header that `put_header` writes.
     pub(crate) fn record_for_copies(
         &mut self,
         copy: ReplicaId,
@@ -237,19 +235,19 @@ impl Recorder {
         put_header(&mut self.header);
     }
 
-    /// Has a batch for other copies even if nothing changes.
+    /// Starts an eventual batch even if nothing changes.
     pub(crate) fn begin_for_copies(&mut self) {
         if self.batch.is_empty() {
             self.batch.extend_from_slice(&self.header);
         }
     }
 
-    /// Forgets what was recorded after the first `bytes`.
+    /// Truncates the batch to `bytes`.
     pub(crate) fn cut(&mut self, bytes: usize) {
         self.batch.truncate(bytes);
     }
 
-    /// Has nothing recorded, or everything again; what was before.
+    /// Suspends or resumes recording. Returns the previous setting.
     pub(crate) fn silence(&mut self, silent: bool) -> bool {
         std::mem::replace(&mut self.replaying, silent)
     }
@@ -289,7 +287,7 @@ impl Recorder {
         dead: u64,
     ) {
         let Some(out) = self.start(SET) else { return };
-        // More follows: a long value must not be copied for it.
+        // Reserve extra, so that the next operation does not reallocate a long value.
         out.reserve(key.len() + value.len() + FOLLOWS_BYTES);
         out.push(
             when(raw, FLAG_RAW)
@@ -307,14 +305,14 @@ impl Recorder {
         put_bytes(out, value);
     }
 
-    /// Tells other copies that what is set or put next is a sum, and what was there before.
+    /// Marks the next SET or PUT as an increment of `before`.
     pub(crate) fn added(&mut self, by: &Amount, before: Option<&[u8]>) {
         let Some(out) = self.start(ADDED) else { return };
         by.encode(out);
         put_bytes(out, before.unwrap_or_default());
     }
 
-    /// Tells other copies that what is set next leaves the expiry as it is.
+    /// Marks the next SET as keeping the TTL.
     #[inline]
     pub(crate) fn keeps_expiry(&mut self) {
         if self.copy.is_some() {
@@ -389,7 +387,7 @@ impl Recorder {
 
     pub(crate) fn put_all(&mut self, elements: &Sorted) {
         if !self.replaying {
-            // In memory they take more than here.
+            // The size in memory is an upper bound.
             self.batch.reserve(elements.bytes() + FOLLOWS_BYTES);
         }
         for (sub, val) in elements.iter() {
@@ -470,7 +468,7 @@ impl Recorder {
 
     pub(crate) fn versions(&mut self, versions: &[(Vec<u8>, u64)]) {
         if self.copy.is_some() {
-            // Each copy has its own.
+            // Versions are local to each eventual replica.
             return;
         }
         let Some(out) = self.start(VERSIONS) else { return };
@@ -482,29 +480,29 @@ impl Recorder {
     }
 }
 
-/// The effect of setting a string, whatever the key holds when it is made true.
+/// Encodes a SET that applies regardless of the key's state.
 pub(crate) fn set_effect(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     out.extend([SET, 0]);
     put_bytes(out, key);
     put_bytes(out, value);
 }
 
-/// The effect of deleting a key, whatever it holds when that is made true.
+/// Encodes a DELETE that applies regardless of the key's state.
 pub(crate) fn delete_effect(out: &mut Vec<u8>, key: &[u8]) {
     out.extend([DELETE, 0]);
     put_bytes(out, key);
 }
 
-/// What tells an event when the effects around it are made true.
+/// Encodes an event that is published when the surrounding effects are applied.
 pub(crate) fn event_effect(out: &mut Vec<u8>, event: &Event) {
     out.push(EVENT);
     put_bytes(out, &event.name);
     put_bytes(out, &event.key);
 }
 
-/// The effects that commands had on copies, as a shard takes them over where it is `now`; `None` if
-/// these are not whole operations on keys. An expiry that has passed meanwhile comes last: where it
-/// was, what follows would find the key gone.
+/// Adapts effects recorded on a read set to a shard whose time is `now`. Expiries that have passed
+/// move to the end, or later operations would find the key gone. Returns `None` unless the effects
+/// are complete operations on keys.
 pub(crate) fn adopted(effects: &[u8], now: Millis) -> Option<Vec<u8>> {
     let (mut out, mut passed) = (Vec::with_capacity(effects.len()), BTreeMap::new());
     let mut reader = Reader::new(effects);
@@ -535,13 +533,13 @@ pub(crate) fn adopted(effects: &[u8], now: Millis) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// What an operation says of how long a key is there.
+/// How an operation affects a key's TTL.
 enum Lifetime<'a> {
-    /// Until then; 0: for ever.
+    /// Sets the expiry; 0 for none.
     Until(&'a [u8], Millis),
-    /// What was said before does not count: the key is written anew, or gone.
+    /// Overwrites or deletes the key, discarding its TTL.
     Anew(&'a [u8]),
-    /// That of the first goes to the second.
+    /// Moves the TTL from the first key to the second.
     Renamed(&'a [u8], &'a [u8]),
     Same,
 }
@@ -626,7 +624,7 @@ impl Keyspace {
             };
         }
         (self.recorder.replaying, self.recorder.following) = (false, false);
-        // Whoever leads has told it.
+        // The leader has already sent the invalidations.
         self.interest.take_changes();
         result
     }
@@ -637,8 +635,8 @@ impl Keyspace {
         result.unwrap_or(Err(Hindrance::Unfit("says what makes no sense")))
     }
 
-    /// Replays what a part of a transaction changed when it was tried, at the time it saw then. All
-    /// replicas do this alike, so nothing of it is recorded.
+    /// Applies the effects of a prepared transaction at the time of its preparation. Every replica
+    /// does the same, so nothing is recorded.
     pub(crate) fn make_true(&mut self, effects: &[u8], at: Millis) -> Result<(), TableError> {
         let recorder = &mut self.recorder;
         let (now, replaying) = (recorder.now, recorder.replaying);
@@ -657,8 +655,8 @@ impl Keyspace {
         result
     }
 
-    /// Replays one operation; `None` if it is malformed. What it takes for granted is looked at
-    /// first: log and table are stored bytes, and their faults must not end the process.
+    /// Replays one operation, or returns `None` if it is malformed. Preconditions are checked
+    /// first, so that a corrupt log or table cannot cause a panic.
     fn replay_operation(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), Hindrance>> {
         let seed = self.index.seed();
         let place = |key: &[u8]| place_hash(seed, key);

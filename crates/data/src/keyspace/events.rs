@@ -1,15 +1,14 @@
-//! Keyspace events: what happened to keys, in Redis' words (`notify-keyspace-events`).
+//! Keyspace events, as in Redis (`notify-keyspace-events`).
 //!
-//! A command says what it has done where it does it ([`crate::Db::notify`]); that a key is new or has
-//! expired the keyspace says itself. What was said belongs to the batch of effects under way: it is
-//! taken with it ([`Keyspace::take_events`]), taken back with it, and goes with the effects of a
-//! transaction over several shards, so that the shard tells it when it makes them true. Nothing is
-//! noted that nobody asked for.
+//! Commands record their own events ([`crate::Db::notify`]); the keyspace records `new` and
+//! `expired`. Events belong to the current batch: they are taken with it
+//! ([`Keyspace::take_events`]), rolled back with it, and stored with the effects of a distributed
+//! transaction until it commits. Only enabled classes are recorded.
 
 use crate::keyspace::Keyspace;
 use std::borrow::Cow;
 
-/// Classes of events, as a set of Redis' letters; with the channels that events are sent to.
+/// A set of event classes and channels, written as Redis' letters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Classes(u16);
 
@@ -32,33 +31,33 @@ const LETTERS: [(u8, Classes); 14] = [
 ];
 
 impl Classes {
-    /// Of keys of any type.
+    /// Type-independent commands.
     pub const GENERIC: Self = Self(1);
-    /// Of strings.
+    /// String commands.
     pub const STRING: Self = Self(1 << 1);
-    /// Of lists.
+    /// List commands.
     pub const LIST: Self = Self(1 << 2);
-    /// Of sets.
+    /// Set commands.
     pub const SET: Self = Self(1 << 3);
-    /// Of hashes.
+    /// Hash commands.
     pub const HASH: Self = Self(1 << 4);
-    /// Of sorted sets.
+    /// Sorted set commands.
     pub const ZSET: Self = Self(1 << 5);
     /// A key has expired.
     pub const EXPIRED: Self = Self(1 << 6);
     /// A key was evicted from a full space.
     pub const EVICTED: Self = Self(1 << 7);
-    /// Of streams.
+    /// Stream commands.
     pub const STREAM: Self = Self(1 << 8);
-    /// Of types that modules add, of which there are none here.
+    /// Module types: accepted, but never raised.
     pub const MODULE: Self = Self(1 << 9);
     /// A key was created.
     pub const NEW: Self = Self(1 << 10);
-    /// Somebody looked for a key in vain.
+    /// A lookup missed.
     pub const MISS: Self = Self(1 << 11);
-    /// To the channel of the key.
+    /// Publish on the key's channel.
     pub const KEYSPACE: Self = Self(1 << 12);
-    /// To the channel of the event.
+    /// Publish on the event's channel.
     pub const KEYEVENT: Self = Self(1 << 13);
     /// What the letter `A` means: all but new keys and misses.
     const ALL: Self = Self((1 << 10) - 1);
@@ -72,7 +71,7 @@ impl Classes {
         letters.iter().try_fold(Self::default(), |all, letter| Some(Self(all.0 | of(letter)?.0)))
     }
 
-    /// The letters as Redis shows them: behind `A` it names no other class but misses.
+    /// Formats the set as Redis does: `m` is the only class shown after `A`.
     pub fn letters(self) -> String {
         if !self.has(Self::ALL) {
             return self.all_letters();
@@ -93,7 +92,7 @@ impl Classes {
         self.0 & classes.0 == classes.0
     }
 
-    /// What is to be noted: nothing where events are sent to no channel.
+    /// Returns the classes to record: none if no channel is enabled.
     pub fn noted(self) -> Self {
         let channels = Self::KEYSPACE.0 | Self::KEYEVENT.0;
         if self.0 & channels == 0 { Self::default() } else { Self(self.0 & !channels) }
@@ -109,12 +108,11 @@ impl Classes {
 /// What happened to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// In Redis' words.
+    /// Redis' name of the event.
     pub name: Cow<'static, [u8]>,
     /// The key.
     pub key: Vec<u8>,
-    /// Greater than those of earlier events, also of other shards at the same worker; 0 if only the
-    /// shard knows of it.
+    /// Sequence number across the worker's shards; 0 until assigned.
     pub(crate) order: u64,
 }
 
@@ -132,9 +130,9 @@ pub(crate) const MISS: &str = "keymiss";
 pub(crate) struct Noted {
     wanted: Classes,
     pub(crate) events: Vec<Event>,
-    /// Whoever looks for a key now reads, and hears of it if there is none.
+    /// Whether failed lookups raise `keymiss`.
     pub(crate) reading: bool,
-    /// The key that is about to get another value, which does not make it a new one.
+    /// The key being overwritten, for which `new` is suppressed.
     pub(crate) replaced: Option<Box<[u8]>>,
 }
 
@@ -144,12 +142,12 @@ impl Noted {
         self.wanted.has(class)
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.events.len()
     }
 
-    /// Takes those back that came after the first `len`. What has expired stays so.
+    /// Removes and returns the events after the first `len`, except `expired`, which is not rolled
+    /// back.
     pub(crate) fn take_back(&mut self, len: usize) -> Vec<Event> {
         if self.events.len() <= len {
             return Vec::new();
@@ -161,7 +159,6 @@ impl Noted {
         self.events.push(event);
     }
 
-    /// A key was looked for in vain.
     #[inline]
     pub(crate) fn note_miss(&mut self, key: &[u8]) {
         if self.reading {
@@ -171,12 +168,10 @@ impl Noted {
 }
 
 impl Keyspace {
-    /// Whether it matters that a key is new.
     pub(crate) fn notes_new_keys(&self) -> bool {
         self.noted.wants(Classes::NEW)
     }
 
-    /// Notes that `key` was created.
     #[inline]
     pub(crate) fn note_new(&mut self, key: &[u8]) {
         if self.noted.wants(Classes::NEW) && !self.recorder.is_replaying() {
@@ -187,7 +182,6 @@ impl Keyspace {
         }
     }
 
-    /// Notes that `key` has expired.
     #[inline]
     pub(crate) fn note_expired(&mut self, key: &[u8]) {
         if self.noted.wants(Classes::EXPIRED) && !self.recorder.is_replaying() {
@@ -195,14 +189,13 @@ impl Keyspace {
         }
     }
 
-    /// Notes that `key` was evicted.
     pub(crate) fn note_evicted(&mut self, key: &[u8]) {
         if self.noted.wants(Classes::EVICTED) {
             self.noted.push(Event::new(b"evicted".as_slice(), key));
         }
     }
 
-    /// Adds an event to effects, which tell it when they are made true.
+    /// Appends an event to `effects`, to be published when they are applied.
     pub(crate) fn foresee_event(
         &self,
         class: Classes,
@@ -218,7 +211,7 @@ impl Keyspace {
     /// Takes the events of the batch, in order.
     pub fn take_events(&mut self) -> Vec<Event> {
         let mut events = std::mem::take(&mut self.noted.events);
-        // Among those of other shards, one without a number has the place of the next one here.
+        // An unnumbered event sorts with the next numbered one of this shard.
         let mut next = u64::MAX;
         for event in events.iter_mut().rev() {
             event.order = if event.order == 0 { next } else { event.order };
@@ -227,7 +220,7 @@ impl Keyspace {
         events
     }
 
-    /// Which events are noted from now on.
+    /// Sets the event classes to record.
     pub(crate) fn want_events(&mut self, wanted: Classes) {
         self.noted.wanted = wanted;
     }
@@ -236,16 +229,16 @@ impl Keyspace {
 /// What became of the destination of a command that stores its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
-    /// It has the result.
+    /// The result was stored.
     Value,
-    /// The result is empty, and there was something before.
+    /// The result is empty, and the destination was deleted.
     Deleted,
-    /// The result is empty, and there was nothing.
+    /// The result is empty, and the destination did not exist.
     Nothing,
 }
 
 impl Stored {
-    /// Of an empty result.
+    /// Returns the outcome of an empty result.
     pub(crate) fn nothing(existed: bool) -> Self {
         if existed { Self::Deleted } else { Self::Nothing }
     }
@@ -294,7 +287,7 @@ mod tests {
         in_order(all).into_iter().map(text).collect()
     }
 
-    /// The same commands are sent to a real Redis in `quorate/tests/differential`.
+    /// The differential tests check these expectations against a real Redis.
     #[test]
     fn events_are_those_of_redis_and_every_command_that_writes_is_looked_at() {
         let (mut h, mut seen) = (Harness::new(16), BTreeSet::new());

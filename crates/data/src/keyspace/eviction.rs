@@ -1,48 +1,47 @@
-//! Keys that a cache lets go when it is full.
+//! Evicts keys when a cache is full.
 //!
-//! A shard's keys are looked at segment by segment, round and round (`keyspace/index.rs`), and of each the
-//! part goes that the policy likes least. As every segment has keys of all kinds, at most 1,792 of
-//! them, those that go are nearly the ones that a list of all keys in order would name, and no such
-//! list has to be kept.
+//! Eviction visits the index segments round-robin (`keyspace/index.rs`) and removes the
+//! lowest-ranked fraction of each. A segment is a random sample of up to 1,792 keys, so this
+//! approximates a global ranking without maintaining one.
 //!
-//! Of a shard that is not all in memory the sweep takes keys that only the table has first
-//! (`keyspace/sweep.rs`): nobody has used them of late.
+//! If a shard is not fully loaded, the sweep first evicts keys that are only in the table
+//! (`keyspace/sweep.rs`), since they were not used recently.
 
 use crate::keyspace::{EXPIRE_BYTES_MAX, Keyspace};
 use crate::table::TableError;
 use crate::value::entry::{EXPIRES, Entry, TOMB};
 use quorate_base::Prng;
 
-/// Of the keys of a segment such a part goes at most before the next one is looked at.
+/// One visit evicts at most 1/`PART` of a segment.
 const PART: usize = 16;
 
-/// Segments that are looked at in one go.
-/// At the bound: clients first, then the next ones.
+/// Index segments visited per eviction step.
+/// At the bound: clients are served before the next step.
 const SEGMENTS_MAX: usize = 64;
 
-/// Which keys go first when a space has reached its size; the names are Redis'.
+/// The eviction policy of a space, named as in Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Eviction {
     /// None: the space keeps everything.
     #[default]
     Never,
-    /// Those that were not used for the longest time.
+    /// Least recently used keys.
     AllkeysLru,
-    /// Those that are used least often.
+    /// Least frequently used keys.
     AllkeysLfu,
-    /// Any.
+    /// Random keys.
     AllkeysRandom,
-    /// Those that were not used for the longest time, of those that expire.
+    /// Least recently used keys with a TTL.
     VolatileLru,
-    /// Those that are used least often, of those that expire.
+    /// Least frequently used keys with a TTL.
     VolatileLfu,
-    /// Any that expire.
+    /// Random keys with a TTL.
     VolatileRandom,
-    /// Those that expire next.
+    /// Keys with the shortest TTL.
     VolatileTtl,
 }
 
-/// Their names, and their numbers in formats: places in this list.
+/// Policy names. The position in this list is the serialized number.
 const NAMES: [(Eviction, &str); 8] = [
     (Eviction::Never, "noeviction"),
     (Eviction::AllkeysLru, "allkeys-lru"),
@@ -58,12 +57,12 @@ const NAMES: [(Eviction, &str); 8] = [
 pub const KEEP_ALL: (Eviction, u64) = (Eviction::Never, u64::MAX);
 
 impl Eviction {
-    /// What users call it.
+    /// Returns the policy's name.
     pub fn name(self) -> &'static str {
         NAMES[usize::from(self.number())].1
     }
 
-    /// The one that goes by a name, in any case of letters.
+    /// Parses a policy name, ignoring case.
     pub fn named(word: &[u8]) -> Option<Self> {
         let is_it = |(_, name): &&(Self, &str)| word.eq_ignore_ascii_case(name.as_bytes());
         NAMES.iter().find(is_it).map(|(policy, _)| *policy)
@@ -74,18 +73,18 @@ impl Eviction {
         NAMES[4..].iter().chain(&NAMES[1..4]).chain(&NAMES[..1]).map(|(_, name)| *name)
     }
 
-    /// Its number in formats.
+    /// Returns the serialized number.
     pub fn number(self) -> u8 {
         let at = NAMES.iter().position(|(policy, _)| *policy == self);
         at.expect("every policy has a name") as u8
     }
 
-    /// `None` for one of a later release.
+    /// Decodes a serialized number. Returns `None` for a policy of a later release.
     pub fn numbered(number: u8) -> Option<Self> {
         NAMES.get(usize::from(number)).map(|(policy, _)| *policy)
     }
 
-    /// Whether it goes by how often keys are used.
+    /// Whether this is an LFU policy.
     pub fn counts_uses(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)
     }
@@ -95,7 +94,7 @@ impl Eviction {
         self.counts_uses() || matches!(self, Self::AllkeysLru | Self::VolatileLru)
     }
 
-    /// Whether a key may go, given whether it expires.
+    /// Whether a key with or without a TTL may be evicted.
     pub(crate) fn may_take(self, expires: bool) -> bool {
         match self {
             Self::Never => false,
@@ -108,14 +107,14 @@ impl Eviction {
 }
 
 impl Keyspace {
-    /// Whether it is noted from now on how often keys are used.
+    /// Turns LFU counting on or off.
     pub fn count_uses(&mut self, counts: bool) {
         let now = self.recorder.now();
         self.uses.count(counts, now);
     }
 
-    /// Removes keys that are in memory, as `policy` says, until those that are left take no more
-    /// than `bytes`: about `limit` keys at most. Returns how many it removed.
+    /// Evicts up to about `limit` loaded keys until the data fits in `bytes`. Returns how many were
+    /// evicted.
     pub fn evict(
         &mut self,
         policy: Eviction,
@@ -151,7 +150,7 @@ impl Keyspace {
         Ok(is_gone)
     }
 
-    /// The keys of the next segment that go first, the very first one in front.
+    /// Returns the eviction candidates of the next segment, best first.
     fn least_wanted(&mut self, policy: Eviction, prng: &mut Prng) -> Vec<(u64, Vec<u8>)> {
         let now = self.recorder.now();
         let (segment, next) = self.index.segment_from(self.evict_from);
@@ -176,7 +175,7 @@ impl Keyspace {
         let seed = self.index.seed();
         let place = |key: &[u8]| crate::place::place_hash(seed, key);
         let named = ranked.into_iter().map(|(_, entry)| (place(entry.key()), entry.key().to_vec()));
-        // What a transaction holds, or another shard is about to get, stays.
+        // Keys that are locked or hidden by a migration stay.
         named
             .filter(|(place, key)| {
                 !self.transactions.locks(key) && !self.ownership.hides(*place, key)

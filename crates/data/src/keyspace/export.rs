@@ -1,6 +1,6 @@
-//! All keys of a table, one after the other: what a backup of the data reads.
+//! Iterates over all keys of a table, for backups.
 //!
-//! It goes through the table once, in its order, and has one value in memory at a time.
+//! The table is scanned once, with one value in memory at a time.
 
 use crate::keyspace::flush::{ELEMENT, RECORD, decode_record, split_key};
 use crate::table::{Table, TableError};
@@ -32,7 +32,7 @@ pub fn each_key(
             },
             ELEMENT => {
                 let (generation, sub) = name.split_at_checked(8).unwrap_or_default();
-                // Others are of collections that are gone.
+                // Other generations belong to deleted collections.
                 let is_owner = |coll: &Coll| coll.generation.to_be_bytes() == *generation;
                 for entry in &mut open {
                     if let Entry::Coll(coll) = entry
@@ -60,7 +60,7 @@ pub fn each_key(
     }
 }
 
-/// Hands on collections whose elements are all there.
+/// Visits the collections that are now complete.
 fn finish(open: &mut Vec<Entry>, visit: &mut dyn FnMut(&Entry) -> bool) -> bool {
     open.drain(..).all(|mut entry| {
         if let Entry::Coll(coll) = &mut entry {

@@ -1,4 +1,4 @@
-//! A shard between memory and its table: records, flushing, forgetting. Loading is in `keyspace/loading.rs`.
+//! Table records, flushing and unloading. Loading is in `keyspace/loading.rs`.
 //!
 //! ```text
 //! table key                                    value
@@ -9,9 +9,9 @@
 //! place u64 BE │ 1 │ generation u64 BE │ sub   val
 //! 0x80                                         the requests executed (`keyspace/requests.rs`)
 //! 0x81                                         transactions over several shards (`keyspace/prepared.rs`)
-//! 0x82                                         how handovers stand (`keyspace/slot_ownership.rs`)
-//! 0x83 to 0x87                                 what copies of an eventual space know (`eventual.rs`)
-//! 0x90                                         what the node keeps here (`keyspace/metadata.rs`)
+//! 0x82                                         migration state (`keyspace/slot_ownership.rs`)
+//! 0x83 to 0x87                                 CRDT state (`eventual.rs`)
+//! 0x90                                         node metadata (`keyspace/metadata.rs`)
 //! ```
 //!
 //! Place hashes are below 2^63, so keys that start with 0x80 and more are free: 0xff is the table's
@@ -34,70 +34,69 @@ use quorate_base::{Index, Millis, Term};
 pub(crate) const RECORD: u8 = 0;
 pub(crate) const ELEMENT: u8 = 1;
 
-/// Where the table keeps which requests were executed.
+/// Table key of the executed requests.
 pub const REQUESTS_KEY: &[u8] = &[0x80];
 
-/// Where the table keeps which transactions over several shards are under way.
+/// Table key of the distributed transactions in progress.
 pub const TRANSACTIONS_KEY: &[u8] = &[0x81];
 
-/// Where the table keeps how handovers stand.
+/// Table key of the migration state.
 pub(crate) const OWNERSHIP_KEY: &[u8] = &[0x82];
 
-/// Where the table keeps what a copy of an eventual space knows of the others.
+/// Table key of an eventual replica's version vector and roster.
 pub(crate) const EVENTUAL_KEY: &[u8] = &[0x83];
 
-/// What the keys of its batches for the others begin with, and those of its histories.
+/// Prefixes of an eventual replica's backlog and histories.
 pub(crate) const BACKLOG_PREFIX: &[u8] = &[0x84];
 pub(crate) const HISTORY_PREFIX: &[u8] = &[0x85];
 
-/// Where the table keeps its conflicts.
+/// Table key of an eventual replica's conflicts.
 pub(crate) const CONFLICTS_KEY: &[u8] = &[0x86];
 
 /// The prefix of the timestamps that it keeps while another replica is retired.
 pub(crate) const TIMESTAMPS_PREFIX: &[u8] = &[0x87];
 
-/// Where the table has what the node keeps with a shard.
+/// Table key of the node's metadata.
 pub(crate) const KEPT_KEY: &[u8] = &[0x90];
 
-/// The most elements of a collection that are written in one go.
+/// Collections with more elements are flushed incrementally.
 const WHOLE_MAX: usize = 128;
 
-/// A longer string is not packed with others: it would be copied again whenever they need more room.
+/// Longer strings stay out of the packed buffer, where they would be copied whenever it grows.
 const PACKED_BYTES_MAX: usize = 4 << 10;
 
-/// Removed keys that one look at the table's keys passes over.
+/// Tombstones that one scan of the table's keys skips before it returns.
 const REMOVED_MAX: usize = 2_000;
 
-/// A flush under way: what it still has to look at, and what it has written.
+/// Builds a flush incrementally.
 ///
-/// An entry that it has not written yet and that is about to change is written first
-/// ([`Cutting::settle`]), so the flush shows the shard as it was when it was begun. Big collections
-/// are written little by little; what is about to change in them, and its neighbours, first
-/// ([`Cutting::settle_near`]).
+/// An entry that is still due is captured just before it changes ([`Cutting::settle`]), so the
+/// flush is a snapshot of the shard at its start. Big collections are written in steps; an element
+/// that is about to change is captured with its neighbours ([`Cutting::settle_near`]).
 #[derive(Debug)]
 pub(crate) struct Cutting {
-    /// Where the entries are that changed before it was begun; ascending.
+    /// Places of the entries that were dirty at the start, ascending.
     places: Vec<u64>,
-    /// The first place it has not looked at.
+    /// The next position in `places`.
     next: usize,
-    /// Big collections with elements that it has not written.
+    /// Big collections with unwritten elements.
     begun: Vec<(u64, Box<[u8]>)>,
-    /// What begins the keys of a collection's elements, and elements that were removed.
+    /// Removed elements, with the table key prefix of their collection.
     removed: Vec<(Vec<u8>, Vec<Sub>)>,
     ops: Vec<TableOp>,
-    /// The records of short strings that it wrote in the order of `places`, and the last such place.
+    /// Records of short strings in place order, and the last place among them.
     packed: Run,
     packed_until: Option<u64>,
-    /// Room to put a record together in.
+    /// Scratch buffer.
     record: Vec<u8>,
-    /// Tombstones that it makes unnecessary.
+    /// Tombstones to drop once the flush is durable.
     tombs: Vec<u64>,
     mark: Checkpoint,
     clear: bool,
 }
 
 impl Cutting {
-    /// Writes `entry` if this flush still has to, but for the elements of a big collection.
+    /// Writes `entry` if it is still due, except for the elements of a big collection.
     #[inline]
     pub(crate) fn settle(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
         let flags = entry.flags();
@@ -115,7 +114,7 @@ impl Cutting {
         }
     }
 
-    /// Writes all of `entry` that this flush still has to.
+    /// Writes `entry` and all of its elements that are still due.
     pub(crate) fn settle_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
         self.settle(cycle, place, entry);
         if let Entry::Coll(coll) = entry {
@@ -123,7 +122,7 @@ impl Cutting {
         }
     }
 
-    /// Writes what this flush still has to of the elements that a change of `sub` could touch.
+    /// Writes the due elements that a change of `sub` could touch.
     #[inline]
     pub(crate) fn settle_near(&mut self, cycle: Cycle, place: u64, coll: &mut Coll, sub: &[u8]) {
         let mut run = None;
@@ -177,8 +176,8 @@ impl Cutting {
         self.packed_until = Some(place);
     }
 
-    /// Writes elements of a collection that this flush still has to, about `limit` of them, which
-    /// is lowered by their number. True if none is left.
+    /// Writes about `limit` due elements and subtracts them from `limit`. Returns true if none
+    /// remain.
     fn write_elements(
         &mut self,
         cycle: Cycle,
@@ -194,11 +193,10 @@ impl Cutting {
         is_all
     }
 
-    /// Goes on with a collection whose elements are not all written, for about `limit` of them.
+    /// Writes about `limit` more elements of an unfinished collection.
     fn go_on(&mut self, cycle: Cycle, index: &mut KeyIndex, limit: &mut usize) {
         let Some((place, key)) = self.begun.pop() else { return };
-        // Whoever deleted it had the rest written, and of another one that has the key nothing is
-        // due.
+        // A deleted collection was captured in full, and its successor has nothing due.
         if let Some(Entry::Coll(coll)) = index.get_mut(place, &key)
             && !self.write_elements(cycle, place, coll, limit)
         {
@@ -206,7 +204,7 @@ impl Cutting {
         }
     }
 
-    /// Writes that elements were removed, about `limit` of them, which is lowered by their number.
+    /// Writes about `limit` element removals and subtracts them from `limit`.
     fn remove_some(&mut self, limit: &mut usize) {
         let Some((prefix, mut removed)) = self.removed.pop() else { return };
         let mut some = removed.split_off(removed.len().saturating_sub(*limit));
@@ -272,20 +270,20 @@ impl Keyspace {
         self.flushing.is_some()
     }
 
-    /// True if no key is left and the table still has some, or what hides them: the next flush
-    /// drops all that at once, which needs no room.
+    /// Whether the shard is empty while the table still has keys or tombstones. The next flush then
+    /// clears the table, which needs no free space.
     pub fn is_emptied(&self) -> bool {
         self.keys == 0 && (self.durable.keys > 0 || self.is_table_used())
     }
 
-    /// Whether the table has any pair of a key. It reads the first one, which may be a long value.
+    /// Whether the table has any key data. Reads the first pair, which may be large.
     fn is_table_used(&self) -> bool {
         let mut has_some = false;
         let read = self.table.scan(&[], Some(REQUESTS_KEY), &mut |_, _| {
             has_some = true;
             false
         });
-        // One that cannot be read has nothing that counts.
+        // An unreadable table is cleared too.
         read.is_err() || has_some
     }
 
@@ -294,7 +292,7 @@ impl Keyspace {
     pub fn begin_cut(&mut self, applied: Index, term: Term) {
         assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
         let mut places = std::mem::take(&mut self.dirty);
-        // In order, the entries of one segment follow each other, and so do the pairs written.
+        // Sorting keeps index accesses local and the output ordered.
         places.sort_unstable();
         places.dedup();
         let clear = self.is_emptied() | std::mem::take(&mut self.cleared);
@@ -334,8 +332,8 @@ impl Keyspace {
         });
     }
 
-    /// Goes on with a begun flush for about `limit` entries and elements. Returns it once it is
-    /// complete: the state as of [`Keyspace::begin_cut`], as one atomic change of the table.
+    /// Adds about `limit` entries and elements to the flush being built. Returns it once complete:
+    /// the state as of [`Keyspace::begin_cut`], as one atomic change of the table.
     pub fn cut_some(&mut self, limit: usize) -> Option<Flush> {
         let cutting = self.cutting.as_mut()?;
         if !cutting.write_some(self.cycle, &mut self.index, limit) {
@@ -345,18 +343,18 @@ impl Keyspace {
         if !packed.is_empty() {
             ops.push(TableOp::Run(packed));
         }
-        // A clear may have come in between: then nothing of these is left.
+        // `tombs` is empty if the shard was cleared meanwhile.
         self.flushing = Some(tombs);
         Some(Flush { shard: self.shard, mark, clear, durable: false, ops })
     }
 
-    /// Gives up a flush that was begun and not handed on. The shard must be dropped: what that
-    /// flush would have written does not count as changed any more.
+    /// Abandons a flush that was not submitted. The keyspace must then be dropped, because the
+    /// flush's entries are no longer marked dirty.
     pub fn drop_cut(&mut self) {
         (self.cutting, self.flushing) = (None, None);
     }
 
-    /// True while a begun flush is not complete.
+    /// Whether a flush is being built.
     pub fn is_cutting(&self) -> bool {
         self.cutting.is_some()
     }
@@ -367,14 +365,14 @@ impl Keyspace {
         self.cut_some(usize::MAX).expect("a cut without a limit completes")
     }
 
-    /// Writes all that the cut under way still has to, before everything is dropped.
+    /// Captures all remaining entries of the flush being built, before the shard is cleared.
     pub(crate) fn cut_rest(&mut self) {
         let Some(cutting) = &mut self.cutting else { return };
         cutting.write_some(self.cycle, &mut self.index, usize::MAX);
         cutting.tombs.clear();
     }
 
-    /// The flush that was cut is durable with this mark.
+    /// Records that the flush is durable at this checkpoint.
     pub fn flushed(&mut self, mark: Checkpoint) {
         assert!(self.cutting.is_none(), "shard {} was flushed before it was cut", self.shard);
         let tombs = self.flushing.take().expect("a flush was cut before it completed");
@@ -394,8 +392,8 @@ impl Keyspace {
         self.note_backlog_flushed();
     }
 
-    /// Forgets every entry that equals its record; what remains is dirty. The shard is served
-    /// from its table from now on. Does nothing while a flush runs.
+    /// Drops all clean entries from memory, to be served from the table. Does nothing while a flush
+    /// runs.
     pub fn unload(&mut self) {
         if self.flushing.is_some() || self.cleared {
             return;
@@ -412,7 +410,7 @@ impl Keyspace {
                 live_bytes += (entry.bytes() + PLACE_BYTES) as u64;
             }
             let place = || crate::place::place_hash(seed, entry.key());
-            // What somebody waits for would never come.
+            // Keep requested keys, or they might never finish loading.
             let keep = entry.flags() & dirty != 0
                 || !wanted.is_empty() && wanted.contains(&(place(), entry.key().into()));
             if keep {
@@ -434,7 +432,7 @@ impl Keyspace {
         }
         if self.keys > 0 || !self.index.is_empty() {
             (self.resident, self.load_from) = (false, Some(Vec::new()));
-            // What stays may have been created while everything was in memory.
+            // The remaining entries may have been created while the shard was resident.
             let places: Vec<u64> = self.dirty.clone();
             for place in places {
                 for entry in self.index.at_place_mut(place) {
@@ -444,8 +442,8 @@ impl Keyspace {
         }
     }
 
-    /// The keys of the table from place `from` on, at most about `limit` of them, whole groups only
-    /// (see `db/scan.rs`), and the place to go on from.
+    /// Returns about `limit` table keys from the place `from`, in whole groups (see `db/scan.rs`),
+    /// and the place to resume at.
     pub(crate) fn table_keys(
         &self,
         from: u64,
@@ -506,7 +504,7 @@ fn put_record_key(out: &mut Vec<u8>, place: u64, key: &[u8]) {
     out.extend_from_slice(key);
 }
 
-/// What the records of all types begin with.
+/// Writes the record header that all types share.
 fn put_head(out: &mut Vec<u8>, entry: &Entry) {
     out.extend_from_slice(&[entry.kind() as u8, entry.flags() & (RAW | EXPIRES)]);
     out.extend_from_slice(&entry.version().to_le_bytes());

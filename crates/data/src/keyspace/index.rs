@@ -21,10 +21,10 @@ use std::hint::black_box;
 /// A segment splits when it reaches this many keys: seven eighths of 2,048 buckets.
 pub(crate) const SEGMENT_KEYS_MAX: usize = 1792;
 
-/// How many segments, a full one among them, have their keys shared out anew.
+/// Number of segments, including the full one, whose keys are redistributed.
 const SHARING: usize = 3;
 
-/// The most keys that a segment gets then.
+/// The most keys per segment after redistribution.
 const SHARE_KEYS_MAX: usize = 1500;
 
 /// Keys in segments, ordered by place hash between segments.
@@ -60,7 +60,7 @@ impl Index {
         self.segments[self.segment_of(place)].find(bucket_hash(place), |e| e.key() == key)
     }
 
-    /// The same, to change in place.
+    /// Returns the entry of `key` for modification.
     #[inline]
     pub fn get_mut(&mut self, place: u64, key: &[u8]) -> Option<&mut Entry> {
         let segment = self.segment_of(place);
@@ -73,7 +73,7 @@ impl Index {
         self.segments[self.segment_of(place)].iter_hash(bucket_hash(place)).next()
     }
 
-    /// Brings the entries at these places into the processor's cache, side by side.
+    /// Prefetches the entries at these places into the CPU cache.
     pub(crate) fn warm(&self, places: &[u64]) {
         let entries: SmallVec<[&Entry; WARM_MAX]> =
             places.iter().filter_map(|&place| self.first_at(place)).collect();
@@ -104,7 +104,7 @@ impl Index {
         self.len += 1;
     }
 
-    /// The same for entries that come in the order of their places: they leave full segments behind.
+    /// Like [`Index::insert`], for entries in place order. Fills segments completely.
     pub(crate) fn insert_in_order(&mut self, place: u64, entry: Entry) {
         let (at, seed) = (self.segment_of(place), self.seed);
         let segment = &mut self.segments[at];
@@ -171,7 +171,7 @@ impl Index {
                 next = Some(end);
             }
         }
-        // The names lie elsewhere, and are hardly ever needed.
+        // Compare names only on a tie, to avoid cache misses.
         found.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key())));
         out.append(&mut found);
         next
@@ -182,8 +182,8 @@ impl Index {
         self.segments.len()
     }
 
-    /// The entries of the segment with this place hash, in no order, and where the next one begins:
-    /// round and round.
+    /// Returns the unordered entries of the segment containing `place`, and the start of the next
+    /// segment, wrapping around.
     pub(crate) fn segment_from(&self, place: u64) -> (impl Iterator<Item = &Entry>, u64) {
         let at = self.segment_of(place);
         (self.segments[at].iter(), self.starts.get(at + 1).copied().unwrap_or(0))
@@ -230,7 +230,7 @@ impl Index {
         self.starts.partition_point(|&start| start <= place) - 1
     }
 
-    /// Shares out the keys of a full segment and its neighbours among as many segments as they need.
+    /// Redistributes the keys of a full segment and its neighbours.
     fn share_out(&mut self, at: usize) {
         let end = self.segments.len().min(at.saturating_sub(SHARING / 2) + SHARING);
         let sharing = end.saturating_sub(SHARING)..end;
@@ -272,7 +272,7 @@ fn warm<'a>(entries: impl IntoIterator<Item = &'a Entry>) {
     black_box(entries.into_iter().fold(0, |sum, entry| sum ^ entry.warm()));
 }
 
-/// The places that cut `places` into so many equal parts, ascending.
+/// Returns the ascending split points that divide `places` into equal parts.
 fn quantiles(mut places: Vec<u64>, parts: usize) -> Vec<u64> {
     let part_len = places.len() / parts;
     let mut rest = &mut places[..];

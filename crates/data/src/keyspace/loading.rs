@@ -1,16 +1,16 @@
-//! From the table into memory: a shard little by little, a key when it is needed.
+//! Loads the table into memory: the whole shard incrementally, and single keys on demand.
 //!
-//! A collection comes in two steps, its record first and then its elements in their order:
+//! A collection loads in two steps, first its record and then its elements in order:
 //!
 //! ```text
 //!                            from
-//!  ├── in memory ─────────────┼── in the table, but for what has changed ──┤
+//!  ├── in memory ─────────────┼── in the table, except for changes ──┤
 //! ```
 //!
-//! Replaying the log needs the record alone: what it changes is in memory from then on, and what it
-//! removes is remembered until the elements around it have come. So a replica that follows looks at
-//! no more of its table than changes. A command needs all elements; while those of a huge collection
-//! come, whoever serves lets other commands go on ([`Keyspace::want`]).
+//! Log replay needs only the record: changed elements stay in memory, and removals are remembered
+//! until loading passes them. So a follower reads no more of its table than changes. A command
+//! needs all elements; while a huge collection loads, the worker serves other commands
+//! ([`Keyspace::want`]).
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::flush::{ELEMENT, RECORD, decode_record, element_key, record_key, split_key};
@@ -20,20 +20,20 @@ use crate::types::validate::{is_aux, is_element, is_sound};
 use crate::value::entry::{Entry, Kind, STORED};
 use crate::value::sorted::{Sub, prefix_end};
 
-/// Beginning to look at the table takes as long as so many pairs.
+/// The cost of starting a table scan, in pairs.
 const SCAN_PAIRS: usize = 20;
 
-/// A pair takes as long as another one for each so many bytes of its value.
+/// This many value bytes cost as much as one pair.
 const PAIR_BYTES: usize = 1 << 10;
 
-/// Removed elements that are remembered of a collection whose elements are not all in memory. Beyond
-/// that each change loads a few, and soon it has caught up: a queue may live on for years.
+/// Removals remembered for a partially loaded collection, such as a long-lived queue. Beyond that,
+/// each change loads a few more elements.
 pub(crate) const GONE_MAX: usize = if cfg!(test) { 4 } else { 1_000 };
 
-/// How many each of them loads.
+/// Elements loaded per change once `GONE_MAX` is reached.
 const CAUGHT_UP: usize = if cfg!(test) { 2 } else { 64 };
 
-/// The collections in memory that lack elements.
+/// Totals of the partially loaded collections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Parts {
     pub(crate) count: usize,
@@ -41,7 +41,6 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// Counts `entry` if it is one.
     pub(crate) fn add(&mut self, entry: &Entry) {
         if !entry.is_whole() {
             self.count += 1;
@@ -49,7 +48,6 @@ impl Parts {
         }
     }
 
-    /// Counts `entry` no more.
     pub(crate) fn remove(&mut self, entry: &Entry) {
         if !entry.is_whole() {
             self.count -= 1;
@@ -70,7 +68,7 @@ impl Keyspace {
         self.load_elements(place, key, &mut { usize::MAX }).map(drop)
     }
 
-    /// The same, but a collection may lack elements. Who takes back a change needs what there was.
+    /// Like [`Keyspace::load`], but skips the elements unless the undo log needs them.
     pub(crate) fn load_head(&mut self, place: u64, key: &[u8]) -> Result<(), TableError> {
         if self.undo.is_some() {
             return self.load(place, key);
@@ -81,8 +79,8 @@ impl Keyspace {
         self.load_record(place, key)
     }
 
-    /// Whether commands find `key` in memory, or soon: about `limit` of its elements are loaded at
-    /// once. If there are more, [`Keyspace::load_wanted`] brings them.
+    /// Loads `key` with up to about `limit` elements. Returns false if more remain, and queues the
+    /// key for [`Keyspace::load_wanted`].
     pub fn want(&mut self, key: &[u8], limit: usize) -> Result<bool, TableError> {
         if self.resident || self.cleared {
             return Ok(true);
@@ -101,24 +99,24 @@ impl Keyspace {
         Ok(true)
     }
 
-    /// Whether keys are on their way into memory because somebody wants them.
+    /// Whether any requested key is still loading.
     pub fn has_wanted(&self) -> bool {
         !self.wanted.is_empty()
     }
 
-    /// Whether this one is.
+    /// Whether `key` was requested and is still loading.
     pub fn is_wanted(&self, key: &[u8]) -> bool {
         let place = || place_hash(self.index.seed(), key);
         !self.wanted.is_empty() && self.wanted.contains(&(place(), key.into()))
     }
 
-    /// Loads about `limit` more elements of a key that is wanted. True if it has come. One that cannot
-    /// be read is not wanted any more.
+    /// Loads about `limit` more elements of a requested key, and returns true once it is complete.
+    /// A read error cancels the request.
     pub fn load_wanted(&mut self, mut limit: usize) -> Result<bool, TableError> {
         let next = self.wanted.range((self.wanted_from, Box::default())..).next();
         let Some(wanted) = next.or_else(|| self.wanted.first()).cloned() else { return Ok(false) };
         let loaded = self.load_elements(wanted.0, &wanted.1, &mut limit);
-        // One after the other, and each has its turn, however many are wanted later.
+        // Finish one key at a time, round-robin, so that later requests starve none.
         self.wanted_from = wanted.0;
         if loaded != Ok(false) {
             self.wanted.remove(&wanted);
@@ -127,18 +125,18 @@ impl Keyspace {
         loaded
     }
 
-    /// Nobody waits any more.
+    /// Cancels all load requests.
     pub fn forget_wanted(&mut self) {
         self.wanted.clear();
     }
 
-    /// Loads some elements of a collection that more was removed from than is worth remembering.
+    /// Loads a few elements of a collection with too many pending removals.
     pub(crate) fn catch_up(&mut self, place: u64, key: &[u8]) {
-        // A table that cannot be read says so to the command that needs it.
+        // A read error is reported to the command that needs the elements.
         self.load_elements(place, key, &mut { CAUGHT_UP }).ok();
     }
 
-    /// The key of the table from which [`Keyspace::load_some`] goes on; none if all is in memory.
+    /// Returns the table key at which [`Keyspace::load_some`] resumes, if any.
     pub fn loads_from(&self) -> Option<Vec<u8>> {
         let from = self.load_from.as_ref()?;
         let coll = match split_key(from) {
@@ -166,13 +164,13 @@ impl Keyspace {
         Ok(self.resident)
     }
 
-    /// Loads strings, and one collection behind them. Returns where to go on unless that was all.
+    /// Loads a run of strings and at most one collection. Returns the key to resume at, if any.
     fn load_from(&mut self, from: &[u8], limit: &mut usize) -> Result<Option<Vec<u8>>, TableError> {
         let mut strings = Vec::new();
         let mut coll = None;
         let mut next = None;
         self.table.scan(from, None, &mut |key, value| match split_key(key) {
-            // Collections are loaded by key; go on behind the elements of this place.
+            // Collections are loaded by key; skip the elements of this place.
             Some((place, ELEMENT, _)) => {
                 next = Some((place + 1).to_be_bytes().to_vec());
                 false
@@ -202,7 +200,7 @@ impl Keyspace {
         }
         if let Some((place, key)) = coll {
             self.load_record(place, &key)?;
-            // Its record may have been all that was left to load.
+            // The record may have used up the limit.
             *limit = (*limit).max(1);
             if !self.load_elements(place, &key, limit)? {
                 return Ok(Some(record_key(place, &key)));
@@ -222,7 +220,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Checks and counts what a record was decoded to, on its way into the index.
+    /// Validates and accounts for a decoded entry before it enters the index.
     fn admit(&mut self, place: u64, key: &[u8], entry: Option<Entry>) -> Result<Entry, TableError> {
         let is_sound = |entry: &Entry| {
             place == place_hash(self.index.seed(), key)
@@ -239,8 +237,8 @@ impl Keyspace {
         Ok(entry)
     }
 
-    /// Loads elements of a collection in memory that lacks some, about `limit` of them, which is
-    /// lowered by their number. True if none is left.
+    /// Loads about `limit` missing elements and subtracts them from `limit`. Returns true if none
+    /// remain.
     fn load_elements(
         &mut self,
         place: u64,
@@ -271,7 +269,7 @@ impl Keyspace {
             makes_sense
         });
         let is_last = next.is_none() && scanned.is_ok() && makes_sense;
-        // When its last element has gone in the log, the collection is about to follow.
+        // Replay has removed the last element and is about to delete the collection.
         let is_going = coll.is_empty() && self.recorder.is_replaying();
         if !is_last || !is_sound(coll) && !is_going {
             if let Some(next) = next {
@@ -294,7 +292,7 @@ impl Keyspace {
     }
 }
 
-/// Lowers `limit` by what it takes to load a pair.
+/// Subtracts the cost of loading a pair from `limit`.
 pub(crate) fn take_from(limit: &mut usize, value: Option<&[u8]>) {
     let pairs = 1 + value.map_or(0, <[u8]>::len) / PAIR_BYTES;
     *limit = limit.saturating_sub(pairs);
@@ -305,7 +303,7 @@ mod tests {
     use super::*;
     use crate::testing::{Harness, MemoryTable, dump, open};
 
-    /// A hash of a hundred fields that lies in a table, its replica, and what was there before.
+    /// Returns a harness with a hash of 100 fields, and a replica that has it only in its table.
     fn on_disk() -> (Harness, Keyspace) {
         let mut h = Harness::new(1);
         let fields: Vec<String> = (0..100).map(|n| format!("f{n:02} v{n}")).collect();
@@ -381,7 +379,7 @@ mod tests {
         while !keyspace.load_some(10).unwrap() {}
         keyspace.unload();
         assert_eq!(keyspace.data_bytes().map(|bytes| bytes / 1_000), Some(all / 1_000));
-        // Small ones that are used now say nothing of the others.
+        // Recently used small keys must not skew the estimate.
         for n in 0..50 {
             h.run(&format!("SET small:{n} x"));
             keyspace.replay(h.index - 1, &h.batches[0]).unwrap();

@@ -1,6 +1,5 @@
-//! What a node keeps with a shard besides the keys of clients: one text of bytes, which no command
-//! of theirs reaches or removes. It is part of the shard's state like everything else: logged,
-//! replayed, flushed, and copied with a snapshot.
+//! An opaque byte string that the node stores with a shard, inaccessible to data commands. Like
+//! other shard state it is logged, replayed, flushed and included in snapshots.
 //!
 //! ```text
 //! table record   index u64 of the entry that changed it last │ bytes
@@ -15,17 +14,17 @@ use quorate_base::Index;
 pub(crate) struct Kept {
     index: Index,
     bytes: Vec<u8>,
-    /// The table has something else.
+    /// Changed since the last flush.
     changed: bool,
 }
 
 impl Keyspace {
-    /// What is kept, and the index of the entry that changed it last: 0 if nothing ever was.
+    /// Returns the log index of the last change (0 if none) and the metadata.
     pub fn kept(&self) -> (Index, &[u8]) {
         (self.kept.index, &self.kept.bytes)
     }
 
-    /// Keeps something else.
+    /// Replaces and logs the metadata.
     pub fn set_kept(&mut self, bytes: &[u8]) {
         self.recorder.keep(bytes);
         self.place_kept(bytes);
@@ -35,7 +34,7 @@ impl Keyspace {
         self.kept = Kept { index: self.recorder.index(), bytes: bytes.to_vec(), changed: true };
     }
 
-    /// Reads from the table what is kept. Call it once, before anything is replayed.
+    /// Loads the metadata from the table. Call it once, before any replay.
     pub fn load_kept(&mut self) -> Result<(), TableError> {
         let Some(record) = self.table.get(KEPT_KEY)? else { return Ok(()) };
         let Some((index, bytes)) = record.split_first_chunk::<8>() else {
@@ -46,7 +45,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// What a flush writes of it; `cleared`: after dropping everything.
+    /// Returns the table write, if the metadata has changed or the table is being cleared.
     pub(crate) fn flush_kept(&mut self, cleared: bool) -> Option<TableOp> {
         let kept = &mut self.kept;
         let wanted = std::mem::take(&mut kept.changed) || cleared && kept.index > 0;

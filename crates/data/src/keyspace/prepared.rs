@@ -1,15 +1,14 @@
-//! Transactions over several shards, as one of their shards remembers them.
+//! A shard's two-phase commit state.
 //!
-//! Such a transaction is named by the request that decides it, in the log of one of its shards: its
-//! *coordinator*. The others *prepare* it: each executes its part, takes it back, and keeps what it
-//! had changed, ready to be made true, with all keys that the part touched locked. The
-//! coordinator's entry that holds the request holds the decision, too, with the shards that wait
-//! for it. Each of them then *settles* the transaction, by making its part true or by dropping it;
-//! when all have, the coordinator forgets it. What the coordinator does not know to be decided was
-//! not committed.
+//! A distributed transaction is identified by the request that decides it in the log of one shard,
+//! the *coordinator*. The other shards *prepare*: each executes its part, rolls it back, stores the
+//! effects and locks the keys. The coordinator logs the decision and the participants in the same
+//! entry as the request. Each participant then *settles* by applying or discarding its effects,
+//! after which the coordinator forgets the decision. A transaction without a decision was not
+//! committed (presumed abort).
 //!
-//! All of this is part of a shard's state: replayed, flushed, and copied with a snapshot. How it is
-//! driven, and why it is right, is in `node/src/distributed_txn.rs`.
+//! This state is replayed, flushed and included in snapshots. `node/src/distributed_txn.rs` drives
+//! the protocol and explains why it is correct.
 //!
 //! ```text
 //! table record   format u8 = 1 │ count │ count × ( transaction │ time u64, ms │ keys │ effects )
@@ -21,7 +20,8 @@
 //! Numbers without a type are varints; byte strings carry a varint length. Effects are operations
 //! as in `keyspace/effects.rs`.
 //!
-//! Locked keys do not expire: what is kept of a part fits the shard only as it was.
+//! Locked keys do not expire, because prepared effects are valid only for the state they were
+//! recorded on.
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, adopted, delete_effect, event_effect, set_effect};
@@ -36,11 +36,11 @@ use std::ops::RangeInclusive;
 
 const FORMAT: u8 = 1;
 
-/// What a shard keeps of prepared transactions, in bytes; more is refused.
+/// Bytes of prepared transactions per shard.
 /// At the bound: `TRYAGAIN`.
 pub const PREPARED_BYTES_MAX: usize = 64 << 20;
 
-/// The name of a transaction over several shards.
+/// Identifies a distributed transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
     /// The shard whose log decides it.
@@ -49,7 +49,7 @@ pub struct TransactionId {
     pub request: RequestId,
 }
 
-/// The reply to a command that was not executed yet.
+/// The predicted reply of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Foreseen {
     /// `OK`
@@ -58,13 +58,13 @@ pub enum Foreseen {
     Count(i64),
 }
 
-/// The reply to a command, and the effects that it would have; `None` if it has to be tried.
+/// The predicted reply and effects of a command; `None` if it needs a [`Trial`].
 pub type Foresight = Result<Option<(Foreseen, Vec<u8>)>, TableError>;
 
-/// Tells what a command would change, without changing anything.
+/// Computes a command's effects without executing it.
 pub type Foresee = fn(&mut Keyspace, &[&[u8]]) -> Foresight;
 
-/// Commands that are executed to see what they do.
+/// A tentative execution that captures effects and is then rolled back.
 #[derive(Debug)]
 pub struct Trial {
     /// The keys, with the versions that they had.
@@ -74,14 +74,13 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// Takes back what was changed since the trial began, and keeps it as the part of a transaction
-    /// that has the keys locked.
+    /// Rolls the trial back, stores its effects as a prepared transaction and locks the keys.
     pub fn hold(self, keyspace: &mut Keyspace, id: TransactionId) -> Result<(), TableError> {
         let mut effects = keyspace.recorder.batch().get(self.from..).unwrap_or_default().to_vec();
         keyspace.take_tried_events().iter().for_each(|event| event_effect(&mut effects, event));
         keyspace.undo()?;
         if !effects.is_empty() {
-            // Nobody saw it: neither who waits for a key, nor who watches it.
+            // Hide the trial from blocked commands and WATCH.
             keyspace.interest().take_ready();
             keyspace.restore_versions(&self.versions);
         }
@@ -90,7 +89,7 @@ impl Trial {
     }
 }
 
-/// What is kept of a transaction until it is settled.
+/// A prepared transaction.
 #[derive(Debug, PartialEq, Eq)]
 struct Prepared {
     /// The time that its commands saw.
@@ -99,20 +98,20 @@ struct Prepared {
     effects: Vec<u8>,
 }
 
-/// The shards that have not settled a committed transaction, and the entry that committed it.
+/// A commit decision that some participant has not applied yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decided {
-    /// The entry of the decision.
+    /// The log index of the decision.
     pub index: Index,
-    /// Those that prepared it.
+    /// The participants.
     pub shards: Vec<ShardId>,
 }
 
-/// The transactions over several shards that a shard has to do with.
+/// The distributed transactions that a shard takes part in or coordinates.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ShardTransactions {
     prepared: BTreeMap<TransactionId, Prepared>,
-    /// The keys of all of them.
+    /// The locked keys and their holders.
     locks: BTreeMap<Vec<u8>, TransactionId>,
     bytes: usize,
     decided: BTreeMap<RequestId, Decided>,
@@ -128,7 +127,7 @@ impl ShardTransactions {
         keys: Vec<Vec<u8>>,
         effects: Vec<u8>,
     ) {
-        // What is prepared anew fits the keys as they were when they were locked.
+        // Amended effects keep the time at which the keys were locked.
         let at = self.release(id).map_or(at, |before| before.at);
         self.changed = true;
         self.locks.extend(keys.iter().map(|key| (key.clone(), id)));
@@ -162,7 +161,7 @@ impl ShardTransactions {
         !self.locks.is_empty() && self.locks.contains_key(key)
     }
 
-    /// The record for the table, if it must be written anew.
+    /// Returns the table record if it must be rewritten.
     pub(crate) fn record(&mut self, cleared: bool) -> Option<Vec<u8>> {
         let holds = !self.prepared.is_empty() || !self.decided.is_empty();
         let wanted = self.changed || cleared && holds;
@@ -188,7 +187,7 @@ impl ShardTransactions {
         out
     }
 
-    /// Reads a table's record; `None` if it makes no sense.
+    /// Decodes a table record, or returns `None` if it is malformed.
     pub(crate) fn decode(record: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(record);
         if reader.u8()? != FORMAT {
@@ -216,10 +215,9 @@ impl Prepared {
 }
 
 impl Keyspace {
-    // --- a part that is prepared here --------------------------------------------------------
+    // --- participant -------------------------------------------------------------------------
 
-    /// Executes nothing for good from now on, until [`Trial::hold`]: commands that touch `keys`,
-    /// and no others.
+    /// Starts a tentative execution, which [`Trial::hold`] ends. Commands may touch only `keys`.
     pub fn begin_trial(&mut self, mut keys: Vec<Vec<u8>>) -> Result<Trial, TableError> {
         keys.sort_unstable();
         keys.dedup();
@@ -270,7 +268,7 @@ impl Keyspace {
         Ok(sets.map(|(_, effects)| (Foreseen::Count(1), effects)))
     }
 
-    /// What adopts effects, if they make sense.
+    /// Takes over effects recorded on a read set, if they are well formed.
     pub(crate) fn foresee_adoption(&mut self, args: &[&[u8]]) -> Foresight {
         let effects = adopted(args[1], self.recorder.now());
         Ok(effects.map(|effects| (Foreseen::Done, effects)))
@@ -281,7 +279,7 @@ impl Keyspace {
         Ok(self.fetch(place, key)?.is_some())
     }
 
-    /// Keeps `effects` as the part of a transaction that `keys` are locked for.
+    /// Prepares a transaction: stores `effects` and locks `keys`.
     pub fn hold(&mut self, id: TransactionId, mut keys: Vec<Vec<u8>>, effects: Vec<u8>) {
         keys.sort_unstable();
         keys.dedup();
@@ -289,7 +287,7 @@ impl Keyspace {
         self.transactions.prepare(id, self.recorder.now(), keys, effects);
     }
 
-    /// Keeps `effects` of a part whose keys are locked already, instead of what was kept of it.
+    /// Replaces the effects of a prepared transaction, keeping its locks.
     pub fn amend(&mut self, id: TransactionId, effects: Vec<u8>) {
         if let Some(prepared) = self.transactions.prepared.get(&id) {
             let keys = prepared.keys.clone();
@@ -297,7 +295,7 @@ impl Keyspace {
         }
     }
 
-    /// Makes the part of a prepared transaction true, or drops it; false if there is none.
+    /// Commits or aborts a prepared transaction. Returns false if it is not prepared.
     pub fn settle_transaction(
         &mut self,
         id: TransactionId,
@@ -328,14 +326,13 @@ impl Keyspace {
         self.transactions.locks.get(key).copied()
     }
 
-    /// Whether a transaction over several shards holds a key whose place hash is in this range.
-    /// Until that is so no more, the range must not leave the shard.
+    /// Whether a key in this range of places is locked. The range must not migrate while one is.
     pub fn is_locked_within(&self, places: &RangeInclusive<u64>) -> bool {
         let seed = self.index.seed();
         self.transactions.locks.keys().any(|key| places.contains(&place_hash(seed, key)))
     }
 
-    /// True if so many more bytes may be prepared.
+    /// Whether `bytes` more fit within [`PREPARED_BYTES_MAX`].
     pub fn may_prepare(&self, bytes: usize) -> bool {
         self.transactions.bytes + bytes <= PREPARED_BYTES_MAX
     }
@@ -352,15 +349,13 @@ impl Keyspace {
 
     // --- decisions, at the coordinator ------------------------------------------------------------
 
-    /// Notes that the transaction named `id` is committed, by the changes recorded last and those
-    /// that `shards` have prepared.
+    /// Logs the commit of transaction `id`: the preceding effects and those prepared on `shards`.
     pub fn decide(&mut self, id: RequestId, shards: Vec<ShardId>) {
         self.recorder.decided(id, &shards);
         self.transactions.decide(id, self.recorder.index(), shards);
     }
 
-    /// What became of the transaction named `id`, if it was committed and some shard has not
-    /// settled it.
+    /// Returns the commit decision for `id`, while some participant has not applied it.
     pub fn decision(&self, id: RequestId) -> Option<&Decided> {
         self.transactions.decided.get(&id)
     }
@@ -370,7 +365,7 @@ impl Keyspace {
         self.transactions.decided.iter().map(|(id, decided)| (*id, decided))
     }
 
-    /// Notes that all shards have settled these transactions.
+    /// Drops decisions that all participants have applied.
     pub fn forget_decisions(&mut self, ids: &[RequestId]) {
         self.recorder.forgotten(ids);
         ids.iter().for_each(|id| self.transactions.forget(*id));

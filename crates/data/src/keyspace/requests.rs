@@ -1,16 +1,14 @@
-//! Which requests a shard has executed, so that a repeated one is answered and not executed again.
+//! Deduplicates requests, so that a retry gets the original reply and is not executed again.
 //!
-//! Where replicas share a shard, the fate of a write is unknown when its leader fails; whoever
-//! holds the client's connection sends it again to the next leader. So each write carries a name:
-//! a *session*, opened by an entry of the shard's log, and a sequence number within it. What was
-//! executed is recorded in the same entry as its effects, with the reply, and is part of the
-//! shard's state: replayed, flushed, and copied with a snapshot.
+//! When a leader fails, the outcome of a write is unknown, and the gateway retries at the next
+//! leader. So each write carries a request id: a *session*, opened by a log entry, and a sequence
+//! number. The id and reply are logged in the same entry as the effects, and are replayed, flushed
+//! and included in snapshots.
 //!
-//! The record is bounded. A session says with each request up to which number everything has been
-//! answered; that is forgotten. Sessions that nobody used for [`IDLE_MS`] of logged time, and the
-//! least recently used ones when there are too many, are dropped whole; a request of a session
-//! that is not there is refused, never executed. Every bound is a function of the log, so that
-//! all replicas drop the same.
+//! The state is bounded. Each request acknowledges the session's replies up to a floor, and those
+//! are dropped. A whole session is dropped after [`IDLE_MS`] of logged time without use, or in LRU
+//! order when there are too many. A request of an unknown session is rejected. Every bound depends
+//! only on the log, so all replicas drop the same state.
 //!
 //! ```text
 //! table record   format u8 = 1 │ count │ count × ( id u64 │ used u64, ms │ order │ floor │ count ×
@@ -25,34 +23,34 @@ use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
 
-/// A session that was not used for so long is dropped.
+/// A session is dropped after being idle this long.
 pub const IDLE_MS: Millis = 10 * 60 * 1000;
-/// The most sessions of a shard.
-/// At the bound: the least recently used are dropped, and refused.
+/// Request sessions per shard.
+/// At the bound: the least recently used is dropped, and its requests are rejected.
 pub const SESSIONS_MAX: usize = 1024;
-/// The most executed requests that are remembered of a session.
-/// At the bound: the least recently used are dropped, and refused.
+/// Request outcomes stored per session.
+/// At the bound: the oldest is dropped, and its retries are rejected.
 pub const REMEMBERED_MAX: usize = 8192;
-/// A longer reply is not kept: that it was executed is.
-/// At the bound: only that it was executed is remembered.
+/// Bytes of a reply stored for retries.
+/// At the bound: only the fact of execution is stored.
 pub const REPLY_BYTES_MAX: usize = 4096;
-/// What all sessions of a shard remember, in bytes.
-/// At the bound: the least recently used are dropped, and refused.
+/// Bytes of request outcomes per shard.
+/// At the bound: the least recently used session is dropped, and its requests are rejected.
 pub const BYTES_MAX: usize = 16 << 20;
 
-/// What one remembered request weighs beside its reply.
+/// Bytes accounted per outcome in addition to the reply.
 const OVERHEAD_BYTES: usize = 48;
 
-/// The name of a request within its shard.
+/// Identifies a request within its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
-    /// Drawn at random by whoever opened it.
+    /// A random id chosen by the gateway.
     pub session: u64,
-    /// From 1, ascending, each once.
+    /// The sequence number, starting at 1.
     pub number: u64,
 }
 
-/// What became of a request.
+/// A shard's knowledge of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestState {
     /// Not executed so far.
@@ -61,7 +59,7 @@ pub enum RequestState {
     Executed(Index, Outcome),
     /// Its session is not known: it was never opened, or dropped.
     NoSession,
-    /// It was executed, or given up, long ago.
+    /// The request is at or below its session's floor, so the outcome is no longer known.
     Forgotten,
 }
 
@@ -80,7 +78,7 @@ pub enum Outcome {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     sessions: BTreeMap<u64, Session>,
-    /// Which session was used how long ago: by a counter of uses.
+    /// Session ids in LRU order, keyed by a use counter.
     by_use: BTreeMap<u64, u64>,
     bytes: usize,
     /// Something changed since the last record was written.
@@ -118,8 +116,8 @@ impl Requests {
         }
     }
 
-    /// Notes that `id` ended in the entry at `index`, and that everything up to `floor` was
-    /// answered. Without its session nothing is noted.
+    /// Records the outcome of `id` at `index` and drops outcomes up to `floor`. Ignores unknown
+    /// sessions.
     pub(crate) fn done(
         &mut self,
         id: RequestId,
@@ -136,7 +134,7 @@ impl Requests {
         let added = weight(&outcome);
         session.executed.insert(id.number, (index, outcome));
         let mut freed = 0;
-        // What is answered is known to be so by whoever asked: it will not ask again.
+        // The gateway never retries a request whose reply it has acknowledged.
         session.floor = session.floor.max(floor);
         while let Some(entry) = session.executed.first_entry()
             && (*entry.key() <= session.floor || session.executed.len() > REMEMBERED_MAX)
@@ -168,7 +166,7 @@ impl Requests {
         self.bytes -= session.executed.values().map(|(_, outcome)| weight(outcome)).sum::<usize>();
     }
 
-    /// The record for the table, if it must be written anew.
+    /// Returns the table record if it must be rewritten.
     pub(crate) fn record(&mut self, cleared: bool) -> Option<Vec<u8>> {
         let wanted = self.changed || cleared && !self.sessions.is_empty();
         self.changed = false;
@@ -193,7 +191,7 @@ impl Requests {
         out
     }
 
-    /// Reads a table's record; `None` if it makes no sense.
+    /// Decodes a table record, or returns `None` if it is malformed.
     pub(crate) fn decode(record: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(record);
         if reader.u8()? != FORMAT {
@@ -230,7 +228,6 @@ fn weight(outcome: &Outcome) -> usize {
     }
 }
 
-/// How a command that was answered with `reply` is remembered.
 pub(crate) fn outcome_of(reply: &[u8]) -> Outcome {
     if reply.len() > REPLY_BYTES_MAX { Outcome::NotKept } else { Outcome::Reply(reply.to_vec()) }
 }

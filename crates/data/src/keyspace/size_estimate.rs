@@ -1,22 +1,20 @@
-//! How much data a shard has of which only its table knows.
+//! Estimates the size of a shard's unloaded data.
 //!
-//! The number of keys is known; what they take is that of a sample. Keys lie in a table in random
-//! order, so those at its beginning are like the others, whereas those in memory are the ones that
-//! were used lately, and may be of another kind.
+//! The key count is known, and the mean size comes from a sample. Keys are stored in hash order, so
+//! the start of the table is a random sample. The keys in memory are biased towards recent use.
 
 use crate::keyspace::flush::{RECORD, decode_record, split_key};
 use crate::keyspace::{Keyspace, PLACE_BYTES};
 use crate::table::Stretch;
 
-/// So many keys are enough.
+/// Keys in a sufficient sample.
 const KEYS: u64 = if cfg!(test) { 50 } else { 5_000 };
 
-/// As many are if they take so many bytes.
+/// A smaller sample suffices once it reaches `BIG_BYTES`.
 const BIG_KEYS: u64 = 100;
 const BIG_BYTES: u64 = 256 << 20;
 
-/// Of a collection at most about so many stretches count: one is not worth reading gigabytes, nor are the
-/// others to be taken for as big.
+/// Stretches sampled from one collection. The rest is skipped, to limit cost and skew.
 const STRETCHES_MAX: u32 = 16;
 
 /// Keys at the beginning of a table.
@@ -24,34 +22,34 @@ const STRETCHES_MAX: u32 = 16;
 pub(crate) struct Sample {
     keys: u64,
     bytes: u64,
-    /// How many the shard had.
+    /// The shard's key count when sampling began.
     of: u64,
     /// Where the sample ends; none at the end of the table.
     until: Option<Vec<u8>>,
-    /// The last stretches in which no key begins.
+    /// Consecutive stretches in which no key began.
     inside: u32,
 }
 
 impl Sample {
-    /// A sample of all.
+    /// Creates a sample that covers every key.
     pub(crate) fn all(keys: u64, bytes: u64) -> Self {
         Self { keys, bytes, of: keys, ..Self::default() }
     }
 
-    /// Bytes of a key in the mean, if the sample says anything of a shard with so many.
+    /// Returns the mean bytes per key, if the sample is sufficient and still representative.
     pub(crate) fn mean(&self, keys: u64) -> Option<u64> {
         let is_big = self.keys >= BIG_KEYS && self.bytes >= BIG_BYTES;
         let is_enough = self.until.is_none() || self.keys >= KEYS || is_big;
         self.bytes.checked_div(self.keys).filter(|_| is_enough && self.is_like(keys))
     }
 
-    /// Whether a shard with so many keys is like the one that the sample was taken of.
+    /// Whether the key count is within a factor of two of that at sampling.
     fn is_like(&self, keys: u64) -> bool {
         keys <= 2 * self.of && self.of <= 2 * keys
     }
 }
 
-/// What a pair of a table takes in memory, and whether it is a key of its own.
+/// Returns whether a table pair is a key's record, and its size in memory.
 pub(crate) fn weigh(key: &[u8], value: &[u8]) -> (bool, usize) {
     match split_key(key) {
         Some((_, RECORD, name)) => {
@@ -64,8 +62,8 @@ pub(crate) fn weigh(key: &[u8], value: &[u8]) -> (bool, usize) {
 }
 
 impl Keyspace {
-    /// The key of the table from which on a sample is to be read, by [`crate::table::read_stretch`] and for
-    /// [`Keyspace::note_sample`]; none if it is known how much there is.
+    /// Returns the table key at which sampling resumes, or `None` if the size is known. Read with
+    /// [`crate::table::read_stretch`] and pass the result to [`Keyspace::note_sample`].
     pub fn samples_from(&mut self) -> Option<Vec<u8>> {
         if self.data_bytes().is_some() {
             return None;
@@ -76,7 +74,7 @@ impl Keyspace {
         Some(self.sample.until.clone().unwrap_or_default())
     }
 
-    /// More of the sample was read.
+    /// Adds a stretch of the table to the sample.
     pub fn note_sample(&mut self, stretch: &Stretch) {
         let sample = &mut self.sample;
         (sample.keys, sample.bytes) = (sample.keys + stretch.keys, sample.bytes + stretch.bytes);
@@ -107,7 +105,7 @@ mod tests {
         let table = MemoryTable::default();
         table.apply(&h.db.shard(0).cut(h.index - 1, 1));
         let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
-        // What is in memory is of another kind.
+        // The keys in memory are not representative.
         for n in 0..60 {
             h.run(&format!("SET small:{n} x"));
             keyspace.replay(h.index - 1, &h.batches[0]).unwrap();

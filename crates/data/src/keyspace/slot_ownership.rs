@@ -1,27 +1,27 @@
-//! Which keys of a shard are handed over, and how far that is: part of the shard's state.
+//! A shard's replicated migration state: which keys are moving, and in which phase.
 //!
-//! A shard may hold keys that it does not serve: copies on their way in, which somebody else still
-//! serves, and what is left of those that went. So its log says of each handover how it stands:
+//! A shard may hold keys that it does not serve: incoming keys that the source still serves, and
+//! leftovers of keys that have moved away. Its log records the phase of each migration:
 //!
 //! ```text
-//!             who gives                           who gets
-//!  (nothing)  serves, and copies                  Incoming: holds copies, hidden
-//!  Sealed     serves none of these keys any more  …
+//!             source                              target
+//!  (nothing)  serves and sends the keys           Incoming: holds them, hidden
+//!  Sealed     stops serving them                  …
 //!             …                                   Opened: serves them
 //!  Given      …                                   …
-//!  Left       the cluster map says so by now:     (nothing)
-//!             what is left is hidden, and goes
+//!  Left       the cluster map agrees;             (nothing)
+//!             leftovers are hidden and deleted
 //!  (nothing)
 //! ```
 //!
-//! When the cluster map says the same, whoever leads the shard needs one that is as new from then
-//! on: that is the `floor`.
+//! Once the cluster map reflects a migration, the shard's leader needs at least that version of the
+//! map, the `floor`.
 //!
 //! ```text
 //! record   format u8 = 1 │ floor │ ( id │ other │ role u8 │ attempt u64 │ keys │ part ) …
 //! ```
 //!
-//! Numbers without a type are varints; `place.rs` draws a part.
+//! Numbers without a type are varints; `place.rs` has the layout of a part.
 
 use crate::place::Part;
 use quorate_base::codec::{Reader, put_varint};
@@ -33,69 +33,70 @@ const FORMAT: u8 = 1;
 /// At the bound: both shards delete it, and only the source may send the event.
 const EXPIRY_DELAY_MS_MAX: Millis = 5_000;
 
-/// What a shard has to do with handovers.
+/// The migrations that a shard takes part in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotOwnership {
-    /// A replica whose node knows only an older cluster map serves nobody.
+    /// The oldest cluster map version with which a replica may serve.
     pub floor: u64,
-    /// Handovers under way; later ones have greater ids and stand behind.
+    /// Migrations in progress, sorted by id, which is their order of creation.
     pub shares: Vec<Share>,
 }
 
-/// A shard's side of a handover.
+/// A shard's side of a migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
-    /// Which handover.
+    /// The migration's id.
     pub id: u64,
     /// The shard at the other side.
     pub other: ShardId,
-    /// Which keys.
+    /// The migrating keys.
     pub part: Part,
-    /// How it stands.
+    /// This side's phase.
     pub role: Role,
     /// How many keys are hidden.
     pub keys: u64,
 }
 
-/// See the module. An attempt is a random number: what belongs to another one is refused.
+/// The phase of one side of a migration. An attempt has a random id; data of other attempts is
+/// rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Copies are here, of this attempt.
+    /// The target is receiving keys in this attempt.
     Incoming(u64),
-    /// They count.
+    /// The target serves the keys.
     Opened,
-    /// Nothing of it changes here any more, in this attempt.
+    /// The source has stopped serving the keys in this attempt.
     Sealed(u64),
-    /// The other shard has it all.
+    /// The source knows that the target has all keys.
     Given,
-    /// And everybody knows: only what is left here must go.
+    /// The cluster map agrees; the source only has to delete its leftovers.
     Left,
 }
 
 /// Whether a shard serves a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It has nothing to do with a handover.
+    /// The key is not migrating.
     Usual,
-    /// It got it.
+    /// This shard is the target and serves the key.
     Opened,
-    /// Somebody else serves it so far.
+    /// This shard is the target, but does not serve the key yet.
     Incoming,
-    /// Nobody serves it, for a moment.
+    /// This shard is the source and has stopped serving the key.
     Sealed,
-    /// This shard serves it.
+    /// The key has moved to the given shard.
     Given(ShardId),
 }
 
 impl SlotOwnership {
-    /// True where there is nothing to look at.
+    /// Whether no migration is in progress.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.shares.is_empty()
     }
 
-    /// How a key stands that belongs to the space with the prefix `space`. What is handed over of a
-    /// space around that one has nothing to do with it.
+    /// Returns the state of a key in the space with the prefix `space`. Migrations of enclosing
+    /// spaces are ignored.
     pub fn standing(&self, space: &[u8], place: u64, key: &[u8]) -> Standing {
         let concerns = |share: &&Share| {
             share.part.prefix.len() >= space.len() && share.part.contains(place, key)
@@ -110,7 +111,7 @@ impl SlotOwnership {
         }
     }
 
-    /// Whether a key is here and does not count.
+    /// Whether a migration hides the key from clients of this shard.
     pub fn hides(&self, place: u64, key: &[u8]) -> bool {
         !self.is_plain()
             && matches!(self.standing(b"", place, key), Standing::Incoming | Standing::Given(_))
@@ -122,42 +123,42 @@ impl SlotOwnership {
             && matches!(self.standing(b"", place, key), Standing::Incoming | Standing::Sealed)
     }
 
-    /// How many keys are here and do not count.
+    /// Returns the number of hidden keys.
     pub fn hidden_keys(&self) -> u64 {
         let hides =
             |share: &&Share| matches!(share.role, Role::Incoming(_) | Role::Given | Role::Left);
         self.shares.iter().filter(hides).map(|share| share.keys).sum()
     }
 
-    /// Whether all of a shard's keys are served by whoever the cluster map of its leader names.
+    /// Whether the leader's cluster map names the right shard for all of these keys.
     pub fn is_settled(&self) -> bool {
         let settled = |share: &Share| matches!(share.role, Role::Incoming(_) | Role::Left);
         self.shares.iter().all(settled)
     }
 
-    /// Whether nobody serves some of its keys at the moment.
+    /// Whether any keys are sealed.
     pub fn is_sealed(&self) -> bool {
         self.shares.iter().any(|share| matches!(share.role, Role::Sealed(_)))
     }
 
-    /// This shard's side of a handover.
+    /// Returns this shard's side of a migration.
     pub fn share(&self, id: u64) -> Option<&Share> {
         self.shares.iter().find(|share| share.id == id)
     }
 
-    /// Notes how a handover stands.
+    /// Adds or updates a migration.
     pub fn put(&mut self, share: Share) {
         self.shares.retain(|other| other.id != share.id);
         self.shares.push(share);
         self.shares.sort_unstable_by_key(|share| share.id);
     }
 
-    /// Forgets a handover.
+    /// Removes a migration.
     pub fn remove(&mut self, id: u64) {
         self.shares.retain(|share| share.id != id);
     }
 
-    /// All keys were dropped: copies that were on their way in must come anew.
+    /// Invalidates incoming attempts after a clear, so that their keys are sent again.
     pub(crate) fn on_cleared(&mut self) {
         for share in &mut self.shares {
             share.keys = 0;
@@ -188,7 +189,7 @@ impl SlotOwnership {
         out
     }
 
-    /// `None` if it makes no sense.
+    /// Returns `None` if the record is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         if reader.u8()? != FORMAT {

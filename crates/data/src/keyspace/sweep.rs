@@ -1,5 +1,4 @@
-//! Finding keys that have expired, or that a full cache lets go first, but lie only in the table,
-//! where no index tells of them.
+//! Scans the table for unloaded keys to expire or evict, which no in-memory index covers.
 
 use crate::keyspace::eviction::Eviction;
 use crate::keyspace::flush::{RECORD, decode_expiry, split_key};
@@ -11,20 +10,18 @@ use crate::table::TableError;
 pub struct Swept {
     /// Keys that had expired.
     pub expired: usize,
-    /// Keys that a full cache let go.
+    /// Keys that were evicted.
     pub evicted: usize,
 }
 
 impl Keyspace {
-    /// The key of the table from which [`Keyspace::sweep`] goes on.
+    /// Returns the table key at which [`Keyspace::sweep`] resumes.
     pub fn sweeps_from(&self) -> &[u8] {
         &self.sweep_from
     }
 
-    /// Looks at about `limit` pairs of the table, not beyond `until`, and removes the keys among
-    /// them that are not in memory and have expired, or that a cache lets go which is to have no
-    /// more than so many bytes. Goes round the table from call to call. Returns how many it removed
-    /// for either reason.
+    /// Scans about `limit` table pairs before `until`. Removes unloaded keys that have expired, and
+    /// evicts others while the data exceeds `bytes`. Successive calls cycle through the table.
     pub fn sweep(
         &mut self,
         limit: usize,
@@ -60,7 +57,7 @@ impl Keyspace {
                         }
                         true
                     }
-                    // The elements of a collection say nothing of its expiry.
+                    // Skip the elements; the expiry is in the record.
                     Some((place, _, _)) => {
                         next = (place + 1).to_be_bytes().to_vec();
                         false
@@ -76,11 +73,11 @@ impl Keyspace {
         }
         self.sweep_from = from;
         for (place, key, has_expired) in found {
-            // The next time round it finds the others.
+            // The next pass finds the rest.
             if self.batch().len() >= EXPIRE_BYTES_MAX {
                 break;
             }
-            // What is in memory is newer, and the index of expiries knows it.
+            // A loaded entry is newer, and the expiry index covers it.
             if self.index.get(place, &key).is_some() || self.transactions.locks(&key) {
                 continue;
             }

@@ -1,11 +1,10 @@
-//! Taking back what was changed since a moment: for a script that has to end before its end.
+//! The undo log, which rolls back aborted scripts and trial executions.
 //!
-//! While undoing is prepared for, each primitive of `keyspace.rs` and `keyspace/coll_mut.rs` notes what it
-//! is about to change. Undoing goes through the notes from the last to the first and changes
-//! everything back with the same primitives. So the batch holds what was done and how it was taken
-//! back, memory and replicas follow as always, and nothing else has to know. Versions are new ones:
-//! who watches a key sees that it was touched, unless [`Keyspace::restore_versions`] hides that. Only
-//! in an eventual space nothing stays in the batch: other copies would merge it.
+//! While it is active, each primitive of `keyspace.rs` and `keyspace/coll_mut.rs` saves the state
+//! that it changes. A rollback restores that state in reverse order with the same primitives, so
+//! the batch holds both the changes and their reversal, and replicas need no special handling. Keys
+//! get new versions, which WATCH sees unless [`Keyspace::restore_versions`] is called. In an
+//! eventual space the batch is truncated instead, because other replicas would merge both.
 
 use crate::keyspace::events::Event;
 use crate::keyspace::{Expiry, Keyspace};
@@ -15,23 +14,23 @@ use crate::value::entry::{Entry, Kind};
 use crate::value::sorted::{Sub, Val};
 use quorate_base::Millis;
 
-/// What is needed to take back what happened to one shard.
+/// The undo log of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Undo {
     notes: Vec<Note>,
-    /// Everything was dropped at some moment; nothing before it is known.
+    /// The shard was cleared, which cannot be rolled back.
     cleared: bool,
-    /// How many events were noted before.
+    /// The number of events at the start.
     events: usize,
-    /// The bytes that the batch had before.
+    /// The length of the batch at the start.
     recorded: usize,
-    /// Entries come back as they were, and not others with the same values.
+    /// Restore the original entries instead of rebuilding equal ones.
     pub(crate) exact: bool,
-    /// What was being noted when this began: a script within a transaction that is tried.
+    /// The enclosing undo log, for a script within a trial.
     outer: Option<Box<Undo>>,
 }
 
-/// What was there before one change.
+/// The state before one change.
 #[derive(Debug)]
 pub(crate) enum Note {
     /// The key did not exist.
@@ -50,7 +49,7 @@ pub(crate) enum Note {
     Element { sub: Sub, val: Option<Val> },
 }
 
-/// A collection beside its elements.
+/// A collection's attributes, without its elements.
 #[derive(Debug)]
 pub(crate) struct Opened {
     pub(crate) key: Box<[u8]>,
@@ -67,20 +66,20 @@ impl Undo {
 }
 
 impl Keyspace {
-    /// Takes out the events of what is about to be taken back.
+    /// Takes the events of the changes that are about to be rolled back.
     pub(crate) fn take_tried_events(&mut self) -> Vec<Event> {
         let before = self.undo.as_ref().map_or(0, |undo| undo.events);
         self.noted.take_back(before)
     }
 
-    /// Remembers what is changed from now on, until [`Keyspace::undo`] or [`Keyspace::keep`].
+    /// Starts an undo log, which [`Keyspace::undo`] or [`Keyspace::keep`] ends.
     pub fn prepare_undo(&mut self) {
         let outer = self.undo.take().map(Box::new);
         let (events, recorded) = (self.noted.len(), self.recorder.batch().len());
         self.undo = Some(Undo { outer, events, recorded, ..Undo::default() });
     }
 
-    /// What was changed stays, unless all is taken back that it was a part of.
+    /// Keeps the changes. An enclosing undo log can still roll them back.
     pub fn keep(&mut self) {
         let Some(Undo { notes, cleared, outer, .. }) = self.undo.take() else { return };
         self.undo = outer.map(|mut outer| {
@@ -90,7 +89,7 @@ impl Keyspace {
         });
     }
 
-    /// Notes what is about to change, if that is wanted.
+    /// Appends to the undo log, if one is active.
     #[inline]
     pub(crate) fn note(&mut self, note: impl FnOnce() -> Note) {
         if let Some(undo) = &mut self.undo {
@@ -106,13 +105,12 @@ impl Keyspace {
         }
     }
 
-    /// Takes back what was changed since [`Keyspace::prepare_undo`]; false if everything was
-    /// dropped in between, which cannot be taken back.
+    /// Rolls back to [`Keyspace::prepare_undo`]. Returns false if the shard was cleared meanwhile,
+    /// which cannot be rolled back.
     pub fn undo(&mut self) -> Result<bool, TableError> {
         let Some(undo) = self.undo.take() else { return Ok(true) };
         if self.recorder.copy().is_some() && !undo.cleared {
-            // To write back what was there would be a write like any other: it could win over one of
-            // another copy.
+            // A logged rollback would be an ordinary write and could win over a concurrent one.
             let (silent, keeps) = (self.recorder.silence(true), self.keep_expired(true));
             let result = self.undo_all(undo.notes);
             self.recorder.silence(silent);
@@ -123,7 +121,7 @@ impl Keyspace {
             self.undo_all(undo.notes)?;
         }
         self.noted.take_back(undo.events);
-        // To what it was a part of, nothing has happened.
+        // The enclosing undo log is unaffected.
         self.undo = undo.outer.map(|outer| *outer);
         Ok(!undo.cleared)
     }
@@ -151,8 +149,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Gives keys back the versions that they had before what was undone: to who watches them,
-    /// nothing has happened.
+    /// Restores the versions of keys after a rollback, so that WATCH sees no change.
     pub fn restore_versions(&mut self, versions: &[(Vec<u8>, u64)]) {
         self.recorder.versions(versions);
         for (key, version) in versions {
@@ -160,23 +157,23 @@ impl Keyspace {
         }
     }
 
-    /// What those who watch a key compare, where that is known: for [`Keyspace::hide_changes`].
+    /// Returns the change counter of a watched key, for [`Keyspace::hide_changes`].
     pub fn changes_seen(&mut self, key: &[u8]) -> Option<u64> {
         self.interest().changes_seen(key)
     }
 
-    /// The same as [`Keyspace::restore_versions`] where watchers are known to the shard.
+    /// Like [`Keyspace::restore_versions`], for watchers that are registered with the shard.
     pub fn hide_changes(&mut self, seen: &[(Vec<u8>, u64)]) {
         seen.iter().for_each(|(key, changed)| self.interest().hide_changes(key, *changed));
     }
 
-    /// The same as [`Keyspace::prepare_undo`], for [`Keyspace::undo_exactly`].
+    /// Starts an undo log for [`Keyspace::undo_exactly`].
     pub(crate) fn prepare_exact_undo(&mut self) {
         self.undo = Some(Undo { exact: true, ..Undo::default() });
     }
 
-    /// The same as [`Keyspace::undo`], but that an entry which was deleted or replaced is put back
-    /// itself, with all that belongs to it. For a keyspace that nobody else knows.
+    /// Like [`Keyspace::undo`], but reinserts the original entries with all their attributes. Only
+    /// for a private keyspace.
     pub(crate) fn undo_exactly(&mut self) -> Result<(), TableError> {
         let notes = self.undo.take().map(|undo| undo.notes).unwrap_or_default();
         let mut elements = Vec::new();

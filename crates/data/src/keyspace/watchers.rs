@@ -1,56 +1,55 @@
-//! Who waits for keys of a shard to change: blocked commands, WATCH, whoever copies the shard, and
-//! clients that keep values of theirs.
+//! Observers of a shard's keys: blocked commands, WATCH, migrations and client-side caching.
 
 use crate::keyspace::change_tracker::Trail;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeSet, HashMap};
 
-/// The keys that somebody waits for or watches.
+/// The observers of one shard's keys.
 #[derive(Debug, Default)]
 pub struct Interest {
     keys: HashMap<Box<[u8]>, Interested>,
     ready: Vec<Vec<u8>>,
     trail: Option<Trail>,
-    /// When keys with waiters expire that only the table has.
+    /// Expiries of unloaded keys that have waiters.
     unloaded: BTreeSet<(Millis, Vec<u8>)>,
-    /// What changed in the batch; none: nobody keeps values.
+    /// The batch's invalidations; `None` if no client uses tracking.
     changes: Option<Changes>,
-    /// Who changes what is changed now, if he does not want to hear of it.
+    /// The writing client, if it uses `NOLOOP`.
     author: Option<Author>,
 }
 
-/// A client that is not told of its own changes: its node, and its number there.
+/// Node and id of a `NOLOOP` client, which gets no invalidations for its own writes.
 pub type Author = (NodeId, u64);
 
-/// What clients must forget that keep values.
+/// Invalidations for client-side caching.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// The values of these keys; some may be there twice.
+    /// Keys to invalidate; may repeat.
     pub keys: Vec<Vec<u8>>,
-    /// The same, except for the client that has changed them itself.
+    /// Keys to invalidate for every client except their author.
     pub own: Vec<(Author, Vec<u8>)>,
-    /// All of them.
+    /// Invalidate everything.
     pub all: bool,
 }
 
 impl Changes {
-    /// Whether there are none.
+    /// Whether there is nothing to invalidate.
     pub fn is_empty(&self) -> bool {
         self.len() == 0 && !self.all
     }
 
-    /// How many keys they name.
+    /// Returns the number of listed keys.
     pub fn len(&self) -> usize {
         self.keys.len() + self.own.len()
     }
 
-    /// All values may have changed.
+    /// Returns an invalidation of all keys.
     pub fn everything() -> Self {
         Self { all: true, ..Self::default() }
     }
 
-    /// Adds those of another shard.
+    /// Merges another shard's invalidations.
     pub fn add(&mut self, other: Self) {
         self.keys.extend(other.keys);
         self.own.extend(other.own);
@@ -67,20 +66,20 @@ struct Interested {
 }
 
 impl Interest {
-    /// True if nobody is interested in any key.
+    /// Whether there are no observers.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.trail.is_none() && self.changes.is_none()
     }
 
-    /// Has the keys noted that change, or not any more.
+    /// Turns recording of invalidations on or off.
     pub(crate) fn follow_changes(&mut self, on: bool) {
         if on != self.changes.is_some() {
             self.changes = on.then(Changes::default);
         }
     }
 
-    /// Names who makes the changes that follow, if he is not to be told of them.
+    /// Sets the `NOLOOP` client that makes the following changes.
     pub(crate) fn change_for(&mut self, author: Option<Author>) {
         self.author = author;
     }
@@ -118,22 +117,23 @@ impl Interest {
         }
     }
 
-    /// From now on all changes are noted. Values with more than `piece_bytes` go over in pieces.
+    /// Starts tracking changes for a migration. Values larger than `piece_bytes` are sent in
+    /// pieces.
     pub fn begin_trail(&mut self, piece_bytes: usize) {
         self.trail = Some(Trail::new(piece_bytes));
     }
 
-    /// They are not any more.
+    /// Stops tracking changes for a migration.
     pub fn end_trail(&mut self) {
         self.trail = None;
     }
 
-    /// What was noted since the last look.
+    /// Returns the migration's change tracker, if one is active.
     pub fn trail(&mut self) -> Option<&mut Trail> {
         self.trail.as_mut()
     }
 
-    /// Whoever copies the shard must know that `key` has another value, or none.
+    /// Records a replaced or deleted key for migration and client-side caching.
     pub(crate) fn note(&mut self, key: &[u8]) {
         if let Some(trail) = &mut self.trail {
             trail.note(key, false);
@@ -141,24 +141,24 @@ impl Interest {
         self.note_change(key);
     }
 
-    /// A blocked command waits for `key`.
+    /// Registers a command that is blocked on `key`.
     pub fn add_waiter(&mut self, key: &[u8]) {
         self.keys.entry(key.into()).or_default().waiters += 1;
     }
 
-    /// Takes back one [`Interest::add_waiter`].
+    /// Undoes one [`Interest::add_waiter`].
     pub fn remove_waiter(&mut self, key: &[u8]) {
         self.release(key, |i| &mut i.waiters);
     }
 
-    /// A connection watches `key`; it hands the result to [`Interest::has_changed`] later.
+    /// Watches `key`. Returns a token for [`Interest::has_changed`].
     pub fn watch(&mut self, key: &[u8]) -> u64 {
         let interested = self.keys.entry(key.into()).or_default();
         interested.watchers += 1;
         interested.changed
     }
 
-    /// Takes back one [`Interest::watch`].
+    /// Undoes one [`Interest::watch`].
     pub fn unwatch(&mut self, key: &[u8]) {
         self.release(key, |i| &mut i.watchers);
     }
@@ -173,7 +173,7 @@ impl Interest {
         self.keys.get(key).filter(|interested| interested.watchers > 0).map(|i| i.changed)
     }
 
-    /// Nothing has happened to a key since this was what [`Interest::changes_seen`] said.
+    /// Resets a key's change counter to a value from [`Interest::changes_seen`].
     pub(crate) fn hide_changes(&mut self, key: &[u8], changed: u64) {
         if let Some(interested) = self.keys.get_mut(key) {
             interested.changed = changed;
@@ -191,13 +191,13 @@ impl Interest {
         !self.ready.is_empty()
     }
 
-    /// `key` has another value, or none.
+    /// Reports that `key` was replaced or deleted.
     pub(crate) fn changed(&mut self, key: &[u8]) {
         self.note(key);
         self.tell(key);
     }
 
-    /// The value of `key` was changed in place, or its expiry.
+    /// Reports an in-place change of the value or expiry.
     pub(crate) fn changed_within(&mut self, key: &[u8]) {
         if let Some(trail) = &mut self.trail {
             trail.note(key, true);
@@ -214,7 +214,7 @@ impl Interest {
         }
     }
 
-    /// The value of `key` was changed in place, though watchers see no change.
+    /// Reports an in-place change that WATCH ignores.
     pub(crate) fn changed_quietly(&mut self, key: &[u8], wakes: bool) {
         if let Some(trail) = &mut self.trail {
             trail.note(key, true);
@@ -222,8 +222,8 @@ impl Interest {
         if wakes { self.expired(key) } else { self.note_change(key) }
     }
 
-    /// Wakes who waits for `key`, which has expired: to watchers that is no change, and whoever copies
-    /// the shard has its expiry.
+    /// Wakes the waiters of an expired key. WATCH ignores expiry, and a migration target expires
+    /// the key itself.
     pub(crate) fn expired(&mut self, key: &[u8]) {
         self.note_change(key);
         if self.has_waiters(key) {
@@ -235,19 +235,19 @@ impl Interest {
         self.keys.get(key).is_some_and(|interested| interested.waiters > 0)
     }
 
-    /// `key`, which expires, leaves memory: whoever waits for it must hear of that all the same.
+    /// Remembers the expiry of a key being unloaded, so that its waiters still wake.
     pub(crate) fn unloaded(&mut self, key: &[u8], expiry: Millis) {
         if self.has_waiters(key) {
             self.unloaded.insert((expiry, key.to_vec()));
         }
     }
 
-    /// When the next key expires that left memory while somebody waited for it.
+    /// Returns the next expiry of an unloaded key with waiters.
     pub(crate) fn next_unloaded(&self) -> Option<Millis> {
         self.unloaded.first().map(|&(at, _)| at)
     }
 
-    /// Takes such a key if it is due.
+    /// Takes an unloaded key that has expired.
     pub(crate) fn take_unloaded(&mut self, now: Millis) -> Option<Vec<u8>> {
         self.next_unloaded().filter(|at| *at <= now)?;
         self.unloaded.pop_first().map(|(_, key)| key)

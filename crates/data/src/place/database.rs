@@ -1,27 +1,27 @@
-//! Databases: what the keys of numbers 1 to 15 are called inside.
+//! Internal key names for databases 1 to 15.
 //!
-//! A key of database 0 has the name that its user gave it. One of another database has that name
-//! behind a marker, from the moment a node takes the request in until a reply shows the key:
+//! Keys of database 0 keep their names. Keys of other databases get a marker prefix, which is added
+//! when a request arrives and removed in replies:
 //!
 //! ```text
 //! \0db3cart:7     cart:7 in database 3; the digit is hexadecimal
 //! ```
 //!
-//! So shards, logs, locks, `WATCH`, waiting and transactions see nothing but keys, and need not know
-//! of databases. Each database that is in use has shards of its own (`place.rs`): what is about all
-//! of its keys costs as much as it has.
+//! Shards, logs, locks, `WATCH`, blocking and transactions therefore need not know of databases.
+//! Each database in use has its own shards (`place.rs`), so a whole-database command costs only in
+//! proportion to that database.
 //!
 //! A key of database 0 whose own name begins like a marker gets the prefix [`ESCAPE`], so no name that a
 //! client writes reaches another database. The escaped key keeps the shard and place of its name.
 //! Release 591f9c0 stored such keys without the prefix; `Db::adopt_unescaped` renames them on first use.
 //!
-//! A command whose keys do not tell its database, because it may have none or others, has the marker
-//! in front of its own name as well: `\0db3dbsize`. See `commands/in_database.rs` and [`of_command`].
+//! If a command's keys do not determine its database, the command name carries the marker too:
+//! `\0db3dbsize`. See `commands/in_database.rs` and [`of_command`].
 
 /// How many databases there are; the first is 0.
 pub const DATABASES: u8 = 16;
 
-/// What their keys begin with.
+/// The key prefix of each database.
 const MARKERS: [&[u8]; DATABASES as usize] = [
     b"", b"\0db1", b"\0db2", b"\0db3", b"\0db4", b"\0db5", b"\0db6", b"\0db7", b"\0db8", b"\0db9",
     b"\0dba", b"\0dbb", b"\0dbc", b"\0dbd", b"\0dbe", b"\0dbf",
@@ -30,13 +30,13 @@ const MARKERS: [&[u8]; DATABASES as usize] = [
 /// Precedes a name of database 0 that would otherwise read as a marker, or as this prefix.
 const ESCAPE: &[u8] = b"\0db0\xffname:";
 
-/// What the keys of a database begin with, inside.
+/// Returns the internal key prefix of a database.
 #[inline]
 pub fn marker(database: u8) -> &'static [u8] {
     MARKERS[usize::from(database)]
 }
 
-/// The database of a key, and the name that its user knows it by.
+/// Splits an internal key into its database and client-visible name.
 #[inline]
 pub fn split(key: &[u8]) -> (u8, &[u8]) {
     if key.first() == Some(&0) { split_marked(key) } else { (0, key) }
@@ -50,13 +50,13 @@ fn split_marked(key: &[u8]) -> (u8, &[u8]) {
     }
 }
 
-/// The name that the user of a key knows it by.
+/// Returns the client-visible name of a key.
 #[inline]
 pub fn name(key: &[u8]) -> &[u8] {
     split(key).1
 }
 
-/// What a key is called inside.
+/// Returns the internal key for a name in a database.
 pub fn key(database: u8, name: &[u8]) -> Vec<u8> {
     [prefix(database, name), name].concat()
 }
@@ -65,7 +65,7 @@ pub(crate) fn prefix(database: u8, name: &[u8]) -> &'static [u8] {
     if database == 0 && needs_escape(name) { ESCAPE } else { marker(database) }
 }
 
-/// Whether a name of database 0 differs from what it is called inside.
+/// Whether a name in database 0 must be escaped.
 #[inline]
 pub fn needs_escape(name: &[u8]) -> bool {
     split(name).1.len() != name.len()
@@ -84,13 +84,13 @@ pub fn name_in(database: u8, key: &[u8]) -> &[u8] {
     if database == 0 { unescape(key) } else { name(key) }
 }
 
-/// The database whose keys a space has that has only those with this prefix.
+/// Returns the database whose marker is exactly `prefix`.
 pub fn of_prefix(prefix: &[u8]) -> Option<u8> {
     let (database, rest) = split(prefix);
     (database > 0 && rest.is_empty()).then_some(database)
 }
 
-/// The database of a command, if its keys do not tell it; 0 if they do.
+/// Returns the database marked on the command name, or 0.
 #[inline]
 pub fn of_command(args: &[&[u8]]) -> u8 {
     split(args[0]).0

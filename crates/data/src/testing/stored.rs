@@ -1,4 +1,4 @@
-//! Stored bytes that are wrong become errors, whatever is wrong with them.
+//! Corrupt log entries and table records must cause errors, never panics.
 
 use super::{Harness, MemoryTable, dump, open};
 use crate::keyspace::effects::ReplayError;
@@ -35,7 +35,7 @@ const LINES: &[&str] = &[
     "COPY list other:list REPLACE",
 ];
 
-/// What looks at all of it, and changes it.
+/// Commands that read and change all of those values.
 const USES: &[&str] = &[
     "GET string",
     "APPEND string x",
@@ -70,7 +70,7 @@ fn log() -> (Vec<Vec<u8>>, Harness) {
     (entries, h)
 }
 
-/// Replays entries on a table; uses what comes of it if that goes well.
+/// Replays entries on a table and, if that succeeds, runs `USES`.
 fn replay_and_use(table: &MemoryTable, entries: &[Vec<u8>]) -> Result<(), ReplayError> {
     let mut h = Harness::new(1);
     h.db = open(std::slice::from_ref(table));

@@ -1,9 +1,8 @@
 //! The store path below the commands, against a plain model.
 //!
-//! Three databases see the same commands. The *plain* one never flushes: all of it stays in
-//! memory. The *leader* executes too, while it flushes, forgets, loads, and is reopened from its
-//! tables and the log at random. The *follower* replays the leader's batches and does the same at
-//! other times. Replies and batches must be the same, and at the end memory and tables.
+//! Three databases see the same commands. The *plain* one stays in memory. The *leader* also
+//! flushes, unloads, loads and restarts at random. The *follower* replays the leader's batches and
+//! does the same at other times. Replies, batches, final memory and tables must all match.
 
 use super::*;
 use crate::keyspace::effects::ReplayError;
@@ -12,9 +11,9 @@ use quorate_base::Index;
 
 const SHARDS: u32 = 2;
 
-/// Command lines by the type they mostly meet, for which the first letter of their keys stands.
-/// In them stand `k` for a key, `f` for a field or member, `v` for a value, `n` for a number, `t`
-/// for a time in milliseconds, `many` for more numbers than a chunk of elements holds. What a failing case shrinks to comes first.
+/// Command templates by type, with the type's key prefix. Placeholders: `k` key, `f` field or
+/// member, `v` value, `n` number, `t` milliseconds, `many` more numbers than fit a chunk. Failing
+/// cases shrink towards the first templates.
 #[rustfmt::skip]
 const COMMANDS: &[(&str, &[&str])] = &[
     ("", &["DEL k", "DEL k k k", "RENAME k k", "RENAMENX k k", "COPY k k REPLACE", "EXISTS k k", "TYPE k",
@@ -45,7 +44,7 @@ const VALUES: &[&str] = &["v", "w", "1", "", "a value that is too long to be sto
 const NUMBERS: &[&str] = &["0", "1", "-2", "2.5"];
 const TIMES: &[&str] = &["1", "20", "300"];
 
-/// A line of [`COMMANDS`] with words for its letters.
+/// Fills in a template of [`COMMANDS`].
 fn command(family: usize, line: usize, picks: [u8; 6]) -> Vec<Vec<u8>> {
     let (letter, lines) = COMMANDS[family % COMMANDS.len()];
     let mut picks = picks.into_iter().map(usize::from).cycle();
@@ -85,7 +84,6 @@ fn command(family: usize, line: usize, picks: [u8; 6]) -> Vec<Vec<u8>> {
 /// A command: family and line of [`COMMANDS`], and picks for its words.
 type Line = (usize, usize, [u8; 6]);
 
-/// One thing that happens.
 #[derive(Clone, Debug)]
 enum Step {
     /// A command, or a transaction of several.
@@ -94,23 +92,23 @@ enum Step {
     Wait(u64),
     /// The leader removes expired keys.
     ExpireDue(ShardId),
-    /// Something below the commands, on the leader or the follower.
+    /// A storage action on the leader or the follower.
     Below(bool, ShardId, Below),
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Below {
     Cut,
-    /// Begins a cut, which goes on with [`Below::CutSome`].
+    /// Begins a flush, which [`Below::CutSome`] continues.
     BeginCut,
     CutSome,
     Apply,
     Flushed,
-    /// The three in a row, and then [`Below::Evict`].
+    /// A complete flush, followed by [`Below::Evict`].
     FlushAndEvict,
     Evict,
     Load(usize),
-    /// Somebody wants every key; so many elements come at once.
+    /// Requests every key, loading this many elements at once.
     Want(usize),
     LoadWanted(usize),
     /// The process dies; the table and the log are what is left.
@@ -145,7 +143,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Disk {
     tables: Vec<MemoryTable>,
     log: Vec<Vec<(Index, Vec<u8>)>>,
-    /// A flush that was cut, and whether the table has it already.
+    /// A built flush, and whether the table has it already.
     flushes: Vec<Option<(Flush, bool)>>,
     /// What the table must hold after the flush under way, if that is checked.
     begun: Vec<Option<Dump>>,
@@ -394,7 +392,7 @@ fn entries_that_make_no_sense_are_refused() {
     assert_eq!(keyspace.replay(2, b""), Ok(()));
 }
 
-/// What clients see of a shard: versions and generations are others after a change was taken back.
+/// Strips versions and generations, which a rollback changes and clients cannot see.
 fn visible(dump: Dump) -> Vec<KeyDump> {
     let same = |mut key: KeyDump| {
         key.version = 0;
@@ -429,7 +427,7 @@ proptest! {
                 h.db.shard(shard).flushed(flush.mark);
             }
         }
-        // What expires is gone whether it is noticed or not.
+        // Remove expired keys, so that lazy expiry makes no difference.
         h.now += 50;
         for shard in 0..SHARDS {
             h.expire_due(shard, 10_000);
@@ -489,7 +487,7 @@ proptest! {
                 keyspace.unload();
             }
         }
-        // What it set to expire soon may have by now, and stays until it is settled.
+        // A short TTL may have passed by now, but locked keys stay.
         h.now += 1;
         for shard in 0..SHARDS {
             h.expire_due(shard, 10_000);
@@ -498,7 +496,7 @@ proptest! {
         if committed {
             plain.run_transaction(&part);
         }
-        // What expires is gone whether it is noticed or not.
+        // Remove expired keys, so that lazy expiry makes no difference.
         (h.now, plain.now) = (h.now + 50, h.now + 50);
         for shard in 0..SHARDS {
             h.expire_due(shard, 10_000);

@@ -1,20 +1,21 @@
-//! HyperLogLogs of eventual spaces: copies tell each other which registers they have raised.
+//! HyperLogLogs in eventual spaces: replicas exchange the registers that they raise.
 //!
-//! Copies do that in different orders and must come to the same bytes. So the form of the string depends on
-//! its registers alone here, and not on how it has grown, as it does in Redis.
+//! Replicas apply these in different orders and must reach the same bytes. So, unlike in Redis, the
+//! encoding depends only on the registers and not on their history.
 
 pub(crate) mod registers;
 
 use super::hyperloglog::registers::REGISTERS;
 pub(crate) use super::hyperloglog::registers::empty;
 
-/// A string with more registers than these above 0 is dense. Each takes up to three bytes in a sparse one.
+/// With more nonzero registers the dense form is used. Each takes up to three bytes in the sparse
+/// form.
 const SPARSE_REGISTERS_MAX: usize = 1_000;
 
 /// No element raises a register further.
 const COUNT_MAX: u8 = 63;
 
-/// Registers, each with what it is to have at least.
+/// Registers with their lower bounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Raised(Box<[u8]>);
 
@@ -39,7 +40,7 @@ impl Raised {
         each.map(|&[low, high, count]| (usize::from(u16::from_le_bytes([low, high])), count))
     }
 
-    /// `value` with these registers raised; none if it is no HyperLogLog.
+    /// Returns `value` with these registers raised, or `None` if it is not a HyperLogLog.
     pub(crate) fn add_to(&self, value: &[u8]) -> Option<Vec<u8>> {
         if !registers::is_hyperloglog(value) {
             return None;

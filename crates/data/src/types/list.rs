@@ -9,7 +9,7 @@ use crate::parse;
 use crate::value::entry::Coll;
 use crate::value::sorted::{Sorted, Sub, Val};
 
-/// The elements of a list, as if copy number `copy` had pushed them.
+/// Reassigns a list's positions as if replica `copy` had pushed its elements.
 pub(crate) fn own(elements: &Sorted, copy: ReplicaId) -> Sorted {
     let mut last: Option<Sub> = None;
     let name = |(_, element): (&[u8], &[u8])| {
@@ -23,7 +23,7 @@ pub(crate) fn own(elements: &Sorted, copy: ReplicaId) -> Sorted {
     elements.iter().map(name).collect()
 }
 
-/// Gives a list the element `val` at position `sub`, or none there.
+/// Sets or removes the element at position `sub`.
 pub(crate) fn place(list: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
     let old = match val {
         Some(val) => list.put(sub, val),

@@ -1,4 +1,4 @@
-//! Elements that copies of an eventual space merge, and what each family derives from them.
+//! Type-specific rules for merging elements in an eventual space.
 
 use super::{list, set, zset};
 use crate::eventual::ReplicaId;
@@ -6,13 +6,13 @@ use crate::keyspace::coll_mut::CollMut;
 use crate::value::entry::Kind;
 use crate::value::sorted::Sorted;
 
-/// Whether an element follows from others of its collection: it is not merged, but derived.
+/// Whether an element is derived from others instead of being merged.
 #[inline]
 pub(crate) fn is_derived(kind: Kind, sub: &[u8]) -> bool {
     kind == Kind::Zset && !zset::is_member(sub)
 }
 
-/// Gives an element this value, or removes it, with all that follows from it.
+/// Sets or removes an element and updates the derived state.
 pub(crate) fn place(coll: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
     match coll.kind() {
         Kind::Zset => zset::place(coll, sub, val),
@@ -29,8 +29,7 @@ pub(crate) fn place(coll: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
     }
 }
 
-/// The elements of a new collection as this copy names them: no other one has the same for what it adds
-/// at the same time.
+/// Renames the elements of a new collection so that list positions are unique to this replica.
 pub(crate) fn own(kind: Kind, elements: Sorted, copy: ReplicaId) -> Sorted {
     if kind == Kind::List { list::own(&elements, copy) } else { elements }
 }

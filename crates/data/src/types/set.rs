@@ -7,7 +7,7 @@ pub(crate) const INTSET: u8 = 0;
 pub(crate) const LISTPACK: u8 = 1;
 pub(crate) const HASHTABLE: u8 = 2;
 
-/// Has a set not be taken for one of integers once it has another member.
+/// Leaves the intset encoding when a non-integer member is added.
 pub(crate) fn note_member(set: &mut CollMut<'_>, member: &[u8]) {
     if set.encoding() == INTSET && parse::integer(member).is_none() {
         set.set_encoding(LISTPACK);

@@ -1,4 +1,4 @@
-//! How a stream lies in its collection: reading it ([`View`]) and changing it ([`Editor`]).
+//! The element layout of a stream, with its reader ([`View`]) and writer ([`Editor`]).
 //!
 //! ```text
 //! element                                   value
@@ -46,10 +46,10 @@ const PENDING_SUB_BYTES: usize = 21;
 const GROUP_BYTES: usize = 28;
 const CONSUMER_BYTES: usize = 20;
 
-/// What making an entry pending for another consumer records, or releasing it, at most.
+/// Upper bound on the bytes logged to reassign or release a pending entry.
 pub(crate) const PENDING_BYTES: usize = 128;
 
-/// What is kept beside the elements.
+/// Stream metadata, stored in `aux`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
     /// The greatest id ever added, or what XSETID made of it.
@@ -78,9 +78,9 @@ pub(crate) struct Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Consumer {
     number: u32,
-    /// When it last asked for anything.
+    /// Time of the last attempted read or claim.
     pub(crate) seen: Millis,
-    /// When it last got anything.
+    /// Time of the last successful read or claim.
     pub(crate) active: Option<Millis>,
 }
 
@@ -194,7 +194,7 @@ impl<'a> View<'a> {
         consumer: &Consumer,
         from: Id,
     ) -> impl Iterator<Item = (Id, Pending)> {
-        // An earlier release could give a number to consumers of two groups, when it crashed.
+        // After a crash, an earlier release could reuse a consumer number in another group.
         let owned = self.between(&numbered(OWNED, consumer.number), from, Id::MAX);
         owned.map(|(sub, _)| Id::from_bytes(&sub[5..])).filter_map(move |id| {
             let pending = self.pending_entry(group, id)?;
@@ -309,8 +309,7 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// Notes that the consumer `name`, created if absent, asks for something at `now`, and whether
-    /// it gets anything.
+    /// Updates a consumer's seen and active times, creating it if necessary.
     pub(crate) fn note_consumer(
         &mut self,
         group: &Group,
@@ -349,7 +348,7 @@ impl<'a> Editor<'a> {
         owned.len()
     }
 
-    /// Makes an entry pending for `consumer`, whoever had it before.
+    /// Makes an entry pending for `consumer`, replacing any previous owner.
     pub(crate) fn assign(
         &mut self,
         group: &Group,
@@ -370,7 +369,7 @@ impl<'a> Editor<'a> {
         self.coll.put(&owned_sub(consumer.number, id), b"");
     }
 
-    /// Ends that an entry is pending.
+    /// Removes an entry from the pending list.
     pub(crate) fn release(&mut self, group: &Group, id: Id, pending: &Pending) {
         self.coll.remove(&pending_sub(group, id));
         self.coll.remove(&owned_sub(pending.owner, id));
@@ -397,7 +396,7 @@ pub(crate) fn reply_entry(reply: &mut Reply<'_>, id: Id, value: &[u8]) {
     }
 }
 
-/// Why decoding what [`Editor`] stored cannot fail: it was looked at when it came into memory.
+/// Decoding cannot fail, because elements are validated when they are loaded.
 const STORED: &str = "what was stored has its layout";
 
 /// Whether a stream can have this element.
@@ -418,7 +417,7 @@ pub(crate) fn is_element(sub: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Whether a stream can keep this beside its elements.
+/// Whether `aux` is a valid stream header.
 pub(crate) fn is_header(aux: &[u8]) -> bool {
     let mut reader = Reader::new(aux);
     aux.is_empty() || (0..7).all(|_| reader.varint().is_some())

@@ -1,7 +1,7 @@
-//! Whether what was stored of a collection has the layout that its family gives it.
+//! Validates the layout of stored collections.
 //!
-//! It is looked at where stored bytes come into memory, from the log or from the table: behind that
-//! point the families take their layout for granted.
+//! The checks run when bytes enter memory from the log or the table. Commands then assume a valid
+//! layout.
 
 use super::{list, stream, zset};
 use crate::value::entry::{Coll, Kind};
@@ -18,12 +18,12 @@ pub(crate) fn is_element(kind: Kind, sub: &[u8], val: &[u8]) -> bool {
     }
 }
 
-/// Whether it can keep this beside its elements.
+/// Whether `aux` is valid for this type.
 pub(crate) fn is_aux(kind: Kind, aux: &[u8]) -> bool {
     kind != Kind::Stream || stream::is_header(aux)
 }
 
-/// Whether the elements of a collection fit each other, as far as that can be told at a glance.
+/// Runs cheap consistency checks across a collection's elements.
 pub(crate) fn is_sound(coll: &Coll) -> bool {
     match coll.kind() {
         Kind::Stream => true,

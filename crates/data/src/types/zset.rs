@@ -1,4 +1,4 @@
-//! The two elements of each member, and what follows from them.
+//! Sorted sets: each member is stored as two elements.
 //!
 //! ```text
 //! 'm' │ member                            → score, f64 bits LE
@@ -70,7 +70,7 @@ pub(crate) fn is_element(sub: &[u8], val: &[u8]) -> bool {
     }
 }
 
-/// Whether there are as many elements of one sort as of the other.
+/// Whether there are as many 'm' as 's' elements.
 pub(crate) fn is_balanced(elements: &Sorted) -> bool {
     2 * elements.rank(&[ORDER]) == elements.len()
 }
@@ -100,14 +100,13 @@ fn ordered<'a>((sub, val): (&'a [u8], &[u8])) -> (&'a [u8], f64) {
 pub(crate) struct Members<'a>(&'a Sorted);
 
 impl<'a> Members<'a> {
-    /// Those of `coll`, which is a sorted set.
+    /// Views `coll`, which must be a sorted set.
     #[inline]
     pub(crate) fn of(coll: &'a Coll) -> Self {
         debug_assert!(coll.kind() == Kind::Zset, "asked for the members of a {:?}", coll.kind());
         Self(coll.elements())
     }
 
-    /// How many there are.
     #[inline]
     pub(crate) fn len(self) -> usize {
         self.0.len() / 2
@@ -125,12 +124,12 @@ impl<'a> Members<'a> {
         Some((self.0.rank(&order_sub(sortable(score), member)) - self.len(), score))
     }
 
-    /// How many members have a score and name below; the place may be between members.
+    /// Counts the members that sort before this score and name, which need not exist.
     pub(crate) fn below(self, sortable: u64, member: &[u8]) -> usize {
         self.0.rank(&order_sub(sortable, member)) - self.len()
     }
 
-    /// Those with scores from `from` up to, not including, `to`.
+    /// Returns the members with scores in `from..to`.
     pub(crate) fn scores(self, from: f64, to: f64) -> Ordered<'a> {
         self.ranks(self.below(sortable(from), b""), self.below(sortable(to), b""))
     }
@@ -140,7 +139,7 @@ impl<'a> Members<'a> {
         self.ranks(0, self.len())
     }
 
-    /// Those with ranks from `from` up to, not including, `to`; reversible.
+    /// Returns the members with ranks in `from..to`.
     #[inline]
     pub(crate) fn ranks(self, from: usize, to: usize) -> Ordered<'a> {
         let len = self.len();
@@ -224,8 +223,7 @@ pub(crate) fn place(coll: &mut CollMut<'_>, member_sub: &[u8], val: Option<&[u8]
     }
 }
 
-/// Refuses to remove the members with ranks from `from` up to, not including, `to` if that is too
-/// much for one command.
+/// Fails if removing the ranks `from..to` would log too much for one command.
 pub(crate) fn check_ranks(
     settings: &Settings,
     coll: &Coll,
@@ -234,7 +232,7 @@ pub(crate) fn check_ranks(
 ) -> Result<(), Error> {
     let order = coll.len() / 2;
     let names = coll.elements().iter_ranks(order + from, order + to).map(|(sub, _)| sub);
-    // The removal of the other element of each member records no more.
+    // A member's 'm' element is no longer than its 's' element.
     settings.check_removed(coll, names.flat_map(|sub| [sub, sub]))
 }
 
@@ -271,7 +269,7 @@ fn stored(score: f64, encoding: u8) -> f64 {
     if score == 0.0 && encoding == LISTPACK { 0.0 } else { score }
 }
 
-/// True if Redis would keep a sorted set of `count` members in a listpack as far as `member` says.
+/// Whether `count` and the length of `member` are within Redis' listpack limits.
 fn fits(settings: &Settings, count: usize, member: &[u8]) -> bool {
     count <= settings.zset_max_listpack_entries && member.len() <= settings.zset_max_listpack_value
 }

@@ -57,13 +57,13 @@ impl Kind {
 pub const RAW: u8 = 1;
 /// The key expires.
 pub const EXPIRES: u8 = 2;
-/// Changed in a cycle of flushing with an even number; see [`Cycle`].
+/// Dirty flag of even flush cycles; see [`Cycle`].
 const DIRTY_EVEN: u8 = 4;
 /// The table may hold a record of this key.
 pub const STORED: u8 = 8;
 /// Deleted; only remembered so that the next flush removes the record.
 pub const TOMB: u8 = 16;
-/// Changed in a cycle of flushing with an odd number.
+/// Dirty flag of odd flush cycles.
 const DIRTY_ODD: u8 = 32;
 
 /// Which of two flags marks entries that changed since the last flush was begun. The other one
@@ -92,7 +92,6 @@ impl Cycle {
     }
 }
 
-/// What the processor fetches from memory at once.
 pub(crate) const CACHE_LINE_BYTES: usize = 64;
 
 const ACCESSED: usize = 1;
@@ -124,16 +123,16 @@ pub struct Coll {
     pub(crate) elements: Sorted,
     /// Elements removed since the last flush.
     pub(crate) removed: Vec<Sub>,
-    /// What is still to come from the table; none: the collection is whole.
+    /// Loading progress; `None` if all elements are in memory.
     pub(crate) rest: Option<Box<Rest>>,
 }
 
 /// The elements of a collection that only the table has.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rest {
-    /// Those before this one are in memory.
+    /// Elements before this name are loaded.
     pub(crate) from: Sub,
-    /// Removed from there on since the collection came into memory. The table may have them yet.
+    /// Removed elements at or after `from`, which the table may still have.
     pub(crate) gone: BTreeSet<Sub>,
 }
 
@@ -143,7 +142,7 @@ impl Coll {
         &self.elements
     }
 
-    /// The number of elements (for a sorted set twice the members, see its family).
+    /// Returns the number of elements, which for a sorted set is twice the members.
     pub fn len(&self) -> usize {
         self.elements.len()
     }
@@ -158,12 +157,12 @@ impl Coll {
         self.elements.get(sub)
     }
 
-    /// What the family keeps beside the elements; empty at first.
+    /// Returns the type-specific data stored with the elements; initially empty.
     pub fn aux(&self) -> &[u8] {
         &self.aux
     }
 
-    /// A number the family uses to remember which encoding Redis would show; 0 at first.
+    /// Returns the type-specific number of the encoding that Redis would report; initially 0.
     pub fn encoding(&self) -> u8 {
         self.encoding
     }
@@ -199,7 +198,8 @@ impl Entry {
         Self::flat(TOMB, key, &[], version, None, 0)
     }
 
-    /// What stands in the index while a collection is being changed; it has no key.
+    /// Returns the keyless entry that holds a collection's index position while it is being
+    /// changed.
     pub(crate) fn placeholder() -> Self {
         Self::Flat(Box::default())
     }
@@ -300,7 +300,7 @@ impl Entry {
         self.coll().is_none_or(|coll| coll.rest.is_none())
     }
 
-    /// A collection that is deleted because its last element went.
+    /// Whether this collection must be deleted because it is empty.
     pub(crate) fn is_left_empty(&self) -> bool {
         self.coll().is_some_and(|coll| coll.is_empty() && coll.kind != Kind::Stream)
     }
@@ -377,7 +377,7 @@ impl Entry {
         }
     }
 
-    /// Reads a byte of each part that a command is going to read.
+    /// Touches the cache lines that a command will read.
     #[inline]
     pub(crate) fn warm(&self) -> u8 {
         match self {

@@ -57,7 +57,7 @@ impl LongDouble {
         self.infinite
     }
 
-    /// The sum; `None` if it is infinite or no number.
+    /// Returns the sum, or `None` if it is not finite.
     pub(crate) fn add(self, other: Self) -> Option<Self> {
         if self.infinite || other.infinite {
             return None;
@@ -216,7 +216,7 @@ impl Decoded {
     }
 }
 
-/// A decimal exponent; one that is absurdly long is as good as its limit.
+/// Parses a decimal exponent, saturating on overflow.
 fn exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),

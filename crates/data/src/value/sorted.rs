@@ -1,15 +1,14 @@
 //! The elements of one collection in memory: a sorted map of short byte strings that also
 //! knows the rank of each element.
 //!
-//! A tree of three levels: groups of at most [`CHUNKS_MAX`] chunks of at most 128
-//! elements (`value/sorted/chunk.rs` says how they lie there); none is empty. Finding is a search among the
-//! groups, among the chunks of one and among the elements of one; each looks at a few bytes of the
-//! names, which lie side by side. Both ends grow into full chunks. Ranks are sums of the lengths of
-//! groups and of the chunks of one group.
+//! A three-level tree: groups of at most [`CHUNKS_MAX`] chunks of at most 128 elements (layout in
+//! `value/sorted/chunk.rs`), none empty. A lookup searches each level in turn, comparing short name
+//! fragments that are stored contiguously. Growth at either end fills chunks completely. Ranks are
+//! sums of group and chunk lengths.
 //!
-//! What has changed is marked until it is taken ([`Sorted::take_changed`]), in one of several ways, as
-//! bits. All that is marked in one chunk is marked alike: whoever changes an element takes what is
-//! marked otherwise near it first ([`Sorted::take_near`]).
+//! A changed element carries a dirty bit, its *mark*, until [`Sorted::take_changed`] takes it. All
+//! dirty elements of a chunk share one mark, so before a change the caller must take any neighbours
+//! with a different mark ([`Sorted::take_near`]).
 
 use crate::value::WARM_MAX;
 use chunk::{Chunk, head, search, shared_len};
@@ -19,8 +18,8 @@ use std::ops::Bound;
 
 mod chunk;
 
-/// An element's name, ordered bytewise; up to 32 bytes are stored in place: what orders a member of
-/// 23 bytes in a sorted set.
+/// An element's name, ordered bytewise. Up to 32 bytes are inline, enough for the order element of
+/// a 23-byte sorted set member.
 pub type Sub = SmallVec<[u8; 32]>;
 
 /// An element's value; up to 16 bytes are stored in place.
@@ -31,23 +30,23 @@ const CHUNKS_MAX: usize = 128;
 
 #[derive(Clone, Debug)]
 struct Group {
-    /// Greater than all names of the group before, and not greater than those of this one (but in
-    /// the first group, where nothing depends on it).
+    /// Separator: greater than all names of the previous group, and at most the first name of this
+    /// one. Unused in the first group.
     low: Sub,
     chunks: Vec<Chunk>,
     lows: Option<Box<Lows>>,
     /// The number of elements.
     len: usize,
-    /// All marks that elements have; perhaps others, too.
+    /// A superset of the elements' marks.
     changed: u8,
 }
 
-/// What it takes to find one of several neighbours by their `low`s, without a look at them.
+/// A compact search index over the `low`s of sibling groups or chunks.
 #[derive(Clone, Debug, Default)]
 struct Lows {
-    /// All `low`s but the first begin with it.
+    /// The common prefix of all `low`s but the first.
     prefix: Sub,
-    /// The heads of these `low`s, behind the prefix.
+    /// The first bytes of each `low` after the prefix.
     heads: Vec<u32>,
 }
 
@@ -99,7 +98,7 @@ struct At {
 const START: At = At { group: 0, chunk: 0, item: 0 };
 
 impl Lows {
-    /// Those of `low(0)` to `low(count - 1)`; one alone needs nothing to be found.
+    /// Indexes `low(0)` to `low(count - 1)`. A single sibling needs no index.
     fn new<'a>(count: usize, low: impl Fn(usize) -> &'a [u8]) -> Option<Box<Self>> {
         let shared = Self::shared(count, &low)?;
         let prefix = Sub::from_slice(&low(1)[..shared]);
@@ -107,12 +106,12 @@ impl Lows {
         Some(Box::new(Self { prefix, heads }))
     }
 
-    /// With how many bytes all `low`s but the first begin.
+    /// Returns the length of the common prefix of all `low`s but the first.
     fn shared<'a>(count: usize, low: &impl Fn(usize) -> &'a [u8]) -> Option<usize> {
         (count > 1).then(|| shared_len(low(1), low(count - 1)))
     }
 
-    /// Which of the neighbours `sub` is in, if it is in any.
+    /// Returns the sibling that would contain `sub`.
     #[inline]
     fn find<'a>(&self, sub: &[u8], low: impl Fn(usize) -> &'a [u8]) -> usize {
         let prefix = self.prefix.as_slice();
@@ -142,7 +141,7 @@ impl Group {
         self.lows.as_ref().map_or(0, |lows| lows.find(sub, |at| &self.chunks[at].low))
     }
 
-    /// Makes `chunk` number `at`, which is not 0.
+    /// Inserts `chunk` at `at`, which must not be 0.
     fn insert(&mut self, at: usize, chunk: Chunk) {
         self.chunks.insert(at, chunk);
         let low = |at: usize| self.chunks[at].low.as_slice();
@@ -206,7 +205,7 @@ impl Sorted {
         Some(chunk.get(chunk.len() - 1))
     }
 
-    /// Sets the value of `sub`; returns the previous one. It has changed, unless `mark` is 0.
+    /// Sets the value of `sub` and returns the previous one. A nonzero `mark` makes it dirty.
     pub fn put(&mut self, sub: &[u8], val: &[u8], mut mark: u8) -> Option<Val> {
         let at = match self.find(sub) {
             Ok(at) => at,
@@ -287,7 +286,7 @@ impl Sorted {
         self.iter_ranks(self.lower_rank(from), self.upper_rank(to))
     }
 
-    /// The same as [`Sorted::range`] in logarithmic time, but the iterator does not know its length.
+    /// Like [`Sorted::range`], in logarithmic time, but the iterator does not know its length.
     pub fn span(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Span<'_> {
         let front = match from {
             Bound::Unbounded => START,
@@ -340,8 +339,8 @@ impl Sorted {
         self.range(Bound::Included(prefix), to)
     }
 
-    /// Hands elements that are marked so to `visit`, in order, until these are about `limit`, which
-    /// is lowered by their number; they are not marked any more. True if none is left.
+    /// Visits and unmarks about `limit` elements with this mark, in order, and subtracts them from
+    /// `limit`. Returns true if none remain.
     pub fn take_changed(
         &mut self,
         mark: u8,
@@ -369,7 +368,7 @@ impl Sorted {
         true
     }
 
-    /// Hands all elements to `visit` that are marked so and that a change of `sub` could touch.
+    /// Visits and unmarks the elements with this mark that a change of `sub` could touch.
     #[inline]
     pub fn take_near(&mut self, sub: &[u8], mark: u8, mut visit: impl FnMut(&[u8], &[u8])) {
         if self.groups.iter().all(|group| group.changed & mark == 0) {
@@ -426,8 +425,8 @@ impl Sorted {
         old
     }
 
-    /// Splits the chunk in which `sub` belongs at `at`; returns where it belongs then. At an end of
-    /// the chunk that is an empty one, so that whoever adds in order leaves full chunks behind.
+    /// Splits the chunk at `at` and returns the new position for `sub`. At either end an empty
+    /// chunk is split off, so that sequential inserts leave full chunks.
     fn split(&mut self, at: At, sub: &[u8]) -> At {
         let group = &mut self.groups[at.group];
         let chunk = &mut group.chunks[at.chunk];
@@ -486,7 +485,7 @@ impl Sorted {
         self.lows.as_ref().map_or(0, |lows| lows.find(sub, |at| &self.groups[at].low))
     }
 
-    /// After groups came or went.
+    /// Rebuilds `lows` after groups were added or removed.
     fn index(&mut self) {
         self.lows = Lows::new(self.groups.len(), |at| &self.groups[at].low);
     }
@@ -549,9 +548,8 @@ impl Sorted {
     }
 }
 
-/// Brings what finding these names reads into the processor's cache, a step of all of them before the
-/// next step of any: so they wait for memory together. Only a loop that does next to nothing else has
-/// many of its reads under way at once.
+/// Prefetches the memory that these lookups will read, one level at a time, so that their cache
+/// misses overlap. The loops must stay tight to keep many reads in flight.
 pub fn warm(wanted: &[(&Sorted, Sub)]) {
     let chunks = wanted.iter().filter(|(map, _)| !map.is_empty()).map(|(map, name)| {
         let group = &map.groups[map.group_of(name)];

@@ -1,4 +1,4 @@
-//! Random commands, and what each is meant to do where its author sees `View`.
+//! Random commands and their intents, given the author's `View`.
 
 use super::super::BatchFormat;
 use super::model::{Intent, NEVER, Part, View, integer, score};
@@ -10,17 +10,17 @@ use quorate_base::{Millis, Prng};
 /// What a command means to do, key by key.
 pub(super) type Intents = Vec<(String, Part, Intent)>;
 
-/// What the names of keys begin with, by type; "k" if types share them.
+/// Key name prefixes by type. Keys shared between types use "k".
 const LETTERS: [&str; 5] = ["s", "h", "l", "m", "z"];
 
 /// Which commands a history has.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Mix {
-    /// Those that the model knows. Each type has keys of its own.
+    /// Modelled commands, with separate keys per type.
     Apart,
-    /// The same on the same keys.
+    /// Modelled commands, with keys shared between types.
     Together,
-    /// All that are merged. The model does not know them: copies only have to agree.
+    /// All mergeable commands. There is no model: replicas only have to converge.
     Every,
 }
 
@@ -84,7 +84,7 @@ pub(super) fn random(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
     }
 }
 
-/// What a command does where its author sees this of each key at `now`.
+/// Returns the intents of a command, given its author's view at `now`.
 pub(super) fn intents(
     line: &str,
     view_of: impl Fn(&str) -> Option<View>,
@@ -115,13 +115,13 @@ fn current_intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: Mill
         let keys: Vec<String> =
             letters.flat_map(|letter| [0, 1].map(|number| format!("{letter}{number}"))).collect();
         let is_empty = keys.iter().all(|key| view_of(key).is_none());
-        // What is said of keys that are gone counts no more either.
+        // This also discards the TTLs of deleted keys.
         return keys.iter().filter(|_| !is_empty).map(|key| remove(key)).collect();
     }
     let (key, seen) = (words[1], view_of(words[1]));
     let live = seen.as_ref().filter(|view| view.expiry.is_none_or(|at| at > now));
     let mut all = Intents::new();
-    // A write drops what has expired; these look first, and find nothing.
+    // A write removes an expired key, but these commands check first and do nothing.
     let looks = matches!(
         words[0],
         "PEXPIRE" | "PERSIST" | "LREM" | "RENAME" | "HDEL" | "SREM" | "ZREM" | "LINSERT"
@@ -148,7 +148,7 @@ fn current_intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: Mill
     let puts =
         |part: &Part, intent: &Intent| matches!(part, Part::Value(..)) && *intent != Intent::Remove;
     let is_new = live.is_none() && own.iter().any(|(part, intent)| puts(part, intent));
-    // What was said of the lifetime of another key of this name is over.
+    // Creating or emptying a key discards its earlier TTL.
     let removed = own.iter().filter(|(_, intent)| *intent == Intent::Remove).count();
     let is_emptied = removed > 0 && live.is_some_and(|view| view.values.len() == removed);
     if is_new || is_emptied {
@@ -163,7 +163,7 @@ fn current_intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: Mill
     all
 }
 
-/// The same for a command on one key, without what follows from its being there or not.
+/// Returns the intents of a single-key command, apart from creating or emptying the key.
 fn intents_on(words: &[&str], view: Option<&View>, now: Millis) -> Vec<(Part, Intent)> {
     let fits = |kind: Kind| view.is_none_or(|view| view.kind == kind);
     let held = |sub: &str| view.and_then(|view| view.values.get(sub));
@@ -179,7 +179,7 @@ fn intents_on(words: &[&str], view: Option<&View>, now: Millis) -> Vec<(Part, In
     };
     let add_decimal =
         |kind: Kind, sub: &str, by: &str| (part(kind, sub), Intent::AddDecimal(by.to_owned()));
-    // What removes an element needs it to be there.
+    // Removing an absent element does nothing.
     let remove = |kind: Kind, sub: &str| {
         let is_there = fits(kind) && held(sub).is_some();
         Vec::from_iter(is_there.then(|| (part(kind, sub), Intent::Remove)))

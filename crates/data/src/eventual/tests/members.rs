@@ -1,4 +1,4 @@
-//! Copies that are away, come and go; what is kept for them, and what is told of conflicts.
+//! Partitions and membership changes: backlog, adoption and conflicts.
 
 use super::super::{Comparison, Dot, Unshared, VersionVector};
 use super::replicas::Copy;
@@ -14,7 +14,7 @@ fn follow(copy: &mut Copy, epoch: u64, copies: &[u16]) -> Vec<u8> {
     copy.take_batch().expect("that is a batch of its own")
 }
 
-/// `to` gets all that `from` keeps for it.
+/// Delivers the backlog of `from` to `to`.
 pub(super) fn catch_up(from: &mut Copy, to: &mut Copy) {
     let seen = to.eventual().seen().clone();
     let lacks = |dot, _| !seen.has(dot);
@@ -54,7 +54,7 @@ fn nothing_settles_while_batches_of_a_former_copy_may_be_on_their_way() {
     let [mut a, mut b, mut gone] = [0, 1, 2].map(|me| Copy::new(me, 3));
     let added = write(&mut a, "SADD k x");
     assert!(b.receive(&added) && a.receive(&b.acknowledge()));
-    // It has not seen x, and only b hears of it before it is retired.
+    // This replica has not seen x, and only b receives its writes before it is retired.
     write(&mut gone, "SADD k y");
     write(&mut gone, "DEL k");
     catch_up(&mut gone, &mut b);
@@ -82,7 +82,7 @@ fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Copy; 3]) {
     catch_up(&mut a, &mut b);
     let own: Vec<Vec<u8>> = late.iter().filter_map(|batch| a.adopt(batch)).collect();
     assert!(own.len() == late.len() && late.iter().all(|batch| a.adopt(batch).is_none()));
-    // The primary is retired before anybody hears of that. The next one gets both.
+    // The primary is retired before sending its adoptions. The next one gets both versions.
     follow(&mut b, 3, &[1]);
     late[..2].iter().chain(&own).chain(&late).for_each(|batch| drop(b.adopt(batch)));
     for copy in [&mut a, &mut b] {
@@ -151,7 +151,7 @@ fn a_comparison_finds_what_differs_and_passes_over_what_was_written_since() {
     let [a, b] = &mut copies;
     write(b, "SET k other");
     assert_eq!(compare(a, b, 0), Comparison::Same);
-    // A change of which no batch tells.
+    // A change that no batch explains.
     catch_up(b, a);
     b.execute(&["SREM s 1999", "SADD s 1998x"], false);
     b.eventual().backlog = Default::default();

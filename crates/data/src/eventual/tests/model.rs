@@ -1,5 +1,5 @@
-//! What copies must show: a function of the commands that a copy knows, of what each was meant to do,
-//! and of which had seen which. It knows nothing of effects, cells or settling.
+//! The reference model: a replica's state as a function of the intents it knows and their causal
+//! relation. It knows nothing of effects, cells or compaction.
 
 use super::super::dot::{Dot, VersionVector};
 use crate::value::entry::Kind;
@@ -7,10 +7,10 @@ use crate::value::long_double::LongDouble;
 use quorate_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In place of the time at which a key expires that never does.
+/// The expiry of a key without a TTL.
 pub(super) const NEVER: Millis = Millis::MAX;
 
-/// What an intention is about.
+/// The target of an intent.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Part {
     /// When the key expires.
@@ -21,13 +21,13 @@ pub(super) enum Part {
     All,
 }
 
-/// What is to become of it.
+/// The change to make.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Intent {
     Put(Vec<u8>),
-    /// To an integer.
+    /// An integer increment.
     Add(i64),
-    /// To a decimal number or a score.
+    /// A decimal or score increment.
     AddDecimal(String),
     /// `ZADD GT` and `LT`.
     AtLeast(f64),
@@ -41,13 +41,13 @@ pub(super) enum Intent {
     Remove,
 }
 
-/// An intention of a command.
+/// An executed intent.
 #[derive(Clone, Debug)]
 pub(super) struct Done {
     pub(super) dot: Dot,
-    /// Decimal numbers are added in the order of this.
+    /// Orders decimal increments.
     pub(super) depth: u64,
-    /// Its place among all, and so within its batch.
+    /// Global sequence number, which orders the intents of a batch.
     pub(super) number: usize,
     /// What its author had applied before the batch.
     pub(super) context: VersionVector,
@@ -84,7 +84,7 @@ impl Done {
     }
 }
 
-/// What is to be seen of a key.
+/// The visible state of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct View {
     pub(super) kind: Kind,
@@ -95,14 +95,13 @@ pub(super) struct View {
 
 pub(super) type Views = BTreeMap<String, View>;
 
-/// What is to be seen of all keys once all of `done` is known.
+/// Returns the state of all keys after `done`.
 pub(super) fn views(done: &[&Done]) -> Views {
     let keys: BTreeSet<&str> = done.iter().map(|it| it.key.as_str()).collect();
     let view = |key: &str| Some((key.to_owned(), view(done, key)?));
     keys.into_iter().filter_map(view).collect()
 }
 
-/// What is to be seen of one key.
 pub(super) fn view(done: &[&Done], key: &str) -> Option<View> {
     let done: Vec<&Done> = done.iter().filter(|it| it.key == key).copied().collect();
     let stays = |it: &&Done| {
@@ -136,7 +135,7 @@ pub(super) fn view(done: &[&Done], key: &str) -> Option<View> {
     Some(View { kind, expiry, values })
 }
 
-/// What was written last, and all that was added.
+/// Returns the last write plus all increments.
 fn value(kind: Kind, mut changes: Vec<&Done>) -> Vec<u8> {
     changes.sort_by_key(|it| (it.dot, it.number));
     let written = changes.iter().rev().find_map(|it| match &it.intent {
@@ -165,14 +164,14 @@ fn value(kind: Kind, mut changes: Vec<&Done>) -> Vec<u8> {
     })
 }
 
-/// Text that is no number stays.
+/// Leaves non-numeric text unchanged.
 fn add_decimal(sum: Vec<u8>, by: &str) -> Vec<u8> {
     let by = LongDouble::parse(by.as_bytes()).expect("a number");
     let total = LongDouble::parse(&sum).and_then(|sum| sum.add(by));
     total.map_or(sum, |total| total.to_string().into_bytes())
 }
 
-/// As Redis writes it: anything else is no integer.
+/// Accepts only Redis' canonical form.
 pub(super) fn integer(value: &[u8]) -> Option<i64> {
     let number = text(value).parse::<i64>().ok()?;
     (number.to_string() == text(value)).then_some(number)

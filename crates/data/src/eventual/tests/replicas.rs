@@ -1,5 +1,5 @@
-//! Copies of a shard, each a real keyspace behind the real commands: they execute, send each other
-//! batches with delays, flush, crash, settle, and after every step show what the model says.
+//! Simulates replicas with real keyspaces and commands. They execute, exchange delayed batches,
+//! flush, crash and compact, and must match the model after every step.
 
 use super::super::{Arrival, Batch, Comparison, Dot, Eventual, ReplicaId, VersionVector};
 use super::commands::{Mix, intents, random};
@@ -11,21 +11,21 @@ use crate::value::entry::Kind;
 use quorate_base::{Millis, Prng};
 use std::collections::BTreeMap;
 
-/// Deliberate mistakes, to see that the model finds them.
+/// Planted bugs that the model must find.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Bug {
     None,
-    /// Batches are merged before what their authors had seen.
+    /// Batches are merged out of causal order.
     IgnoresOrder,
-    /// One copy is not asked when something settles.
+    /// Compaction ignores one replica.
     SettlesWithoutOne,
-    /// What another copy has applied is taken from it out of order with its batches.
+    /// A replica's version vector is trusted before its batches arrive.
     HearsEarly,
-    /// To add what is there already says nothing.
+    /// Adding an existing member logs nothing.
     ForgetsRepetitions,
-    /// Expired keys go by the clock of the copy that removes them.
+    /// Expired keys are removed by the local clock alone.
     ExpiresEarly,
-    /// After a crash, what was known of unsettled changes is gone.
+    /// A crash loses the CRDT state.
     ForgetsOnCrash,
 }
 
@@ -53,7 +53,7 @@ impl Copy {
         copy
     }
 
-    /// All copies know each other from the beginning.
+    /// Starts with the full roster.
     fn begin(&mut self) {
         let (me, copies) = (self.me, Vec::from_iter(0..self.count as ReplicaId));
         self.keyspace().become_eventual(me);
@@ -69,7 +69,7 @@ impl Copy {
         self.keyspace().eventual.as_mut().expect("it is a copy")
     }
 
-    /// Executes commands as one transaction, or has them taken back; the batch to send.
+    /// Executes commands as one transaction, optionally rolled back. Returns the batch to send.
     pub(super) fn execute(&mut self, lines: &[&str], is_undone: bool) -> Option<Vec<u8>> {
         let words: Vec<Vec<&[u8]>> =
             lines.iter().map(|line| line.split(' ').map(str::as_bytes).collect()).collect();
@@ -82,7 +82,7 @@ impl Copy {
         self.take_batch()
     }
 
-    /// Tells the others what it has applied.
+    /// Makes a statement.
     pub(super) fn acknowledge(&mut self) -> Vec<u8> {
         self.harness.change(0, Keyspace::acknowledge);
         self.take_batch().expect("that is a batch of its own")
@@ -94,7 +94,7 @@ impl Copy {
         (!batch.is_empty()).then_some(batch)
     }
 
-    /// Merges a batch if it is its turn.
+    /// Merges a batch if it is next in causal order.
     pub(super) fn receive(&mut self, batch: &[u8]) -> bool {
         let arrival = self.keyspace().arrival(batch).expect("it can be read");
         if arrival == Arrival::Next {
@@ -140,7 +140,7 @@ impl Copy {
         flush
     }
 
-    /// Starts again with what its table and log have.
+    /// Restarts from the table and the log.
     pub(super) fn crash(&mut self) {
         self.harness.db = open(&self.harness.tables);
         let log = std::mem::take(&mut self.log);
@@ -154,7 +154,7 @@ impl Copy {
         self.log = log;
     }
 
-    /// What it shows, expired keys included.
+    /// Returns all keys, including expired ones.
     pub(super) fn views(&mut self) -> Views {
         let entries = dump(self.keyspace()).entries;
         entries.iter().map(|entry| (text(&entry.key), view_of(entry))).collect()
@@ -182,7 +182,7 @@ fn view_of(entry: &KeyDump) -> View {
 /// The keys of all lists, with positions and elements.
 type Lists = BTreeMap<Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>>;
 
-/// When all copies have everything.
+/// The phase after all batches are delivered.
 const AT_REST: &str = "at rest";
 
 /// What happened in a history.
@@ -199,9 +199,9 @@ struct World {
     mix: Mix,
     bug: Bug,
     copies: Vec<Copy>,
-    /// What each copy has made.
+    /// The batches of each author.
     sent: Vec<Vec<Vec<u8>>>,
-    /// What the author's clock showed, of all batches.
+    /// The author's wall-clock time for each batch.
     clocks: Vec<(Dot, Millis)>,
     done: Vec<Done>,
     /// What one command pushed to a list.
@@ -284,7 +284,7 @@ impl World {
         self.compare(me);
     }
 
-    /// Whatever two copies have applied, a comparison finds nothing.
+    /// Checks that digests never report a false divergence.
     fn compare(&mut self, me: usize) {
         let digests = self.copies[0].keyspace().digests(0, 0, 100).expect("the table can be read");
         if self.copies[me].keyspace().compare(&digests) == Ok(Comparison::Different) {
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    /// One command, or a transaction of several, or a script that is taken back.
+    /// Executes a command, a transaction, or a script that is rolled back.
     fn execute(&mut self, me: usize) {
         let count = 1 + self.prng.below(5).saturating_sub(2);
         let lines: Vec<String> = (0..count).map(|_| self.draw()).collect();
@@ -324,7 +324,7 @@ impl World {
     fn draw(&mut self) -> String {
         loop {
             let line = random(&mut self.prng, self.mix, &mut self.next);
-            // Only those show this mistake.
+            // Only these commands expose the bug.
             if self.bug != Bug::ForgetsRepetitions || ["SADD", "SREM"].contains(&&line[..4]) {
                 return line;
             }
@@ -340,7 +340,7 @@ impl World {
             })
     }
 
-    /// Tells the model what commands mean.
+    /// Adds the commands' intents to the model.
     fn note(&mut self, lines: &[&str], dot: Dot, context: &VersionVector, now: Millis) {
         if self.mix == Mix::Every {
             return;
@@ -376,7 +376,7 @@ impl World {
         dot
     }
 
-    /// Copy `me` gets the next batch that copy `from` has made.
+    /// Delivers the next batch of replica `from` to replica `me`.
     fn deliver(&mut self, from: usize, me: usize) -> bool {
         if from == me {
             return false;
@@ -397,7 +397,7 @@ impl World {
         merged
     }
 
-    /// The first copy removes what has expired for everyone.
+    /// Removes expired keys, which only the primary may do.
     fn expire(&mut self, me: usize) {
         let copy = &mut self.copies[me];
         let (context, now) = (copy.eventual().seen().clone(), copy.harness.now);
@@ -444,7 +444,7 @@ impl World {
         self.trace(|| format!("{me} settles"));
     }
 
-    /// Everything is delivered, and everyone hears what everyone has applied.
+    /// Delivers all batches and statements, then checks convergence.
     fn come_to_rest(&mut self) {
         let count = self.copies.len();
         for round in 0..3 {
@@ -480,7 +480,7 @@ impl World {
         self.check_runs(&lists[0]);
     }
 
-    /// What one command pushed stays together.
+    /// Checks that the elements of one push stay adjacent.
     fn check_runs(&mut self, lists: &Lists) {
         let pushed: Vec<String> = self.runs.iter().flatten().cloned().collect();
         for elements in lists.values() {

@@ -1,5 +1,5 @@
-//! `docs/eventual.md` says of every command what becomes of it when another copy changes the same key. What
-//! it says is what copies do: to write its table anew, `QUORATE_BLESS=1 cargo test -p quorate-data rules`.
+//! Generates the table of merge rules in `docs/eventual.md` by running each example. Regenerate it
+//! with `QUORATE_BLESS=1 cargo test -p quorate-data rules`.
 
 use super::{Copy, concurrently};
 use crate::command::{Merging, Spec, flag};
@@ -21,8 +21,7 @@ const STORED: &str = "replaces what it had seen; what is added elsewhere stays";
 const UNSEEN: &str = "what it had not seen stays";
 const LIFE: &str = "the longest life counts";
 
-/// A rule, what was there before, a command, what another copy does later without knowing of it, and where
-/// one sees the outcome.
+/// Rule, setup, command, later concurrent command, and the query that shows the outcome.
 pub(super) type Example = (&'static str, &'static str, &'static str, &'static str, &'static str);
 
 pub(super) const EXAMPLES: &[Example] = &[
@@ -116,7 +115,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ("the type that was written last shows", "", "SADD k x", "SET k b", "GET k"),
 ];
 
-/// Their values are no text that a page could show.
+/// These commands take binary arguments.
 const WITHOUT_EXAMPLE: [&str; 2] = ["restore", "restore-asking"];
 
 fn names(merging: impl Fn(Option<Merging>) -> bool) -> impl Iterator<Item = &'static Spec> {
@@ -195,7 +194,6 @@ fn every_command_that_merges_has_an_example() {
     }
 }
 
-/// Whatever two commands do at the same time, both copies hold the same then.
 #[test]
 #[ignore = "long"]
 fn all_pairs_of_commands_converge() {

@@ -43,7 +43,7 @@ const JOIN_STEPS: usize = 5;
 
 pub(crate) const CORRUPTED: Error = Error::text("INVALIDOBJ Corrupted HLL object detected");
 
-/// An empty one, sparse.
+/// Returns an empty sparse HyperLogLog.
 pub(crate) fn empty() -> Vec<u8> {
     let mut value = vec![0; HEADER_BYTES];
     value[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -78,7 +78,7 @@ pub(crate) fn forget_count(value: &mut [u8]) {
     value[CACHE.end - 1] |= STALE;
 }
 
-/// The register that `element` falls into and the value it wants there at least.
+/// Returns the register and rank of `element`.
 pub(crate) fn observe(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, HASH_SEED);
     let register = hash as usize % REGISTERS;
@@ -166,7 +166,7 @@ struct Run {
     /// What its registers hold.
     value: u8,
     len: usize,
-    /// How long it is in the string.
+    /// The encoded length.
     bytes: usize,
 }
 
@@ -199,8 +199,8 @@ fn push_run(out: &mut impl Extend<u8>, value: u8, len: usize) {
     }
 }
 
-/// Gives a sparse string these registers, which ascend, and no others, each as a run of its own. False,
-/// and nothing has changed, if that form cannot hold them.
+/// Rewrites a sparse string with exactly these ascending registers, one run each. Returns false,
+/// changing nothing, if a value is too large for the sparse form.
 pub(crate) fn make_sparse(value: &mut Vec<u8>, registers: &[(usize, u8)]) -> bool {
     if registers.iter().any(|(_, count)| *count > SPARSE_VALUE_MAX) {
         return false;

@@ -9,9 +9,9 @@
 //! of them is never 0, so that between any two positions there is another one: an insertion names
 //! one element and renames none.
 //!
-//! Copies of a list in an eventual space may name elements at the same time. Their positions end with
-//! a digit for the copy, so no two are the same; and after it comes one for each element that a command
-//! pushes, so none of another copy gets between them.
+//! Replicas of an eventual shard insert concurrently. Their positions end with a digit for the
+//! replica, which makes them unique, and then one for each element of a push, which keeps
+//! concurrent pushes from interleaving.
 
 use crate::eventual::ReplicaId;
 use crate::value::sorted::Sub;
@@ -78,14 +78,14 @@ pub(crate) fn between(low: &[u8], high: &[u8]) -> Sub {
     position
 }
 
-/// In place of `position`, that of the first element that a command pushes at a copy.
+/// Turns `position` into that of the first element of a push at an eventual replica.
 pub(crate) fn first_of_run(position: &[u8], copy: ReplicaId) -> Sub {
     let mut own = of_copy(from_base(base(position)), copy);
     push_digit(&mut own, DIGITS / 2);
     own
 }
 
-/// That of the next one, beside the `last`.
+/// Returns the position next to `last` within the same push.
 pub(crate) fn next_of_run(last: &[u8], is_before: bool) -> Sub {
     let (run, digit) = last.split_at(last.len() - DIGIT_LEN);
     let digit = u32::from_be_bytes(digit.try_into().expect("a digit has four bytes"));
@@ -94,9 +94,9 @@ pub(crate) fn next_of_run(last: &[u8], is_before: bool) -> Sub {
     next
 }
 
-/// In place of `position`, one that no other copy gives.
+/// Makes `position` unique to a replica.
 pub(crate) fn of_copy(mut position: Sub, copy: ReplicaId) -> Sub {
-    // There is room between copies for later insertions.
+    // Leave gaps between replicas for later insertions.
     push_digit(&mut position, (u64::from(copy) + 1) * STEP);
     position
 }

@@ -61,7 +61,7 @@ impl Id {
         Self::parse_or(text, 0)
     }
 
-    /// The same with `missing_seq` where only `ms` is given.
+    /// Parses an id, using `missing_seq` if only `ms` is given.
     fn parse_or(text: &[u8], missing_seq: u64) -> Result<Self, Error> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(INVALID);

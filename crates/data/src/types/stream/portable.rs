@@ -1,4 +1,4 @@
-//! A stream apart from how it lies in its collection, to write it elsewhere and read it back.
+//! A layout-independent form of a stream, for export and import.
 //!
 //! Ids are numbers: milliseconds in the high 64 bits, the number within them in the low 64.
 
@@ -54,9 +54,9 @@ pub(crate) struct PortableGroup<'a> {
 pub(crate) struct PortableConsumer<'a> {
     /// Its name.
     pub(crate) name: Cow<'a, [u8]>,
-    /// When it last asked for anything, milliseconds.
+    /// Time of the last attempted read or claim, in milliseconds.
     pub(crate) seen: u64,
-    /// When it last got anything, milliseconds.
+    /// Time of the last successful read or claim, in milliseconds.
     pub(crate) active: Option<u64>,
 }
 
@@ -107,7 +107,7 @@ impl<'a> PortableStream<'a> {
         }
     }
 
-    /// The value with this content; `None` if no stream can have it.
+    /// Converts to a value, or returns `None` if the stream is inconsistent.
     pub(crate) fn into_value(self) -> Option<Value> {
         let first = self.entries.first().map_or(0, |&(id, _)| id);
         let ascending = self.entries.is_sorted_by(|(a, _), (b, _)| a < b);

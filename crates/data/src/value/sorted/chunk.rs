@@ -1,4 +1,5 @@
-//! Neighbouring elements, packed: one allocation for all their bytes, one for where each begins.
+//! A run of adjacent elements, packed into one allocation for their bytes and one for their
+//! offsets.
 //!
 //! ```text
 //! slots   head u32 │ at u31 │ changed u1        in the order of the names
@@ -47,7 +48,7 @@ pub(super) struct Chunk {
     data: Vec<u8>,
     /// Bytes of `data` that no slot refers to.
     waste: usize,
-    /// How elements are marked that have changed; 0 if none has.
+    /// The mark of the dirty elements; 0 if there are none.
     pub(super) changed: u8,
 }
 
@@ -61,7 +62,6 @@ impl Chunk {
         self.slots.len()
     }
 
-    /// The memory that it takes.
     pub(super) fn bytes(&self) -> usize {
         let low = if self.low.spilled() { self.low.capacity() } else { 0 };
         size_of::<Self>() + low + self.slots.capacity() * size_of::<Slot>() + self.data.capacity()
@@ -90,7 +90,7 @@ impl Chunk {
         search(head(sub, self.shared), sub, &self.slots, |slot| slot.head, |item| self.name(item))
     }
 
-    /// Reads something of each cache line of the slots.
+    /// Touches each cache line of the slots.
     #[inline]
     pub(super) fn warm_slots(&self) -> u32 {
         const SLOTS_PER_LINE: usize = CACHE_LINE_BYTES / size_of::<Slot>();
@@ -105,14 +105,14 @@ impl Chunk {
         self.data.get(self.slots.get(at)?.place())
     }
 
-    /// True if an element of these lengths may be added. An empty chunk has room for any.
+    /// Whether an element of these lengths fits. Any element fits an empty chunk.
     pub(super) fn has_room(&self, name_len: usize, val_len: usize) -> bool {
         let used = self.data.len() - self.waste;
         self.slots.is_empty()
             || self.slots.len() < ITEMS_MAX && used + name_len + val_len <= BYTES_MAX
     }
 
-    /// Makes `sub` element number `item`, where it belongs.
+    /// Inserts `sub` at its sorted position `item`.
     pub(super) fn insert(&mut self, item: usize, sub: &[u8], val: &[u8], mark: u8) {
         if self.slots.is_empty() {
             if sub < self.low.as_slice() {
@@ -120,7 +120,7 @@ impl Chunk {
             }
             self.shared = shared_len(&self.low, sub);
         } else if item == 0 || item == self.slots.len() {
-            // Whatever lies between two names begins with what they share.
+            // A name between two others shares their common prefix.
             let shared = shared_len(&self.low[..self.shared], sub);
             if shared < self.shared {
                 self.share(shared);
@@ -173,9 +173,8 @@ impl Chunk {
         val
     }
 
-    /// Takes the elements from number `item` on into a chunk of their own, between which and this
-    /// one `sub` is to be inserted. An empty half has room for as much as the other one holds: who
-    /// adds at an end goes on there.
+    /// Splits off the elements from `item` on, to insert `sub` between the halves. An empty half
+    /// gets the capacity of the other, because sequential inserts will fill it.
     pub(super) fn split_off(&mut self, item: usize, sub: &[u8]) -> Self {
         if item == self.slots.len() {
             return self.neighbour(sub);
@@ -216,7 +215,7 @@ impl Chunk {
         count
     }
 
-    /// Hands on the elements that are marked so. They are not marked any more.
+    /// Visits and unmarks the elements with this mark.
     pub(super) fn take_changed(&mut self, mark: u8, visit: &mut impl FnMut(&[u8], &[u8])) {
         if self.changed & mark == 0 {
             return;
@@ -231,13 +230,13 @@ impl Chunk {
         }
     }
 
-    /// Marks every element as changed, and in no other way.
+    /// Gives every element exactly this mark.
     pub(super) fn change_all(&mut self, mark: u8) {
         self.changed = mark;
         self.slots.iter_mut().for_each(|slot| slot.at |= CHANGED);
     }
 
-    /// From now on the first `shared` bytes of `low` count as what all names begin with.
+    /// Sets the common prefix to the first `shared` bytes of `low`, and recomputes the heads.
     fn share(&mut self, shared: usize) {
         self.shared = shared;
         for item in 0..self.slots.len() {
@@ -245,7 +244,7 @@ impl Chunk {
         }
     }
 
-    /// Finds out again with how many bytes all names begin.
+    /// Recomputes the longest common prefix.
     fn share_most(&mut self) {
         let ends = [self.name(0), self.name(self.len() - 1)];
         let [first, last] = ends.map(|name| shared_len(&self.low, name));
@@ -260,7 +259,7 @@ impl Chunk {
         }
     }
 
-    /// Drops what no slot refers to, and makes room for `need` bytes and as much as was dropped.
+    /// Compacts `data`, leaving capacity for `need` bytes and some of the reclaimed waste.
     fn pack(&mut self, need: usize) {
         let room = need + self.waste.min(self.data.len() / 4);
         self.data = packed(&self.data, &mut self.slots, room);
@@ -268,7 +267,7 @@ impl Chunk {
     }
 }
 
-/// The elements of `slots` in order, copied from `data`, and room for more.
+/// Copies the elements of `slots` in order into a buffer with spare capacity.
 fn packed(data: &[u8], slots: &mut [Slot], room: usize) -> Vec<u8> {
     let bytes_of = |slot: &Slot| {
         let from = &data[slot.place()..];
@@ -285,9 +284,8 @@ fn packed(data: &[u8], slots: &mut [Slot], room: usize) -> Vec<u8> {
     out
 }
 
-/// How many of the ascending heads are below `wanted`. It counts cache lines and then within one,
-/// instead of halving: the processor fetches all lines side by side, where each half would wait for
-/// the one before.
+/// Counts the ascending heads below `wanted`, first by cache line and then within one. Unlike in a
+/// binary search, the CPU can fetch all lines in parallel.
 #[inline]
 fn count_below<T>(wanted: u32, slots: &[T], head: impl Fn(&T) -> u32) -> usize {
     let per_line = CACHE_LINE_BYTES / size_of::<T>();
