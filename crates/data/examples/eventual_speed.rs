@@ -42,7 +42,7 @@ fn resident_bytes() -> usize {
 }
 
 fn memory() {
-    println!("| bytes | in memory: at rest | unsettled | kept on disk for others |");
+    println!("| bytes | in memory: at rest | uncompacted | backlog on disk |");
     println!("|---|---:|---:|---:|");
     let mut kept = Vec::new();
     for (name, line) in [
@@ -75,7 +75,7 @@ fn time() {
         ("HSET, 10,000 fields", &|n| format!("HSET hash field:{n} {value}")),
         ("SADD, 10,000 members", &|n| format!("SADD set member:{n}")),
     ];
-    println!("| ns a write | elsewhere | at its copy | merged at another | settled |");
+    println!("| ns per write | strong space | local write | merge | compaction |");
     println!("|---|---:|---:|---:|---:|");
     for (name, line) in lines {
         let lines: Vec<String> = (0..10_000).map(line).collect();

@@ -36,9 +36,8 @@ const UNESCAPED_EVENTUAL: &str = "ERR This key is stored in an older format, whi
 pub const COPIED_BYTES_MAX: usize = 32 << 20;
 
 /// The error for a read set that exceeds its bound.
-pub const TOO_MUCH: &str = "ERR The keys of this command lie in several shards and hold more than \
-                            32 MiB together, too much to copy; nothing was changed. Keys with a \
-                            common {tag} lie in one shard, where nothing is copied";
+pub const TOO_MUCH: &str = "ERR The keys of this command lie in several shards and hold more \
+     than 32 MiB in total; nothing was changed. Use a common {tag} to keep its keys in one shard";
 
 /// Shards by id, and the map from keys to them.
 pub struct Db {
@@ -107,7 +106,7 @@ impl Db {
         keyspace.interest().follow_changes(self.follows_changes);
         keyspace.interest().change_for(self.author);
         let at = keyspace.shard() as usize;
-        assert!(self.shards[at].is_none(), "shard {at} is here already");
+        assert!(self.shards[at].is_none(), "shard {at} is already present");
         self.shards[at] = Some(keyspace);
     }
 
@@ -160,7 +159,7 @@ impl Db {
     pub fn shard(&mut self, shard: ShardId) -> &mut Keyspace {
         match self.shards[shard as usize].as_deref_mut() {
             Some(keyspace) => keyspace,
-            None => panic!("shard {shard} is needed and not here"),
+            None => panic!("shard {shard} is not present"),
         }
     }
 

@@ -132,7 +132,7 @@ const RECORD_FORMAT: u8 = 2;
 const CLOCKS_MS_MAX: Millis = 60_000;
 
 /// Panic message for calls that need an eventual shard.
-const A_COPY: &str = "only shards of eventual spaces have copies";
+const A_COPY: &str = "the shard is eventual";
 
 /// A replica's CRDT state and its knowledge of the other replicas.
 #[derive(Debug, Default)]
@@ -321,7 +321,7 @@ impl Keyspace {
     /// Makes this keyspace replica `me` of an eventual shard, keeping its data. Call it before any
     /// replay.
     pub fn become_eventual(&mut self, me: ReplicaId) {
-        assert!(me <= REPLICA_ID_MAX, "{me} is no number of a copy");
+        assert!(me <= REPLICA_ID_MAX, "invalid replica id {me}");
         let eventual = self.eventual.get_or_insert_default();
         // The last statement before a restart may never have been sent.
         (eventual.me, eventual.duty) = (Some(me), Duty::Soon);
@@ -388,9 +388,9 @@ impl Keyspace {
             Arrival::Known if active(Mutation::Copies(EventualBug::MergeTwice)) => {
                 self.merge_next(index, &mut eventual, &batch)
             }
-            Arrival::Early => Err(ReplayError::Unfit(0, "follows what is not here")),
-            Arrival::Known => Err(ReplayError::Unfit(0, "was merged before")),
-            Arrival::Forked(_) => Err(ReplayError::Unfit(0, "leaves out what its author did")),
+            Arrival::Early => Err(ReplayError::Unfit(0, "depends on a missing batch")),
+            Arrival::Known => Err(ReplayError::Unfit(0, "was already merged")),
+            Arrival::Forked(_) => Err(ReplayError::Unfit(0, "omits earlier batches of its author")),
         };
         self.eventual = Some(eventual);
         self.begin_for_copies(self.now());
@@ -483,7 +483,7 @@ impl Keyspace {
         eventual.backlog = self.load_backlog()?;
         if let Some(record) = self.table.get(CONFLICTS_KEY)? {
             let conflicts = Conflicts::decode(&record);
-            eventual.conflicts = conflicts.ok_or_else(|| self.fail("the record of conflicts"))?;
+            eventual.conflicts = conflicts.ok_or_else(|| self.fail("the conflict record"))?;
         }
         self.eventual = Some(Box::new(eventual));
         Ok(())
@@ -497,7 +497,7 @@ impl Keyspace {
 
     fn stored_eventual(&self) -> Result<Option<Eventual>, TableError> {
         let decode = |record: Vec<u8>| {
-            Eventual::decode(&record).ok_or_else(|| self.fail("the record of other copies"))
+            Eventual::decode(&record).ok_or_else(|| self.fail("the CRDT state"))
         };
         self.table.get(EVENTUAL_KEY)?.map(decode).transpose()
     }

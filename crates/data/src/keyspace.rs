@@ -361,7 +361,7 @@ impl Keyspace {
         }
         if let Some(record) = self.table.get(OWNERSHIP_KEY)? {
             self.ownership = SlotOwnership::decode(&record)
-                .ok_or_else(|| self.fail("the record of handovers"))?;
+                .ok_or_else(|| self.fail("the migration state"))?;
         }
         self.load_eventual()
     }
@@ -386,7 +386,7 @@ impl Keyspace {
     /// Records and returns an error for a record that cannot be decoded.
     pub(crate) fn fail(&self, what: &str) -> TableError {
         self.table.fail(TableError(format!(
-            "shard {}: {what} cannot be read: it was written by a newer version, or it is damaged",
+            "shard {}: {what} cannot be read: it is corrupt or was written by a newer version",
             self.shard
         )))
     }
@@ -811,7 +811,7 @@ impl Keyspace {
         self.deletions[place as usize % DELETION_CELLS] = version;
         self.keys = self.keys.checked_sub(1).unwrap_or_else(|| {
             // The count came from the table, so an underflow means corruption.
-            self.fail("the number of its keys");
+            self.fail("the key count");
             0
         });
         if dead != 0 {
@@ -1121,7 +1121,7 @@ impl Keyspace {
     /// record of the key, else 0.
     pub(crate) fn remove_tomb(&mut self, place: u64, key: &[u8]) -> u8 {
         let Some(tomb) = self.index.remove(place, key) else { return 0 };
-        assert!(tomb.is_tomb(), "a live entry was taken for a deleted one");
+        assert!(tomb.is_tomb(), "expected a tombstone, found a live entry");
         self.entry_bytes -= tomb.bytes();
         self.tombs.remove(&tomb);
         tomb.flags() & STORED

@@ -479,7 +479,7 @@ impl SpaceMap {
 impl SpaceShards {
     /// A space whose shards, `count` from `first` on, have equal ranges.
     pub fn equal(id: SpaceId, prefix: impl Into<Vec<u8>>, first: ShardId, count: u32) -> Self {
-        assert!(count > 0, "a space has a shard at least");
+        assert!(count > 0, "a space needs at least one shard");
         Self { id, prefix: prefix.into(), first, equal: count, ranges: Vec::new() }
     }
 

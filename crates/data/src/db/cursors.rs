@@ -31,7 +31,7 @@ impl Cursors {
         self.places.insert(cursor, sub);
         self.by_age.push_back(cursor);
         while self.by_age.len() > CURSORS_MAX || self.bytes > CURSOR_BYTES_MAX {
-            let oldest = self.by_age.pop_front().expect("the bounds are above nothing");
+            let oldest = self.by_age.pop_front().expect("a cache over its bound is not empty");
             let sub = self.places.remove(&oldest).expect("every remembered cursor has a place");
             self.bytes -= sub.len();
         }

@@ -23,8 +23,8 @@ impl Settings {
             return Ok(());
         }
         Err(Error::owned(format!(
-            "ERR The command would change {bytes} bytes at once, and {} are possible: nothing was \
-             changed, use several smaller commands",
+            "ERR The command would change {bytes} bytes, but the limit is {}; nothing was \
+             changed. Split it into smaller commands",
             self.command_bytes_max
         )))
     }

@@ -51,7 +51,7 @@ impl Db {
             // The caller has a different map and will retry.
             return Ok(cursor);
         }
-        let keyspace = self.get(shard).expect("the only shard that is seen is here");
+        let keyspace = self.get(shard).expect("the pinned shard is present");
         keyspace.observe_all();
         // During a migration a shard also holds keys of other spaces.
         let is_own = space.has(shard);

@@ -192,7 +192,7 @@ impl Kept {
         if let Some(payload) = &self.payload {
             return Ok(Arc::clone(payload));
         }
-        let missing = || TableError(format!("batch {} for other copies is missing", self.index));
+        let missing = || TableError(format!("backlog batch {} is missing from the table", self.index));
         table.get(&key_of(self.index))?.map(Arc::new).ok_or_else(|| table.fail(missing()))
     }
 }
@@ -241,7 +241,7 @@ impl Keyspace {
             backlog.stored = index;
             true
         })?;
-        if is_sound { Ok(backlog) } else { Err(self.fail("a batch for other copies")) }
+        if is_sound { Ok(backlog) } else { Err(self.fail("a backlog batch")) }
     }
 
     /// Frees the batches and timestamps that a completed flush wrote.

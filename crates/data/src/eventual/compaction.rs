@@ -23,7 +23,7 @@ pub(super) struct Compaction {
 impl Keyspace {
     /// Compacts about `limit` changes that every replica has. Returns whether more are waiting.
     pub fn compact_stable(&mut self, limit: usize) -> bool {
-        assert!(self.batch().is_empty(), "shard {} settles what it has not noted", self.shard);
+        assert!(self.batch().is_empty(), "shard {} compacts with a pending batch", self.shard);
         // The caller learns of a table that cannot be read from `take_damage`.
         let Ok(is_current) = self.record_timestamps(limit) else { return false };
         let Some(mut eventual) = self.eventual.take() else { return false };

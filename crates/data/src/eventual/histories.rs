@@ -236,6 +236,6 @@ impl Keyspace {
             histories.unordered.extend(history.is_unordered.then(|| (*place, key.clone())));
         }
         histories.changed.make_contiguous().sort_unstable();
-        if is_sound { Ok(histories) } else { Err(self.fail("what is remembered for other copies")) }
+        if is_sound { Ok(histories) } else { Err(self.fail("a key's CRDT history")) }
     }
 }

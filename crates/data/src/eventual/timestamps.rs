@@ -271,7 +271,7 @@ impl Timestamps {
             return Ok(record.clone());
         }
         let Some(bytes) = table.get(name)? else { return Ok(Record::default()) };
-        let damaged = || table.fail(TableError("a record of timestamps is damaged".into()));
+        let damaged = || table.fail(TableError("a timestamp record is corrupt".into()));
         Record::decode(&bytes).ok_or_else(damaged)
     }
 

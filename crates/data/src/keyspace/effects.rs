@@ -130,12 +130,11 @@ impl std::fmt::Display for ReplayError {
         match self {
             Self::Malformed(at) => write!(
                 f,
-                "invalid log entry at byte {at}: it was written by a newer version, \
-                 or it is damaged"
+                "invalid log entry at byte {at}: it is corrupt or was written by a newer version"
             ),
             Self::Unfit(at, what) => write!(
                 f,
-                "the log entry {what}, which it says at byte {at}: log and table do not fit together"
+                "log and table are inconsistent: the log entry {what} (at byte {at})"
             ),
             Self::Table(error) => write!(f, "the table could not be read: {error}"),
         }
@@ -632,7 +631,7 @@ impl Keyspace {
     /// Replays one effect.
     pub(crate) fn replay_effect(&mut self, effect: &[u8]) -> Result<(), Hindrance> {
         let result = self.replay_operation(&mut Reader::new(effect));
-        result.unwrap_or(Err(Hindrance::Unfit("says what makes no sense")))
+        result.unwrap_or(Err(Hindrance::Unfit("contains a malformed effect")))
     }
 
     /// Applies the effects of a prepared transaction at the time of its preparation. Every replica
@@ -689,7 +688,7 @@ impl Keyspace {
                     return Some(self.delete(place(key), key).map(drop).map_err(Hindrance::Table));
                 }
                 if self.keys == 0 || self.resident && self.index.get(place(key), key).is_none() {
-                    return Some(Err(Hindrance::Unfit("deletes a key that is not there")));
+                    return Some(Err(Hindrance::Unfit("deletes a missing key")));
                 }
                 self.place_delete(place(key), key, flags & FLAG_BECAUSE_EXPIRED != 0, dead);
                 Some(Ok(()))
@@ -700,7 +699,7 @@ impl Keyspace {
                     return Some(Err(error.into()));
                 }
                 if self.index.get(place(key), key).is_none() {
-                    return Some(Err(Hindrance::Unfit("has a key expire that is not there")));
+                    return Some(Err(Hindrance::Unfit("sets the TTL of a missing key")));
                 }
                 self.place_expiry(place(key), key, (at != 0).then_some(at));
                 Some(Ok(()))
@@ -752,7 +751,7 @@ impl Keyspace {
                 match self.settle_transaction(id, committed) {
                     Ok(true) => Some(Ok(())),
                     Ok(false) => {
-                        Some(Err(Hindrance::Unfit("settles a transaction that is not prepared")))
+                        Some(Err(Hindrance::Unfit("commits or aborts a transaction that is not prepared")))
                     }
                     Err(error) => Some(Err(error.into())),
                 }
@@ -790,7 +789,7 @@ impl Keyspace {
         self.load(place, key)?;
         let is_string = self.index.get(place, key).and_then(Entry::value).is_some();
         if !is_string || offset.saturating_add(data.len()) > VALUE_BYTES_MAX {
-            return Err(Hindrance::Unfit("changes a string that is not there"));
+            return Err(Hindrance::Unfit("patches a missing or oversized string"));
         }
         self.place_patch(place, key, offset, data);
         Ok(())
@@ -802,7 +801,7 @@ impl Keyspace {
         let is_there =
             |(place, key): (u64, &[u8])| self.index.get(place, key).is_some_and(|e| !e.is_tomb());
         if !is_there(from) || is_there(to) {
-            return Err(Hindrance::Unfit("renames a key that is not there, or to one that is"));
+            return Err(Hindrance::Unfit("renames a missing key, or onto an existing one"));
         }
         self.place_rename(from, to);
         Ok(())

@@ -362,7 +362,7 @@ impl Keyspace {
     /// Begins and completes a flush at once.
     pub fn cut(&mut self, applied: Index, term: Term) -> Flush {
         self.begin_cut(applied, term);
-        self.cut_some(usize::MAX).expect("a cut without a limit completes")
+        self.cut_some(usize::MAX).expect("a flush without a limit completes")
     }
 
     /// Captures all remaining entries of the flush being built, before the shard is cleared.
@@ -374,8 +374,8 @@ impl Keyspace {
 
     /// Records that the flush is durable at this checkpoint.
     pub fn flushed(&mut self, mark: Checkpoint) {
-        assert!(self.cutting.is_none(), "shard {} was flushed before it was cut", self.shard);
-        let tombs = self.flushing.take().expect("a flush was cut before it completed");
+        assert!(self.cutting.is_none(), "shard {} is still building its flush", self.shard);
+        let tombs = self.flushing.take().expect("a flush is in progress");
         let dirty = self.cycle.dirty();
         for place in tombs {
             let gone: Vec<Vec<u8>> = self

@@ -38,7 +38,7 @@ impl Keyspace {
     pub fn load_kept(&mut self) -> Result<(), TableError> {
         let Some(record) = self.table.get(KEPT_KEY)? else { return Ok(()) };
         let Some((index, bytes)) = record.split_first_chunk::<8>() else {
-            return Err(self.fail("the record of what the node keeps"));
+            return Err(self.fail("the shard metadata"));
         };
         let (index, bytes) = (Index::from_le_bytes(*index), bytes.to_vec());
         self.kept = Kept { index, bytes, changed: false };

@@ -377,7 +377,7 @@ impl<'a> Editor<'a> {
 
     fn take_number(&mut self) -> Result<u32, Error> {
         const EXHAUSTED: Error =
-            Error::text("ERR The stream has exhausted the numbers of its groups and consumers");
+            Error::text("ERR The stream has run out of ids for groups and consumers");
         let number = self.header.next_number;
         self.header.next_number = number.checked_add(1).ok_or(EXHAUSTED)?;
         Ok(number)
@@ -397,7 +397,7 @@ pub(crate) fn reply_entry(reply: &mut Reply<'_>, id: Id, value: &[u8]) {
 }
 
 /// Decoding cannot fail, because elements are validated when they are loaded.
-const STORED: &str = "what was stored has its layout";
+const STORED: &str = "stream elements were validated on load";
 
 /// Whether a stream can have this element.
 pub(crate) fn is_element(sub: &[u8], value: &[u8]) -> bool {

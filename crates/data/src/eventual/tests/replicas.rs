@@ -66,7 +66,7 @@ impl Copy {
     }
 
     pub(super) fn eventual(&mut self) -> &mut Eventual {
-        self.keyspace().eventual.as_mut().expect("it is a copy")
+        self.keyspace().eventual.as_mut().expect("the shard is eventual")
     }
 
     /// Executes commands as one transaction, optionally rolled back. Returns the batch to send.
@@ -122,7 +122,7 @@ impl Copy {
 
     fn merge_too_early(&mut self, payload: &[u8]) {
         let index = self.harness.index;
-        let mut eventual = self.keyspace().eventual.take().expect("it is a copy");
+        let mut eventual = self.keyspace().eventual.take().expect("the shard is eventual");
         let batch = Batch::parse(payload).expect("it can be read");
         self.keyspace().merge_next(index, &mut eventual, &batch).expect("it can be merged");
         self.keyspace().eventual = Some(eventual);
@@ -288,7 +288,7 @@ impl World {
     fn compare(&mut self, me: usize) {
         let digests = self.copies[0].keyspace().digests(0, 0, 100).expect("the table can be read");
         if self.copies[me].keyspace().compare(&digests) == Ok(Comparison::Different) {
-            self.fail(&format!("copy {me} differs from copy 0 by its digests"));
+            self.fail(&format!("the digests of replica {me} and replica 0 differ"));
         }
     }
 
@@ -313,7 +313,7 @@ impl World {
         if is_undone {
             let recorded = batch.is_some();
             if recorded {
-                self.fail("a script that was taken back left something to send");
+                self.fail("a rolled-back script produced a batch");
             }
         } else if let Some(batch) = batch {
             let dot = self.send(me, batch);
@@ -441,7 +441,7 @@ impl World {
             eventual.roster.copies.last_mut().expect("there are others").seen = seen;
         }
         self.copies[me].keyspace().compact_stable(usize::MAX);
-        self.trace(|| format!("{me} settles"));
+        self.trace(|| format!("{me} compacts"));
     }
 
     /// Delivers all batches and statements, then checks convergence.
@@ -464,18 +464,18 @@ impl World {
             self.check(me, AT_REST);
             let left = self.copies[me].eventual().unsettled_keys();
             if left > 0 {
-                self.fail(&format!("copy {me} remembers {left} keys at rest"));
+                self.fail(&format!("replica {me} has {left} uncompacted keys at rest"));
             }
             let kept = self.copies[me].eventual().backlog().changes();
             if kept > 0 {
-                self.fail(&format!("copy {me} keeps {kept} changes for others at rest"));
+                self.fail(&format!("replica {me} has {kept} changes in its backlog at rest"));
             }
             let entries = dump(self.copies[me].keyspace()).entries.into_iter();
             let of_copy = entries.filter(|entry| entry.kind == Kind::List);
             lists.push(of_copy.map(|entry| (entry.key, entry.elements)).collect());
         }
         if lists.iter().any(|list| *list != lists[0]) {
-            self.fail("lists have other orders");
+            self.fail("list orders differ");
         }
         self.check_runs(&lists[0]);
     }
@@ -513,7 +513,8 @@ impl World {
             let of_key: Vec<&&Done> = known.iter().filter(|it| it.key == *key).collect();
             let (found, wanted) = (found.get(key), view(&known, key));
             let what = format!(
-                "{when}, copy {me} has at {key}\n  {found:?}\nand not\n  {wanted:?}\nof\n  {of_key:?}"
+                "{when}, replica {me} has at {key}\n  {found:?}\nexpected\n  \
+                 {wanted:?}\nfrom\n  {of_key:?}"
             );
             self.fail(&what);
         }

@@ -10,16 +10,16 @@ use std::fmt::Write as _;
 const BEGIN: &str = "<!-- rules:begin -->\n";
 const END: &str = "<!-- rules:end -->";
 
-const LATER: &str = "the later string stays";
-const UNITED: &str = "the elements of both count";
-const SUM: &str = "everything that is added counts";
-const EACH: &str = "field by field; a field that is written wins over its removal";
-const MEMBERS: &str = "member by member; one that is added wins over its removal";
-const RUNS: &str = "both, one after the other";
-const PLACES: &str = "element by element";
-const STORED: &str = "replaces what it had seen; what is added elsewhere stays";
-const UNSEEN: &str = "what it had not seen stays";
-const LIFE: &str = "the longest life counts";
+const LATER: &str = "last writer wins";
+const UNITED: &str = "union of both";
+const SUM: &str = "all increments apply";
+const EACH: &str = "per field; a write wins over a removal";
+const MEMBERS: &str = "per member; an add wins over a removal";
+const RUNS: &str = "both, not interleaved";
+const PLACES: &str = "per element";
+const STORED: &str = "overwrites; concurrent additions survive";
+const UNSEEN: &str = "concurrent writes survive";
+const LIFE: &str = "the longest TTL wins";
 
 /// Rule, setup, command, later concurrent command, and the query that shows the outcome.
 pub(super) type Example = (&'static str, &'static str, &'static str, &'static str, &'static str);
@@ -29,7 +29,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     (LATER, "", "MSET k a", "MSET k b", "GET k"),
     (LATER, "", "SETEX k 10 a", "SET k b", "GET k"),
     (LATER, "", "PSETEX k 10000 a", "SET k b", "GET k"),
-    ("the later string keeps its TTL", "", "SET k a EX 600", "SET k b EX 5", "TTL k"),
+    ("the last writer's TTL applies", "", "SET k a EX 600", "SET k b EX 5", "TTL k"),
     (LATER, "", "GETSET k a", "GETSET k b", "GET k"),
     (LATER, "SET k x", "APPEND k a", "APPEND k b", "GET k"),
     (LATER, "SET k xyz", "SETRANGE k 0 a", "SETRANGE k 2 b", "GET k"),
@@ -55,8 +55,8 @@ pub(super) const EXAMPLES: &[Example] = &[
     (STORED, "SADD a 1;SADD k x", "SUNIONSTORE k a", "SADD k y", "SMEMBERS k"),
     (STORED, "SADD a 1;SADD k x", "SDIFFSTORE k a", "SADD k y", "SMEMBERS k"),
     (MEMBERS, "", "ZADD k 1 x", "ZADD k 2 x", "ZRANGE k 0 -1 WITHSCORES"),
-    ("with GT the highest score stays", "", "ZADD k GT 900 x", "ZADD k GT 200 x", "ZSCORE k x"),
-    ("with LT the lowest score stays", "", "ZADD k LT 200 x", "ZADD k LT 900 x", "ZSCORE k x"),
+    ("with GT the highest score wins", "", "ZADD k GT 900 x", "ZADD k GT 200 x", "ZSCORE k x"),
+    ("with LT the lowest score wins", "", "ZADD k LT 200 x", "ZADD k LT 900 x", "ZSCORE k x"),
     (SUM, "ZADD k 1 x", "ZINCRBY k 2 x", "ZREM k x", "ZRANGE k 0 -1 WITHSCORES"),
     (MEMBERS, "ZADD k 1 x", "ZREM k x", "ZADD k 1 x", "ZRANGE k 0 -1 WITHSCORES"),
     (MEMBERS, "ZADD k 1 x", "ZREMRANGEBYRANK k 0 -1", "ZADD k 2 y", "ZRANGE k 0 -1"),
@@ -109,10 +109,10 @@ pub(super) const EXAMPLES: &[Example] = &[
     (UNSEEN, "SADD k x", "FLUSHDB", "SADD k y", "SMEMBERS k"),
     (UNSEEN, "SADD k x", "FLUSHALL", "SADD k y", "SMEMBERS k"),
     ("a list has the elements of both", "RPUSH k 1", "RENAME k l", "RENAME k l", "LRANGE l 0 -1"),
-    ("what is left keeps its TTL", "SET k 5 EX 60", "DEL k", "INCR k", "TTL k"),
-    ("an expiry alone keeps no key", "SET k v", "DEL k", "EXPIRE k 10", "EXISTS k"),
+    ("the surviving value keeps its TTL", "SET k 5 EX 60", "DEL k", "INCR k", "TTL k"),
+    ("EXPIRE does not undo a deletion", "SET k v", "DEL k", "EXPIRE k 10", "EXISTS k"),
     (STORED, "SADD a 1;SADD k x", "COPY a k REPLACE", "SADD k y", "SMEMBERS k"),
-    ("the type that was written last shows", "", "SADD k x", "SET k b", "GET k"),
+    ("the last writer's type wins", "", "SADD k x", "SET k b", "GET k"),
 ];
 
 /// These commands take binary arguments.
@@ -135,7 +135,8 @@ fn words(reply: &str) -> String {
 
 fn table() -> String {
     let mut table = String::from(
-        "| command | rule | before | one copy | another, later | both then |\n|---|---|---|---|---|---|\n",
+        "| command | rule | before | replica A | replica B, later | merged \
+         |\n|---|---|---|---|---|---|\n",
     );
     for (rule, before, here, there, look) in EXAMPLES {
         let seen =
@@ -158,9 +159,9 @@ fn table() -> String {
     };
     writeln!(
         table,
-        "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; COPY and RESTORE without REPLACE. Two \
-         clients could each be told that only they had succeeded, or get the same element.\n\n\
-         **Not possible:** {}; RESTORE of a stream. They need one order of all changes, or another space.",
+        "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; COPY and RESTORE without \
+         REPLACE. Two clients could both succeed, or get the same element.\n\n**Not possible:** \
+         {}; RESTORE of a stream. They need a total order of writes, or another space.",
         list(Merging::NeedsAgreement),
         list(Merging::Refused)
     )
@@ -180,7 +181,7 @@ fn the_page_has_the_rules() {
     } else {
         assert!(
             found == table,
-            "QUORATE_BLESS=1 cargo test -p quorate-data rules   writes it anew"
+            "the table is stale: run QUORATE_BLESS=1 cargo test -p quorate-data rules"
         );
     }
 }
