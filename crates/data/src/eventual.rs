@@ -112,7 +112,7 @@ pub use dot::{CLOCK_AHEAD_MS_MAX, Dot, REPLICA_ID_MAX, ReplicaId, VersionVector}
 pub use roster::Roster;
 
 use crate::keyspace::Keyspace;
-use crate::keyspace::effects::{Hindrance, ReplayError};
+use crate::keyspace::effects::{ApplyError, ReplayError};
 use crate::keyspace::flush::{CONFLICTS_KEY, EVENTUAL_KEY};
 use crate::place::place_hash;
 use crate::table::{TableError, TableOp};
@@ -132,7 +132,7 @@ const RECORD_FORMAT: u8 = 2;
 const CLOCKS_MS_MAX: Millis = 60_000;
 
 /// Panic message for calls that need an eventual shard.
-const A_COPY: &str = "the shard is eventual";
+const IS_EVENTUAL: &str = "the shard is eventual";
 
 /// A replica's CRDT state and its knowledge of the other replicas.
 #[derive(Debug, Default)]
@@ -223,7 +223,7 @@ impl Eventual {
 
     /// Whether this replica has every batch of former replicas that any member of `epoch` has.
     pub fn is_complete_in(&self, epoch: u64) -> bool {
-        self.roster.epoch() == epoch && self.roster.have_all_spoken(self.me)
+        self.roster.epoch() == epoch && self.roster.all_know_epoch(self.me)
     }
 
     fn arrival(&self, batch: &Batch<'_>) -> Arrival {
@@ -325,24 +325,24 @@ impl Keyspace {
         let eventual = self.eventual.get_or_insert_default();
         // The last statement before a restart may never have been sent.
         (eventual.me, eventual.duty) = (Some(me), Duty::Soon);
-        self.begin_for_copies(self.now());
+        self.begin_eventual_batch(self.now());
     }
 
     /// Uses the newest format and its merge rules from the next batch on. All nodes must support it.
     pub fn upgrade_batch_format(&mut self) {
-        self.eventual.as_mut().expect(A_COPY).format = BatchFormat::V3;
+        self.eventual.as_mut().expect(IS_EVENTUAL).format = BatchFormat::V3;
     }
 
     /// Checks whether a remote batch can be merged now.
     pub fn arrival(&self, payload: &[u8]) -> Result<Arrival, ReplayError> {
         let batch = Batch::parse(payload).map_err(ReplayError::Malformed)?;
-        Ok(self.eventual().expect(A_COPY).arrival(&batch))
+        Ok(self.eventual().expect(IS_EVENTUAL).arrival(&batch))
     }
 
     /// Starts a batch even if nothing has changed, to report this replica's version vector.
     pub fn acknowledge(&mut self) {
         if self.eventual.is_some() {
-            self.recorder.begin_for_copies();
+            self.recorder.begin_eventual_batch();
         }
     }
 
@@ -393,7 +393,7 @@ impl Keyspace {
             Arrival::Forked(_) => Err(ReplayError::Unfit(0, "omits earlier batches of its author")),
         };
         self.eventual = Some(eventual);
-        self.begin_for_copies(self.now());
+        self.begin_eventual_batch(self.now());
         result
     }
 
@@ -419,24 +419,24 @@ impl Keyspace {
         self.recorder.begin(index, now);
         let result = self.unrecorded(|keyspace| keyspace.merge(eventual, batch));
         result.map_err(|hindrance| match hindrance {
-            Hindrance::Unfit(what) => ReplayError::Unfit(0, what),
-            Hindrance::Table(error) => ReplayError::Table(error),
+            ApplyError::Unfit(what) => ReplayError::Unfit(0, what),
+            ApplyError::Table(error) => ReplayError::Table(error),
         })
     }
 
     /// Prepares the header of the next batch. Call it before recording changes.
-    pub(crate) fn begin_for_copies(&mut self, now: Millis) {
+    pub(crate) fn begin_eventual_batch(&mut self, now: Millis) {
         let Some(eventual) = &self.eventual else { return };
         let Some(me) = eventual.me else { return };
         let dot = Dot::next(me, now, &eventual.seen);
         let (format, depth) = (eventual.format, eventual.depth + 1);
         let header = Header { format, dot, now, depth, epoch: eventual.roster.epoch() };
-        self.recorder.record_for_copies(me, |out| header.encode(&eventual.seen, out));
+        self.recorder.set_eventual_header(me, |out| header.encode(&eventual.seen, out));
     }
 
     /// Adds a local batch to the CRDT state. Returns the payload to log.
     #[inline]
-    pub(crate) fn note_for_copies(&mut self, payload: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn finish_eventual_batch(&mut self, payload: Vec<u8>) -> Vec<u8> {
         let Some(eventual) = self.eventual.as_mut().filter(|_| !payload.is_empty()) else {
             return payload;
         };
@@ -496,9 +496,8 @@ impl Keyspace {
     }
 
     fn stored_eventual(&self) -> Result<Option<Eventual>, TableError> {
-        let decode = |record: Vec<u8>| {
-            Eventual::decode(&record).ok_or_else(|| self.fail("the CRDT state"))
-        };
+        let decode =
+            |record: Vec<u8>| Eventual::decode(&record).ok_or_else(|| self.fail("the CRDT state"));
         self.table.get(EVENTUAL_KEY)?.map(decode).transpose()
     }
 

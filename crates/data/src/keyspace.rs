@@ -37,10 +37,10 @@ use crate::keyspace::checked_table::CheckedTable;
 use crate::keyspace::coll_mut::CollMut;
 use crate::keyspace::effects::Recorder;
 use crate::keyspace::events::Noted;
-use crate::keyspace::flush::{Cutting, OWNERSHIP_KEY, REQUESTS_KEY, TRANSACTIONS_KEY};
+use crate::keyspace::flush::{FlushBuilder, OWNERSHIP_KEY, REQUESTS_KEY, TRANSACTIONS_KEY};
 use crate::keyspace::index::Index as KeyIndex;
 use crate::keyspace::loading::Parts;
-use crate::keyspace::metadata::Kept;
+use crate::keyspace::metadata::Metadata;
 use crate::keyspace::prepared::ShardTransactions;
 use crate::keyspace::requests::{Outcome, RequestId, RequestState, Requests, outcome_of};
 use crate::keyspace::size_estimate::Sample;
@@ -83,7 +83,7 @@ pub struct Keyspace {
     /// Places of the dirty entries; may repeat.
     pub(crate) dirty: Vec<u64>,
     /// The flush being built.
-    pub(crate) cutting: Option<Cutting>,
+    pub(crate) flush_builder: Option<FlushBuilder>,
     pub(crate) dirty_bytes: usize,
     /// Place and generation of deleted collections whose elements may still be in the table.
     pub(crate) dead: Vec<(u64, u64)>,
@@ -116,7 +116,7 @@ pub struct Keyspace {
     pub(crate) ownership: SlotOwnership,
     /// `ownership` has changed since the last flush.
     pub(crate) ownership_changed: bool,
-    pub(crate) kept: Kept,
+    pub(crate) kept: Metadata,
     /// The CRDT state, if the space is eventual.
     pub(crate) eventual: Option<Box<Eventual>>,
     /// The undo log of the running script.
@@ -208,7 +208,7 @@ impl Keyspace {
             recorder: Recorder::default(),
             cycle: Cycle::default(),
             dirty: Vec::new(),
-            cutting: None,
+            flush_builder: None,
             dirty_bytes: 0,
             dead: Vec::new(),
             cleared: false,
@@ -228,7 +228,7 @@ impl Keyspace {
             requests: Requests::default(),
             ownership: SlotOwnership::default(),
             ownership_changed: false,
-            kept: Kept::default(),
+            kept: Metadata::default(),
             eventual: None,
             undo: None,
             transactions: ShardTransactions::default(),
@@ -328,7 +328,7 @@ impl Keyspace {
     /// and proposed.
     pub fn begin_batch(&mut self, index: Index, now: Millis) {
         self.recorder.begin(index, now);
-        self.begin_for_copies(now);
+        self.begin_eventual_batch(now);
     }
 
     /// The effects recorded since [`Keyspace::begin_batch`]; empty if nothing changed.
@@ -344,13 +344,13 @@ impl Keyspace {
     /// Takes the batch to propose it.
     pub fn take_batch(&mut self) -> Vec<u8> {
         let batch = self.recorder.take();
-        self.note_for_copies(batch)
+        self.finish_eventual_batch(batch)
     }
 
     /// Loads executed requests, prepared transactions, migration state, metadata and CRDT state
     /// from the table. Call it once, before any replay.
     pub fn load_requests(&mut self) -> Result<(), TableError> {
-        self.load_kept()?;
+        self.load_metadata()?;
         if let Some(record) = self.table.get(REQUESTS_KEY)? {
             self.requests = Requests::decode(&record)
                 .ok_or_else(|| self.fail("the record of executed requests"))?;
@@ -360,8 +360,8 @@ impl Keyspace {
                 .ok_or_else(|| self.fail("the record of prepared transactions"))?;
         }
         if let Some(record) = self.table.get(OWNERSHIP_KEY)? {
-            self.ownership = SlotOwnership::decode(&record)
-                .ok_or_else(|| self.fail("the migration state"))?;
+            self.ownership =
+                SlotOwnership::decode(&record).ok_or_else(|| self.fail("the migration state"))?;
         }
         self.load_eventual()
     }
@@ -600,8 +600,8 @@ impl Keyspace {
             && !matches!(expiry, Expiry::At(_))
         {
             // Fast path: overwriting a plain string takes one lookup.
-            if let Some(cutting) = &mut self.cutting {
-                cutting.settle(self.cycle, place, entry);
+            if let Some(flush_builder) = &mut self.flush_builder {
+                flush_builder.capture(self.cycle, place, entry);
             }
             if expiry == Expiry::Keep {
                 self.recorder.keeps_expiry();
@@ -661,7 +661,7 @@ impl Keyspace {
         dead: u64,
         accessed: u32,
     ) {
-        self.settle_whole(place, key);
+        self.capture_whole(place, key);
         let version = self.bump(key);
         self.keys += u64::from(created);
         if dead != 0 {
@@ -801,7 +801,7 @@ impl Keyspace {
         because_expired: bool,
         dead: u64,
     ) -> Option<Entry> {
-        self.settle_whole(place, key);
+        self.capture_whole(place, key);
         let version = if because_expired {
             self.interest.expired(key);
             self.recorder.bump()
@@ -865,12 +865,12 @@ impl Keyspace {
 
     pub(crate) fn place_clear(&mut self) {
         self.note_cleared();
-        self.tell_cleared();
+        self.notify_cleared();
         if !self.ownership.is_plain() {
             self.ownership.on_cleared();
             self.ownership_changed = true;
         }
-        self.cut_rest();
+        self.capture_remaining();
         let version = self.recorder.bump();
         self.deletions.fill(version);
         self.index = KeyIndex::new(self.index.seed());
@@ -889,7 +889,7 @@ impl Keyspace {
     }
 
     /// Notifies the waiters and watchers of keys that are about to be cleared.
-    fn tell_cleared(&mut self) {
+    fn notify_cleared(&mut self) {
         let now = self.expired_until();
         self.interest.cleared();
         for key in self.interest.keys() {
@@ -922,8 +922,8 @@ impl Keyspace {
         (to_place, to): (u64, &[u8]),
     ) {
         self.note(|| Note::Renamed { from: from.into(), to: to.into() });
-        self.settle_whole(from_place, from);
-        self.settle_whole(to_place, to);
+        self.capture_whole(from_place, from);
+        self.capture_whole(to_place, to);
         self.interest.note(from);
         let version = self.bump(to);
         let dirty = self.cycle.dirty();
@@ -1063,27 +1063,27 @@ impl Keyspace {
     /// Adds an entry that is about to change to the flush being built, if it is still due. Elements
     /// are handled separately.
     #[inline]
-    pub(crate) fn settle(&mut self, place: u64, key: &[u8]) {
-        if let Some(cutting) = &mut self.cutting
+    pub(crate) fn capture(&mut self, place: u64, key: &[u8]) {
+        if let Some(flush_builder) = &mut self.flush_builder
             && let Some(entry) = self.index.get_mut(place, key)
         {
-            cutting.settle(self.cycle, place, entry);
+            flush_builder.capture(self.cycle, place, entry);
         }
     }
 
-    /// Like [`Keyspace::settle`], including all elements.
+    /// Like [`Keyspace::capture`], including all elements.
     #[inline]
-    pub(crate) fn settle_whole(&mut self, place: u64, key: &[u8]) {
-        if let Some(cutting) = &mut self.cutting
+    pub(crate) fn capture_whole(&mut self, place: u64, key: &[u8]) {
+        if let Some(flush_builder) = &mut self.flush_builder
             && let Some(entry) = self.index.get_mut(place, key)
         {
-            cutting.settle_whole(self.cycle, place, entry);
+            flush_builder.capture_whole(self.cycle, place, entry);
         }
     }
 
     /// Applies `f` to a loaded entry, marks it dirty and updates the memory accounting.
     pub(crate) fn change(&mut self, place: u64, key: &[u8], f: impl FnOnce(&mut Entry)) {
-        self.settle(place, key);
+        self.capture(place, key);
         let dirty = self.cycle.dirty();
         let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
         let (before, flags) = (entry.bytes(), entry.flags());

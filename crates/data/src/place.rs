@@ -627,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_cut_the_slots_evenly() {
+    fn shards_divide_the_slots_evenly() {
         let map = map();
         let default = map.space_of(b"x");
         assert_eq!((default.shard_at(0), default.shard_at(SLOTS - 1)), (0, 15));
@@ -637,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_on_their_way_are_with_whoever_has_them() {
+    fn migrating_keys_route_to_their_current_owner() {
         let slot = slot_of(b"a:1");
         let migration = |from, to, prefix: &str, done| Migration {
             id: 1,

@@ -13,7 +13,7 @@
 use crate::db::Db;
 use crate::error::Error;
 use crate::keyspace::Expiry;
-use crate::keyspace::change_tracker::{self, Trail};
+use crate::keyspace::change_tracker::{self, ChangeTracker};
 use crate::place::group;
 use crate::place::{Part, place_hash};
 use crate::value::Value;
@@ -209,7 +209,8 @@ impl Db {
     ) -> Result<(), Error> {
         let bytes_max = limits.bytes;
         while items.len() < bytes_max
-            && let Some(key) = self.shard(shard).interest().trail().and_then(Trail::next_unfinished)
+            && let Some(key) =
+                self.shard(shard).interest().trail().and_then(ChangeTracker::next_unfinished)
             && self.shard(shard).want(&key, limits.loads)?
         {
             let found = self.big_value(shard, &key, |trail, entry| {
@@ -229,7 +230,7 @@ impl Db {
         &mut self,
         shard: ShardId,
         key: &[u8],
-        f: impl FnOnce(&mut Trail, &Entry) -> T,
+        f: impl FnOnce(&mut ChangeTracker, &Entry) -> T,
     ) -> Result<Option<T>, Error> {
         let place = place_hash(self.map().seed(), key);
         let keyspace = self.shard(shard);
@@ -498,38 +499,38 @@ mod tests {
 
     #[test]
     #[ignore = "long"]
-    fn copies_in_pieces_are_like_the_keys_whatever_changes_meanwhile() {
+    fn the_target_matches_the_source_under_concurrent_writes() {
         for seed in 0..400 {
             let mut prng = Prng::new(seed);
-            let mut giver = Harness::new(1);
-            let mut takers = [0, 1].map(|_| open(&[MemoryTable::default()]));
-            (0..300).for_each(|_| change(&mut giver, &mut prng));
+            let mut source = Harness::new(1);
+            let mut targets = [0, 1].map(|_| open(&[MemoryTable::default()]));
+            (0..300).for_each(|_| change(&mut source, &mut prng));
             let bytes_max = 1 + prng.below(600) as usize;
             let loads = if prng.below(2) == 0 { usize::MAX } else { prng.below(40) as usize };
             let ahead = prng.below(2) * 500;
             let part = Part { prefix: Vec::new(), first: 0, last: 16_383 };
-            giver.db.shard(0).interest().begin_trail(bytes_max);
+            source.db.shard(0).interest().begin_trail(bytes_max);
             let (mut from, mut index) = (Some(0), 0);
             loop {
                 index += 1;
                 assert!(index < 20_000, "seed {seed} does not end");
                 match index {
-                    0..200 => (0..prng.below(5)).for_each(|_| change(&mut giver, &mut prng)),
-                    200 => giver.db.shard(0).interest().trail().unwrap().finish(),
+                    0..200 => (0..prng.below(5)).for_each(|_| change(&mut source, &mut prng)),
+                    200 => source.db.shard(0).interest().trail().unwrap().finish(),
                     _ => {}
                 }
-                giver.expire_due(0, 10);
+                source.expire_due(0, 10);
                 if loads < usize::MAX && prng.below(8) == 0 {
-                    unload(&mut giver);
+                    unload(&mut source);
                 }
-                giver.db.shard(0).load_wanted(1 + prng.below(60) as usize).unwrap();
+                source.db.shard(0).load_wanted(1 + prng.below(60) as usize).unwrap();
                 let mut items = Vec::new();
                 let limits = Limits { bytes: bytes_max, loads };
                 let is_all =
-                    giver.db.migrate_piece(0, &part, &mut from, limits, &mut items).unwrap();
+                    source.db.migrate_piece(0, &part, &mut from, limits, &mut items).unwrap();
                 assert!(items.len() < 2 * bytes_max + 1_000, "seed {seed}: {} bytes", items.len());
-                let [leader, follower] = &mut takers;
-                leader.shard(0).begin_batch(index, giver.now + ahead);
+                let [leader, follower] = &mut targets;
+                leader.shard(0).begin_batch(index, source.now + ahead);
                 assert_eq!(leader.take_in(0, &items), Ok(Some(())), "seed {seed}");
                 leader.shard(0).expire_due(10);
                 let batch = leader.shard(0).take_batch();
@@ -538,11 +539,11 @@ mod tests {
                     break;
                 }
             }
-            let now = giver.now + ahead;
-            let expected = live(&mut giver.db, now);
+            let now = source.now + ahead;
+            let expected = live(&mut source.db, now);
             assert!(!expected.is_empty(), "seed {seed}");
-            for taker in &mut takers {
-                assert_eq!(live(taker, now), expected, "seed {seed}");
+            for target in &mut targets {
+                assert_eq!(live(target, now), expected, "seed {seed}");
             }
         }
     }

@@ -10,7 +10,7 @@
 
 use super::batch::{Batch, Format, Operation};
 use super::rebase::rebase;
-use super::{A_COPY, Eventual};
+use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{ADOPTED, ReplayError};
 use crate::place::place_hash;
@@ -28,7 +28,7 @@ impl Keyspace {
         payload: &[u8],
     ) -> Result<Option<Vec<u8>>, ReplayError> {
         let old = Batch::parse(payload).map_err(ReplayError::Malformed)?;
-        let eventual = self.eventual().expect(A_COPY);
+        let eventual = self.eventual().expect(IS_EVENTUAL);
         // A current member sends its own batches.
         if eventual.seen.has(old.dot) || eventual.roster.has(old.dot.copy) {
             return Ok(None);
@@ -55,10 +55,10 @@ impl Keyspace {
                 operations.partition(|(it, _)| matches!(it, Operation::Adopted(_)));
             origins.iter().for_each(|(_, bytes)| new.extend_from_slice(bytes));
             self.record_timestamps(usize::MAX).map_err(ReplayError::Table)?;
-            let mut eventual = self.eventual.take().expect(A_COPY);
+            let mut eventual = self.eventual.take().expect(IS_EVENTUAL);
             let result = self.adopt_writes(index, &mut eventual, (&old, &writes), &mut new);
             self.eventual = Some(eventual);
-            self.begin_for_copies(self.now());
+            self.begin_eventual_batch(self.now());
             return result.map(|()| Some(new));
         }
         for (operation, bytes) in operations {

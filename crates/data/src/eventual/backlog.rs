@@ -4,7 +4,7 @@
 //! A batch stays until it is stable. A flush moves new batches to the table, leaving about 60 bytes
 //! each in memory.
 
-use super::A_COPY;
+use super::IS_EVENTUAL;
 use super::batch::Batch;
 use super::dot::{Dot, ReplicaId, VersionVector};
 use crate::keyspace::Keyspace;
@@ -21,7 +21,7 @@ type Payload = Arc<Vec<u8>>;
 /// The batches that are not yet stable.
 #[derive(Debug, Default)]
 pub struct Backlog {
-    batches: VecDeque<Kept>,
+    batches: VecDeque<BacklogEntry>,
     /// Totals over `batches`.
     bytes: u64,
     changes: u64,
@@ -35,7 +35,7 @@ pub struct Backlog {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct BacklogEntry {
     index: Index,
     dot: Dot,
     /// The author's wall-clock time.
@@ -81,10 +81,10 @@ impl Backlog {
     /// Returns what a replica with the version vector `seen` lacks.
     pub fn lack(&self, seen: &VersionVector) -> Lack {
         let mut lack = Lack::default();
-        for kept in self.batches.iter().filter(|kept| kept.changes > 0 && !seen.has(kept.dot)) {
-            lack.changes += u64::from(kept.changes);
-            lack.bytes += u64::from(kept.bytes);
-            lack.since.get_or_insert(kept.now);
+        for entry in self.batches.iter().filter(|entry| entry.changes > 0 && !seen.has(entry.dot)) {
+            lack.changes += u64::from(entry.changes);
+            lack.bytes += u64::from(entry.bytes);
+            lack.since.get_or_insert(entry.now);
         }
         lack
     }
@@ -93,9 +93,9 @@ impl Backlog {
     pub fn is_covered(&self, me: ReplicaId, index: Index, seen: &VersionVector) -> bool {
         let last = self.batches.range(..self.position_after(index)).rev();
         // A replica that has a batch also has its causal past.
-        let mut decisive = last.filter(|kept| kept.dot.copy == me || kept.changes > 0);
-        let first = decisive.find(|kept| kept.dot.copy == me || !seen.has(kept.dot));
-        first.is_none_or(|kept| seen.has(kept.dot))
+        let mut decisive = last.filter(|entry| entry.dot.copy == me || entry.changes > 0);
+        let first = decisive.find(|entry| entry.dot.copy == me || !seen.has(entry.dot));
+        first.is_none_or(|entry| seen.has(entry.dot))
     }
 
     pub(super) fn unstored_bytes(&self) -> usize {
@@ -103,14 +103,14 @@ impl Backlog {
     }
 
     pub(super) fn dot_at(&self, index: Index) -> Option<Dot> {
-        let at = self.batches.binary_search_by_key(&index, |kept| kept.index).ok()?;
+        let at = self.batches.binary_search_by_key(&index, |entry| entry.index).ok()?;
         Some(self.batches[at].dot)
     }
 
     /// Whether any batch up to `index` changes keys.
     pub(super) fn has_changes_upto(&self, index: Index) -> bool {
-        let mut batches = self.batches.iter().take_while(|kept| kept.index <= index);
-        self.changes > 0 && batches.any(|kept| kept.changes > 0)
+        let mut batches = self.batches.iter().take_while(|entry| entry.index <= index);
+        self.changes > 0 && batches.any(|entry| entry.changes > 0)
     }
 
     /// The first batch after `index`.
@@ -120,11 +120,11 @@ impl Backlog {
         table: &CheckedTable,
     ) -> Result<Option<(Index, Payload)>, TableError> {
         let next = self.batches.get(self.position_after(index));
-        next.map(|kept| Ok((kept.index, kept.read(table)?))).transpose()
+        next.map(|entry| Ok((entry.index, entry.read(table)?))).transpose()
     }
 
     fn position_after(&self, index: Index) -> usize {
-        self.batches.partition_point(|kept| kept.index <= index)
+        self.batches.partition_point(|entry| entry.index <= index)
     }
 
     /// Adds a batch with `changes` operations on keys. `shared` is the payload for other replicas.
@@ -132,30 +132,30 @@ impl Backlog {
         self.unstored_bytes += shared.len();
         let bytes = u32::try_from(shared.len()).expect("a batch is shorter than a frame");
         let payload = Some(Arc::new(shared));
-        self.add(Kept { index, dot: batch.dot, now: batch.now, changes, bytes, payload });
+        self.add(BacklogEntry { index, dot: batch.dot, now: batch.now, changes, bytes, payload });
     }
 
-    fn add(&mut self, kept: Kept) {
-        self.bytes += u64::from(kept.bytes);
-        self.changes += u64::from(kept.changes);
-        self.batches.push_back(kept);
+    fn add(&mut self, entry: BacklogEntry) {
+        self.bytes += u64::from(entry.bytes);
+        self.changes += u64::from(entry.changes);
+        self.batches.push_back(entry);
     }
 
     /// Drops up to `limit` batches that are stable, none after `upto`. True if there may be more.
     pub(super) fn trim(&mut self, stable: &VersionVector, upto: Index, limit: usize) -> bool {
         for _ in 0..limit {
-            let Some(kept) =
-                self.batches.pop_front_if(|kept| kept.index <= upto && stable.has(kept.dot))
+            let Some(entry) =
+                self.batches.pop_front_if(|entry| entry.index <= upto && stable.has(entry.dot))
             else {
                 return false;
             };
-            self.trimmed.add(kept.dot);
-            self.bytes -= u64::from(kept.bytes);
-            self.changes -= u64::from(kept.changes);
-            if kept.index <= self.stored {
-                self.removed.push(kept.index);
+            self.trimmed.add(entry.dot);
+            self.bytes -= u64::from(entry.bytes);
+            self.changes -= u64::from(entry.changes);
+            if entry.index <= self.stored {
+                self.removed.push(entry.index);
             } else {
-                self.unstored_bytes -= kept.bytes as usize;
+                self.unstored_bytes -= entry.bytes as usize;
             }
         }
         true
@@ -169,10 +169,10 @@ impl Backlog {
         if active(Mutation::Copies(EventualBug::FlushWithoutBacklog)) {
             return;
         }
-        for kept in self.batches.range(first..) {
+        for entry in self.batches.range(first..) {
             // The shard's owner learns of a read error from `take_damage` and discards the replica.
-            if let Ok(payload) = kept.read(table) {
-                ops.push(TableOp::Put(key_of(kept.index), Arc::unwrap_or_clone(payload)));
+            if let Ok(payload) = entry.read(table) {
+                ops.push(TableOp::Put(key_of(entry.index), Arc::unwrap_or_clone(payload)));
             }
         }
         self.stored = self.batches.back().map_or(self.stored, |last| last.index);
@@ -182,17 +182,18 @@ impl Backlog {
     /// Frees the payloads that the last flush wrote.
     pub(super) fn flushed(&mut self) {
         let stored = self.position_after(self.stored);
-        let held = self.batches.range_mut(..stored).rev().map_while(|kept| kept.payload.take());
+        let held = self.batches.range_mut(..stored).rev().map_while(|entry| entry.payload.take());
         held.for_each(drop);
     }
 }
 
-impl Kept {
+impl BacklogEntry {
     fn read(&self, table: &CheckedTable) -> Result<Payload, TableError> {
         if let Some(payload) = &self.payload {
             return Ok(Arc::clone(payload));
         }
-        let missing = || TableError(format!("backlog batch {} is missing from the table", self.index));
+        let missing =
+            || TableError(format!("backlog batch {} is missing from the table", self.index));
         table.get(&key_of(self.index))?.map(Arc::new).ok_or_else(|| table.fail(missing()))
     }
 }
@@ -210,17 +211,17 @@ impl Keyspace {
         bytes_max: usize,
         wanted: impl Fn(Dot, bool) -> bool,
     ) -> Result<Stretch, TableError> {
-        let backlog = self.eventual().expect(A_COPY).backlog();
+        let backlog = self.eventual().expect(IS_EVENTUAL).backlog();
         let rest = backlog.batches.range(backlog.position_after(after)..);
         let (mut batches, mut bytes) = (Vec::new(), 0);
-        for kept in rest.take_while(|kept| kept.index <= upto) {
-            if !wanted(kept.dot, kept.changes > 0) {
+        for entry in rest.take_while(|entry| entry.index <= upto) {
+            if !wanted(entry.dot, entry.changes > 0) {
                 continue;
             } else if bytes >= bytes_max {
-                return Ok(Stretch { batches, upto: kept.index - 1 });
+                return Ok(Stretch { batches, upto: entry.index - 1 });
             }
-            bytes += kept.bytes as usize;
-            batches.push(kept.read(&self.table)?);
+            bytes += entry.bytes as usize;
+            batches.push(entry.read(&self.table)?);
         }
         Ok(Stretch { batches, upto: upto.max(after) })
     }
@@ -237,7 +238,7 @@ impl Keyspace {
             let changes =
                 batch.operations().filter(super::batch::Operation::changes_keys).count() as u32;
             let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
-            backlog.add(Kept { index, dot, now, changes, bytes, payload: None });
+            backlog.add(BacklogEntry { index, dot, now, changes, bytes, payload: None });
             backlog.stored = index;
             true
         })?;

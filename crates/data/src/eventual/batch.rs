@@ -414,7 +414,7 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
         }
         op::ASK => Operation::Ask,
         op::ADOPTED => Operation::Adopted(Dot::decode(reader)?),
-        op::TENURE => {
+        op::OWNERSHIP => {
             reader.bytes()?;
             Operation::Ownership(&all[..all.len() - reader.rest().len()])
         }

@@ -304,7 +304,7 @@ impl Cell {
     }
 
     /// Compacts stable writes and increments. The keyspace must hold this cell's value.
-    pub(super) fn settle(&mut self, stable: &VersionVector) {
+    pub(super) fn compact(&mut self, stable: &VersionVector) {
         let held = match self {
             Self::Plain => return,
             Self::Shown(dot) => {

@@ -32,7 +32,7 @@ impl Keyspace {
         let mut has_more = !is_current | eventual.backlog.trim(&stable, upto, limit);
         if self.reorder(&mut eventual, limit).is_ok() {
             eventual.advance_frontier(stable);
-            has_more |= eventual.histories.settle(&eventual.compaction.frontier, limit);
+            has_more |= eventual.histories.compact(&eventual.compaction.frontier, limit);
         }
         self.eventual = Some(eventual);
         has_more

@@ -58,18 +58,18 @@ impl Conflict {
         (sub, value): (&[u8], &[u8]),
         dots: [Dot; 2],
     ) -> Self {
-        let cut = |bytes: &[u8]| bytes[..bytes.len().min(CONFLICT_BYTES_MAX)].to_vec();
+        let truncate = |bytes: &[u8]| bytes[..bytes.len().min(CONFLICT_BYTES_MAX)].to_vec();
         let (field, value) = match kind {
-            Kind::Zset if !sub.is_empty() && value.is_empty() => (cut(&sub[1..]), Vec::new()),
+            Kind::Zset if !sub.is_empty() && value.is_empty() => (truncate(&sub[1..]), Vec::new()),
             Kind::Zset if !sub.is_empty() => {
-                (cut(&sub[1..]), format_double(score_of(value)).into())
+                (truncate(&sub[1..]), format_double(score_of(value)).into())
             }
             // List positions are internal.
-            Kind::List => (Vec::new(), cut(value)),
-            _ => (cut(sub), cut(value)),
+            Kind::List => (Vec::new(), truncate(value)),
+            _ => (truncate(sub), truncate(value)),
         };
         let [loser, winner] = dots;
-        Self { key: cut(key), kind, field, value, loser, winner }
+        Self { key: truncate(key), kind, field, value, loser, winner }
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -93,7 +93,7 @@ impl Conflict {
     }
 
     /// Whether this repeats `earlier`, with one side having written again.
-    fn goes_on(&self, earlier: &Self) -> bool {
+    fn repeats(&self, earlier: &Self) -> bool {
         let is_same_write = self.loser == earlier.loser || self.winner == earlier.winner;
         is_same_write
             && self.loser.copy == earlier.loser.copy
@@ -115,7 +115,7 @@ impl Conflicts {
     pub(super) fn note(&mut self, conflict: Conflict) {
         self.changed = true;
         let mut recent = self.last.iter_mut().rev().take(RECENT);
-        if let Some(earlier) = recent.find(|earlier| conflict.goes_on(earlier)) {
+        if let Some(earlier) = recent.find(|earlier| conflict.repeats(earlier)) {
             *earlier = conflict;
             return;
         }

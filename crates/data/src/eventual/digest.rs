@@ -11,7 +11,7 @@
 //! digests   context │ round │ from │ until │ ( place u64 │ hash u64 ) …
 //! ```
 
-use super::A_COPY;
+use super::IS_EVENTUAL;
 use super::batch::{Batch, Operation};
 use super::dot::VersionVector;
 use crate::keyspace::Keyspace;
@@ -30,7 +30,7 @@ const DIGEST_ELEMENTS_MAX: usize = 512;
 
 /// Bytes of batches by which a replica may be ahead in a digest comparison.
 /// At the bound: the keys are compared in the next round.
-const APART_BYTES_MAX: usize = 1 << 20;
+const DIGEST_LEAD_BYTES_MAX: usize = 1 << 20;
 
 /// In place of the hash of a value that would take long to load, or whose increments are unordered.
 const UNKNOWN: u64 = 0;
@@ -101,19 +101,19 @@ impl Keyspace {
         for key in keys {
             let place = place_hash(self.index.seed(), &key);
             let is_near = self.want(&key, 2 * DIGEST_ELEMENTS_MAX)?;
-            let is_final = !self.eventual().expect(A_COPY).histories.is_unordered(place, &key);
+            let is_final = !self.eventual().expect(IS_EVENTUAL).histories.is_unordered(place, &key);
             let entry = self.index.get(place, &key).filter(|_| is_near && is_final);
             let hash = entry.map_or(UNKNOWN, |entry| hash_of(entry, round));
             // Two keys with one place are too rare to be worth comparing.
             hashes.entry(place).and_modify(|hash| *hash = UNKNOWN).or_insert(hash);
         }
-        let context = self.eventual().expect(A_COPY).seen.clone();
+        let context = self.eventual().expect(IS_EVENTUAL).seen.clone();
         Ok(Digests { context, round, from, until, hashes })
     }
 
     /// Compares the local keys with another replica's digests. The current batch must be empty.
     pub fn compare(&mut self, other: &Digests) -> Result<Comparison, TableError> {
-        if !self.eventual().expect(A_COPY).seen.covers(&other.context) {
+        if !self.eventual().expect(IS_EVENTUAL).seen.covers(&other.context) {
             return Ok(Comparison::Later);
         }
         let Some(changed) = self.changed_since(&other.context)? else {
@@ -133,11 +133,11 @@ impl Keyspace {
     /// Returns the places changed by batches that `context` lacks, or `None` if they are unknown or
     /// too many.
     fn changed_since(&self, context: &VersionVector) -> Result<Option<BTreeSet<u64>>, TableError> {
-        if !context.covers(&self.eventual().expect(A_COPY).backlog.trimmed) {
+        if !context.covers(&self.eventual().expect(IS_EVENTUAL).backlog.trimmed) {
             return Ok(None);
         }
         let is_more = |dot, changes| changes && !context.has(dot);
-        let more = self.backlog_between((0, Index::MAX), APART_BYTES_MAX, is_more)?;
+        let more = self.backlog_between((0, Index::MAX), DIGEST_LEAD_BYTES_MAX, is_more)?;
         let mut places = BTreeSet::new();
         for operation in more.batches.iter().flat_map(|batch| Batch::own(batch).operations()) {
             if matches!(operation, Operation::Clear) {

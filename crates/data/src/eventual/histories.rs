@@ -15,7 +15,7 @@ use quorate_base::codec::{Reader, put_bytes};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Capacity beyond this is released once all histories are compacted, as after a long partition.
-const KEPT_ROOM: usize = 1 << 16;
+const RETAINED_CAPACITY: usize = 1 << 16;
 
 /// Smaller records get no deltas.
 const DELTA_RECORD_BYTES_MIN: usize = if cfg!(test) { 40 } else { 4 << 10 };
@@ -112,7 +112,7 @@ impl Histories {
     }
 
     /// Compacts up to `limit` changes that `stable` covers. Returns true if there may be more.
-    pub(super) fn settle(&mut self, stable: &VersionVector, limit: usize) -> bool {
+    pub(super) fn compact(&mut self, stable: &VersionVector, limit: usize) -> bool {
         let settled = self.changed.iter().take(limit).take_while(|(dot, _)| stable.has(*dot));
         let (count, before) = (settled.count(), self.changed.len());
         let mut places: Vec<_> = self.changed.drain(..count).map(|(dot, at)| (at, dot)).collect();
@@ -122,7 +122,7 @@ impl Histories {
             let hash = bucket_hash(place);
             let mut waits = false;
             for known in self.keys.iter_hash_mut(hash).filter(|known| known.place == place) {
-                known.history.settle(stable);
+                known.history.compact(stable);
                 known.is_dirty = true;
                 waits |= known.history.lifetime.gone.is_some();
             }
@@ -134,7 +134,7 @@ impl Histories {
                 self.changed.push_back((dot, place));
             }
         }
-        if self.keys.is_empty() && self.keys.capacity() > KEPT_ROOM {
+        if self.keys.is_empty() && self.keys.capacity() > RETAINED_CAPACITY {
             (self.keys, self.changed) = Default::default();
         }
         count == limit && self.changed.len() < before

@@ -177,14 +177,14 @@ impl History {
         values
     }
 
-    pub(super) fn settle(&mut self, stable: &VersionVector) {
-        self.lifetime.settle(stable);
+    pub(super) fn compact(&mut self, stable: &VersionVector) {
+        self.lifetime.compact(stable);
         let Some((kind, ..)) = self.values().next() else { return };
         let before = self.delta.is_some().then(|| self.len());
         if !self.has_other_than(kind) {
-            self.string.settle(stable);
+            self.string.compact(stable);
             self.elements.retain(|_, cell| {
-                cell.settle(stable);
+                cell.compact(stable);
                 !cell.is_plain()
             });
         } else if !self.is_unordered

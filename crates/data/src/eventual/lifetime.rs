@@ -106,7 +106,7 @@ impl Lifetime {
     }
 
     /// Drops all claims if all are in `stable`. Each replica has at most one of each source.
-    pub(super) fn settle(&mut self, stable: &VersionVector) {
+    pub(super) fn compact(&mut self, stable: &VersionVector) {
         let is_final = self.gone.as_ref().is_none_or(|gone| stable.covers(gone));
         if is_final && self.dots().all(|dot| stable.has(dot)) {
             *self = Self::default();

@@ -6,7 +6,7 @@ use super::conflicts::{Conflict, Conflicts};
 use super::dot::{Dot, VersionVector};
 use super::histories::Histories;
 use super::history::History;
-use crate::keyspace::effects::Hindrance;
+use crate::keyspace::effects::ApplyError;
 use crate::keyspace::{Expiry, Keyspace};
 use crate::place::place_hash;
 use crate::table::TableError;
@@ -21,7 +21,7 @@ impl Keyspace {
         &mut self,
         eventual: &mut Eventual,
         batch: &Batch<'_>,
-    ) -> Result<(), Hindrance> {
+    ) -> Result<(), ApplyError> {
         let Eventual { me, seen, histories, conflicts, .. } = eventual;
         let (mut applied, mut adopted) = (seen.clone(), None);
         applied.add(batch.dot);

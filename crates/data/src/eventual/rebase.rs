@@ -15,7 +15,7 @@ use super::batch::{Batch, Change, Changes, Operation, Sum};
 use super::conflicts::Conflict;
 use super::dot::Dot;
 use super::timestamps::{Record, WriteKind};
-use super::{A_COPY, Eventual};
+use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{CONFLICT, Recorder};
 use crate::place::place_hash;
@@ -41,8 +41,10 @@ pub(super) fn rebase(
     let place = place_hash(keyspace.index.seed(), key);
     keyspace.load(place, key)?;
     let mut out = Recorder::default();
-    out.record_for_copies(eventual.me.expect(A_COPY), |header| header.extend_from_slice(head));
-    out.begin_for_copies();
+    out.set_eventual_header(eventual.me.expect(IS_EVENTUAL), |header| {
+        header.extend_from_slice(head)
+    });
+    out.begin_eventual_batch();
     let entry = keyspace.index.get(place, key).filter(|entry| !entry.is_tomb());
     let mut rebase = Rebase {
         keyspace,

@@ -124,7 +124,7 @@ impl Roster {
 
     /// Returns the intersection of all members' version vectors. `seen` is that of `me`.
     pub(super) fn stable(&self, me: Option<ReplicaId>, seen: &VersionVector) -> VersionVector {
-        if !self.have_all_spoken(me) {
+        if !self.all_know_epoch(me) {
             return VersionVector::default();
         }
         let left_out = usize::from(active(Mutation::Copies(EventualBug::SettleWithoutOne)));
@@ -139,10 +139,10 @@ impl Roster {
     }
 
     pub(super) fn is_primary(&self, me: Option<ReplicaId>) -> bool {
-        self.copies.first().is_some_and(|first| Some(first.id) == me) && self.have_all_spoken(me)
+        self.copies.first().is_some_and(|first| Some(first.id) == me) && self.all_know_epoch(me)
     }
 
-    pub(super) fn have_all_spoken(&self, me: Option<ReplicaId>) -> bool {
+    pub(super) fn all_know_epoch(&self, me: Option<ReplicaId>) -> bool {
         self.others(me).all(|copy| copy.epoch == self.epoch)
             || active(Mutation::Copies(EventualBug::SettleInOldEpoch))
     }

@@ -15,7 +15,7 @@ use super::Arrival;
 use crate::keyspace::effects::HEADER_BYTES;
 use crate::testing::Harness;
 use commands::Mix;
-use replicas::{Bug, Copy, run};
+use replicas::{Bug, Replica, run};
 
 fn count(usual: u64) -> u64 {
     let wanted = std::env::var("HISTORIES").ok().and_then(|count| count.parse().ok());
@@ -37,17 +37,17 @@ fn check(mix: Mix, usual: u64) {
 }
 
 #[test]
-fn copies_show_what_the_model_says() {
-    check(Mix::Apart, 200);
+fn replicas_match_the_model() {
+    check(Mix::SeparateKeys, 200);
 }
 
 #[test]
-fn so_do_they_where_all_types_share_keys() {
-    check(Mix::Together, 200);
+fn replicas_match_the_model_when_types_share_keys() {
+    check(Mix::SharedKeys, 200);
 }
 
 #[test]
-fn copies_agree_whatever_commands_they_execute() {
+fn replicas_converge_under_all_commands() {
     check(Mix::Every, 200);
 }
 
@@ -56,14 +56,15 @@ fn copies_agree_whatever_commands_they_execute() {
 fn the_model_finds_mistakes() {
     let bugs = [
         Bug::IgnoresOrder,
-        Bug::SettlesWithoutOne,
+        Bug::CompactsWithoutOne,
         Bug::HearsEarly,
         Bug::ForgetsRepetitions,
         Bug::ExpiresEarly,
         Bug::ForgetsOnCrash,
     ];
     for bug in bugs {
-        let mix = |seed: u64| if seed.is_multiple_of(2) { Mix::Together } else { Mix::Apart };
+        let mix =
+            |seed: u64| if seed.is_multiple_of(2) { Mix::SharedKeys } else { Mix::SeparateKeys };
         let is_wrong = |seed: &u64| {
             let result = std::panic::catch_unwind(|| run(*seed, mix(*seed), bug, false));
             result.map_or(true, |outcome| outcome.wrong.is_some())
@@ -75,7 +76,7 @@ fn the_model_finds_mistakes() {
 }
 
 /// Delivers each replica's batch to the other.
-fn exchange(copies: &mut [Copy; 2], batches: [Option<Vec<u8>>; 2]) {
+fn exchange(copies: &mut [Replica; 2], batches: [Option<Vec<u8>>; 2]) {
     let [first, second] = batches;
     let [a, b] = copies;
     assert!(
@@ -84,8 +85,8 @@ fn exchange(copies: &mut [Copy; 2], batches: [Option<Vec<u8>>; 2]) {
 }
 
 /// Applies `before` on two replicas, then runs one line on each concurrently and merges.
-fn concurrently(before: &str, lines: [&str; 2]) -> [Copy; 2] {
-    let mut copies = [0, 1].map(|me| Copy::new(me, 2));
+fn concurrently(before: &str, lines: [&str; 2]) -> [Replica; 2] {
+    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
     let before: Vec<&str> = before.split(';').filter(|line| !line.is_empty()).collect();
     let batch = copies[0].execute(&before, false);
     exchange(&mut copies, [batch, None]);
@@ -110,8 +111,8 @@ fn strings_that_change_in_part_are_taken_whole() {
 }
 
 #[test]
-fn a_script_that_is_taken_back_wins_over_nothing() {
-    let mut copies = [0, 1].map(|me| Copy::new(me, 2));
+fn a_rolled_back_script_overwrites_nothing() {
+    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
     let batch = copies[0].execute(&["SET k 5"], false);
     exchange(&mut copies, [batch, None]);
     let later = copies[1].execute(&["SET k 9"], false);
@@ -125,8 +126,8 @@ fn a_script_that_is_taken_back_wins_over_nothing() {
 }
 
 #[test]
-fn an_expired_key_comes_back_if_another_copy_has_prolonged_its_life() {
-    let mut copies = [0, 1].map(|me| Copy::new(me, 2));
+fn an_expired_key_returns_if_another_replica_extended_its_ttl() {
+    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
     let batch = copies[0].execute(&["SET k v PX 10"], false);
     exchange(&mut copies, [batch, None]);
     copies[0].harness.now += 20;
@@ -165,7 +166,7 @@ fn other_spaces_record_no_more_than_before() {
 
 #[test]
 fn batches_are_merged_once_and_after_what_their_authors_had_seen() {
-    let mut copies = [0, 1, 2].map(|me| Copy::new(me, 3));
+    let mut copies = [0, 1, 2].map(|me| Replica::new(me, 3));
     let first = copies[0].execute(&["INCR k"], false).expect("something changed");
     assert!(copies[1].receive(&first) && !copies[1].receive(&first));
     let second = copies[1].execute(&["INCR k"], false).expect("something changed");
@@ -175,14 +176,14 @@ fn batches_are_merged_once_and_after_what_their_authors_had_seen() {
     assert!(copies[2].receive(&first) && copies[2].receive(&second));
     copies[2].harness.check("GET k", "$1|2|");
     // As if the first replica had started from old files.
-    let mut forgetful = Copy::new(0, 3);
+    let mut forgetful = Replica::new(0, 3);
     forgetful.harness.now += 5;
     assert_eq!(copies[1].keyspace().arrival(&forgetful.acknowledge()), Ok(Arrival::Forked(0)));
 }
 
 #[test]
-fn batches_that_make_no_sense_are_refused() {
-    let mut copies = [0, 1].map(|me| Copy::new(me, 2));
+fn malformed_batches_are_rejected() {
+    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
     let batch = copies[0].execute(&["HINCRBY h f 1", "ZINCRBY z 1 m", "SET s v PX 9"], false);
     let batch = batch.expect("something changed");
     let keyspace = copies[1].harness.db.shard(0);
@@ -196,7 +197,7 @@ fn batches_that_make_no_sense_are_refused() {
         let mut other = batch.clone();
         other[at] ^= 0x55;
         if keyspace.arrival(&other) == Ok(Arrival::Next) {
-            let mut copy = Copy::new(1, 2);
+            let mut copy = Replica::new(1, 2);
             assert!(copy.receive(&other), "byte {at} is another one");
         }
     }

@@ -40,7 +40,7 @@ pub(crate) const REMOVE: u8 = 2;
 
 /// The changes that have not been sent to the target yet.
 #[derive(Debug, Default)]
-pub struct Trail {
+pub struct ChangeTracker {
     /// Changed or deleted keys. Expirations are omitted, because the key expires on the target too.
     pub changed: BTreeSet<Vec<u8>>,
     /// All keys were dropped.
@@ -74,7 +74,7 @@ struct Big {
     expires: bool,
 }
 
-impl Trail {
+impl ChangeTracker {
     pub(crate) fn new(piece_bytes: usize) -> Self {
         Self { piece_bytes, ..Self::default() }
     }

@@ -51,7 +51,7 @@ impl Deref for CollMut<'_> {
 
 impl<'a> CollMut<'a> {
     pub(crate) fn open(keyspace: &'a mut Keyspace, place: u64, key: &[u8], kind: Kind) -> Self {
-        keyspace.settle(place, key);
+        keyspace.capture(place, key);
         let mut existed = false;
         let mut bytes_before = 0;
         let mut coll = None;
@@ -83,7 +83,7 @@ impl<'a> CollMut<'a> {
             keyspace.purge(place, key);
             return Self::open(keyspace, place, key, kind);
         }
-        keyspace.settle(place, key);
+        keyspace.capture(place, key);
         let mut opened = Self::new(keyspace, place, new_coll(key, kind));
         opened.shadows_expired = true;
         opened
@@ -109,7 +109,7 @@ impl<'a> CollMut<'a> {
     /// Sets an element; returns its previous value.
     pub fn put(&mut self, sub: &[u8], val: &[u8]) -> Option<Val> {
         self.begin();
-        self.settle_near(sub);
+        self.capture_near(sub);
         self.follow(sub);
         self.keyspace.recorder.put(sub, val);
         let mark = self.keyspace.cycle.dirty();
@@ -133,7 +133,7 @@ impl<'a> CollMut<'a> {
 
     /// Adds an element that is absent; false, and no change, if it is there.
     pub fn insert(&mut self, sub: &[u8], val: &[u8]) -> bool {
-        self.settle_near(sub);
+        self.capture_near(sub);
         let mark = self.keyspace.cycle.dirty();
         let inserted = self.coll().elements.insert_new(sub, val, mark);
         if inserted {
@@ -179,7 +179,7 @@ impl<'a> CollMut<'a> {
 
     /// Removes an element; returns its value. An absent element is no change.
     pub fn remove(&mut self, sub: &[u8]) -> Option<Val> {
-        self.settle_near(sub);
+        self.capture_near(sub);
         let coll = self.coll();
         let old = coll.elements.remove(sub);
         let rest = coll.rest.as_deref_mut().filter(|rest| sub >= rest.from.as_slice());
@@ -240,10 +240,10 @@ impl<'a> CollMut<'a> {
 
     /// Lets the flush being built capture the elements around `sub` before it changes.
     #[inline]
-    fn settle_near(&mut self, sub: &[u8]) {
+    fn capture_near(&mut self, sub: &[u8]) {
         let (cycle, coll) = (self.keyspace.cycle, self.coll.as_deref_mut().expect(OPEN));
-        if let Some(cutting) = &mut self.keyspace.cutting {
-            cutting.settle_near(cycle, self.place, coll, sub);
+        if let Some(flush_builder) = &mut self.keyspace.flush_builder {
+            flush_builder.capture_near(cycle, self.place, coll, sub);
         }
     }
 

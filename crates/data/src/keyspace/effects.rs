@@ -23,7 +23,7 @@
 //! 15 DECIDED   session u64 │ number varint │ shards
 //! 16 FORGOTTEN count varint │ count × ( session u64 │ number varint )
 //! 17 VERSIONS  count varint │ count × ( key │ version varint )   versions after a rollback
-//! 18 TENURE    record                          migration state, see `keyspace/slot_ownership.rs`
+//! 18 OWNERSHIP record                          migration state, see `keyspace/slot_ownership.rs`
 //! 19 EVENT     name │ key                      a keyspace event that the leader publishes
 //! 20 ADDED     amount │ before                 the SET or PUT that follows is a sum
 //! 21 KEEPS                                     the SET that follows leaves the expiry as it is
@@ -89,7 +89,7 @@ const SETTLED: u8 = 14;
 const DECIDED: u8 = 15;
 const FORGOTTEN: u8 = 16;
 const VERSIONS: u8 = 17;
-pub(crate) const TENURE: u8 = 18;
+pub(crate) const OWNERSHIP: u8 = 18;
 const EVENT: u8 = 19;
 pub(crate) const ADDED: u8 = 20;
 pub(crate) const KEEPS: u8 = 21;
@@ -132,10 +132,9 @@ impl std::fmt::Display for ReplayError {
                 f,
                 "invalid log entry at byte {at}: it is corrupt or was written by a newer version"
             ),
-            Self::Unfit(at, what) => write!(
-                f,
-                "log and table are inconsistent: the log entry {what} (at byte {at})"
-            ),
+            Self::Unfit(at, what) => {
+                write!(f, "log and table are inconsistent: the log entry {what} (at byte {at})")
+            }
             Self::Table(error) => write!(f, "the table could not be read: {error}"),
         }
     }
@@ -144,12 +143,12 @@ impl std::fmt::Display for ReplayError {
 impl std::error::Error for ReplayError {}
 
 /// Why an operation that is well formed cannot be replayed.
-pub(crate) enum Hindrance {
+pub(crate) enum ApplyError {
     Unfit(&'static str),
     Table(TableError),
 }
 
-impl From<TableError> for Hindrance {
+impl From<TableError> for ApplyError {
     fn from(error: TableError) -> Self {
         Self::Table(error)
     }
@@ -174,7 +173,7 @@ pub(crate) struct Recorder {
     replaying: bool,
     /// Prepared effects are being applied. They were recorded on an equivalent but not identical
     /// state.
-    settling: bool,
+    applying_prepared: bool,
     /// The entry is being replayed from the log.
     following: bool,
     /// The replica id, if the shard is eventual. Intent is then recorded along with effects.
@@ -224,7 +223,7 @@ impl Recorder {
     }
 
     /// Switches to eventual batches with the header that `put_header` writes.
-    pub(crate) fn record_for_copies(
+    pub(crate) fn set_eventual_header(
         &mut self,
         copy: ReplicaId,
         put_header: impl FnOnce(&mut Vec<u8>),
@@ -235,14 +234,14 @@ impl Recorder {
     }
 
     /// Starts an eventual batch even if nothing changes.
-    pub(crate) fn begin_for_copies(&mut self) {
+    pub(crate) fn begin_eventual_batch(&mut self) {
         if self.batch.is_empty() {
             self.batch.extend_from_slice(&self.header);
         }
     }
 
     /// Truncates the batch to `bytes`.
-    pub(crate) fn cut(&mut self, bytes: usize) {
+    pub(crate) fn truncate(&mut self, bytes: usize) {
         self.batch.truncate(bytes);
     }
 
@@ -265,7 +264,7 @@ impl Recorder {
         }
         if self.batch.is_empty() {
             if self.copy.is_some() {
-                self.begin_for_copies();
+                self.begin_eventual_batch();
             } else {
                 self.batch.push(FORMAT);
                 self.batch.extend_from_slice(&self.now.to_le_bytes());
@@ -431,7 +430,7 @@ impl Recorder {
     }
 
     pub(crate) fn ownership(&mut self, record: &[u8]) {
-        let Some(out) = self.start(TENURE) else { return };
+        let Some(out) = self.start(OWNERSHIP) else { return };
         put_bytes(out, record);
     }
 
@@ -512,7 +511,7 @@ pub(crate) fn adopted(effects: &[u8], now: Millis) -> Option<Vec<u8>> {
                 passed.insert(key, at);
                 continue;
             }
-            Lifetime::Until(key, _) | Lifetime::Anew(key) => {
+            Lifetime::Until(key, _) | Lifetime::Reset(key) => {
                 passed.remove(key);
             }
             Lifetime::Renamed(from, to) => {
@@ -537,7 +536,7 @@ enum Lifetime<'a> {
     /// Sets the expiry; 0 for none.
     Until(&'a [u8], Millis),
     /// Overwrites or deletes the key, discarding its TTL.
-    Anew(&'a [u8]),
+    Reset(&'a [u8]),
     /// Moves the TTL from the first key to the second.
     Renamed(&'a [u8], &'a [u8]),
     Same,
@@ -555,7 +554,7 @@ fn pass_operation<'a>(reader: &mut Reader<'a>) -> Option<Lifetime<'a>> {
             }
             let key = reader.bytes()?;
             reader.bytes()?;
-            Lifetime::Anew(key)
+            Lifetime::Reset(key)
         }
         PATCH => {
             reader.bytes()?;
@@ -567,7 +566,7 @@ fn pass_operation<'a>(reader: &mut Reader<'a>) -> Option<Lifetime<'a>> {
             if reader.u8()? & FLAG_DEAD != 0 {
                 reader.varint()?;
             }
-            Lifetime::Anew(reader.bytes()?)
+            Lifetime::Reset(reader.bytes()?)
         }
         EXPIRE => Lifetime::Until(reader.bytes()?, reader.u64()?),
         OPEN => {
@@ -584,7 +583,7 @@ fn pass_operation<'a>(reader: &mut Reader<'a>) -> Option<Lifetime<'a>> {
             let doomed = reader.u8()? != 0;
             reader.u8()?;
             reader.bytes()?;
-            if created || doomed { Lifetime::Anew(key) } else { Lifetime::Same }
+            if created || doomed { Lifetime::Reset(key) } else { Lifetime::Same }
         }
         RENAME => Lifetime::Renamed(reader.bytes()?, reader.bytes()?),
         EVENT => {
@@ -617,8 +616,8 @@ impl Keyspace {
         while result.is_ok() && !reader.is_empty() {
             result = match self.replay_operation(&mut reader) {
                 Some(Ok(())) => Ok(()),
-                Some(Err(Hindrance::Unfit(what))) => Err(ReplayError::Unfit(at(&reader), what)),
-                Some(Err(Hindrance::Table(error))) => Err(ReplayError::Table(error)),
+                Some(Err(ApplyError::Unfit(what))) => Err(ReplayError::Unfit(at(&reader), what)),
+                Some(Err(ApplyError::Table(error))) => Err(ReplayError::Table(error)),
                 None => Err(ReplayError::Malformed(at(&reader))),
             };
         }
@@ -629,34 +628,34 @@ impl Keyspace {
     }
 
     /// Replays one effect.
-    pub(crate) fn replay_effect(&mut self, effect: &[u8]) -> Result<(), Hindrance> {
+    pub(crate) fn replay_effect(&mut self, effect: &[u8]) -> Result<(), ApplyError> {
         let result = self.replay_operation(&mut Reader::new(effect));
-        result.unwrap_or(Err(Hindrance::Unfit("contains a malformed effect")))
+        result.unwrap_or(Err(ApplyError::Unfit("contains a malformed effect")))
     }
 
     /// Applies the effects of a prepared transaction at the time of its preparation. Every replica
     /// does the same, so nothing is recorded.
-    pub(crate) fn make_true(&mut self, effects: &[u8], at: Millis) -> Result<(), TableError> {
+    pub(crate) fn apply_prepared(&mut self, effects: &[u8], at: Millis) -> Result<(), TableError> {
         let recorder = &mut self.recorder;
         let (now, replaying) = (recorder.now, recorder.replaying);
-        (recorder.now, recorder.replaying, recorder.settling) = (at, true, true);
+        (recorder.now, recorder.replaying, recorder.applying_prepared) = (at, true, true);
         let mut reader = Reader::new(effects);
         let mut result = Ok(());
         while result.is_ok() && !reader.is_empty() {
             result = match self.replay_operation(&mut reader) {
                 Some(Ok(())) => Ok(()),
-                Some(Err(Hindrance::Table(error))) => Err(error),
-                Some(Err(Hindrance::Unfit(_))) | None => Err(self.fail("a prepared transaction")),
+                Some(Err(ApplyError::Table(error))) => Err(error),
+                Some(Err(ApplyError::Unfit(_))) | None => Err(self.fail("a prepared transaction")),
             };
         }
         let recorder = &mut self.recorder;
-        (recorder.now, recorder.replaying, recorder.settling) = (now, replaying, false);
+        (recorder.now, recorder.replaying, recorder.applying_prepared) = (now, replaying, false);
         result
     }
 
     /// Replays one operation, or returns `None` if it is malformed. Preconditions are checked
     /// first, so that a corrupt log or table cannot cause a panic.
-    fn replay_operation(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), Hindrance>> {
+    fn replay_operation(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
         let seed = self.index.seed();
         let place = |key: &[u8]| place_hash(seed, key);
         match reader.u8()? {
@@ -666,10 +665,10 @@ impl Keyspace {
                 let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
                 let (key, value) = (reader.bytes()?, reader.bytes()?);
                 let (raw, created) = (flags & FLAG_RAW != 0, flags & FLAG_CREATED != 0);
-                if self.recorder.settling {
+                if self.recorder.applying_prepared {
                     let expiry = expiry.map_or(Expiry::Never, Expiry::At);
                     let set = self.set_string(place(key), key, value, expiry, raw);
-                    return Some(set.map_err(Hindrance::Table));
+                    return Some(set.map_err(ApplyError::Table));
                 }
                 let accessed = self.uses.changed(self.recorder.now(), 0);
                 self.place_string(place(key), key, value, expiry, raw, created, dead, accessed);
@@ -684,11 +683,11 @@ impl Keyspace {
                 let flags = reader.u8()?;
                 let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
                 let key = reader.bytes()?;
-                if self.recorder.settling {
-                    return Some(self.delete(place(key), key).map(drop).map_err(Hindrance::Table));
+                if self.recorder.applying_prepared {
+                    return Some(self.delete(place(key), key).map(drop).map_err(ApplyError::Table));
                 }
                 if self.keys == 0 || self.resident && self.index.get(place(key), key).is_none() {
-                    return Some(Err(Hindrance::Unfit("deletes a missing key")));
+                    return Some(Err(ApplyError::Unfit("deletes a missing key")));
                 }
                 self.place_delete(place(key), key, flags & FLAG_BECAUSE_EXPIRED != 0, dead);
                 Some(Ok(()))
@@ -699,7 +698,7 @@ impl Keyspace {
                     return Some(Err(error.into()));
                 }
                 if self.index.get(place(key), key).is_none() {
-                    return Some(Err(Hindrance::Unfit("sets the TTL of a missing key")));
+                    return Some(Err(ApplyError::Unfit("sets the TTL of a missing key")));
                 }
                 self.place_expiry(place(key), key, (at != 0).then_some(at));
                 Some(Ok(()))
@@ -731,12 +730,12 @@ impl Keyspace {
                 self.requests.done(id, floor, index, outcome, now);
                 Some(Ok(()))
             }
-            TENURE => {
+            OWNERSHIP => {
                 self.place_ownership(SlotOwnership::decode(reader.bytes()?)?);
                 Some(Ok(()))
             }
             KEEP => {
-                self.place_kept(reader.bytes()?);
+                self.place_metadata(reader.bytes()?);
                 Some(Ok(()))
             }
             PREPARED => {
@@ -750,9 +749,9 @@ impl Keyspace {
                 let (id, committed) = (prepared::read_transaction(reader)?, reader.u8()? != 0);
                 match self.settle_transaction(id, committed) {
                     Ok(true) => Some(Ok(())),
-                    Ok(false) => {
-                        Some(Err(Hindrance::Unfit("commits or aborts a transaction that is not prepared")))
-                    }
+                    Ok(false) => Some(Err(ApplyError::Unfit(
+                        "commits or aborts a transaction that is not prepared",
+                    ))),
                     Err(error) => Some(Err(error.into())),
                 }
             }
@@ -785,29 +784,29 @@ impl Keyspace {
         key: &[u8],
         offset: usize,
         data: &[u8],
-    ) -> Result<(), Hindrance> {
+    ) -> Result<(), ApplyError> {
         self.load(place, key)?;
         let is_string = self.index.get(place, key).and_then(Entry::value).is_some();
         if !is_string || offset.saturating_add(data.len()) > VALUE_BYTES_MAX {
-            return Err(Hindrance::Unfit("patches a missing or oversized string"));
+            return Err(ApplyError::Unfit("patches a missing or oversized string"));
         }
         self.place_patch(place, key, offset, data);
         Ok(())
     }
 
-    fn replay_rename(&mut self, from: (u64, &[u8]), to: (u64, &[u8])) -> Result<(), Hindrance> {
+    fn replay_rename(&mut self, from: (u64, &[u8]), to: (u64, &[u8])) -> Result<(), ApplyError> {
         self.load(from.0, from.1)?;
         self.load_head(to.0, to.1)?;
         let is_there =
             |(place, key): (u64, &[u8])| self.index.get(place, key).is_some_and(|e| !e.is_tomb());
         if !is_there(from) || is_there(to) {
-            return Err(Hindrance::Unfit("renames a missing key, or onto an existing one"));
+            return Err(ApplyError::Unfit("renames a missing key, or onto an existing one"));
         }
         self.place_rename(from, to);
         Ok(())
     }
 
-    fn replay_collection(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), Hindrance>> {
+    fn replay_collection(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
         let kind = Kind::from_tag(reader.u8()?).filter(|kind| *kind != Kind::String)?;
         let _created = reader.u8()?;
         let key = reader.bytes()?;
@@ -817,7 +816,7 @@ impl Keyspace {
         }
         self.purge(place, key);
         if self.index.get(place, key).is_some_and(|e| !e.is_tomb() && e.kind() != kind) {
-            return Some(Err(Hindrance::Unfit("changes a key of another type")));
+            return Some(Err(ApplyError::Unfit("changes a key of another type")));
         }
         let mut coll = CollMut::open(self, place, key, kind);
         coll.touch();

@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_is_not_told() {
+    fn a_rollback_drops_its_events() {
         let mut h = Harness::new(2);
         h.db.want_events(Classes::parse(b"KEAn").unwrap().noted());
         h.run("HSET h f v");

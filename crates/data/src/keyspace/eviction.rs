@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn every_policy_makes_room_and_replicas_follow() {
+    fn every_policy_frees_memory_and_replicas_follow() {
         for policy in POLICIES {
             let mut h = filled(policy);
             let before = h.db.shard(0).data_bytes().unwrap();

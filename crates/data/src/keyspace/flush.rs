@@ -57,7 +57,7 @@ pub(crate) const CONFLICTS_KEY: &[u8] = &[0x86];
 pub(crate) const TIMESTAMPS_PREFIX: &[u8] = &[0x87];
 
 /// Table key of the node's metadata.
-pub(crate) const KEPT_KEY: &[u8] = &[0x90];
+pub(crate) const METADATA_KEY: &[u8] = &[0x90];
 
 /// Collections with more elements are flushed incrementally.
 const WHOLE_MAX: usize = 128;
@@ -70,11 +70,11 @@ const REMOVED_MAX: usize = 2_000;
 
 /// Builds a flush incrementally.
 ///
-/// An entry that is still due is captured just before it changes ([`Cutting::settle`]), so the
+/// An entry that is still due is captured just before it changes ([`FlushBuilder::capture`]), so the
 /// flush is a snapshot of the shard at its start. Big collections are written in steps; an element
-/// that is about to change is captured with its neighbours ([`Cutting::settle_near`]).
+/// that is about to change is captured with its neighbours ([`FlushBuilder::capture_near`]).
 #[derive(Debug)]
-pub(crate) struct Cutting {
+pub(crate) struct FlushBuilder {
     /// Places of the entries that were dirty at the start, ascending.
     places: Vec<u64>,
     /// The next position in `places`.
@@ -95,10 +95,10 @@ pub(crate) struct Cutting {
     clear: bool,
 }
 
-impl Cutting {
+impl FlushBuilder {
     /// Writes `entry` if it is still due, except for the elements of a big collection.
     #[inline]
-    pub(crate) fn settle(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
+    pub(crate) fn capture(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
         let flags = entry.flags();
         if flags & cycle.due() == 0 {
             return;
@@ -115,8 +115,8 @@ impl Cutting {
     }
 
     /// Writes `entry` and all of its elements that are still due.
-    pub(crate) fn settle_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
-        self.settle(cycle, place, entry);
+    pub(crate) fn capture_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
+        self.capture(cycle, place, entry);
         if let Entry::Coll(coll) = entry {
             self.write_elements(cycle, place, coll, &mut { usize::MAX });
         }
@@ -124,7 +124,7 @@ impl Cutting {
 
     /// Writes the due elements that a change of `sub` could touch.
     #[inline]
-    pub(crate) fn settle_near(&mut self, cycle: Cycle, place: u64, coll: &mut Coll, sub: &[u8]) {
+    pub(crate) fn capture_near(&mut self, cycle: Cycle, place: u64, coll: &mut Coll, sub: &[u8]) {
         let mut run = None;
         let prefix = || Run::new(element_key(place, coll.generation, b""));
         coll.elements.take_near(sub, cycle.due(), |sub, val| {
@@ -194,7 +194,7 @@ impl Cutting {
     }
 
     /// Writes about `limit` more elements of an unfinished collection.
-    fn go_on(&mut self, cycle: Cycle, index: &mut KeyIndex, limit: &mut usize) {
+    fn resume_collection(&mut self, cycle: Cycle, index: &mut KeyIndex, limit: &mut usize) {
         let Some((place, key)) = self.begun.pop() else { return };
         // A deleted collection was captured in full, and its successor has nothing due.
         if let Some(Entry::Coll(coll)) = index.get_mut(place, &key)
@@ -228,7 +228,7 @@ impl Cutting {
             } else if limit == 0 {
                 return false;
             } else if !self.begun.is_empty() {
-                self.go_on(cycle, index, &mut limit);
+                self.resume_collection(cycle, index, &mut limit);
             } else if !self.removed.is_empty() {
                 self.remove_some(&mut limit);
             } else {
@@ -237,7 +237,7 @@ impl Cutting {
                         .warm(&self.places[self.next..self.places.len().min(self.next + WARM_MAX)]);
                 }
                 let place = self.places[self.next];
-                index.at_place_mut(place).for_each(|entry| self.settle(cycle, place, entry));
+                index.at_place_mut(place).for_each(|entry| self.capture(cycle, place, entry));
                 self.next += 1;
                 limit -= 1;
             }
@@ -315,9 +315,9 @@ impl Keyspace {
         {
             ops.push(TableOp::Put(OWNERSHIP_KEY.to_vec(), self.ownership.encode()));
         }
-        ops.extend(self.flush_kept(clear));
+        ops.extend(self.flush_metadata(clear));
         self.flush_eventual(clear, &mut ops);
-        self.cutting = Some(Cutting {
+        self.flush_builder = Some(FlushBuilder {
             places,
             next: 0,
             begun: Vec::new(),
@@ -335,11 +335,11 @@ impl Keyspace {
     /// Adds about `limit` entries and elements to the flush being built. Returns it once complete:
     /// the state as of [`Keyspace::begin_cut`], as one atomic change of the table.
     pub fn cut_some(&mut self, limit: usize) -> Option<Flush> {
-        let cutting = self.cutting.as_mut()?;
-        if !cutting.write_some(self.cycle, &mut self.index, limit) {
+        let flush_builder = self.flush_builder.as_mut()?;
+        if !flush_builder.write_some(self.cycle, &mut self.index, limit) {
             return None;
         }
-        let Cutting { mut ops, packed, tombs, mark, clear, .. } = self.cutting.take()?;
+        let FlushBuilder { mut ops, packed, tombs, mark, clear, .. } = self.flush_builder.take()?;
         if !packed.is_empty() {
             ops.push(TableOp::Run(packed));
         }
@@ -351,12 +351,12 @@ impl Keyspace {
     /// Abandons a flush that was not submitted. The keyspace must then be dropped, because the
     /// flush's entries are no longer marked dirty.
     pub fn drop_cut(&mut self) {
-        (self.cutting, self.flushing) = (None, None);
+        (self.flush_builder, self.flushing) = (None, None);
     }
 
     /// Whether a flush is being built.
     pub fn is_cutting(&self) -> bool {
-        self.cutting.is_some()
+        self.flush_builder.is_some()
     }
 
     /// Begins and completes a flush at once.
@@ -366,15 +366,15 @@ impl Keyspace {
     }
 
     /// Captures all remaining entries of the flush being built, before the shard is cleared.
-    pub(crate) fn cut_rest(&mut self) {
-        let Some(cutting) = &mut self.cutting else { return };
-        cutting.write_some(self.cycle, &mut self.index, usize::MAX);
-        cutting.tombs.clear();
+    pub(crate) fn capture_remaining(&mut self) {
+        let Some(flush_builder) = &mut self.flush_builder else { return };
+        flush_builder.write_some(self.cycle, &mut self.index, usize::MAX);
+        flush_builder.tombs.clear();
     }
 
     /// Records that the flush is durable at this checkpoint.
     pub fn flushed(&mut self, mark: Checkpoint) {
-        assert!(self.cutting.is_none(), "shard {} is still building its flush", self.shard);
+        assert!(self.flush_builder.is_none(), "shard {} is still building its flush", self.shard);
         let tombs = self.flushing.take().expect("a flush is in progress");
         let dirty = self.cycle.dirty();
         for place in tombs {

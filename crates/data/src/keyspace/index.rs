@@ -97,7 +97,7 @@ impl Index {
     pub fn insert(&mut self, place: u64, entry: Entry) {
         let mut at = self.segment_of(place);
         if is_full(&self.segments[at]) {
-            self.share_out(at);
+            self.redistribute(at);
             at = self.segment_of(place);
         }
         insert(&mut self.segments[at], self.seed, place, entry);
@@ -231,7 +231,7 @@ impl Index {
     }
 
     /// Redistributes the keys of a full segment and its neighbours.
-    fn share_out(&mut self, at: usize) {
+    fn redistribute(&mut self, at: usize) {
         let end = self.segments.len().min(at.saturating_sub(SHARING / 2) + SHARING);
         let sharing = end.saturating_sub(SHARING)..end;
         let old: Vec<Entry> = self.segments.drain(sharing.clone()).flatten().collect();
@@ -276,12 +276,12 @@ fn warm<'a>(entries: impl IntoIterator<Item = &'a Entry>) {
 fn quantiles(mut places: Vec<u64>, parts: usize) -> Vec<u64> {
     let part_len = places.len() / parts;
     let mut rest = &mut places[..];
-    let mut cuts = Vec::new();
+    let mut split_points = Vec::new();
     for _ in 1..parts {
-        cuts.push(*rest.select_nth_unstable(part_len).1);
+        split_points.push(*rest.select_nth_unstable(part_len).1);
         rest = &mut rest[part_len..];
     }
-    cuts
+    split_points
 }
 
 /// Place hashes of one segment share their high bits; the table takes its tag from the top bits

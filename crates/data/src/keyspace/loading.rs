@@ -31,7 +31,7 @@ const PAIR_BYTES: usize = 1 << 10;
 pub(crate) const GONE_MAX: usize = if cfg!(test) { 4 } else { 1_000 };
 
 /// Elements loaded per change once `GONE_MAX` is reached.
-const CAUGHT_UP: usize = if cfg!(test) { 2 } else { 64 };
+const CATCH_UP_ELEMENTS: usize = if cfg!(test) { 2 } else { 64 };
 
 /// Totals of the partially loaded collections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -133,7 +133,7 @@ impl Keyspace {
     /// Loads a few elements of a collection with too many pending removals.
     pub(crate) fn catch_up(&mut self, place: u64, key: &[u8]) {
         // A read error is reported to the command that needs the elements.
-        self.load_elements(place, key, &mut { CAUGHT_UP }).ok();
+        self.load_elements(place, key, &mut { CATCH_UP_ELEMENTS }).ok();
     }
 
     /// Returns the table key at which [`Keyspace::load_some`] resumes, if any.
@@ -251,7 +251,7 @@ impl Keyspace {
         let prefix = element_key(place, coll.generation, b"");
         let from = [prefix.as_slice(), &rest.from].concat();
         let (kind, elements, mut next) = (coll.kind, &mut coll.elements, None);
-        let mut makes_sense = true;
+        let mut is_valid = true;
         let scanned = self.table.scan(&from, prefix_end(&prefix).as_deref(), &mut |key, val| {
             let sub = &key[prefix.len()..];
             if *limit == 0 {
@@ -260,15 +260,15 @@ impl Keyspace {
             }
             take_from(limit, val);
             if let Some(val) = val.filter(|_| !rest.gone.contains(sub)) {
-                makes_sense = is_element(kind, sub, val);
-                if makes_sense {
+                is_valid = is_element(kind, sub, val);
+                if is_valid {
                     // What is in memory is newer.
                     elements.insert_new(sub, val, 0);
                 }
             }
-            makes_sense
+            is_valid
         });
-        let is_last = next.is_none() && scanned.is_ok() && makes_sense;
+        let is_last = next.is_none() && scanned.is_ok() && is_valid;
         // Replay has removed the last element and is about to delete the collection.
         let is_going = coll.is_empty() && self.recorder.is_replaying();
         if !is_last || !is_sound(coll) && !is_going {
@@ -276,7 +276,7 @@ impl Keyspace {
                 rest.gone = rest.gone.split_off(&next);
                 rest.from = next;
             } else {
-                makes_sense = scanned.is_err();
+                is_valid = scanned.is_err();
             }
             coll.rest = Some(rest);
         }
@@ -288,7 +288,7 @@ impl Keyspace {
             self.parts.bytes -= bytes;
         }
         scanned?;
-        if makes_sense { Ok(is_whole) } else { Err(self.damaged(key)) }
+        if is_valid { Ok(is_whole) } else { Err(self.damaged(key)) }
     }
 }
 

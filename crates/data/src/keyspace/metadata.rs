@@ -6,12 +6,12 @@
 //! ```
 
 use crate::keyspace::Keyspace;
-use crate::keyspace::flush::KEPT_KEY;
+use crate::keyspace::flush::METADATA_KEY;
 use crate::table::{TableError, TableOp};
 use quorate_base::Index;
 
 #[derive(Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct Metadata {
     index: Index,
     bytes: Vec<u8>,
     /// Changed since the last flush.
@@ -27,30 +27,30 @@ impl Keyspace {
     /// Replaces and logs the metadata.
     pub fn set_kept(&mut self, bytes: &[u8]) {
         self.recorder.keep(bytes);
-        self.place_kept(bytes);
+        self.place_metadata(bytes);
     }
 
-    pub(crate) fn place_kept(&mut self, bytes: &[u8]) {
-        self.kept = Kept { index: self.recorder.index(), bytes: bytes.to_vec(), changed: true };
+    pub(crate) fn place_metadata(&mut self, bytes: &[u8]) {
+        self.kept = Metadata { index: self.recorder.index(), bytes: bytes.to_vec(), changed: true };
     }
 
     /// Loads the metadata from the table. Call it once, before any replay.
-    pub fn load_kept(&mut self) -> Result<(), TableError> {
-        let Some(record) = self.table.get(KEPT_KEY)? else { return Ok(()) };
+    pub fn load_metadata(&mut self) -> Result<(), TableError> {
+        let Some(record) = self.table.get(METADATA_KEY)? else { return Ok(()) };
         let Some((index, bytes)) = record.split_first_chunk::<8>() else {
             return Err(self.fail("the shard metadata"));
         };
         let (index, bytes) = (Index::from_le_bytes(*index), bytes.to_vec());
-        self.kept = Kept { index, bytes, changed: false };
+        self.kept = Metadata { index, bytes, changed: false };
         Ok(())
     }
 
     /// Returns the table write, if the metadata has changed or the table is being cleared.
-    pub(crate) fn flush_kept(&mut self, cleared: bool) -> Option<TableOp> {
+    pub(crate) fn flush_metadata(&mut self, cleared: bool) -> Option<TableOp> {
         let kept = &mut self.kept;
         let wanted = std::mem::take(&mut kept.changed) || cleared && kept.index > 0;
         let record = || [&kept.index.to_le_bytes()[..], &kept.bytes].concat();
-        wanted.then(|| TableOp::Put(KEPT_KEY.to_vec(), record()))
+        wanted.then(|| TableOp::Put(METADATA_KEY.to_vec(), record()))
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
             table.apply(&flush);
             keyspace.flushed(flush.mark);
             let mut restarted = fresh();
-            restarted.load_kept().unwrap();
+            restarted.load_metadata().unwrap();
             assert_eq!(restarted.kept(), (3, &b"this"[..]), "after the flush at {index}");
         }
     }

@@ -304,7 +304,7 @@ impl Keyspace {
         let Some(prepared) = self.transactions.release(id) else { return Ok(false) };
         self.recorder.settled(id, committed);
         if committed {
-            self.make_true(&prepared.effects, prepared.at)?;
+            self.apply_prepared(&prepared.effects, prepared.at)?;
         }
         Ok(true)
     }
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back_the_same_and_a_cut_one_is_refused() {
+    fn a_record_round_trips_and_a_truncated_one_is_rejected() {
         let mut transactions = ShardTransactions::default();
         assert_eq!(transactions.record(true), None);
         transactions.prepare(ID, 5, vec![b"k".to_vec(), Vec::new()], b"effects".to_vec());

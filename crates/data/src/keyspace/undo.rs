@@ -115,7 +115,7 @@ impl Keyspace {
             let result = self.undo_all(undo.notes);
             self.recorder.silence(silent);
             self.keep_expired(keeps);
-            self.recorder.cut(undo.recorded);
+            self.recorder.truncate(undo.recorded);
             result?;
         } else {
             self.undo_all(undo.notes)?;

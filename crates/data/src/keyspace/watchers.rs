@@ -1,6 +1,6 @@
 //! Observers of a shard's keys: blocked commands, WATCH, migrations and client-side caching.
 
-use crate::keyspace::change_tracker::Trail;
+use crate::keyspace::change_tracker::ChangeTracker;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeSet, HashMap};
@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 pub struct Interest {
     keys: HashMap<Box<[u8]>, Interested>,
     ready: Vec<Vec<u8>>,
-    trail: Option<Trail>,
+    trail: Option<ChangeTracker>,
     /// Expiries of unloaded keys that have waiters.
     unloaded: BTreeSet<(Millis, Vec<u8>)>,
     /// The batch's invalidations; `None` if no client uses tracking.
@@ -120,7 +120,7 @@ impl Interest {
     /// Starts tracking changes for a migration. Values larger than `piece_bytes` are sent in
     /// pieces.
     pub fn begin_trail(&mut self, piece_bytes: usize) {
-        self.trail = Some(Trail::new(piece_bytes));
+        self.trail = Some(ChangeTracker::new(piece_bytes));
     }
 
     /// Stops tracking changes for a migration.
@@ -129,7 +129,7 @@ impl Interest {
     }
 
     /// Returns the migration's change tracker, if one is active.
-    pub fn trail(&mut self) -> Option<&mut Trail> {
+    pub fn trail(&mut self) -> Option<&mut ChangeTracker> {
         self.trail.as_mut()
     }
 
@@ -194,7 +194,7 @@ impl Interest {
     /// Reports that `key` was replaced or deleted.
     pub(crate) fn changed(&mut self, key: &[u8]) {
         self.note(key);
-        self.tell(key);
+        self.notify(key);
     }
 
     /// Reports an in-place change of the value or expiry.
@@ -203,10 +203,10 @@ impl Interest {
             trail.note(key, true);
         }
         self.note_change(key);
-        self.tell(key);
+        self.notify(key);
     }
 
-    fn tell(&mut self, key: &[u8]) {
+    fn notify(&mut self, key: &[u8]) {
         let Some(interested) = self.keys.get_mut(key) else { return };
         interested.changed += 1;
         if interested.waiters > 0 {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_key_that_only_the_table_has_hears_that_it_has_expired() {
+    fn waiters_wake_when_an_unloaded_key_expires() {
         let mut h = Harness::new(1);
         h.run("SET k v PX 1000");
         h.run("SET other v PX 1000");

@@ -98,10 +98,10 @@ enum Step {
 
 #[derive(Clone, Copy, Debug)]
 enum Below {
-    Cut,
-    /// Begins a flush, which [`Below::CutSome`] continues.
-    BeginCut,
-    CutSome,
+    Build,
+    /// Begins a flush, which [`Below::BuildSome`] continues.
+    BeginFlush,
+    BuildSome,
     Apply,
     Flushed,
     /// A complete flush, followed by [`Below::Evict`].
@@ -118,9 +118,9 @@ enum Below {
 fn step() -> impl Strategy<Value = Step> {
     let line = (0..COMMANDS.len(), 0usize..32, any::<[u8; 6]>());
     let below = prop_oneof![
-        1 => Just(Below::Cut),
-        3 => Just(Below::BeginCut),
-        2 => Just(Below::CutSome),
+        1 => Just(Below::Build),
+        3 => Just(Below::BeginFlush),
+        2 => Just(Below::BuildSome),
         1 => Just(Below::Apply),
         1 => Just(Below::Flushed),
         3 => Just(Below::FlushAndEvict),
@@ -175,23 +175,23 @@ impl Disk {
         step: Below,
     ) {
         let at = shard as usize;
-        if matches!(step, Below::Cut | Below::BeginCut) && !db.shard(shard).is_flushing() {
+        if matches!(step, Below::Build | Below::BeginFlush) && !db.shard(shard).is_flushing() {
             self.begun[at] = model.as_mut().map(|model| dump(model.shard(shard)));
         }
         match step {
-            Below::BeginCut if !db.shard(shard).is_flushing() => {
+            Below::BeginFlush if !db.shard(shard).is_flushing() => {
                 db.shard(shard).begin_cut(applied, 1);
             }
-            Below::CutSome => {
+            Below::BuildSome => {
                 if let Some(flush) = db.shard(shard).cut_some(2) {
                     self.flushes[at] = Some((flush, false));
                 }
             }
-            Below::Cut if db.shard(shard).is_cutting() => {
+            Below::Build if db.shard(shard).is_cutting() => {
                 let flush = db.shard(shard).cut_some(usize::MAX).expect("no limit");
                 self.flushes[at] = Some((flush, false));
             }
-            Below::Cut if self.flushes[at].is_none() => {
+            Below::Build if self.flushes[at].is_none() => {
                 self.flushes[at] = Some((db.shard(shard).cut(applied, 1), false));
             }
             Below::Apply => {
@@ -213,7 +213,7 @@ impl Disk {
                 db.shard(shard).flushed(flush.mark);
             }
             Below::FlushAndEvict => {
-                for step in [Below::Cut, Below::Apply, Below::Flushed, Below::Evict] {
+                for step in [Below::Build, Below::Apply, Below::Flushed, Below::Evict] {
                     self.step(db, model.as_deref_mut(), shard, applied, step);
                 }
             }
@@ -242,7 +242,7 @@ impl Disk {
                 db.remove(shard);
                 db.insert(Box::new(keyspace));
             }
-            Below::Cut | Below::BeginCut | Below::Flushed => {}
+            Below::Build | Below::BeginFlush | Below::Flushed => {}
         }
     }
 
@@ -250,7 +250,8 @@ impl Disk {
     fn finish(&mut self, db: &mut Db, applied: Index) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
         for shard in 0..self.tables.len() as u32 {
             for _ in 0..2 {
-                for step in [Below::Apply, Below::Flushed, Below::Cut, Below::Apply, Below::Flushed]
+                for step in
+                    [Below::Apply, Below::Flushed, Below::Build, Below::Apply, Below::Flushed]
                 {
                     self.step(db, None, shard, applied, step);
                 }
@@ -382,7 +383,7 @@ fn commands_run_without_a_node() {
 }
 
 #[test]
-fn entries_that_make_no_sense_are_refused() {
+fn malformed_entries_are_rejected() {
     let mut keyspace = Keyspace::new(0, SEED, Box::new(MemoryTable::default()));
     assert_eq!(keyspace.replay(1, b"\x04"), Err(ReplayError::Malformed(0)));
     assert_eq!(keyspace.replay(1, b"\x03"), Err(ReplayError::Malformed(1)));
@@ -411,7 +412,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn what_is_taken_back_was_never_there(
+    fn a_rollback_restores_the_visible_state(
         before in prop::collection::vec((0..COMMANDS.len(), 0usize..32, any::<[u8; 6]>()), 0..12),
         undone in prop::collection::vec((0..COMMANDS.len(), 0usize..32, any::<[u8; 6]>()), 1..12),
         flush in any::<bool>(),

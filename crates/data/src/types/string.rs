@@ -1,12 +1,12 @@
 //! Strings: a counter is stored as its decimal digits.
 
-/// The decimal digits of `value`, written to the end of `room`.
-pub(crate) fn decimal(value: i64, room: &mut [u8; 20]) -> &[u8] {
+/// The decimal digits of `value`, written to the end of `buffer`.
+pub(crate) fn decimal(value: i64, buffer: &mut [u8; 20]) -> &[u8] {
     let mut rest = value.unsigned_abs();
-    let mut at = room.len();
+    let mut at = buffer.len();
     loop {
         at -= 1;
-        room[at] = b'0' + (rest % 10) as u8;
+        buffer[at] = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
             break;
@@ -14,7 +14,7 @@ pub(crate) fn decimal(value: i64, room: &mut [u8; 20]) -> &[u8] {
     }
     if value < 0 {
         at -= 1;
-        room[at] = b'-';
+        buffer[at] = b'-';
     }
-    &room[at..]
+    &buffer[at..]
 }

@@ -431,30 +431,30 @@ impl Sorted {
         let group = &mut self.groups[at.group];
         let chunk = &mut group.chunks[at.chunk];
         let (before, len) = (chunk.bytes(), chunk.len());
-        let cut = if at.item == 0 || at.item == len { at.item } else { len / 2 };
-        let right = chunk.split_off(cut, sub);
+        let split_at = if at.item == 0 || at.item == len { at.item } else { len / 2 };
+        let right = chunk.split_off(split_at, sub);
         self.bytes = self.bytes + chunk.bytes() + right.bytes() - before;
         group.insert(at.chunk + 1, right);
-        let at = if at.item > cut || cut == len {
-            At { chunk: at.chunk + 1, item: at.item - cut, ..at }
+        let at = if at.item > split_at || split_at == len {
+            At { chunk: at.chunk + 1, item: at.item - split_at, ..at }
         } else {
             at
         };
         if group.chunks.len() <= CHUNKS_MAX {
             return at;
         }
-        let cut = match at.chunk {
+        let split_at = match at.chunk {
             0 => 1,
             CHUNKS_MAX => CHUNKS_MAX,
             _ => CHUNKS_MAX / 2,
         };
-        let right = group.split_off(cut);
+        let right = group.split_off(split_at);
         self.groups.insert(at.group + 1, right);
         self.index();
-        if at.chunk < cut {
+        if at.chunk < split_at {
             return at;
         }
-        At { group: at.group + 1, chunk: at.chunk - cut, ..at }
+        At { group: at.group + 1, chunk: at.chunk - split_at, ..at }
     }
 
     /// `Ok` with the place of `sub`, or `Err` with the place where it belongs.

@@ -4,16 +4,16 @@ use super::super::Unshared;
 use super::commands::{Mix, random};
 use super::count;
 use super::members::{catch_up, conflicts};
-use super::replicas::Copy;
+use super::replicas::Replica;
 use crate::keyspace::eviction::Eviction;
 use crate::keyspace::flush::TIMESTAMPS_PREFIX;
 use crate::table::read_pairs;
 use quorate_base::{Millis, Prng};
 
 struct Retirement {
-    primary: Copy,
-    other: Copy,
-    retired: Copy,
+    primary: Replica,
+    other: Replica,
+    retired: Replica,
     /// The batches that only the retired replica has.
     unshared: Vec<Vec<u8>>,
 }
@@ -21,7 +21,7 @@ struct Retirement {
 impl Retirement {
     /// All three replicas have `before`, and then the third is retired.
     fn after(before: &[&str]) -> Self {
-        let [mut primary, other, mut retired] = [0, 1, 2].map(|me| Copy::new(me, 3));
+        let [mut primary, other, mut retired] = [0, 1, 2].map(|me| Replica::new(me, 3));
         primary.execute(before, false);
         catch_up(&mut primary, &mut retired);
         let mut all = Self { primary, other, retired, unshared: Vec::new() };
@@ -201,7 +201,7 @@ fn a_restore_adopts_by_timestamp_too() {
 fn random_writes_are_adopted_alike_everywhere() {
     for seed in 0..count(120) {
         let (mut prng, mut next) = (Prng::new(seed), 0);
-        let mix = [Mix::Apart, Mix::Together, Mix::Every][seed as usize % 3];
+        let mix = [Mix::SeparateKeys, Mix::SharedKeys, Mix::Every][seed as usize % 3];
         let lines = std::iter::repeat_with(|| random(&mut prng, mix, &mut next));
         let lines = Vec::from_iter(lines.filter(|line| !line.starts_with("FLUSH")).take(30));
         let mut all = Retirement::after(&Vec::from_iter(lines[..6].iter().map(String::as_str)));

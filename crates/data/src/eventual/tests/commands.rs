@@ -17,9 +17,9 @@ const LETTERS: [&str; 5] = ["s", "h", "l", "m", "z"];
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Mix {
     /// Modelled commands, with separate keys per type.
-    Apart,
+    SeparateKeys,
     /// Modelled commands, with keys shared between types.
-    Together,
+    SharedKeys,
     /// All mergeable commands. There is no model: replicas only have to converge.
     Every,
 }
@@ -38,7 +38,7 @@ pub(super) fn random(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
     let mut pick = |below: u64| prng.below(below);
     let (number, name, by, ms) = (pick(2), pick(3), pick(9) as i64 - 4, 1 + pick(40));
     let key = |letter: &str, number: u64| {
-        let letter = if mix == Mix::Together { "k" } else { letter };
+        let letter = if mix == Mix::SharedKeys { "k" } else { letter };
         format!("{letter}{number}")
     };
     let [string, hash, list, set, zset] = LETTERS.map(|letter| key(letter, number));

@@ -3,7 +3,7 @@
 use super::super::Comparison;
 use super::super::amount::ADDITIONS;
 use super::members::{catch_up, write};
-use super::replicas::Copy;
+use super::replicas::Replica;
 use crate::keyspace::flush::HISTORY_PREFIX;
 use crate::table::TableOp;
 
@@ -11,7 +11,7 @@ use crate::table::TableOp;
 fn sums_of_both_sides_take_linear_work_and_converge() {
     const COUNT: usize = 400;
     for line in ["ZINCRBY k 0.# m", "INCRBYFLOAT k 100.#", "HINCRBYFLOAT k f 100.#", "INCRBY k #"] {
-        let mut copies = [0, 1].map(|me| Copy::new(me, 3));
+        let mut copies = [0, 1].map(|me| Replica::new(me, 3));
         let [a, b] = &mut copies;
         for n in 1..=COUNT {
             write(a, &line.replace('#', &n.to_string()));
@@ -38,7 +38,7 @@ fn sums_of_both_sides_take_linear_work_and_converge() {
 fn flushes_write_a_growing_history_in_linear_space() {
     for line in ["SADD k #", "RPUSH k #", "INCRBY k #"] {
         let [small, large] = [8, 80].map(|flushes| {
-            let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+            let [mut a, mut b] = [0, 1].map(|me| Replica::new(me, 2));
             let mut bytes = 0;
             for flush in 0..flushes {
                 (0..10).for_each(|n| {

@@ -1,7 +1,7 @@
 //! TTLs under concurrent writes.
 
 use super::members::{catch_up, write};
-use super::replicas::Copy;
+use super::replicas::Replica;
 use super::{concurrently, exchange};
 
 #[test]
@@ -31,7 +31,7 @@ fn a_concurrent_write_does_not_undo_a_change_of_the_ttl() {
 
 #[test]
 fn the_ttl_of_a_losing_set_does_not_return_after_an_expire() {
-    let mut copies = [0, 1].map(|me| Copy::new(me, 2));
+    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
     let [a, b] = &mut copies;
     let batches = [a.execute(&["SET k a"], false), b.execute(&["SET k b", "EXPIRE k 5"], false)];
     exchange(&mut copies, batches);
@@ -50,7 +50,7 @@ fn a_command_that_changes_nothing_leaves_an_expired_key_alone() {
         ("SET k 1", "HDEL k none"),
         ("SET k 1", "SETRANGE k 0 "),
     ] {
-        let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+        let [mut a, mut b] = [0, 1].map(|me| Replica::new(me, 2));
         a.execute(&[before, "PEXPIRE k 10"], false);
         catch_up(&mut a, &mut b);
         b.harness.now += 20;
@@ -62,7 +62,7 @@ fn a_command_that_changes_nothing_leaves_an_expired_key_alone() {
 
 #[test]
 fn a_ttl_is_not_compacted_while_a_replica_may_inherit_another() {
-    let [mut a, mut b, mut c] = [0, 1, 2].map(|me| Copy::new(me, 3));
+    let [mut a, mut b, mut c] = [0, 1, 2].map(|me| Replica::new(me, 3));
     let (early, late) = (write(&mut a, "SET k 1 EX 10"), write(&mut b, "SET k 2 EX 99"));
     write(&mut b, "DEL k");
     assert!(b.receive(&early) && c.receive(&early) && c.receive(&late));
@@ -78,12 +78,12 @@ fn a_ttl_is_not_compacted_while_a_replica_may_inherit_another() {
 
 #[test]
 fn batches_of_the_older_format_merge_by_the_older_rules() {
-    let [mut a, mut b] = [0, 1].map(|me| Copy::before_upgrade(me, 3));
+    let [mut a, mut b] = [0, 1].map(|me| Replica::before_upgrade(me, 3));
     assert!(b.receive(&write(&mut a, "SET n 1 EX 60")));
     b.harness.now += 5;
     a.execute(&["DEL n", "SET k a EX 600", "ZADD z GT 900 m"], false);
     b.execute(&["INCR n", "SET k b EX 5", "ZADD z GT 200 m"], false);
-    let mut upgraded = Copy::new(2, 3);
+    let mut upgraded = Replica::new(2, 3);
     catch_up(&mut a, &mut b);
     catch_up(&mut b, &mut upgraded);
     for copy in [&mut b, &mut upgraded] {

@@ -1,21 +1,21 @@
 //! Partitions and membership changes: backlog, adoption and conflicts.
 
 use super::super::{Comparison, Dot, Unshared, VersionVector};
-use super::replicas::Copy;
+use super::replicas::Replica;
 use super::{concurrently, exchange};
 use quorate_base::Index;
 
-pub(super) fn write(copy: &mut Copy, line: &str) -> Vec<u8> {
+pub(super) fn write(copy: &mut Replica, line: &str) -> Vec<u8> {
     copy.execute(&[line], false).expect("something changed")
 }
 
-fn follow(copy: &mut Copy, epoch: u64, copies: &[u16]) -> Vec<u8> {
+fn follow(copy: &mut Replica, epoch: u64, copies: &[u16]) -> Vec<u8> {
     copy.harness.change(0, |keyspace| keyspace.follow_roster(epoch, copies, &[]));
     copy.take_batch().expect("that is a batch of its own")
 }
 
 /// Delivers the backlog of `from` to `to`.
-pub(super) fn catch_up(from: &mut Copy, to: &mut Copy) {
+pub(super) fn catch_up(from: &mut Replica, to: &mut Replica) {
     let seen = to.eventual().seen().clone();
     let lacks = |dot, _| !seen.has(dot);
     let all = from.keyspace().backlog_between((0, Index::MAX), usize::MAX, lacks).unwrap();
@@ -23,14 +23,14 @@ pub(super) fn catch_up(from: &mut Copy, to: &mut Copy) {
 }
 
 /// Key, field and value of each conflict, the newest first.
-pub(super) fn conflicts(copy: &mut Copy) -> Vec<String> {
+pub(super) fn conflicts(copy: &mut Replica) -> Vec<String> {
     let text = |it: &super::super::Conflict| [&it.key[..], &it.field, &it.value].join(&b' ');
     copy.eventual().conflicts().last().map(|it| String::from_utf8(text(it)).unwrap()).collect()
 }
 
 #[test]
-fn what_another_copy_lacks_outlives_flushes_crashes_and_flushall() {
-    let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+fn the_backlog_survives_flushes_crashes_and_flushall() {
+    let [mut a, mut b] = [0, 1].map(|me| Replica::new(me, 2));
     write(&mut b, "SET stays 1");
     for line in ["INCR n", "FLUSHALL", "SET k v", "DEL k", "INCRBY n 5"] {
         write(&mut a, line);
@@ -50,8 +50,8 @@ fn what_another_copy_lacks_outlives_flushes_crashes_and_flushall() {
 }
 
 #[test]
-fn nothing_settles_while_batches_of_a_former_copy_may_be_on_their_way() {
-    let [mut a, mut b, mut gone] = [0, 1, 2].map(|me| Copy::new(me, 3));
+fn compaction_waits_for_batches_of_a_former_replica() {
+    let [mut a, mut b, mut gone] = [0, 1, 2].map(|me| Replica::new(me, 3));
     let added = write(&mut a, "SADD k x");
     assert!(b.receive(&added) && a.receive(&b.acknowledge()));
     // This replica has not seen x, and only b receives its writes before it is retired.
@@ -69,12 +69,12 @@ fn nothing_settles_while_batches_of_a_former_copy_may_be_on_their_way() {
 }
 
 #[test]
-fn what_only_a_former_copy_has_is_written_anew_once() {
-    check_adoption_without_timestamps([0, 1, 2].map(|me| Copy::before_upgrade(me, 3)));
-    check_adoption_without_timestamps([0, 1, 2].map(|me| Copy::new(me, 3)));
+fn writes_of_a_former_replica_are_adopted_once() {
+    check_adoption_without_timestamps([0, 1, 2].map(|me| Replica::before_upgrade(me, 3)));
+    check_adoption_without_timestamps([0, 1, 2].map(|me| Replica::new(me, 3)));
 }
 
-fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Copy; 3]) {
+fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3]) {
     let lines = ["INCRBY n 2", "SET k old", "FLUSHALL", "SADD s x", "PFADD h x"];
     let late = lines.map(|line| write(&mut gone, line));
     follow(&mut a, 2, &[0, 1]);
@@ -94,7 +94,7 @@ fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Copy; 3]) {
 }
 
 #[test]
-fn both_copies_tell_what_has_lost() {
+fn both_replicas_record_a_conflict() {
     for (lines, lost) in [
         (["SET k a", "SET k b"], &["k  a"][..]),
         (["HSET k f a g c", "HSET k f b g c"], &["k f a"]),
@@ -118,7 +118,7 @@ fn both_copies_tell_what_has_lost() {
 
 #[test]
 fn a_key_that_is_written_again_and_again_takes_one_place_among_the_conflicts() {
-    let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+    let [mut a, mut b] = [0, 1].map(|me| Replica::new(me, 2));
     b.harness.now += 5;
     write(&mut b, "SET k wins");
     (0..100).for_each(|count| drop(write(&mut a, &format!("SET k {count}"))));
@@ -128,7 +128,7 @@ fn a_key_that_is_written_again_and_again_takes_one_place_among_the_conflicts() {
 
 #[test]
 fn a_clock_far_ahead_is_not_followed() {
-    let [mut a, mut b] = [0, 1].map(|me| Copy::new(me, 2));
+    let [mut a, mut b] = [0, 1].map(|me| Replica::new(me, 2));
     b.harness.now += 3_600_000;
     assert!(a.receive(&write(&mut b, "SET k ahead")));
     assert!(b.receive(&write(&mut a, "SET k later")));
@@ -138,11 +138,11 @@ fn a_clock_far_ahead_is_not_followed() {
 
 #[test]
 fn a_comparison_finds_what_differs_and_passes_over_what_was_written_since() {
-    let compare = |a: &mut Copy, b: &mut Copy, round| {
+    let compare = |a: &mut Replica, b: &mut Replica, round| {
         let digests = a.keyspace().digests(round, 0, 100).unwrap();
         b.keyspace().compare(&digests).unwrap()
     };
-    let mut copies = [0, 1].map(|me| Copy::new(me, 2));
+    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
     let members: Vec<String> = (1_000..2_000).map(|member| member.to_string()).collect();
     let batch = copies[0].execute(&["SET k v", &format!("SADD s {}", members.join(" "))], false);
     let [a, b] = &mut copies;
@@ -160,8 +160,8 @@ fn a_comparison_finds_what_differs_and_passes_over_what_was_written_since() {
 }
 
 #[test]
-fn a_restored_copy_gets_what_only_others_had_at_that_moment() {
-    let [mut a, mut b, mut retired] = [0, 1, 2].map(|me| Copy::new(me, 3));
+fn a_restore_merges_batches_that_only_other_replicas_had() {
+    let [mut a, mut b, mut retired] = [0, 1, 2].map(|me| Replica::new(me, 3));
     let shared = write(&mut b, "INCR n");
     assert!(a.receive(&shared));
     write(&mut a, "INCRBY n 10");

@@ -18,7 +18,7 @@ pub(super) enum Bug {
     /// Batches are merged out of causal order.
     IgnoresOrder,
     /// Compaction ignores one replica.
-    SettlesWithoutOne,
+    CompactsWithoutOne,
     /// A replica's version vector is trusted before its batches arrive.
     HearsEarly,
     /// Adding an existing member logs nothing.
@@ -29,7 +29,7 @@ pub(super) enum Bug {
     ForgetsOnCrash,
 }
 
-pub(super) struct Copy {
+pub(super) struct Replica {
     pub(super) harness: Harness,
     me: ReplicaId,
     count: u64,
@@ -37,7 +37,7 @@ pub(super) struct Copy {
     log: Vec<Vec<u8>>,
 }
 
-impl Copy {
+impl Replica {
     pub(super) fn new(me: ReplicaId, count: u64) -> Self {
         let mut copy = Self::before_upgrade(me, count);
         copy.keyspace().upgrade_batch_format();
@@ -58,7 +58,7 @@ impl Copy {
         let (me, copies) = (self.me, Vec::from_iter(0..self.count as ReplicaId));
         self.keyspace().become_eventual(me);
         self.eventual().roster.follow(1, &copies, &[]);
-        self.keyspace().begin_for_copies(0);
+        self.keyspace().begin_eventual_batch(0);
     }
 
     pub(super) fn keyspace(&mut self) -> &mut Keyspace {
@@ -198,7 +198,7 @@ struct World {
     prng: Prng,
     mix: Mix,
     bug: Bug,
-    copies: Vec<Copy>,
+    copies: Vec<Replica>,
     /// The batches of each author.
     sent: Vec<Vec<Vec<u8>>>,
     /// The author's wall-clock time for each batch.
@@ -220,7 +220,7 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
         prng,
         mix,
         bug,
-        copies: (0..count).map(|me| Copy::before_upgrade(me as ReplicaId, count)).collect(),
+        copies: (0..count).map(|me| Replica::before_upgrade(me as ReplicaId, count)).collect(),
         sent: vec![Vec::new(); count as usize],
         clocks: Vec::new(),
         done: Vec::new(),
@@ -278,7 +278,7 @@ impl World {
                 let batch = self.copies[me].acknowledge();
                 self.send(me, batch);
             }
-            _ => self.settle(me),
+            _ => self.compact(me),
         }
         self.check(me, "on the way");
         self.compare(me);
@@ -427,7 +427,7 @@ impl World {
         }
     }
 
-    fn settle(&mut self, me: usize) {
+    fn compact(&mut self, me: usize) {
         if self.bug == Bug::HearsEarly {
             let from = self.prng.below(self.copies.len() as u64) as usize;
             let seen = self.copies[from].eventual().seen().clone();
@@ -436,7 +436,7 @@ impl World {
             known.expect("it knows all").seen = seen;
         }
         let eventual = self.copies[me].eventual();
-        if self.bug == Bug::SettlesWithoutOne {
+        if self.bug == Bug::CompactsWithoutOne {
             let seen = eventual.seen().clone();
             eventual.roster.copies.last_mut().expect("there are others").seen = seen;
         }
@@ -452,7 +452,7 @@ impl World {
                 .fold(false, |any, at| self.deliver(at % count, at / count) | any)
             {}
             for me in 0..count {
-                self.settle(me);
+                self.compact(me);
                 if round < 2 {
                     let batch = self.copies[me].acknowledge();
                     self.send(me, batch);
@@ -504,7 +504,7 @@ impl World {
         let wanted = match self.mix {
             Mix::Every if when == AT_REST => self.copies[0].views(),
             Mix::Every => return,
-            Mix::Apart | Mix::Together => views(&known),
+            Mix::SeparateKeys | Mix::SharedKeys => views(&known),
         };
         if found != wanted {
             let keys = found.keys().chain(wanted.keys());

@@ -1,7 +1,7 @@
 //! Generates the table of merge rules in `docs/eventual.md` by running each example. Regenerate it
 //! with `QUORATE_BLESS=1 cargo test -p quorate-data rules`.
 
-use super::{Copy, concurrently};
+use super::{Replica, concurrently};
 use crate::command::{Merging, Spec, flag};
 use crate::commands::all;
 use std::collections::BTreeSet;
@@ -170,7 +170,7 @@ fn table() -> String {
 }
 
 #[test]
-fn the_page_has_the_rules() {
+fn the_manual_has_the_rules() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/eventual.md");
     let page = std::fs::read_to_string(path).expect("the page is there");
     let (head, rest) = page.split_once(BEGIN).expect("the table begins somewhere");
@@ -201,7 +201,7 @@ fn all_pairs_of_commands_converge() {
     for (_, before, here, ..) in EXAMPLES {
         for (_, others, there, ..) in EXAMPLES {
             let before = [*before, *others].join(";");
-            let [mut one, mut other]: [Copy; 2] = concurrently(&before, [here, there]);
+            let [mut one, mut other]: [Replica; 2] = concurrently(&before, [here, there]);
             assert_eq!(one.views(), other.views(), "{before}: {here}, {there}");
         }
     }

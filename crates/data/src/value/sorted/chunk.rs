@@ -261,21 +261,21 @@ impl Chunk {
 
     /// Compacts `data`, leaving capacity for `need` bytes and some of the reclaimed waste.
     fn pack(&mut self, need: usize) {
-        let room = need + self.waste.min(self.data.len() / 4);
-        self.data = packed(&self.data, &mut self.slots, room);
+        let spare = need + self.waste.min(self.data.len() / 4);
+        self.data = packed(&self.data, &mut self.slots, spare);
         self.waste = 0;
     }
 }
 
 /// Copies the elements of `slots` in order into a buffer with spare capacity.
-fn packed(data: &[u8], slots: &mut [Slot], room: usize) -> Vec<u8> {
+fn packed(data: &[u8], slots: &mut [Slot], spare: usize) -> Vec<u8> {
     let bytes_of = |slot: &Slot| {
         let from = &data[slot.place()..];
         let (name_len, val_len, bytes) = lengths(from);
         &from[..from.len() - bytes.len() + name_len + val_len]
     };
     let len: usize = slots.iter().map(|slot| bytes_of(slot).len()).sum();
-    let mut out = Vec::with_capacity(len + room);
+    let mut out = Vec::with_capacity(len + spare);
     for slot in slots {
         let at = u32::try_from(out.len()).expect("it is no longer than before");
         out.extend_from_slice(bytes_of(slot));
