@@ -350,7 +350,7 @@ impl Keyspace {
     /// Loads executed requests, prepared transactions, migration state, metadata and CRDT state
     /// from the table. Call it once, before any replay.
     pub fn load_requests(&mut self) -> Result<(), TableError> {
-        self.load_metadata()?;
+        self.load_kept()?;
         if let Some(record) = self.table.get(REQUESTS_KEY)? {
             self.requests = Requests::decode(&record)
                 .ok_or_else(|| self.fail("the record of executed requests"))?;
@@ -661,7 +661,7 @@ impl Keyspace {
         dead: u64,
         accessed: u32,
     ) {
-        self.capture_whole(place, key);
+        self.settle_whole(place, key);
         let version = self.bump(key);
         self.keys += u64::from(created);
         if dead != 0 {
@@ -801,7 +801,7 @@ impl Keyspace {
         because_expired: bool,
         dead: u64,
     ) -> Option<Entry> {
-        self.capture_whole(place, key);
+        self.settle_whole(place, key);
         let version = if because_expired {
             self.interest.expired(key);
             self.recorder.bump()
@@ -922,8 +922,8 @@ impl Keyspace {
         (to_place, to): (u64, &[u8]),
     ) {
         self.note(|| Note::Renamed { from: from.into(), to: to.into() });
-        self.capture_whole(from_place, from);
-        self.capture_whole(to_place, to);
+        self.settle_whole(from_place, from);
+        self.settle_whole(to_place, to);
         self.interest.note(from);
         let version = self.bump(to);
         let dirty = self.cycle.dirty();
@@ -1073,11 +1073,11 @@ impl Keyspace {
 
     /// Like [`Keyspace::capture`], including all elements.
     #[inline]
-    pub(crate) fn capture_whole(&mut self, place: u64, key: &[u8]) {
+    pub(crate) fn settle_whole(&mut self, place: u64, key: &[u8]) {
         if let Some(flush_builder) = &mut self.flush_builder
             && let Some(entry) = self.index.get_mut(place, key)
         {
-            flush_builder.capture_whole(self.cycle, place, entry);
+            flush_builder.settle_whole(self.cycle, place, entry);
         }
     }
 

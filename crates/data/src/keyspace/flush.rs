@@ -115,7 +115,7 @@ impl FlushBuilder {
     }
 
     /// Writes `entry` and all of its elements that are still due.
-    pub(crate) fn capture_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
+    pub(crate) fn settle_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
         self.capture(cycle, place, entry);
         if let Entry::Coll(coll) = entry {
             self.write_elements(cycle, place, coll, &mut { usize::MAX });

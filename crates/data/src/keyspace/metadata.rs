@@ -35,7 +35,7 @@ impl Keyspace {
     }
 
     /// Loads the metadata from the table. Call it once, before any replay.
-    pub fn load_metadata(&mut self) -> Result<(), TableError> {
+    pub fn load_kept(&mut self) -> Result<(), TableError> {
         let Some(record) = self.table.get(METADATA_KEY)? else { return Ok(()) };
         let Some((index, bytes)) = record.split_first_chunk::<8>() else {
             return Err(self.fail("the shard metadata"));
@@ -84,7 +84,7 @@ mod tests {
             table.apply(&flush);
             keyspace.flushed(flush.mark);
             let mut restarted = fresh();
-            restarted.load_metadata().unwrap();
+            restarted.load_kept().unwrap();
             assert_eq!(restarted.kept(), (3, &b"this"[..]), "after the flush at {index}");
         }
     }

@@ -6,9 +6,9 @@
 //! data    name length varint │ value length varint │ name │ value     in the order they came
 //! ```
 //!
-//! All names of a chunk begin alike. A slot's *head* is the four bytes after what they share, as a
-//! number: finding a name compares heads, which lie side by side, and usually looks at the bytes of
-//! one element only. What was removed or replaced stays in `data` until it is a good part of it.
+//! All names of a chunk share a prefix. A slot's *head* is the next four bytes as a number. A
+//! lookup compares the contiguous heads and usually reads only one element. Removed or replaced
+//! bytes stay in `data` until they are worth compacting.
 
 use super::{Sub, Val};
 use crate::value::entry::CACHE_LINE_BYTES;
@@ -19,7 +19,7 @@ use std::hint::black_box;
 /// The most elements of a chunk.
 pub(super) const ITEMS_MAX: usize = 128;
 
-/// The most bytes of a chunk with several elements: what is copied at once stays small.
+/// The most bytes of a chunk with several elements, which bounds the cost of copying it.
 const BYTES_MAX: usize = 16 << 10;
 
 /// Set in a slot's place when the element has changed; how it is marked is the same in all of a chunk.
