@@ -1,12 +1,11 @@
-//! The cluster map: which nodes there are, which spaces, and where newcomers are let in.
+//! The cluster map: the nodes, spaces and join tokens of a cluster.
 //!
-//! It is the value of one key in a shard of its own, the *meta group*, which is replicated like any
-//! other shard; clients cannot reach that key. Whoever leads the group applies [`Change`]s to it
-//! (`change.rs`), one entry each, and sends the map that came of it to every node. Nodes keep the
-//! newest they have heard of, in memory and on disk, so nothing waits for the meta group but
-//! changes of the cluster itself. Where the replicas of a shard are is not in here: that is
-//! committed by each shard, and told by its leader. Only the copies of eventual shards are
-//! (`replica_sets.rs`).
+//! The map is the value of one key in a dedicated shard, the *meta group*, which is replicated like
+//! any other; clients cannot access that key. The group's leader applies [`Change`]s (`change.rs`),
+//! one per log entry, and sends the resulting map to every node. Nodes keep the newest map in
+//! memory and on disk, so only changes to the cluster itself wait for the meta group. The map lists
+//! the replicas of eventual shards only (`replica_sets.rs`): a strong shard commits its own
+//! membership, and its leader announces it.
 //!
 //! ```text
 //! map      format u8 = 1 │ field …
@@ -47,91 +46,90 @@ use std::collections::BTreeMap;
 /// The key of the map, in the shard of the meta group.
 pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 
-/// What the nodes of this release can do. A cluster uses what its least node can: something new in
-/// messages, entries or files is used only where [`ClusterMap::level`] says that all nodes know it,
-/// which is when the last node was upgraded. Until then every node may go back to the older
-/// release.
+/// The feature level of this release. A new message, entry or file format is used only once
+/// [`ClusterMap::level`] shows that every node supports it, that is, after the last node is
+/// upgraded. Until then any node can be rolled back. Each `*_LEVEL` constant is the level that
+/// introduces a feature.
 pub const LEVEL: u32 = 14;
 
-/// The level from which on commands and transactions may span several shards.
+/// Commands and transactions may span several shards.
 pub(crate) const DISTRIBUTED_TXN_LEVEL: u32 = 2;
 
-/// The same for commands that need keys of several shards together.
+/// Commands may combine the values of keys in several shards.
 pub(crate) const TOGETHER_LEVEL: u32 = 3;
 
-/// The same for commands that wait for keys of several shards.
+/// Commands may block on keys in several shards.
 pub(crate) const WAITING_LEVEL: u32 = 4;
 
-/// The same for big values that go from shard to shard in pieces.
+/// Large values move between shards in pieces.
 pub(crate) const PIECES_LEVEL: u32 = 5;
 
-/// The level from which on there are users.
+/// ACL users.
 pub(crate) const USERS_LEVEL: u32 = 6;
 
-/// From this level on a shard that gives everything away ends only when all that it has committed
-/// together with others is settled.
+/// A shard that migrates all its keys ends only once its distributed transactions are resolved.
 pub(crate) const ENDS_SETTLED_LEVEL: u32 = 6;
 
-/// The level from which on the leader of a shard tells where to cut it.
+/// A shard's leader reports its split point.
 pub(crate) const CUT_LEVEL: u32 = 7;
 
-/// The level from which on SCAN walks through all spaces at once.
+/// SCAN iterates over all spaces at once.
 pub(crate) const WALK_LEVEL: u32 = 8;
 
-/// The level from which on long entries and messages go in pieces.
+/// Long entries and messages are sent in pieces.
 pub(crate) const LONG_LEVEL: u32 = 8;
 
-/// The level from which on a candidate may learn from its voters what it lacks.
+/// A candidate may fetch missing entries from its voters.
 pub(crate) const ELECTIONS_LEVEL: u32 = 9;
 
-/// The level from which on a node tells others how many subscribers it has.
+/// Nodes report their subscriber counts to each other.
 pub(crate) const SUBSCRIBERS_LEVEL: u32 = 10;
 
-/// The level from which on a leader may give a script back that uses keys of other shards.
+/// A leader may return a script to the gateway if it uses keys of other shards.
 pub(crate) const SCRIPT_KEYS_LEVEL: u32 = 11;
 
-/// The level from which on there are keyspace events, and settings of the whole cluster.
+/// Keyspace events and cluster-wide settings.
 pub(crate) const EVENTS_LEVEL: u32 = 11;
-/// The level from which on a space may have a size.
+/// Spaces may have a size limit.
 pub const SIZES_LEVEL: u32 = 11;
 
-/// The level from which on there are databases beside 0.
+/// Databases other than 0.
 pub(crate) const DATABASES_LEVEL: u32 = 11;
 
-/// The level from which on workers hear of moments for backups.
+/// Workers receive backup markers.
 pub(crate) const ARCHIVE_LEVEL: u32 = 12;
 
-/// The level from which on requests name clients that are not told of their own changes.
+/// Requests identify clients that are not notified of their own writes.
 pub(crate) const AUTHORS_LEVEL: u32 = 12;
 
-/// The level from which on a cluster may follow a Redis server.
+/// A cluster may follow a Redis server.
 pub(crate) const SOURCE_LEVEL: u32 = 12;
 
-/// The level from which on names of database 0 that look like those of other databases are escaped.
+/// Keys of database 0 that look like keys of other databases are escaped.
 pub(crate) const ESCAPE_LEVEL: u32 = 13;
 
-/// The level from which on `SWAPDB` pauses the databases on all nodes before it takes effect.
+/// `SWAPDB` pauses the databases on all nodes before it takes effect.
 pub(crate) const SWAP_LEVEL: u32 = 13;
 
-/// From which level on nodes confirm changes of users, functions and settings.
+/// Nodes confirm changes to users, functions and settings.
 pub(crate) const ROLLOUT_LEVEL: u32 = 13;
 
-/// From which level on shards tell the type of a key without a `keymiss` event.
+/// Shards can report the type of a key without a `keymiss` event.
 pub(crate) const PROBE_LEVEL: u32 = 13;
 
-/// The level from which on all nodes read sizes by shard, so that sizes by space are no longer sent.
+/// All nodes read sizes by shard, so sizes by space are no longer sent.
 pub(crate) const SHARD_SIZES_LEVEL: u32 = 13;
 
-/// The level from which on eventual shards use batch format 3 and its merge rules.
+/// Eventual shards use batch format 3 and its merge rules.
 pub const MERGE_RULES_LEVEL: u32 = 14;
 
-/// The level from which on a dropped eventual space can discard its keys.
+/// A dropped eventual space can discard its keys.
 pub(crate) const DISCARD_LEVEL: u32 = 14;
 
-/// The level from which on an eventual space may execute transactions shard by shard.
+/// An eventual space may execute transactions shard by shard.
 pub const SPLIT_TRANSACTIONS_LEVEL: u32 = 14;
 
-/// The level from which on the replicas of an eventual cache report their reads, and any can evict.
+/// The replicas of an eventual cache report their reads, and any of them can evict.
 pub(crate) const CACHE_REPORTS_LEVEL: u32 = 14;
 
 /// Reports on a followed server list its primaries and say why the data is incomplete.
@@ -143,71 +141,73 @@ pub const FENCED_JOIN_LEVEL: u32 = 14;
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 
-/// The level from which on scripts that leave their node say which database has which number there.
+/// Forwarded scripts carry their gateway's database numbering.
 pub(crate) const NUMBERS_LEVEL: u32 = 12;
 
-/// The level from which on there are eventual spaces.
+/// Eventual spaces.
 pub const EVENTUAL_LEVEL: u32 = 12;
 
 /// A new cluster splits shards with more bytes than this.
 pub const SHARD_BYTES_MAX: u64 = 512 << 20;
 
-/// And those that get more requests a second than this, if nodes cannot share the load otherwise.
+/// A new cluster splits shards with more requests per second than this, if the load cannot be
+/// balanced otherwise.
 pub const SHARD_LOAD_MAX: u64 = 20_000;
 
-/// The meta group has so many voters, if there are as many nodes.
+/// The number of voters in the meta group, given enough nodes.
 pub(crate) const META_VOTERS: usize = 5;
 
-/// Everything that all nodes of a cluster must know of it.
+/// The cluster metadata that every node needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMap {
-    /// Grows by one with each change.
+    /// Incremented by each change.
     pub version: u64,
     /// Random; links to nodes of other clusters are refused.
     pub id: u64,
-    /// What people call it.
+    /// The cluster's display name.
     pub name: String,
     /// Keys the place hash.
     pub seed: u64,
     /// The shard of the meta group.
     pub meta: ShardId,
-    /// What every node can do; see [`LEVEL`]. It never sinks.
+    /// The feature level that every node supports; see [`LEVEL`]. It never decreases.
     pub level: u32,
-    /// The last id given to a node; none is given twice.
+    /// The last node id assigned. Ids are never reused.
     pub last_node: NodeId,
-    /// How many nodes were forgotten. After the loss of a majority the cluster may go on with an
-    /// older map; who knows a newer one and of fewer that were forgotten has been left behind.
+    /// The number of forgotten nodes. After losing a majority the cluster may resume from an older
+    /// map, so a map with a lower count is stale even if its version is higher.
     pub forgotten: u64,
     /// The nodes by id, gateways included.
     pub nodes: BTreeMap<NodeId, Member>,
     /// The spaces, ascending by id; the first is `default`.
     pub spaces: Vec<Space>,
-    /// The last ids given to a space and a shard; none is given twice.
+    /// The last space id assigned. Space and shard ids are never reused.
     pub last_space: SpaceId,
     /// See [`ClusterMap::next_shard`].
     pub last_shard: ShardId,
-    /// What shards hand over to each other.
+    /// The migrations in progress.
     pub moving: Vec<Migration>,
-    /// The last id given to a handover.
+    /// The last migration id assigned.
     pub last_migration: u64,
-    /// The shards that are to be founded, and by whom.
+    /// The shards that are not founded yet, each with the node that will found it.
     pub founders: BTreeMap<ShardId, NodeId>,
-    /// The eventual shards that are in use, and their copies.
+    /// The replica set of each eventual shard in use.
     pub copies: BTreeMap<ShardId, Copies>,
-    /// A shard with more bytes is split; 0: none is for its size. So it is in clusters that were
-    /// made before [`SHARD_BYTES_MAX`].
+    /// The size above which a shard is split. 0 disables this, as in clusters that predate
+    /// [`SHARD_BYTES_MAX`].
     pub shard_bytes_max: u64,
-    /// A shard with more requests a second is split; 0: none is for its load.
+    /// The requests per second above which a shard is split. 0 disables this.
     pub shard_load_max: u64,
-    /// How long a node must be out of reach before its replicas are replaced.
+    /// How long a node must be unreachable before its replicas are replaced.
     pub repair_after_ms: Millis,
-    /// What newcomers may show.
+    /// The join tokens.
     pub tokens: Vec<Token>,
-    /// What the outside keeps here for all nodes, as the key that signs their certificates.
+    /// Opaque bytes that the runtime shares between nodes, such as the CA's signing key.
     pub secrets: Vec<u8>,
     /// Rotations of the certificate authority in `secrets`.
     pub ca: CaState,
-    /// Libraries of functions and users, and the version of the map that changed them last.
+    /// The map version that last changed the definitions (function libraries, users and settings),
+    /// and their encoding.
     pub functions: (u64, Vec<u8>),
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
@@ -216,62 +216,62 @@ pub struct ClusterMap {
 /// A node of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Its name, unlike that of every other node; it stays when addresses change.
+    /// Unique in the cluster, and independent of the node's addresses.
     pub name: String,
     /// `HOST:PORT` where other nodes reach it.
     pub peer_address: String,
     /// `HOST:PORT` where clients reach it; may be empty.
     pub client_address: String,
-    /// Where it is, for residency; may be empty.
+    /// The region, for data residency; may be empty.
     pub region: String,
-    /// What fails together with it; may be empty.
+    /// The failure domain; may be empty.
     pub zone: String,
     /// Its release.
     pub version: String,
-    /// What it can do; see [`LEVEL`].
+    /// Its feature level; see [`LEVEL`].
     pub level: u32,
     /// The identity of its data directory.
     pub directory: u64,
     /// Its share of data relative to other nodes; 0 for a gateway, which holds none.
     pub weight: u32,
-    /// It is being emptied.
+    /// Whether its replicas are being moved to other nodes.
     pub draining: bool,
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
 }
 
-/// A space as all nodes know it.
+/// A space's entry in the cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Space {
     /// Its id.
     pub id: SpaceId,
-    /// What people call it.
+    /// Its unique name.
     pub name: String,
     /// Keys with this prefix belong to it, unless a longer prefix matches.
     pub prefix: Vec<u8>,
     /// Its first shard; the others follow.
     pub first: ShardId,
-    /// How many shards cut its slots into equal ranges; it never has fewer.
+    /// The initial and minimum number of shards. They start with equal slot ranges.
     pub shards: u32,
-    /// The first slot of each shard since they were split or merged; empty before.
+    /// The first slot of each shard; empty until the first split or merge.
     pub ranges: Vec<(u16, ShardId)>,
-    /// It gives its keys back to the space around it, and then it is no more.
+    /// The space was dropped. It is removed once its keys have migrated to the enclosing space.
     pub leaving: bool,
     /// It is leaving, and its keys are deleted instead of migrated.
     pub discards: bool,
-    /// It is a database that nobody may use yet: its shards do not have all their replicas.
+    /// The space backs a database that is not usable yet, because its shards lack replicas.
     pub preparing: bool,
-    /// What it promises while nodes cannot reach each other.
+    /// Its consistency model.
     pub kind: SpaceKind,
-    /// It is eventual, and executes commands all the same that need agreement.
+    /// Whether an eventual space executes commands that need consensus to be safe.
     pub allows_unsafe: bool,
-    /// It is eventual, and executes transactions over several shards shard by shard.
+    /// Whether an eventual space executes multi-shard transactions shard by shard.
     pub splits_transactions: bool,
     /// How its shards elect their leaders.
     pub elections: ElectionRule,
     /// Whether a write is on disk before its reply.
     pub durability: Durability,
-    /// How big it may become.
+    /// Its size limit and eviction policy.
     pub size: SizeLimit,
     /// How many replicas vote.
     pub replicas: u8,
@@ -281,28 +281,28 @@ pub struct Space {
     pub other: Vec<(u64, Vec<u8>)>,
 }
 
-/// What lets newcomers in until a time.
+/// A join token, which admits new nodes until it expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
-    /// Of the secret that a newcomer shows, so that the map does not give it away.
+    /// The hash of the token's secret. The map never holds the secret itself.
     pub hash: Vec<u8>,
-    /// In milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub expires: Millis,
 }
 
 impl ClusterMap {
-    /// The map from keys to shards.
+    /// Returns the mapping from keys to shards.
     pub fn places(&self) -> SpaceMap {
         let spaces = self.spaces.iter().map(Space::places).collect();
         let map = SpaceMap::new(spaces, self.seed).with_meta(self.meta);
         map.with_moving(self.moving.clone(), self.next_shard())
     }
 
-    /// The spaces as the configuration of a worker has them, by id.
+    /// Returns the spaces' settings for a worker's configuration, indexed by space id.
     pub fn space_settings(&self) -> Vec<crate::config::Space> {
         let last = self.spaces.last().map_or(0, |space| space.id);
         let settings = |id: SpaceId| {
-            // Those that are no more leave a gap.
+            // Dropped spaces leave gaps.
             let space = self.spaces.iter().find(|space| space.id == id);
             let name = space.map_or(String::new(), |space| space.name.clone());
             let durability = space.map_or(Durability::Sync, |space| space.durability);
@@ -324,13 +324,14 @@ impl ClusterMap {
         (0..=last).map(settings).collect()
     }
 
-    /// The node that goes by this name.
+    /// Returns the node with this name.
     pub fn named(&self, name: &str) -> Option<NodeId> {
         self.nodes.iter().find(|(_, member)| member.name == name).map(|(id, _)| *id)
     }
 
-    /// Makes it the map of another cluster, whose nodes were copied from those of this one: they
-    /// are to find neither the original nodes nor who was told how to join these.
+    /// Turns this into the map of a drill: a separate cluster that runs on copied data directories.
+    /// Clears addresses and tokens, so that the drill neither contacts the original nodes nor
+    /// admits nodes meant for them.
     pub fn become_eventual(&mut self, id: u64, name: &str) {
         if self.id == id {
             return;
@@ -344,8 +345,8 @@ impl ClusterMap {
         }
     }
 
-    /// The map of a new cluster that begins with what a backup of this one has, all on one node. Nobody
-    /// of this one is let in. Shards remember versions of the map, so that goes on.
+    /// Returns the map of a new one-node cluster restored from a backup of this one. No original
+    /// node is admitted. The version keeps increasing, because shards store map versions.
     pub fn restored(mut self, id: u64, node: NodeId, own: Member) -> Self {
         self.id = id;
         self.version += 1;
@@ -356,14 +357,14 @@ impl ClusterMap {
         self
     }
 
-    /// This node has all shards, and founds those that are still to be founded.
+    /// Assigns all shards to `node`, including those that are not founded yet.
     fn give_shards_to(&mut self, node: NodeId) {
         self.founders.values_mut().for_each(|founder| *founder = node);
         let founded = self.copies.values_mut().filter(|copies| !copies.all.is_empty());
         founded.for_each(|copies| copies.begin_at(node));
     }
 
-    /// Lists the copies of the first node of a cluster, which has had its eventual spaces alone.
+    /// Lists `node`, which was standalone until now, as the only replica of each eventual shard.
     #[must_use]
     pub fn with_first_replicas(mut self, node: NodeId) -> Self {
         for space in self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual) {
@@ -373,7 +374,7 @@ impl ClusterMap {
         self
     }
 
-    /// One number for the cluster, as links between its nodes check it.
+    /// Returns the cluster identifier that nodes compare when they open a link.
     pub fn link_id(&self) -> u64 {
         hash64(self.seed, &self.id.to_le_bytes())
     }

@@ -1,32 +1,33 @@
-//! Eventual shards in a cluster: each copy executes what comes to it, and copies merge what they did.
+//! Eventual shards in a cluster: each replica executes requests independently and merges the writes
+//! of the others.
 //!
 //! ```text
-//!  client     its node, with a copy                          another copy
+//!  client     its node, with a replica                       another replica
 //!    │ INCR n    │ executes, logs, syncs                        │
 //!    ├──────────▶│                                              │
 //!    │◀─ :1 ─────┼── the batch ────────────────────────────────▶│ merges, logs, syncs
 //!    │           │◀── has ──────────────────────────────────────┤
 //!    │           │◀── a batch that has seen it ─────────────────┤ its next write, or a statement
-//!    │           │ once all have said so: the change settles    │
+//!    │           │ once all have: the change is stable          │
 //! ```
 //!
-//! A copy is a replica whose log agrees with nobody (`quorate_log::LocalLog`), so requests, the journal and
-//! flushes go as in any other shard. How batches merge is in `quorate_data::eventual`, and which copies there
-//! are in `cluster/replica_sets.rs`.
+//! Each replica has a local log without consensus (`quorate_log::LocalLog`), so requests, the
+//! journal and flushes work as in any other shard. `quorate_data::eventual` has the CRDT merge
+//! rules, and `cluster/replica_sets.rs` the membership.
 //!
-//! | part | the worker's side, in `worker/eventual/` | what it is about |
+//! | state | handler, in `eventual/handler/` | topic |
 //! |---|---|---|
-//! | `streams.rs` | `streams.rs` | batches on their way between copies |
+//! | `streams.rs` | `streams.rs` | batch streams between replicas |
 //! | `progress.rs` | `streams.rs` | whether another replica has stalled |
-//! | | `hosting.rs` | a copy begins, serves, leaves, or is retired |
-//! | `nearest.rs` | `nearest.rs` | which copy gets this node's requests, so that no client goes back in time |
+//! | | `hosting.rs` | the lifecycle of the local replica |
+//! | `nearest.rs` | `nearest.rs` | choosing a replica for this node's requests, with monotonic reads |
 //! | | `sessions.rs` | which shards a connection has used |
-//! | `tokens.rs` | `tokens.rs` | the same from node to node: `QUORATE SEEN` and `AFTER` |
-//! | `delivery.rs` | `eventual/handler/migration.rs` | keys that go from shard to shard |
-//! | `scrub.rs` | `scrub.rs` | whether copies hold the same |
+//! | `tokens.rs` | `tokens.rs` | session guarantees across nodes: `QUORATE SEEN` and `AFTER` |
+//! | `delivery.rs` | `migration.rs` | migration of keys between shards |
+//! | `scrub.rs` | `scrub.rs` | detecting divergence between replicas |
 //! | `cache.rs` | `cache.rs` | which replica evicts, and the reads of the others |
-//! | | `memory.rs` | how much a copy may keep for others |
-//! | | `eventual/handler/refusals.rs` | commands that need agreement |
+//! | | `memory.rs` | the memory limit for unstable changes |
+//! | | `refusals.rs` | commands that need consensus |
 //! | | `report.rs` | lag, conflicts, WAIT |
 
 mod access;
@@ -50,56 +51,56 @@ use scrub::Scrub;
 use std::collections::{BTreeMap, VecDeque};
 use streams::Streams;
 
-/// What a node has for an eventual shard, with a copy of it or without.
+/// A node's state for an eventual shard, whether or not it hosts a replica.
 #[derive(Debug, Default)]
 pub(crate) struct EventualShard {
-    /// As the cluster map listed them last: it does not list those of a shard that is over.
+    /// The last replica set seen in the cluster map, which omits shards that are over.
     pub(crate) copies: Copies,
     pub(crate) nearest: Nearest,
     pub(crate) courier: Courier,
-    /// The copy here, once it has data.
+    /// The local replica, once it has data.
     pub(crate) own: Option<LocalReplica>,
-    /// In which epoch the meta group was last asked for a change, and when.
+    /// The epoch and time of the last change requested from the meta group.
     pub(crate) asked: Option<(u64, Millis)>,
 }
 
-/// A copy at this node, beside its log and its data.
+/// The state of the local replica, other than its log and data.
 #[derive(Debug, Default)]
 pub(crate) struct LocalReplica {
     pub(crate) id: ReplicaId,
-    /// It executes requests.
+    /// Whether it executes requests.
     pub(crate) is_open: bool,
-    /// What it has on disk, and up to which entry that is.
+    /// The version vector that is on disk, as of entry `durable_index`.
     pub(crate) durable: VersionVector,
     pub(crate) durable_index: Index,
-    /// What it will have there once its log is committed so far.
+    /// Version vectors that become durable when the log commits their index.
     unsynced: VecDeque<(Index, VersionVector)>,
     pub(crate) streams: Streams,
     pub(crate) scrub: Scrub,
     pub(crate) cache: CacheRole,
-    /// The epoch of its roster, as last looked at.
+    /// The last observed epoch of its roster.
     pub(crate) epoch: u64,
-    /// How many changes it has memory for, once it keeps many.
+    /// How many unstable changes fit in memory; set only once there are many.
     pub(crate) changes_max: Option<u64>,
-    /// When changes last settled.
+    /// When stable changes were last compacted.
     pub(crate) settled_at: Millis,
     /// When it may ask the others for statements again.
     pub(crate) asks_at: Millis,
     pub(crate) leaving: Option<Leaving>,
-    /// While it is no copy any more: when it last offered what it has.
+    /// When it last offered its writes, after it ceased to be a member.
     pub(crate) offered_at: Option<Millis>,
-    /// Former copies that are answered once the log is committed so far.
+    /// Former members whose offers are answered once the log commits this index.
     pub(crate) offers: BTreeMap<NodeId, Index>,
-    /// What the gateways of other nodes wait for.
+    /// The version vectors that gateways on other nodes wait for.
     pub(crate) awaited: BTreeMap<NodeId, VersionVector>,
-    /// What they were told last: over which link, and up to which entry.
+    /// The link and log index of the last version vector sent to each gateway.
     pub(crate) told: BTreeMap<NodeId, (u64, Index)>,
 }
 
-/// A copy on its way out.
+/// The phase of a leaving replica.
 #[derive(Debug)]
 pub(crate) enum Leaving {
-    /// It serves until then, so that gateways can turn to others without losing an answer.
+    /// It serves until this time, so that gateways can switch replicas without losing a reply.
     Open(Millis),
     /// It has logged its last write at this index.
     Closed(Index),
@@ -115,19 +116,19 @@ impl EventualShard {
 }
 
 impl LocalReplica {
-    /// One whose log is committed up to `index`, where it has applied `seen`.
+    /// Creates a replica whose log is committed up to `index`, with version vector `seen`.
     pub(crate) fn new(id: ReplicaId, index: Index, seen: &VersionVector) -> Self {
         Self { id, durable: seen.clone(), durable_index: index, ..Self::default() }
     }
 
-    /// The log has come to `last`, with which `seen` is applied.
+    /// Records that the version vector at log index `last` is `seen`.
     pub(crate) fn note_logged(&mut self, last: Index, seen: &VersionVector) {
         if last > self.unsynced.back().map_or(self.durable_index, |(index, _)| *index) {
             self.unsynced.push_back((last, seen.clone()));
         }
     }
 
-    /// The log is committed so far; true if more is on disk than before.
+    /// Records the commit index. Returns true if the durable index advanced.
     pub(crate) fn note_commit(&mut self, commit: Index) -> bool {
         let before = self.durable_index;
         while let Some(synced) = self.unsynced.pop_front_if(|(index, _)| *index <= commit) {

@@ -1,11 +1,10 @@
-//! The ways from a worker to the other nodes: which of them are up, and what is to leave in this
-//! turn.
+//! A worker's links to the other nodes: their state and their outgoing messages.
 //!
-//! All that a worker has to tell another node in one turn is one message batch, which leaves when the turn
-//! ends. What is told while there is no link is dropped: whoever needs an answer asks again when the
-//! link is back. Long messages go in pieces (`pieces.rs`).
+//! All messages to one node in a turn form one message batch, which is sent when the turn ends.
+//! Messages posted while a link is down are dropped: a sender that needs a reply retries when the
+//! link is back. Long messages are sent in pieces (`pieces.rs`).
 //!
-//! It does not know what messages say, beyond what is about links, or which shards are where.
+//! This module interprets only messages about links, and does not know where shards are.
 
 mod pieces;
 
@@ -25,48 +24,47 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use std::collections::BTreeMap;
 
-/// How often a node that may be busy says so.
+/// The minimum interval between `Busy` warnings.
 const SAID_MS: Millis = 100;
 
-/// See the module.
+/// A worker's links to all other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    /// This node; 0 if it stands alone.
+    /// This node; 0 if it is standalone.
     pub(crate) node: NodeId,
     /// All nodes, ascending.
     pub(crate) nodes: Vec<NodeId>,
-    /// This worker, for the answers to pieces.
+    /// This worker, to which pieces are acknowledged.
     worker: WorkerId,
-    /// Longer messages go in pieces.
+    /// Messages longer than this are sent in pieces.
     long_bytes: usize,
     links: BTreeMap<NodeId, Link>,
-    /// How many came up since the start.
+    /// The number of sessions since the process started.
     ever: u64,
-    /// When they were last told that this worker may be busy.
+    /// When this worker last sent a `Busy` warning.
     said_busy_at: Millis,
 }
 
-/// The way to another node.
+/// The link to one node.
 #[derive(Debug, Default)]
 struct Link {
-    /// Another number each time it comes up; 0 while it is down.
+    /// A new number each time the link comes up; 0 while it is down.
     session: u64,
-    /// What leaves at the end of the turn.
+    /// The messages to send at the end of the turn.
     message_batch: Vec<u8>,
     long: LongMessages,
     /// When it came up or went down, by the wall clock; 0 if it never did.
     since: Millis,
-    /// What the node there told of itself.
+    /// The peer's description of itself.
     about: Option<PeerAbout>,
-    /// The node there has turned this process away since the link was last up.
+    /// The peer has rejected this process since the link was last up.
     is_refused: bool,
-    /// It told that after the link was last down.
+    /// `about` was received after the link last went down.
     is_introduced: bool,
 }
 
 impl Links {
-    /// The ways to the nodes of the cluster that `config` names, all of them down; none if the node
-    /// stands alone.
+    /// Creates a link, initially down, to each node in `config`. A standalone node has none.
     pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
         let mut links = Self { worker, long_bytes: config.long_bytes, ..Self::default() };
         if let Some(cluster) = &config.cluster {
@@ -76,11 +74,11 @@ impl Links {
         links
     }
 
-    /// Has a way to each of these nodes, and to no others, unless they are linked still.
+    /// Sets the list of nodes. Links to removed nodes remain while they are up.
     pub(crate) fn link(&mut self, nodes: Vec<NodeId>) {
         self.nodes = nodes;
         if !self.nodes.contains(&self.node) {
-            // The outside sees it as well, and ends the node.
+            // This node was removed. The runtime sees that too, and stops it.
             self.nodes.push(self.node);
             self.nodes.sort_unstable();
         }
@@ -90,14 +88,14 @@ impl Links {
         }
     }
 
-    /// One that was removed is told so over the link that it still has.
+    /// Drops the links of removed nodes, except live links, over which they learn of their removal.
     pub(crate) fn forget_removed(&mut self) {
         self.links.retain(|node, link| self.nodes.contains(node) || link.session != 0);
     }
 
-    // --- links come and go -------------------------------------------------------------------
+    // --- link state --------------------------------------------------------------------------
 
-    /// A link is up; false if no node is known at its end. `now` is by the wall clock.
+    /// Marks a link as up at wall-clock time `now`. Returns false if the node is unknown.
     pub(crate) fn on_up(&mut self, node: NodeId, now: Millis) -> bool {
         let Some(link) = self.links.get_mut(&node) else { return false };
         self.ever += 1;
@@ -119,7 +117,7 @@ impl Links {
         self.links.values().any(|link| link.is_refused) && !self.has_quorum()
     }
 
-    /// A link broke, and what was to leave over it is lost; false if no node is known at its end.
+    /// Marks a link as down and drops its queued messages. Returns false if the node is unknown.
     pub(crate) fn on_down(&mut self, node: NodeId, now: Millis) -> bool {
         let Some(link) = self.links.get_mut(&node) else { return false };
         link.begin(0, now);
@@ -140,7 +138,7 @@ impl Links {
         self.session(node).is_some()
     }
 
-    /// The other nodes that this one reaches.
+    /// Returns the reachable peers.
     pub(crate) fn in_reach(&self) -> impl Iterator<Item = NodeId> {
         self.links.iter().filter(|(_, link)| link.session != 0).map(|(node, _)| *node)
     }
@@ -150,7 +148,7 @@ impl Links {
         self.in_reach().count() + 1 > self.nodes.len() / 2
     }
 
-    // --- what nodes tell of themselves -------------------------------------------------------
+    // --- peer information --------------------------------------------------------------------
 
     pub(crate) fn on_about(&mut self, node: NodeId, about: PeerAbout) {
         if let Some(link) = self.links.get_mut(&node) {
@@ -158,7 +156,7 @@ impl Links {
         }
     }
 
-    /// What a node told of itself when it was last linked.
+    /// Returns a node's latest description of itself.
     pub(crate) fn about(&self, node: NodeId) -> Option<&PeerAbout> {
         self.links.get(&node)?.about.as_ref()
     }
@@ -178,7 +176,7 @@ impl Links {
         Some(link.about.as_ref()?.level >= level)
     }
 
-    /// How the links are, in a node that started at this time.
+    /// Returns the status of each link. `started` is this node's start time.
     pub(crate) fn status(&self, started: Millis) -> Vec<PeerFacts> {
         let status = |(&node, link): (&NodeId, &Link)| PeerFacts {
             node,
@@ -189,7 +187,7 @@ impl Links {
         self.links.iter().map(status).collect()
     }
 
-    /// Room on the disks of the nodes that told it; this one's is `own`.
+    /// Returns the free disk space of the nodes that have reported it, with `own` for this node.
     pub(crate) fn disks_free(&self, own: Option<u64>) -> BTreeMap<NodeId, u64> {
         let free_at = |link: &Link| link.about.as_ref()?.disk_free_bytes;
         let others = self.links.iter().map(|(&node, link)| (node, free_at(link)));
@@ -197,18 +195,18 @@ impl Links {
         all.filter_map(|(node, bytes)| Some((node, bytes?))).collect()
     }
 
-    /// Whether every other node in reach has told that it can do what came with this level.
+    /// Whether every reachable peer has reported support for this feature level.
     pub(crate) fn all_know(&self, level: u32) -> bool {
         let mut linked = self.links.values().filter(|link| link.session != 0);
         linked.all(|link| link.about.as_ref().is_some_and(|about| about.level >= level))
     }
 
-    /// Whether every other node has told that it knows messages and entries in pieces.
+    /// Whether every peer has reported support for messages and entries in pieces.
     pub(crate) fn all_know_pieces(&self) -> bool {
         self.links.values().all(Link::knows_pieces)
     }
 
-    // --- messages leave ----------------------------------------------------------------------
+    // --- sending -----------------------------------------------------------------------------
 
     /// Returns whether `message` may pass between this node and a peer, in either direction.
     /// No scope is restricted.
@@ -229,7 +227,7 @@ impl Links {
         }
     }
 
-    /// Sends a message that may be long, behind what was sent so to the same receiver before.
+    /// Sends a possibly long message, in order with earlier calls for the same receiver.
     pub(crate) fn post_in_order(&mut self, to: NodeId, address: Address, message: PeerMessage) {
         if self.permits(to, address, &message)
             && let Some(link) = self.links.get_mut(&to).filter(|link| link.session != 0)
@@ -238,7 +236,7 @@ impl Links {
         }
     }
 
-    /// Has the message batches of this turn leave.
+    /// Emits this turn's message batches.
     pub(crate) fn flush(&mut self, turn: &mut Turn) {
         for (&to, link) in &mut self.links {
             if !link.message_batch.is_empty() {
@@ -250,8 +248,8 @@ impl Links {
 
     // --- long work ---------------------------------------------------------------------------
 
-    /// Tells the other nodes that this worker may be silent for a while, if it is about to handle
-    /// something with so many bytes. `led` are the shards that it leads.
+    /// Warns the peers that this worker may be silent for a while, if it is about to process a very
+    /// large value. `led` are the shards that it leads.
     pub(crate) fn warn_of_long_work(
         &mut self,
         now: Millis,
@@ -271,7 +269,7 @@ impl Links {
         }
     }
 
-    /// Whether this worker may be late for the length of what it was asked to do.
+    /// Whether this worker has recently warned of long work.
     pub(crate) fn has_long_work(&self, now: Millis) -> bool {
         self.said_busy_at > 0 && now < self.said_busy_at + BUSY_MS
     }

@@ -1,11 +1,11 @@
-//! Nodes, replicas and shards that come and go while the cluster runs.
+//! Adding and removing nodes, replicas and shards at run time.
 //!
 //! ```text
-//! members.rs   the cluster map, and a node that becomes part of a cluster
-//! hosting.rs   which nodes have replicas of a shard     absent.rs   a shard that this node has none of
-//! scheduler.rs   replicas and leaderships move            recovery.rs a majority is gone for good
-//! founding.rs  new shards                               map_repair.rs  the meta group has lost the map
-//! scheduler/sizing.rs    when shards are split and merged         scheduler/split_point.rs  where to cut one
+//! members.rs     the cluster map, and turning a standalone node into a cluster
+//! hosting.rs     creating and removing replicas; absent.rs stands in where there is none
+//! founding.rs    creating shards
+//! recovery.rs    recovering from the permanent loss of a majority
+//! map_repair.rs  restoring a map that the meta group has lost
 //! ```
 
 pub(crate) mod absent;

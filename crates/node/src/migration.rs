@@ -1,8 +1,8 @@
-//! A shard hands keys over to another while both serve.
+//! Online migration of keys between shards.
 //!
 //! ```text
-//! source.rs  the shard that has the keys, and how a handover goes
-//! target.rs  the shard that is to have them, and whether a shard serves what it is asked for
+//! source.rs  the protocol, and the source's side of it
+//! target.rs  the target's side, and the check that a shard owns a request's keys
 //! ```
 
 pub(crate) mod source;

@@ -1,9 +1,9 @@
 //! One session of a link between two nodes, without the socket: bytes in, message batches out.
 //!
-//! Between [`LinkEvent::Up`] and an error, message batches arrive whole, undamaged, in order and once. A
-//! stream keeps that promise by itself most of the time; what does not, a frame that was lost,
-//! doubled, moved or damaged, ends the session with an error that says so. A session that ended
-//! stays ended: the driver closes the connection, tells its workers, and begins another one.
+//! Between [`LinkEvent::Up`] and an error, message batches arrive complete, intact, in order and
+//! once. The transport usually ensures this; a lost, duplicated, reordered or corrupt frame ends
+//! the session with an error. Errors are final: the driver closes the connection, notifies its
+//! workers and starts a new session.
 //!
 //! # Frames
 //!
@@ -11,23 +11,23 @@
 //! frame    magic u32 │ length u32 │ sequence u64 │ body check u64 │ head check u64 │ body
 //! hello    the first body of each side: version u32 │ cluster u64 │ node u64 │ nonce u64
 //!          │ incarnation: id u64 │ replaced at u64
-//! message batch   the body of every later frame; an empty one only shows that its sender is there
+//! batch    the body of every later frame; an empty one is a keepalive
 //! ```
 //!
-//! All numbers are little endian. Each side counts its frames from 0, the hello, without gaps.
-//! The head has a check of its own, so that a damaged length is found before it is believed. Both
-//! checks of a later frame are keyed by the two nonces and ids in the order sender, receiver:
-//! a frame of another session, or of the other direction, does not pass. Checks find accidents
-//! and mix-ups; they are no protection against someone who can read what the nodes say.
+//! All numbers are little endian. Each side numbers its frames consecutively from 0, the hello. The
+//! header has its own checksum, so that a corrupt length is detected before it is used. After the
+//! hello, both checksums are keyed by the nonces and ids of sender and receiver, in that order, so
+//! a frame from another session or direction fails. Checksums detect accidents; they do not protect
+//! against an attacker who can read the traffic.
 //!
 //! # A session
 //!
-//! Both sides send their hello at once, and an empty frame when they have the other's. Only when
-//! that frame passes its checks is the link up: whoever sent it knows this session's nonce, so
-//! a hello that was left over from an earlier session cannot open one.
+//! Both sides send their hello immediately, and an empty frame once they have the peer's. The link
+//! is up only when that frame verifies. This proves that the sender knows this session's nonce, so
+//! a stale hello cannot open a session.
 //!
-//! Time is monotonic milliseconds, handed in. An idle side sends an empty frame each
-//! [`KEEPALIVE_MS`]; [`SILENCE_MS`] without a byte end the session.
+//! The caller passes in the time, in monotonic milliseconds. An idle side sends an empty frame
+//! every [`KEEPALIVE_MS`]; receiving nothing for [`SILENCE_MS`] ends the session.
 
 #[cfg(test)]
 mod tests;
@@ -38,11 +38,11 @@ use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 
-/// What this release speaks; both sides must speak the same.
+/// The link protocol version, which must match on both sides.
 pub const LINK_VERSION: u32 = 1;
-/// An idle side shows that it is there this often.
+/// The keepalive interval of an idle link.
 pub const KEEPALIVE_MS: Millis = 50;
-/// A session ends when nothing came for this long.
+/// A session ends after receiving nothing for this long.
 pub const SILENCE_MS: Millis = 300;
 /// A session ends when it is not up after this long.
 pub const HANDSHAKE_MS: Millis = 1_000;
@@ -50,17 +50,17 @@ pub const HANDSHAKE_MS: Millis = 1_000;
 const MAGIC: u32 = u32::from_le_bytes(*b"QLNK");
 const HEAD_BYTES: usize = 32;
 const HELLO_BYTES: usize = 44;
-/// A later version may say more in its hello than this one reads.
+/// Leaves space for the longer hellos of later versions.
 const HELLO_BYTES_MAX: usize = 4096;
-/// What the checks of a hello are keyed by.
+/// The checksum key of hello frames.
 const HELLO_KEY: u64 = 0;
 
-/// Who one side is.
+/// The identity that one side presents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The cluster it belongs to.
     pub cluster: u64,
-    /// Its id in there.
+    /// Its node id.
     pub node: NodeId,
     /// [`LINK_VERSION`].
     pub version: u32,
@@ -68,79 +68,78 @@ pub struct Hello {
     pub nonce: u64,
 }
 
-/// A node's memory: all that one data directory has recorded since it was created. A node that
-/// comes with another one under the same id has forgotten what it acknowledged and whom it voted
-/// for, and must say so ([`quorate_log`] calls its replicas *lost*).
+/// Identifies a data directory, and so a node's durable state. A node that returns with a new
+/// incarnation has forgotten its acknowledgements and votes, and must declare that ([`quorate_log`]
+/// calls its replicas *lost*).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Incarnation {
     /// Random; 0 for a node that has none.
     pub id: u64,
-    /// When it took the place of a lost one and began as lost, in milliseconds since 1970; 0 for
-    /// the node's first.
+    /// When it replaced a lost incarnation, in Unix milliseconds; 0 for the node's first.
     pub replaced_at: Millis,
 }
 
 impl Incarnation {
-    /// Whether a node that was `known` may come as this one: unchanged, or as one that says it
-    /// forgot everything and is the newest that did.
+    /// Whether this incarnation is acceptable after `known`: it is the same, or a newer declared
+    /// replacement.
     pub fn may_follow(self, known: Self) -> bool {
         self == known || self.replaced_at > known.replaced_at
     }
 }
 
-/// What came over a link.
+/// An event decoded from a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// The link is up, with this node at the other end. Once in a session, before any message batch.
     Up(NodeId),
-    /// What the other end sealed.
+    /// A message batch from the peer.
     MessageBatch(Vec<u8>),
 }
 
-/// Why a session ended. All but [`LinkError::Silent`] are the other end's doing, or the network's.
+/// Why a session ended. All errors but [`LinkError::Silent`] are caused by the peer or the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkError {
-    /// What came is no frame.
+    /// The received bytes are not a frame.
     Malformed,
-    /// A frame was damaged on its way, or belongs to another session.
+    /// A frame is corrupt, or belongs to another session.
     Checksum {
-        /// Its number, as it should be.
+        /// Its expected sequence number.
         sequence: u64,
     },
-    /// Frames were lost, doubled or came in another order.
+    /// Frames were lost, duplicated or reordered.
     Sequence {
-        /// The number that should have come.
+        /// The expected sequence number.
         expected: u64,
-        /// The number that came.
+        /// The received sequence number.
         found: u64,
     },
     /// The other end belongs to another cluster.
     Cluster {
-        /// The one of this node.
+        /// This node's cluster.
         ours: u64,
-        /// The one it named.
+        /// The peer's cluster.
         theirs: u64,
     },
     /// The other end speaks another version of this protocol.
     Version {
-        /// What this node speaks.
+        /// This node's version.
         ours: u32,
-        /// What it speaks.
+        /// The peer's version.
         theirs: u32,
     },
     /// The other end is not the node that was expected.
     Node {
-        /// Who should be there, if one was meant; any other node otherwise.
+        /// The expected node, or `None` if any other node is acceptable.
         expected: Option<NodeId>,
-        /// Who is there.
+        /// The peer's id.
         found: NodeId,
     },
-    /// Nothing came for too long.
+    /// Nothing was received for too long.
     Silent {
         /// How long, in milliseconds.
         silent_ms: Millis,
     },
-    /// A frame claims to be larger than any can be.
+    /// A frame's declared length exceeds the limit.
     TooLong {
         /// The claimed bytes of its body.
         bytes: u64,
@@ -208,28 +207,28 @@ pub struct Link {
     /// When an empty frame is due; `None` until there is a key to seal it with.
     keepalive_at: Option<Millis>,
 
-    // Receiving: the frame under way.
+    // Receiving.
     received: u64,
     head: Option<Head>,
     buffer: Vec<u8>,
     heard_at: Millis,
-    /// The other end said that it may be busy until then.
+    /// The peer has warned that it may be busy until this time.
     patient_until: Millis,
     up_until: Millis,
 }
 
-/// What a hello told.
+/// The state derived from the peer's hello.
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     node: NodeId,
     incarnation: Incarnation,
-    /// Of what it sends.
+    /// The checksum key of incoming frames.
     in_key: u64,
-    /// Of what is sent to it.
+    /// The checksum key of outgoing frames.
     out_key: u64,
 }
 
-/// The head of a frame, checked.
+/// A verified frame header.
 #[derive(Clone, Copy, Debug)]
 struct Head {
     body_bytes: usize,
@@ -237,8 +236,7 @@ struct Head {
 }
 
 impl Link {
-    /// A session that begins. `expected` is who must be at the other end; `None` takes any other
-    /// node of the cluster.
+    /// Creates a session with the `expected` peer. `None` accepts any other node of the cluster.
     pub fn new(me: Hello, expected: Option<NodeId>, now: Millis) -> Self {
         Self {
             me,
@@ -258,13 +256,13 @@ impl Link {
         }
     }
 
-    /// The same link, of a node that has this memory.
+    /// Sets the incarnation that this side presents.
     #[must_use]
     pub fn with_incarnation(self, incarnation: Incarnation) -> Self {
         Self { incarnation, ..self }
     }
 
-    /// The first bytes to send. Both sides begin with this, once.
+    /// Returns the hello frame. Each side calls this once, before sending anything else.
     pub fn start(&mut self, _now: Millis) -> Vec<u8> {
         assert_eq!(self.sent, 0, "a session starts once");
         let mut body = Vec::with_capacity(HELLO_BYTES);
@@ -279,9 +277,9 @@ impl Link {
         out
     }
 
-    /// Takes bytes in the order in which they came, cut anywhere, and appends what they say to
-    /// `out`. Afterwards [`Link::tick`] may be due at once. What was appended before an error
-    /// counts.
+    /// Consumes the next bytes of the stream, split anywhere, and appends the decoded events to
+    /// `out`. Events appended before an error are valid. [`Link::tick`] may be due immediately
+    /// afterwards.
     pub fn received(
         &mut self,
         now: Millis,
@@ -296,15 +294,15 @@ impl Link {
         result.map_err(|error| self.fail(error))
     }
 
-    /// A frame with `message_batch`, which holds at most [`MESSAGE_BATCH_BYTES_MAX`] bytes and at least one, to
-    /// be sent behind everything before. Only while the link is up.
+    /// Returns the next frame to send. The link must be up, and `message_batch` must hold 1 to
+    /// [`MESSAGE_BATCH_BYTES_MAX`] bytes.
     pub fn seal(&mut self, now: Millis, message_batch: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEAD_BYTES + message_batch.len());
         self.seal_into(now, message_batch, &mut out);
         out
     }
 
-    /// The same, appended to `out`.
+    /// Like [`Link::seal`], but appends the frame to `out`.
     pub fn seal_into(&mut self, now: Millis, message_batch: &[u8], out: &mut Vec<u8>) {
         assert!(self.is_up(), "message batches are sent over links that are up");
         assert!(!message_batch.is_empty(), "an empty message batch says nothing");
@@ -318,8 +316,7 @@ impl Link {
         self.keepalive_at = Some(now + KEEPALIVE_MS);
     }
 
-    /// Moves time to `now`: appends an empty frame to `out` when one is due, and fails when
-    /// nothing came for too long.
+    /// Advances time: appends a keepalive to `out` if one is due, and fails on a timeout.
     pub fn tick(&mut self, now: Millis, out: &mut Vec<u8>) -> Result<(), LinkError> {
         self.failed.map_or(Ok(()), Err)?;
         let silent_ms = now.saturating_sub(self.heard_at);
@@ -337,17 +334,17 @@ impl Link {
         Ok(())
     }
 
-    /// Tells that this end itself does not take what comes at the moment: silence says nothing.
+    /// Resets the silence timeout while this side is not reading.
     pub fn hold(&mut self, now: Millis) {
         self.heard_at = now;
     }
 
-    /// The other end has announced that it may say nothing until then.
+    /// Tolerates silence until `until`, after the peer has warned that it may be busy.
     pub fn wait_until(&mut self, until: Millis) {
         self.patient_until = until;
     }
 
-    /// When [`Link::tick`] is wanted next. A received hello makes that now.
+    /// Returns when [`Link::tick`] is next due, which is immediately after receiving a hello.
     pub fn next_deadline(&self) -> Millis {
         let mut at = (self.heard_at + SILENCE_MS).max(self.patient_until);
         if !self.up {
@@ -356,13 +353,13 @@ impl Link {
         self.keepalive_at.map_or(at, |keepalive| keepalive.min(at))
     }
 
-    /// Who said hello at the other end.
+    /// Returns the peer's id, once its hello has arrived.
     pub fn peer(&self) -> Option<NodeId> {
         self.peer.map(|peer| peer.node)
     }
 
-    /// Which memory it has. A driver that knows another one must not answer: the link is up at
-    /// the other end as soon as that got a frame behind the hello.
+    /// Returns the peer's incarnation. To reject it, the driver must send nothing further: the peer
+    /// considers the link up on the first frame after the hello.
     pub fn peer_incarnation(&self) -> Option<Incarnation> {
         self.peer.map(|peer| peer.incarnation)
     }
@@ -381,7 +378,7 @@ impl Link {
         out: &mut Vec<LinkEvent>,
     ) -> Result<(), LinkError> {
         loop {
-            // The buffer grows with what came, never by what a head claims.
+            // The buffer grows with the received bytes, never by a header's declared length.
             let wanted = self.head.map_or(HEAD_BYTES, |head| head.body_bytes);
             let (some, rest) = bytes.split_at(bytes.len().min(wanted - self.buffer.len()));
             self.buffer.extend_from_slice(some);
@@ -440,7 +437,7 @@ impl Link {
     }
 
     fn on_hello(&mut self, now: Millis, body: &[u8]) -> Result<(), LinkError> {
-        // The version comes first, whatever a later one puts behind it.
+        // Every version of the hello starts with the version number.
         if body.len() < 4 {
             return Err(LinkError::Malformed);
         }
@@ -496,7 +493,7 @@ impl Link {
     }
 }
 
-/// What the checks of everything but hellos are keyed by, from one end to the other.
+/// Derives the checksum key for one direction of a session.
 fn key(from: &Hello, to: &Hello) -> u64 {
     let mut bytes = [0; 32];
     for (at, number) in [from.nonce, to.nonce, from.node, to.node].into_iter().enumerate() {

@@ -1,37 +1,37 @@
-//! Which process is a node: one at a time.
+//! Ensures that only one process at a time acts as a given node.
 //!
-//! A data directory can be copied, and each copy be started. If the copies reached the same nodes,
-//! one would take another's place in the eyes of some of these, and what one had promised the other
-//! would not know. So each process draws a random number, its *start*; its directory remembers all
-//! earlier ones; and each node remembers as which process it last met each other one.
+//! A data directory can be copied and started twice. If both processes reached the same peers, one
+//! could replace the other without knowing what it had acknowledged. So each process draws a random
+//! id, its *start*. A directory records all its earlier starts, and each node records the start
+//! with which it last met each peer.
 //!
-//! Both ends of a link introduce themselves before anything else, and say what they think of each
-//! other. The link counts if both agree:
+//! On a new link both ends first introduce themselves and exchange verdicts. The link is used only
+//! if both accept:
 //!
 //! ```text
-//! last met here as     comes as                            
+//! last met as          connects as                         verdict
 //! ────────────────────────────────────────────────────────────────────────────────────────────────
-//! nobody, or with      anybody                             welcome
+//! never, or with       anything                            accepted
 //! another directory
-//! S                    S                                   welcome: it connects anew
-//! S                    a later start of that directory     welcome, once S answers nobody here
-//! S                    anything else                       turned away: a copy of the directory as
+//! S                    S                                   accepted: a reconnect
+//! S                    a later start of that directory     accepted, once no peer is linked with S
+//! S                    anything else                       rejected: a copy of the directory as
 //!                                                          it was before S, or a lost one restored
 //!
-//! message batch        one message for worker 0, which a worker drops, as those of older releases do:
-//! introduction  30 │ start u64 │ count │ [start u64: as whom it last met the other end]
+//! batch         one message for worker 0; workers of every release ignore it
+//! introduction  30 │ start u64 │ count │ [start u64: the peer's start when they last met]
 //! answer        31 │ does that start belong to this directory u8 │ node: another process of the
 //!               other end still answers there, or 0
-//! company       32 │ count │ ( node │ directory u64 │ start u64 ) …: with whom it is linked
+//! company       32 │ count │ ( node │ directory u64 │ start u64 ) …: the sender's linked peers
 //! ```
 //!
-//! Whether a start is an earlier one only its own directory can tell, so each end learns whether it
-//! is the wrong one, and can say so in its log. A node of a release before this one does not
-//! introduce itself, and is met as before.
+//! Only a directory knows its own earlier starts, so each end learns whether it is the one at
+//! fault, and can log that. Older releases do not introduce themselves, and are accepted without
+//! this check.
 //!
-//! *Company* keeps a copy of a running node out while only this end is cut off from the original.
-//! Where nodes that are cut off from each other each meet another copy first, nothing here can
-//! tell.
+//! *Company* keeps out a clone of a running node while only this end is partitioned from the
+//! original. If the two sides of a partition each meet a different clone first, this module cannot
+//! detect it.
 
 #[cfg(test)]
 mod tests;
@@ -41,9 +41,8 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
 use std::collections::BTreeMap;
 
-/// Starts that a directory remembers. A node that was away for more restarts of another turns it
-/// away.
-/// At the bound: nodes that were away for longer turn it away.
+/// Process starts that a data directory records.
+/// At the bound: a node that has missed more restarts than this rejects the directory.
 pub const STARTS_MAX: usize = 10_000;
 
 const INTRODUCTION: u8 = 30;
@@ -59,35 +58,35 @@ pub struct Process {
     pub start: u64,
 }
 
-/// What a process knows of itself and the others.
+/// A process's record of its own starts and those of its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Starts {
     own: Vec<u64>,
     met: BTreeMap<NodeId, Process>,
     linked: BTreeMap<NodeId, Process>,
-    /// With whom the nodes are linked that this one is linked with.
+    /// For each linked peer, the processes that it is linked with.
     company: BTreeMap<NodeId, BTreeMap<NodeId, Process>>,
 }
 
-/// Why two processes do not talk.
+/// The reason for rejecting a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TurnedAway {
-    /// That node last met another process of this one, which is no earlier one.
+    /// The peer last met a process of this node that is not in this directory's history.
     Us(NodeId),
-    /// The same, the other way round.
+    /// This node last met a process of the peer that is not in the peer's history.
     Them(NodeId),
-    /// Both.
+    /// Both `Us` and `Them` apply: the two belong to different clones of a cluster.
     Apart(NodeId),
-    /// Another process of this node still answers `at` a node.
+    /// Another process of this node is still linked with the cluster.
     UsTwice {
-        /// Who says so.
+        /// The node that is linked with it.
         at: NodeId,
     },
-    /// Another process of that `node` still answers `at` one.
+    /// Another process of the peer is still linked with the cluster.
     ThemTwice {
-        /// Who came.
+        /// The peer.
         node: NodeId,
-        /// Who hears the other one; may be this node.
+        /// The node that is linked with the other process; may be this node.
         at: NodeId,
     },
 }
@@ -141,43 +140,44 @@ impl std::fmt::Display for TurnedAway {
 impl std::error::Error for TurnedAway {}
 
 impl Starts {
-    /// Those of a process that begins now, after `earlier` ones of its directory, oldest first, and
-    /// has `met` others. What [`Starts::own`] gives has to be durable before it is introduced.
+    /// Creates the record for a new process from its directory's `earlier` starts, oldest first,
+    /// and the peers that it has `met`. [`Starts::own`] must be durable before the first
+    /// introduction.
     pub fn begin(start: u64, mut earlier: Vec<u64>, met: BTreeMap<NodeId, Process>) -> Self {
         earlier.push(start);
         earlier.drain(..earlier.len().saturating_sub(STARTS_MAX));
         Self { own: earlier, met, ..Self::default() }
     }
 
-    /// All starts of this directory that it remembers, this one last.
+    /// Returns this directory's recorded starts, the current one last.
     pub fn own(&self) -> &[u64] {
         &self.own
     }
 
-    /// As which process each other node was last met.
+    /// Returns the last process met of each peer.
     pub fn met(&self) -> &BTreeMap<NodeId, Process> {
         &self.met
     }
 
-    /// A node is about to be linked as this process, which has to be durable before. Whether it was
-    /// another one until now.
+    /// Records a peer's process, and returns whether it has changed. The record must be durable
+    /// before the link is used.
     pub fn meet(&mut self, node: NodeId, process: Process) -> bool {
         self.met.insert(node, process) != Some(process)
     }
 
-    /// A node is linked from now on; `None` for one that does not introduce itself.
+    /// Records a new link. `process` is `None` for a peer that does not introduce itself.
     pub fn on_up(&mut self, node: NodeId, process: Option<Process>) {
         self.on_down(node);
         self.linked.extend(process.map(|process| (node, process)));
     }
 
-    /// A node is not linked any more.
+    /// Records that a link is down.
     pub fn on_down(&mut self, node: NodeId) {
         self.linked.remove(&node);
         self.company.remove(&node);
     }
 
-    /// The nodes that want to know whom else this one is linked with, whenever that has changed.
+    /// Returns the company message for each linked peer, to be sent whenever the links change.
     pub fn company(&self) -> impl Iterator<Item = (NodeId, Vec<u8>)> {
         self.linked.keys().map(|to| {
             let others = self.linked.iter().filter(move |(node, _)| *node != to);
@@ -192,7 +192,7 @@ impl Starts {
         })
     }
 
-    /// Takes a message batch that tells of the company of a node; false if it is something else.
+    /// Consumes a peer's company message. Returns false for any other message batch.
     pub fn take_company(&mut self, from: NodeId, message_batch: &[u8]) -> bool {
         let Some((COMPANY, mut reader)) = read(message_batch) else { return false };
         let company = (|| {
@@ -207,8 +207,8 @@ impl Starts {
         true
     }
 
-    /// Where a process of `node` answers that is not this one of the same directory, 0 standing for
-    /// this node.
+    /// Returns a node that is linked with another process of `node` from the same directory as
+    /// `than`; 0 stands for this node.
     fn answers(&self, node: NodeId, than: Process) -> Option<NodeId> {
         let is_other = |process: Option<&Process>| {
             process.is_some_and(|p| p.directory == than.directory && p.start != than.start)
@@ -221,30 +221,31 @@ impl Starts {
     }
 }
 
-/// How two ends of a link get to know each other, from when its frames pass until it counts.
+/// The identity handshake, which runs after a link's session is up and before the link is used.
 #[derive(Debug)]
 pub struct Greeting {
     me: NodeId,
     node: NodeId,
     directory: u64,
     theirs: Option<Process>,
-    /// What is wrong with the other end, as far as this one can tell.
+    /// This end's reason for rejecting the link, if any.
     found: Option<TurnedAway>,
 }
 
-/// How far a greeting is.
+/// The result of one step of a [`Greeting`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Greeted {
-    /// This is to be sent, and something else will come.
+    /// Send this message batch, and wait for the peer's next one.
     Answer(Vec<u8>),
-    /// The link counts.
+    /// The link is accepted.
     Welcome(Process),
-    /// The same, with a node of an older release, whose first message batch this is.
+    /// The link is accepted with an older release, and the received batch is its first regular one.
     Older,
 }
 
 impl Greeting {
-    /// Begins with `node`, which has this `directory`; the message batch to be sent.
+    /// Starts the handshake with `node`, which presented `directory`. Also returns the batch to
+    /// send.
     pub fn begin(starts: &Starts, me: NodeId, node: NodeId, directory: u64) -> (Self, Vec<u8>) {
         let start = starts.own.last().expect("a process that runs has a start");
         let met = starts.met.get(&node).filter(|process| process.directory == directory);
@@ -255,12 +256,12 @@ impl Greeting {
         (Self { me, node, directory, theirs: None, found: None }, message_batch(&body))
     }
 
-    /// Takes a message batch; fails when the two are not to talk, which both ends know then.
+    /// Handles the peer's next message batch. If the link is rejected, both ends fail.
     pub fn take(&mut self, starts: &Starts, message_batch: &[u8]) -> Result<Greeted, TurnedAway> {
         match (read(message_batch), self.theirs) {
             (Some((INTRODUCTION, reader)), None) => Ok(Greeted::Answer(self.judge(starts, reader))),
             (Some((ANSWER, reader)), Some(theirs)) => self.agree(theirs, reader),
-            // One that introduced itself here and still answers has not gone back.
+            // A node whose newer process is still linked cannot have been rolled back.
             _ => match starts.linked.get(&self.node) {
                 Some(_) => Err(TurnedAway::ThemTwice { node: self.node, at: self.me }),
                 None => Ok(Greeted::Older),
@@ -306,7 +307,7 @@ fn message_batch(body: &[u8]) -> Vec<u8> {
     message_batch
 }
 
-/// Which message of this module a message batch is, and what follows its number.
+/// Returns the kind and body of a message batch, if it belongs to this module.
 fn read(message_batch: &[u8]) -> Option<(u8, Reader<'_>)> {
     let mut reader = Reader::new(message_batch);
     let (Address::Worker(0), body) = next(&mut reader)? else { return None };

@@ -1,16 +1,16 @@
-//! What the parts of a node tell each other, and what nodes do. It knows no part: of the crate it
-//! imports only what is a value as well, such as the cluster map.
+//! The events and messages exchanged within and between nodes. This module depends on no subsystem;
+//! from this crate it imports only value types, such as the cluster map.
 //!
 //! ```text
-//! event.rs    what enters a worker and what leaves it
-//! message.rs  between the workers of one node
-//! peer.rs     between nodes, as bytes
-//! request.rs  what is asked for, for whom, and who gets the answer
-//! plan.rs     a command or transaction divided among shards
-//! parts.rs    what shards reply to parts of a command
-//! replies.rs  replies in place of a command's own
-//! shard_event.rs  what replication does with shards, for the node's log
-//! ids.rs      connections, workers, jobs
+//! event.rs        a worker's inputs and outputs
+//! message.rs      messages between the workers of one node
+//! peer.rs         the wire format between nodes
+//! request.rs      the arguments, origin and reply address of a request
+//! plan.rs         a command or transaction split among shards
+//! parts.rs        parsing the shards' partial replies
+//! replies.rs      replies that replace a command's own
+//! shard_event.rs  replication events for the node's log
+//! ids.rs          ids of connections, workers and jobs
 //! ```
 
 pub(crate) mod event;

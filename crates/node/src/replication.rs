@@ -1,11 +1,10 @@
-//! Shards that several nodes have.
+//! Replication of shards across nodes.
 //!
 //! ```text
-//! held.rs       answers until they may leave, and read barriers
-//! replica.rs    the log's outputs, gaining and losing leadership, time
-//! snapshot.rs   the state for a replica that is too far behind
-//! scheduler/slow_node.rs  a node that is slow hands over what it leads
-//! scheduler/leader_balance.rs    each node leads its share of the shards, where nodes are fixed
+//! held.rs       replies held until commit, and read barriers
+//! proposer.rs   appending a turn's changes to the log
+//! replica.rs    the state of a replica
+//! snapshot.rs   snapshots for replicas that are too far behind
 //! ```
 
 pub(crate) mod held;

@@ -1,21 +1,20 @@
-//! Replicas and leaderships move: the leader of the meta group plans, the shards' leaders carry
-//! out.
+//! Moves replicas and leaders. The meta group's leader plans, and each shard's leader executes.
 //!
 //! ```text
 //!  shard's leader                          meta group's leader
-//!   │ report: members, how far, size, load     │
+//!   │ report: members, progress, size, load    │
 //!   ├─────────────────────────────────────────▶│ keeps the newest of each shard
 //!   │                                          │ plan (crates/placement), on news or
 //!   │                                          │ once a second
 //!   │◀──────── order: the epoch, one step ─────┤
-//!   │ its log agrees on other members, or      │
-//!   │ hands leadership over                    │
+//!   │ commits a membership change, or          │
+//!   │ transfers leadership                     │
 //!   ├── report ───────────────────────────────▶│ …
 //! ```
 //!
-//! The epoch is the index of the entry that made the shard's members what they are. An order for
-//! another one is dropped, so that no step is done twice or out of turn. Nothing of this is
-//! durable: who takes over the meta group gets reports, and plans anew.
+//! The epoch is the log index of the shard's current membership. An order for another epoch is
+//! dropped, so no step runs twice or out of order. None of this state is durable: a new leader of
+//! the meta group collects reports and plans again.
 
 mod eventual;
 mod input;
@@ -56,22 +55,21 @@ use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How often moves are planned at least.
+/// The maximum interval between plans.
 const PLAN_MS: Millis = 1_000;
 
-/// When shards have other members, or more of them have caught up, the next steps are planned
-/// within this time, and a millisecond more for each [`SHARDS_A_MS`]: more shards take longer to
-/// plan.
+/// The delay before planning after a shard's members change or catch up. It grows by a millisecond
+/// per [`SHARDS_A_MS`] shards, because more shards take longer to plan.
 const SOON_MS: Millis = 25;
 const SHARDS_A_MS: u64 = 10;
 
-/// How long after an order its leader looks every [`SOON_MS`] for what there is to report of it.
+/// For this long after an order, a leader checks every [`SOON_MS`] for progress to report.
 const ORDERED_MS: Millis = 1_000;
 
-/// A leader that came to the meta group waits so long for reports before it plans.
+/// How long a new leader of the meta group collects reports before it plans.
 const GATHER_MS: Millis = 3_000;
 
-/// A step that shows no effect for so long is given up.
+/// A step that has no effect for this long is abandoned.
 const STEP_MS: Millis = 5_000;
 
 /// A leader reports at least this often.
@@ -83,41 +81,39 @@ const NEAR: Index = 256;
 /// A size or load is reported again when it changed by more than an eighth.
 const CHANGE_SHARE: u64 = 8;
 
-/// What the leader of the meta group knows; empty at other nodes.
+/// The planner's state on the meta group's leader; empty on other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Moving {
     reports: BTreeMap<ShardId, Report>,
-    /// Steps under way, and since when.
+    /// Steps in progress, with their start times.
     steps: BTreeMap<ShardId, (Order, Millis)>,
-    /// The voter whose seat a learner is to take.
+    /// The voter that each learner will replace.
     seats: BTreeMap<(ShardId, NodeId), NodeId>,
-    /// Nodes that are out of reach, since when.
+    /// Unreachable nodes, and since when.
     pub(crate) gone: BTreeMap<NodeId, Millis>,
-    /// Nodes that gave away what they led without being asked, or did not take what they were to
-    /// lead.
+    /// Nodes that gave up a leadership unasked, or failed to accept one.
     resigned: BTreeMap<NodeId, Wary>,
-    /// Since when this node leads the meta group, and when it plans next.
+    /// When this node became the meta group's leader. `next` is the time of its next plan.
     since: Option<Millis>,
     next: Millis,
-    /// When it plans because there is news.
+    /// The time of an early plan, after a relevant report.
     soon: Option<Millis>,
     calm: Calm,
     /// Why the last plan failed.
     failure: Option<String>,
-    /// Replicas that the last plan wanted elsewhere, and for which there is no other place; and by
-    /// which version of the cluster map it was made.
+    /// Replicas that the last plan had nowhere to move to. `planned_by` is that plan's map version.
     stuck: Vec<Stuck>,
     planned_by: Option<u64>,
 }
 
 impl Moving {
-    /// How many replicas a node is known to have.
+    /// Counts the reported replicas on `node`.
     pub(crate) fn replicas_on(&self, node: NodeId) -> usize {
         let members = self.reports.values().map(|report| &report.members);
         members.filter(|members| all(members).any(|member| member == node)).count()
     }
 
-    /// How many shards nobody has reported to this leader of the meta group yet.
+    /// Counts the shards that have not reported to this leader of the meta group.
     pub(crate) fn unknown_shards(&self, map: &ClusterMap) -> usize {
         let shards = map.shards_in_use().into_iter().filter(|shard| *shard != map.meta);
         shards.filter(|shard| !self.reports.contains_key(shard)).count()
@@ -150,8 +146,7 @@ impl Moving {
             && map.shards_in_use().into_iter().all(is_known)
     }
 
-    /// What nodes said that are no more does not count, and what was said of shards that are no
-    /// more.
+    /// Drops the reports of removed nodes and ended shards.
     pub(crate) fn forget_all_but(&mut self, map: &KnownMap) {
         self.reports.retain(|shard, report| {
             map.nodes.contains_key(&report.leader) && map.is_in_use(*shard)
@@ -159,14 +154,14 @@ impl Moving {
         self.calm.forget_all_but(|shard| map.is_in_use(shard));
     }
 
-    /// Whether there was news that is to be planned for now, which is told once.
+    /// Returns true, once, when an early plan is due.
     pub(crate) fn has_news(&mut self, now: Millis) -> bool {
         let is_due = self.soon.take_if(|at| *at <= now).is_some();
         self.next = if is_due { 0 } else { self.next };
         is_due
     }
 
-    /// Forgets steps that are done, or show no effect for long.
+    /// Drops steps that are done or have timed out.
     fn give_up_steps(&mut self, map: &KnownMap, now: Millis) {
         let Self { steps, resigned, seats, reports, .. } = self;
         steps.retain(|_, (order, since)| {
@@ -184,7 +179,7 @@ impl Moving {
         });
     }
 
-    /// Without a leader, whoever reports has resigned from nothing.
+    /// Records a report. For a leaderless shard, a change of reporter is not a resignation.
     fn on_report(&mut self, mut report: Report, has_leader: bool, now: Millis) {
         let shard = report.shard;
         let step = self.steps.get(&shard).map(|(order, _)| order);
@@ -197,7 +192,7 @@ impl Moving {
             if has_leader && from != report.leader && !was_asked && !self.gone.contains_key(&from) {
                 self.resigned.entry(from).or_default().begin(now);
             }
-            // What a new leader cannot tell is as before.
+            // Keep the old values for what a new leader has not measured yet.
             report.cut = report.cut.or(known.cut.filter(|_| report.load == 0));
             for (new, old) in [(&mut report.bytes, known.bytes), (&mut report.load, known.load)] {
                 *new = if *new == 0 { old } else { *new };
@@ -220,7 +215,7 @@ fn all(members: &Members) -> impl Iterator<Item = NodeId> + '_ {
     voters.iter().chain(learners).chain(outgoing).copied()
 }
 
-/// Whether a step has shown its effect.
+/// Whether `report` shows that the step has taken effect.
 fn is_done(order: &Order, report: &Report) -> bool {
     match order.action {
         Action::Transfer { from, .. } => report.leader != from,
@@ -229,8 +224,8 @@ fn is_done(order: &Order, report: &Report) -> bool {
     }
 }
 
-/// Whether a step is still waited for. One that changes the cluster map is done when the map shows
-/// it: from then on the shard hands keys over, as the map says as well.
+/// Whether a step is still pending. A split or merge is done once the map shows it; from then on
+/// the map tracks its migration.
 fn is_under_way(order: &Order, since: Millis, now: Millis, map: &KnownMap) -> bool {
     let is_done = match order.action {
         Action::Split { at } => map.slots(order.shard).is_none_or(|(_, last)| last < at),
@@ -243,12 +238,12 @@ fn is_under_way(order: &Order, since: Millis, now: Millis, map: &KnownMap) -> bo
 impl Worker {
     // --- at a shard's leader -----------------------------------------------------------------
 
-    /// Does a step, if nothing has changed since it was planned.
+    /// Executes an order, unless the shard has changed since it was planned.
     pub(crate) fn on_order(&mut self, order: Order) {
         self.carry_out_order(order, self.turn.now.mono + ORDERED_MS);
     }
 
-    /// The same; until that time what follows is looked at often.
+    /// Executes an order, and checks its progress frequently until `until`.
     fn carry_out_order(&mut self, order: Order, until: Millis) {
         let Order { shard, epoch, action } = order;
         self.proposer().propose_one(shard);
@@ -277,13 +272,14 @@ impl Worker {
                 slot.log.transfer(to);
                 return self.drain(shard);
             }
-            // The meta group's leader changes the cluster map for them.
+            // The meta group's leader executes these by changing the map.
             Action::Split { .. } | Action::Merge { .. } => return,
         }
         if voters.is_empty() {
             return;
         }
-        // Refused while a leadership begins, or an earlier change has not ended: it is tried again.
+        // The log rejects this early in a leadership or during another change. The order is then
+        // retried.
         let is_refused = !matches!(slot.log.reconfigure(&members), Ok(Some(_)));
         self.drain(shard);
         if let Some(dynamic) = &mut self.cluster.dynamic {
@@ -292,15 +288,15 @@ impl Worker {
         }
     }
 
-    /// When shards whose members change are looked at, or the next steps planned, before the usual
-    /// look.
+    /// Returns the time of the next order check or early plan.
     pub(crate) fn moving_deadline(&self) -> Option<Millis> {
         let dynamic = self.cluster.dynamic.as_ref()?;
         let ordered = (!dynamic.ordered.is_empty()).then_some(dynamic.next_ordered);
         ordered.into_iter().chain(dynamic.moving.soon).min()
     }
 
-    /// Looks at shards whose members change: each step waits for the report of the one before.
+    /// Checks shards whose membership is changing, because each step waits for the previous one's
+    /// report.
     pub(crate) fn tick_ordered(&mut self) {
         let now = self.turn.now.mono;
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
@@ -323,7 +319,7 @@ impl Worker {
 
     // --- at the meta group's leader ----------------------------------------------------------
 
-    /// Plans what to move, and has it done.
+    /// Plans moves and issues the orders.
     pub(crate) fn plan_moves(&mut self, meta: ShardId) {
         let now = self.turn.now.mono;
         let leads = self.shards.is_primary(meta);
@@ -420,10 +416,10 @@ impl Worker {
         }
     }
 
-    /// The meta group's own replicas: on as many nodes as vote in it, at most [`META_VOTERS`], and
-    /// in as many zones as can be.
+    /// Places the meta group's own replicas: at most [`META_VOTERS`] voters, in as many zones as
+    /// possible.
     fn plan_meta(&mut self, meta: ShardId, map: &ClusterMap) {
-        // What follows may end the leadership under which this turn has changed the map.
+        // Propose this turn's map changes first, because the steps below may end this leadership.
         self.proposer().propose_one(meta);
         let slot = &self.shards[meta];
         let members = slot.log.members();
@@ -441,13 +437,13 @@ impl Worker {
         };
         let stays = |node: NodeId| may(node) && !gone(node, map.repair_after_ms);
         let wanted = wanted_voters(map.nodes.keys().filter(|node| stays(**node)).count());
-        // Not fewer because nodes are being emptied, unless data is content with fewer as well.
+        // Draining must not shrink the group, unless the spaces ask for fewer replicas too.
         let asked = map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
         let wanted = wanted.max(members.voters.len().min(asked).min(3));
         let mut nodes: Vec<NodeId> = map.nodes.keys().copied().filter(|node| may(*node)).collect();
         let voting = members.voters.iter().copied().filter(|node| stays(*node));
         let voting: Vec<NodeId> = voting.collect();
-        // How many vote that fail together with a node. What has no zone fails alone.
+        // The voters in a node's failure domain. A node without a zone is its own domain.
         let crowd = |node: NodeId| {
             let zone = |id: NodeId| {
                 let member = map.nodes.get(&id).filter(|member| !member.zone.is_empty());
@@ -456,7 +452,7 @@ impl Worker {
             voting.iter().filter(|voter| zone(**voter) == zone(node)).count()
         };
         nodes.sort_by_key(|node| crowd(*node));
-        // One of the fullest zone gives way to a node whose zone has two fewer.
+        // A voter in the fullest zone yields to a node whose zone has at least two fewer.
         let spare = nodes.iter().find(|node| !voting.contains(node) && !gone(**node, 0));
         let fullest = voting.iter().max_by_key(|node| (crowd(**node), **node != self.links.node));
         let yields = fullest.filter(|node| {
@@ -471,7 +467,7 @@ impl Worker {
         let Some(next) = next else { return };
         let slot = &mut self.shards[meta];
         if !next.voters.contains(&self.links.node) {
-            // Somebody who stays goes on with it.
+            // A remaining voter completes the change.
             let heir = next.voters.iter().find(|voter| members.voters.contains(voter));
             if let Some(heir) = heir {
                 slot.log.transfer(*heir);
@@ -484,7 +480,7 @@ impl Worker {
         }
     }
 
-    /// Where replicas are and which cannot leave, if this worker decides on that and has planned.
+    /// Returns replica counts and stuck replicas, if this worker is the planner and has a plan.
     pub(crate) fn placement_status(&self) -> Option<PlacementStatus> {
         let dynamic = self.cluster.dynamic.as_ref()?;
         let (map, moving) = (self.topology.dynamic_map(), &dynamic.moving);
@@ -513,7 +509,7 @@ impl Worker {
         Some(PlacementStatus { version, copies: copies.collect(), stuck: stuck.collect() })
     }
 
-    /// Why a shard is where it is, as the planner sees it.
+    /// Returns the planner's explanation of a shard's placement.
     pub(crate) fn explain_shard(&self, shard: ShardId) -> Result<Option<Explanation>, String> {
         let Some(dynamic) = &self.cluster.dynamic else { return Ok(None) };
         let window = self.config.load_window_ms;
@@ -525,7 +521,8 @@ impl Worker {
             .map_err(|invalid| invalid.to_string())
     }
 
-    /// The same in words; none where the meta group is not led.
+    /// Explains a shard's placement as text. Returns `None` unless this worker leads the meta
+    /// group.
     pub fn explanation(&self, shard: ShardId) -> Option<String> {
         match self.explain_shard(shard) {
             Ok(explanation) => explanation.map(|explanation| explanation.to_string()),
@@ -533,7 +530,7 @@ impl Worker {
         }
     }
 
-    /// The same for a client, at the leader of the meta group.
+    /// Answers a client's request to explain a shard, on the meta group's leader.
     pub(crate) fn explain(&mut self, meta: ShardId, shard: ShardId) -> Done {
         self.shards.touch(&mut self.turn, meta);
         let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
@@ -573,8 +570,8 @@ pub(crate) struct Scheduler<'a> {
 }
 
 impl Scheduler<'_> {
-    /// Where a shard had better be cut that has too much. Young tables do not tell where their data
-    /// lies; then it is taken to be where requests go.
+    /// Returns the best split point of an oversized or overloaded shard. A young table has no size
+    /// distribution yet, so that of the requests is used instead.
     fn best_cut(&self, shard: ShardId, bytes: u64, load: u64) -> Option<u16> {
         let map = self.topology.cluster_map().filter(|map| map.level >= CUT_LEVEL)?;
         let limits = limits(map);
@@ -590,7 +587,8 @@ impl Scheduler<'_> {
         by_bytes.or_else(|| (is_big || is_hot).then(by_requests).flatten())
     }
 
-    /// Tells the meta group's leader of a shard that this node leads, if there is something new.
+    /// Reports a locally led shard to the meta group's leader, if it has changed or a report is
+    /// due.
     pub(crate) fn report(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let Some((meta, meta_home)) = self.shards.meta_home() else { return };
@@ -608,7 +606,7 @@ impl Scheduler<'_> {
         }
         let load = replica.meter.load(commands, now, self.config.load_window_ms);
         let near = near(&*slot.log).into_iter().chain([self.links.node]).collect();
-        // Without what is on its way out.
+        // Exclude migrated keys that are not deleted yet.
         let bytes = self.shards.db.get(shard).and_then(|keyspace| {
             let (keys, held) = (keyspace.keys(), keyspace.keys_held().max(1));
             let all = u128::from(keyspace.data_bytes()?);
@@ -652,7 +650,8 @@ impl Scheduler<'_> {
         }
     }
 
-    /// The epoch and the copies of an eventual shard, if the first one in reach is here: that one reports.
+    /// Returns the epoch and members of an eventual shard if this node reports it, which the first
+    /// reachable replica does.
     fn copies_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
         let (copies, node) = (&self.shards.eventual(shard)?.copies, self.links.node);
         let in_reach = |other: &NodeId| *other == node || self.links.is_up(*other);
@@ -666,7 +665,7 @@ impl Scheduler<'_> {
     }
 
     pub(crate) fn on_report(&mut self, report: Report) {
-        // Replicas of a shard that is over stay for a while, and keep no node from leaving.
+        // Replicas of an ended shard linger, and must not block the removal of a node.
         if let Some(dynamic) = self.dynamic.as_mut()
             && self.topology.dynamic_map().is_in_use(report.shard)
         {
@@ -691,30 +690,30 @@ impl Scheduler<'_> {
     }
 }
 
-/// The followers that have nearly all of a log, and can vote.
+/// Returns the followers that are nearly caught up and able to vote.
 pub(crate) fn near(log: &dyn Log) -> Vec<NodeId> {
     let last = log.last_index();
     let is_near = |f: &Follower| f.can_vote && f.matched > 0 && f.matched + NEAR >= last;
     log.followers().into_iter().filter(is_near).map(|follower| follower.node).collect()
 }
 
-/// So many voters of the meta group are wanted where so many nodes could.
+/// Returns the desired number of meta group voters for this many eligible nodes.
 fn wanted_voters(nodes: usize) -> usize {
     let odd = if nodes.is_multiple_of(2) { nodes.saturating_sub(1) } else { nodes };
     odd.clamp(1, META_VOTERS)
 }
 
-/// What matters of a node to the meta group.
+/// A node's suitability for the meta group.
 struct Standing {
     /// It may have a replica.
     stays: bool,
-    /// It is in reach.
+    /// It is reachable.
     here: bool,
-    /// Its replica has nearly everything.
+    /// Its replica is nearly caught up.
     near: bool,
 }
 
-/// The next members on the way to `wanted` voters; `None` if nothing is to be changed now.
+/// Returns the next membership on the way to `wanted` voters, or `None` if no change is due.
 fn next_members(
     members: &Members,
     wanted: usize,
@@ -728,8 +727,8 @@ fn next_members(
         let standing = standing(*node);
         standing.near && standing.here
     };
-    // As many learners as are needed first: then all of them vote at once, so that the number of
-    // voters is never even in between.
+    // Add all learners first and promote them together, so that the number of voters is never even
+    // in between.
     let missing = wanted.saturating_sub(voters.len());
     let mut next = Members { learners: learners.clone(), ..Members::default() };
     let here = |node: &NodeId| standing(*node).here;
@@ -749,7 +748,7 @@ fn next_members(
     } else {
         next.voters.clone_from(&members.voters);
     }
-    // What is left must be able to go on.
+    // The new membership must have a live majority.
     let alive = next.voters.iter().filter(|node| **node != 0 && ready(node)).count();
     for list in [&mut next.voters, &mut next.learners] {
         list.sort_unstable();

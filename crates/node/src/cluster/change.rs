@@ -1,4 +1,4 @@
-//! What changes the cluster map, and what the leader of the meta group makes of it.
+//! Changes to the cluster map, and how the meta group's leader applies them.
 
 use super::ca::{self, CaChange, ROTATION_LEVEL};
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
@@ -16,7 +16,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::database::DATABASES;
 use quorate_log::ElectionRule;
 
-/// Tokens that are kept at one time.
+/// Join tokens that are valid at one time.
 const TOKENS_MAX: usize = 64;
 
 /// Nodes of a cluster.
@@ -25,149 +25,151 @@ pub const NODES_MAX: usize = 1024;
 /// Bytes of a name or an address.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// In front of a change of a space that says how its leaders are elected, with the number of that.
+/// Tags the election rule that may precede an encoded space change.
 const OF_ELECTIONS: u8 = 42;
 
-/// In front of a change of a space that says how big it may become.
+/// Tags the size limit that may precede an encoded space change.
 const OF_SIZE: u8 = 43;
 
-/// In front of a change of a space that says something of its consistency.
+/// Tags the consistency options that may precede an encoded space change.
 const OF_CONSISTENCY: u8 = 47;
 
-/// In front of a change of a space that says whether it splits transactions.
+/// Tags the split-transactions flag that may precede an encoded space change.
 const OF_TRANSACTIONS: u8 = 51;
 
-/// The answer to a change that comes before the first map.
+/// The reply to a change that arrives before the first map exists.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
 
-/// The start of the answer to a change that comes while the meta group has lost the map.
+/// The start of the reply to a change that arrives while the meta group has lost the map.
 pub const BEING_REPAIRED: &str = "TRYAGAIN the cluster map is being repaired";
 
-/// The answer to a change that some nodes could not follow.
+/// The reply to a change that needs a higher feature level.
 pub(crate) const NOT_YET: &str =
     "ERR Not before all nodes are upgraded: quorate node list shows which release each has";
 
-/// A change of the cluster map: it counts once it is committed by the meta group.
+/// A change to the cluster map. It takes effect when the meta group commits it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The first map.
+    /// Installs the first map.
     Found(Box<ClusterMap>),
-    /// Lets a newcomer in; answered with its id.
+    /// Admits a new node, and replies with its id.
     Admit {
-        /// Of the secret that it showed.
+        /// The hash of the token that the node presented.
         hash: Vec<u8>,
-        /// Who it is.
+        /// The new node.
         candidate: Box<Candidate>,
         /// The candidate has no id up to this one. If a later node was removed, that may have been the
         /// candidate, and a delayed request must not bring it back.
         newer_than: Option<NodeId>,
     },
-    /// A node started, maybe at other addresses or as another release.
+    /// Updates the entry of a node that has started, possibly with new addresses or another
+    /// release.
     Introduce {
-        /// Which node.
+        /// The node's id.
         node: NodeId,
-        /// As it is now.
+        /// Its current description.
         candidate: Box<Candidate>,
     },
-    /// Newcomers may show a secret for some time.
+    /// Adds a join token.
     AddToken {
-        /// Of the secret.
+        /// The hash of its secret.
         hash: Vec<u8>,
-        /// For how long.
+        /// Its TTL.
         lasts: Millis,
     },
-    /// Empties a node, or uses it again.
+    /// Starts or cancels draining a node.
     Drain {
         /// Its name or id.
         node: String,
-        /// Whether it is to be emptied.
+        /// True to start, false to cancel.
         on: bool,
     },
-    /// Forgets a node, which holds nothing any more.
+    /// Removes a drained node.
     Remove {
         /// Its name or id.
         node: String,
     },
-    /// Forgets a node that is gone for good, with all that it held.
+    /// Removes a permanently lost node, giving up its replicas.
     Forget {
         /// Its name or id.
         node: String,
     },
-    /// Keeps something of the outside's for all nodes.
+    /// Sets [`ClusterMap::secrets`].
     KeepSecrets(Vec<u8>),
-    /// How long a node must be out of reach before its replicas are replaced.
+    /// Sets how long a node must be unreachable before its replicas are replaced.
     SetRepairAfter(Millis),
-    /// Keys with a prefix get a space of their own; answered with its id.
+    /// Creates a space, and replies with its id.
     CreateSpace(Box<NewSpace>),
-    /// A space promises something else.
+    /// Changes the settings of a space.
     AlterSpace(Box<AlteredSpace>),
-    /// How big the default space may become: `CONFIG SET` of Redis' names for that.
+    /// Sets the size limit of the default space, for `CONFIG SET` with Redis' setting names.
     SizeDefault(NewSize),
-    /// Somebody uses a database, which gets shards if it has none.
+    /// Creates the shards of a database on its first use.
     UseDatabase(u8),
-    /// Its shards have all their replicas.
+    /// Marks a database as usable: its shards have all their replicas.
     DatabaseReady(u8),
-    /// A space gives its keys back to the one around it, and is no more.
+    /// Drops a space, migrating its keys to the enclosing space.
     DropSpace(String),
-    /// The same, but an eventual space deletes its keys, including those that replicas deliver late.
+    /// Like `DropSpace`, but an eventual space deletes its keys, including those that replicas
+    /// deliver late.
     DiscardSpace(String),
-    /// Cuts a shard in two.
+    /// Splits a shard in two.
     Split {
-        /// Which one.
+        /// The shard to split.
         shard: ShardId,
-        /// The first slot of the new one.
+        /// The first slot of the new shard.
         at: u16,
-        /// Who founds that.
+        /// The node that founds the new shard.
         founder: NodeId,
     },
-    /// Two neighbours become one.
+    /// Merges two adjacent shards.
     Merge {
-        /// The one that stays.
+        /// The surviving shard.
         left: ShardId,
-        /// The one whose slots follow.
+        /// The shard whose slots follow those of `left`.
         right: ShardId,
     },
-    /// One shard has handed over to another what it had to.
+    /// Records that the migration with this id is complete.
     HandedOver(u64),
     /// A node asks whether it may found a shard.
     MayFound(ShardId, NodeId),
-    /// It has.
+    /// Records that a node has founded a shard.
     Founded(ShardId, NodeId),
-    /// The node that was to found a shard is gone: another one founds one in its place.
+    /// Replaces a shard whose founder is gone with a new shard that this node founds.
     FoundElsewhere(ShardId, NodeId),
-    /// An eventual shard gets or loses a copy.
+    /// Changes the replica set of an eventual shard.
     Copies {
-        /// Which one.
+        /// The shard.
         shard: ShardId,
-        /// Of its copies as whoever wants this knows them.
+        /// The epoch of the replica set, as the sender knows it.
         epoch: u64,
-        /// What happens.
+        /// The change.
         change: ReplicaSetChange,
     },
-    /// When shards are split because of their size; 0: never.
+    /// Sets the size above which shards are split; 0 means never.
     SetShardBytes(u64),
-    /// When they are split because of their load, in requests a second; 0: never.
+    /// Sets the requests per second above which shards are split; 0 means never.
     SetShardLoad(u64),
-    /// Libraries of functions, or users, are others; see `kept.rs`.
+    /// Changes function libraries, users or settings; see `cluster/definitions.rs`.
     Functions(Vec<u8>),
-    /// The nodes were copied from those of another cluster; see [`ClusterMap::become_eventual`].
+    /// Turns the cluster into a drill; see [`ClusterMap::become_eventual`].
     BecomeEventual {
-        /// Of the copies' cluster.
+        /// The drill's cluster id.
         id: u64,
-        /// What tells it from the original.
+        /// The suffix that is appended to the cluster's name.
         name: String,
     },
     /// Starts or advances a rotation of the certificate authority.
     Ca(CaChange),
 }
 
-/// A node that wants to be one of the cluster.
+/// A node that asks to join the cluster.
 pub type Candidate = Member;
 
 impl Change {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         if let Some(rule) = self.elections() {
-            // Nodes of older releases do not get it: see `Change::level`.
+            // Older releases never receive this: see `Change::level`.
             out.extend([OF_ELECTIONS, elections::number_of(rule)]);
         }
         if let (Self::CreateSpace(_) | Self::AlterSpace(_), Some(size)) = (self, self.size()) {
@@ -276,7 +278,7 @@ impl Change {
         }
     }
 
-    /// `None` if no node of ours would send it.
+    /// Returns `None` if the change is malformed.
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let (mut elections, mut size, mut kind) = (None, NewSize::default(), reader.u8()?);
         if kind == OF_ELECTIONS {
@@ -349,7 +351,7 @@ impl Change {
         Some(change)
     }
 
-    /// What it says of how leaders are elected.
+    /// Returns the election rule that the change sets, if any.
     fn elections(&self) -> Option<ElectionRule> {
         match self {
             Self::CreateSpace(new) => new.elections,
@@ -358,7 +360,7 @@ impl Change {
         }
     }
 
-    /// What it says of how big a space may become.
+    /// Returns the size limit that the change sets, if any.
     fn size(&self) -> Option<NewSize> {
         let size = match self {
             Self::CreateSpace(new) => new.size,
@@ -369,7 +371,7 @@ impl Change {
         (size != NewSize::default()).then_some(size)
     }
 
-    /// What it says of the consistency of a space.
+    /// Returns the consistency options that the change sets, if any.
     fn consistency(&self) -> Option<NewConsistency> {
         let consistency = match self {
             Self::CreateSpace(new) => new.consistency,
@@ -379,7 +381,7 @@ impl Change {
         (consistency != NewConsistency::default()).then_some(consistency)
     }
 
-    /// The level of a cluster whose nodes all know what comes of it.
+    /// Returns the feature level that the change requires.
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
@@ -404,8 +406,8 @@ impl Change {
         }
     }
 
-    /// Applies the change to `map` at the time `now`, in milliseconds since 1970. What it answers;
-    /// on an error nothing has changed.
+    /// Applies the change to `map` at Unix time `now` and returns the reply. An error leaves the
+    /// map unchanged.
     pub(crate) fn apply(&self, map: &mut Option<ClusterMap>, now: Millis) -> Result<i64, String> {
         if let Self::Found(first) = self {
             return match map {
@@ -425,7 +427,7 @@ impl Change {
         let answer = self.change(&mut new, now)?;
         ca::advance(&mut new);
         new.tokens.retain(|token| token.expires > now);
-        // What is used once is written to disks, so it is used for ever.
+        // The level never decreases, because its formats may already be on disk.
         let all_can = new.nodes.values().map(|member| member.level).min().unwrap_or(0);
         new.level = new.level.max(all_can);
         if new != *old {
@@ -545,7 +547,7 @@ fn admit(
         );
     }
     check(candidate)?;
-    // It asks again when the answer was lost.
+    // A candidate retries if the reply was lost.
     let again = map.nodes.iter().find(|(_, member)| member.directory == candidate.directory);
     let node = match (again, map.named(&candidate.name)) {
         (Some((id, _)), other) if other.is_none_or(|other| other == *id) => *id,
@@ -593,7 +595,8 @@ fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), 
     Ok(())
 }
 
-/// Going back to an older release is possible until all nodes have the newer one.
+/// Rejects a node below the cluster's feature level: rolling back is possible only until all nodes
+/// are upgraded.
 fn check_level(map: &ClusterMap, candidate: &Candidate) -> Result<(), String> {
     if candidate.level < map.level {
         return Err(format!(
@@ -630,7 +633,7 @@ fn check(candidate: &Candidate) -> Result<(), String> {
     Ok(())
 }
 
-/// The node of this name or id.
+/// Looks up a node by name or id.
 fn find(map: &ClusterMap, node: &str) -> Result<NodeId, String> {
     let by_id = || node.parse().ok().filter(|id| map.nodes.contains_key(id));
     map.named(node).or_else(by_id).ok_or_else(|| format!("ERR no node '{node}'"))
@@ -641,7 +644,7 @@ fn put_numbers<const N: usize>(out: &mut Vec<u8>, kind: u8, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| put_varint(out, number));
 }
 
-/// A database that has a space of its own.
+/// Reads the number of a database other than 0.
 fn database(reader: &mut Reader<'_>) -> Option<u8> {
     reader.varint()?.try_into().ok().filter(|number| (1..DATABASES).contains(number))
 }

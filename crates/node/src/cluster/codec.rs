@@ -1,4 +1,4 @@
-//! The cluster map as bytes. See the module above for the layout.
+//! Encoding of the cluster map. `cluster.rs` describes the layout.
 
 use super::ca::CaState;
 use super::replica_sets::Copies;
@@ -11,7 +11,7 @@ use quorate_log::ElectionRule;
 
 const FORMAT: u8 = 1;
 
-/// Fields that were read, in their order.
+/// Decoded fields, in input order.
 type Fields<'a> = Vec<(u64, &'a [u8])>;
 
 fn fields<'a>(reader: &mut Reader<'a>) -> Option<Fields<'a>> {
@@ -48,7 +48,7 @@ fn text(bytes: &[u8]) -> Option<String> {
 }
 
 impl ClusterMap {
-    /// The map as bytes.
+    /// Encodes the map.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         let numbers = [self.version, self.id, self.seed, u64::from(self.meta)];
@@ -117,7 +117,7 @@ impl ClusterMap {
         out
     }
 
-    /// `None` for what no release with this format has written.
+    /// Decodes a map. Returns `None` if it is malformed or has an unknown format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         if reader.u8()? != FORMAT {
@@ -201,7 +201,7 @@ impl Member {
         put_others(out, &self.other);
     }
 
-    /// A node as a candidate describes itself.
+    /// Encodes the member, as a joining node sends it.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);

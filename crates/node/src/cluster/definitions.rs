@@ -1,7 +1,7 @@
-//! What all nodes keep and agree on besides keys: libraries of functions, users, and settings.
+//! Cluster-wide state other than keys: function libraries, users and settings.
 //!
 //! ```text
-//! kept     libraries, or nothing                     while the default user is as it was made
+//! state    libraries, or nothing                     while users and settings are at their defaults
 //!          2 │ users with a varint length │ libraries
 //!          3 │ users with a varint length │ count │ count × (setting │ value) │ libraries
 //! change   1, 2, 3 …                                 of the libraries, see `script/libraries.rs`
@@ -36,35 +36,35 @@ const FOLLOW: u8 = 7;
 const BEGIN_SWAP: u8 = 8;
 const END_SWAPS: u8 = 9;
 
-/// Stands for the reply to a `SWAPDB` that has begun: its client waits for the end.
+/// The placeholder reply to a `SWAPDB` that has begun. Its client waits until the swap ends.
 pub(crate) const SWAP_BEGUN: &[u8] = b"+BEGUN\r\n";
 
-/// Settings that all nodes have alike, by name, as `CONFIG SET` takes them. One that was never set,
-/// or is empty, is as the nodes' configuration has it.
+/// Cluster-wide settings by name, in `CONFIG SET` syntax. An unset or empty setting falls back to
+/// each node's configuration.
 pub(crate) type SharedSettings = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Which database has which number, as a setting: a byte each.
+/// The setting that holds the database numbering, one byte per database.
 const NUMBERS: &[u8] = b"databases";
 
-/// The state of swaps, as a setting.
+/// The setting that holds the state of swaps.
 const SWAPS: &[u8] = b"swaps";
 
-/// Which server the cluster follows, as a setting: the number of the change, and the server.
+/// The setting that holds the encoded [`Authority`].
 const SOURCE: &[u8] = b"source";
 
-/// Who changes the data of a cluster.
+/// The source of a cluster's writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Authority {
-    /// Grows by one with each change.
+    /// Incremented by each change.
     pub(crate) number: u64,
-    /// A server that the cluster follows; else its clients do.
+    /// The Redis server that the cluster follows, or `None` if clients write.
     pub(crate) server: Option<Server>,
 }
 
 /// A Redis server that a cluster follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Server {
-    /// The node that holds the connection, and executes what comes.
+    /// The node that holds the connection and applies the replication stream.
     pub(crate) node: NodeId,
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -86,7 +86,7 @@ impl Server {
     }
 }
 
-/// Which database has which number. Each has its own until some are swapped.
+/// Maps client-visible database numbers to internal ones. It is the identity until a `SWAPDB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Numbers([u8; DATABASES as usize]);
 
@@ -97,36 +97,36 @@ impl Default for Numbers {
 }
 
 impl Numbers {
-    /// The database that clients know by this number.
+    /// Returns the internal database for a client-visible number.
     #[inline]
     pub(crate) fn inside(&self, number: u8) -> u8 {
         self.0[usize::from(number)]
     }
 
-    /// From the databases in the order of their numbers, if each is there.
+    /// Returns `None` unless `all` is a permutation of the databases.
     fn of(all: [u8; DATABASES as usize]) -> Option<Self> {
         (0..DATABASES).all(|database| all.contains(&database)).then_some(Self(all))
     }
 
-    /// A hexadecimal digit for each.
+    /// Formats the mapping as one hexadecimal digit per database.
     pub(crate) fn show(&self) -> String {
         self.0.iter().map(|inside| format!("{inside:x}")).collect()
     }
 
-    /// What [`Numbers::show`] has shown.
+    /// Parses the output of [`Numbers::show`].
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let digits = text.chars().map(|digit| digit.to_digit(16).map(|inside| inside as u8));
         Self::of(digits.collect::<Option<Vec<u8>>>()?.try_into().ok()?)
     }
 
-    /// The number by which clients know a database.
+    /// Returns the client-visible number of an internal database.
     pub(crate) fn number_of(&self, inside: u8) -> u8 {
         let found = self.0.iter().position(|other| *other == inside);
         found.expect("each database has a number") as u8
     }
 }
 
-/// See the module.
+/// The function libraries, users and settings that all nodes share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Definitions {
     pub(crate) libraries: Arc<Libraries>,
@@ -134,39 +134,38 @@ pub(crate) struct Definitions {
     pub(crate) settings: Arc<SharedSettings>,
 }
 
-/// A change of it, which counts once it is committed.
+/// A change to the [`Definitions`]. It takes effect when committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Libraries(libraries::Change),
     Users(users::Change),
-    /// A setting gets this value.
+    /// Sets a setting's value.
     Setting(Vec<u8>, Vec<u8>),
-    /// Two databases have each other's number from now on.
+    /// Swaps the numbers of two databases immediately.
     SwapDatabases(u8, u8),
     /// Two databases are to be swapped once all nodes have paused them.
     BeginSwap(u8, u8),
-    /// The pending swaps take effect, or are aborted, unless one has begun after this one.
+    /// Commits or aborts the pending swaps, unless a swap later than `through` has begun.
     EndSwaps {
         through: u64,
         commit: bool,
     },
-    /// The cluster follows this server from now on, or none.
+    /// Starts following a Redis server, or stops.
     Follow(Option<Server>),
 }
 
 impl Definitions {
-    /// Which database has which number.
+    /// Returns the database numbering.
     pub(crate) fn numbers(&self) -> Numbers {
         let set = self.settings.get(NUMBERS).and_then(|set| set.as_slice().try_into().ok());
         set.and_then(Numbers::of).unwrap_or_default()
     }
 
-    /// The swaps of databases that were begun.
     pub(crate) fn swaps(&self) -> Swaps {
         self.settings.get(SWAPS).and_then(|set| Swaps::decode(set)).unwrap_or_default()
     }
 
-    /// The state of swaps, without libraries, users and other settings.
+    /// Returns definitions that hold only the state of swaps.
     pub(crate) fn only_swaps(&self) -> Self {
         let mut definitions = Self::default();
         definitions.set_swaps(&self.swaps());
@@ -177,7 +176,7 @@ impl Definitions {
         Arc::make_mut(&mut self.settings).insert(SWAPS.to_vec(), swaps.encode());
     }
 
-    /// Who changes the data.
+    /// Returns the source of the cluster's writes.
     pub(crate) fn authority(&self) -> Authority {
         let Some(set) = self.settings.get(SOURCE) else { return Authority::default() };
         let mut reader = Reader::new(set);
@@ -186,7 +185,7 @@ impl Definitions {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        // In the oldest layout that has it all.
+        // Use the oldest layout that can represent the state.
         let has_settings = !self.settings.is_empty();
         if *self.users == Users::default() && !has_settings {
             return self.libraries.encode();
@@ -204,7 +203,7 @@ impl Definitions {
         out
     }
 
-    /// `None` for what a newer release wrote.
+    /// Returns `None` if a newer release wrote the bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut users, mut settings, mut libraries) =
             (Users::default(), SharedSettings::default(), bytes);
@@ -274,7 +273,7 @@ impl Change {
         }
     }
 
-    /// The level of a cluster whose nodes all know it.
+    /// Returns the feature level that an encoded change requires.
     pub(crate) fn level(bytes: &[u8]) -> u32 {
         match bytes.first() {
             Some(&OF_SETTINGS) => EVENTS_LEVEL,
@@ -286,7 +285,7 @@ impl Change {
         }
     }
 
-    /// Applies the change; on an error, which is Redis', nothing has changed.
+    /// Applies the change. On failure, returns Redis' error text and changes nothing.
     pub(crate) fn apply(self, definitions: &mut Definitions) -> Result<(), String> {
         match self {
             Self::Libraries(change) => change.apply(Arc::make_mut(&mut definitions.libraries)),
@@ -334,7 +333,7 @@ impl Change {
         }
     }
 
-    /// What the client is told who wanted it.
+    /// Returns the reply for the client that requested the change.
     pub(crate) fn reply(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
@@ -352,7 +351,7 @@ impl Change {
     }
 }
 
-/// Libraries and users that are committed.
+/// Committed definitions and their version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     pub(crate) version: Version,
@@ -360,7 +359,8 @@ pub struct Known {
 }
 
 impl Known {
-    /// What is kept. If a newer release wrote it, nobody can log in, and there are no functions.
+    /// Decodes stored definitions. If a newer release wrote them, no user can log in and there are
+    /// no functions.
     pub(crate) fn read(version: Version, bytes: &[u8]) -> Self {
         let unreadable =
             || Definitions { users: Arc::new(Users::unknown()), ..Definitions::default() };
@@ -368,8 +368,8 @@ impl Known {
     }
 }
 
-/// How new libraries are: 0 and the index of the entry that changed them, or 1 and the version of
-/// the cluster map. Later ones are greater.
+/// The version of the definitions: `(0, log index)` or `(1, cluster map version)` of the last
+/// change. Later versions compare greater.
 pub(crate) type Version = (u8, u64);
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! A cluster map that a worker has heard of. It does not change any more, so what is asked of it for
-//! each shard, again and again, is looked up once.
+//! An immutable cluster map with indexes for frequent per-shard queries.
 
 use super::{ClusterMap, Space, elections};
 use crate::protocol::message::MigrationEpoch;
@@ -11,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The map. What it answers for a shard takes no longer with more spaces, shards and handovers.
+/// A cluster map whose per-shard queries do not scan its spaces, shards or migrations.
 #[derive(Debug)]
 pub(crate) struct KnownMap {
     map: Arc<ClusterMap>,
     places: SpaceMap,
-    /// Shards that hand something over or get something, and whether they still have to give.
+    /// Sources and targets of migrations; true for a source that has not finished.
     moving: BTreeMap<ShardId, bool>,
-    /// Handovers that have not ended.
+    /// The ids of unfinished migrations.
     migrations: BTreeSet<u64>,
     /// The databases that can be used.
     databases: [bool; DATABASES as usize],
@@ -45,19 +44,19 @@ impl KnownMap {
         self.databases[usize::from(database)]
     }
 
-    /// The map itself, to hand it on.
+    /// Returns the underlying map.
     pub(crate) fn shared(&self) -> &Arc<ClusterMap> {
         &self.map
     }
 
-    /// The space that `shard` belongs to; none for the meta group's.
+    /// Returns the space of `shard`, or `None` for the meta group.
     pub(crate) fn space_of(&self, shard: ShardId) -> Option<&Space> {
         let id = self.places.space_of_shard(shard)?.id;
         let at = self.map.spaces.binary_search_by_key(&id, |space| space.id);
         at.ok().map(|at| &self.map.spaces[at])
     }
 
-    /// How a shard elects its leader.
+    /// Returns the shard's election rule.
     pub(crate) fn elections_of(&self, shard: ShardId) -> ElectionRule {
         if shard == self.meta {
             return elections::of_meta_group(self.level);
@@ -65,17 +64,17 @@ impl KnownMap {
         self.space_of(shard).map_or(ElectionRule::Raft, |space| space.elections)
     }
 
-    /// The first and last slot of `shard`; none if it belongs to no space.
+    /// Returns the first and last slot of `shard`, or `None` if it belongs to no space.
     pub(crate) fn slots(&self, shard: ShardId) -> Option<(u16, u16)> {
         self.places.slots(shard)
     }
 
-    /// Whether a shard belongs to a space, or still has something to hand over.
+    /// Whether a shard is the meta group, belongs to a space or takes part in a migration.
     pub(crate) fn is_in_use(&self, shard: ShardId) -> bool {
         shard == self.meta || self.is_moving(shard) || self.slots(shard).is_some()
     }
 
-    /// Whether a shard is to have keys when all that is under way has ended.
+    /// Whether a shard will still own slots once all migrations finish.
     pub(crate) fn stays(&self, shard: ShardId) -> bool {
         self.slots(shard).is_some() && self.space_of(shard).is_some_and(|space| !space.leaving)
     }
@@ -85,27 +84,27 @@ impl KnownMap {
         self.is_moving(shard) && self.space_of(shard).is_some_and(|space| space.discards)
     }
 
-    /// Whether a shard has given everything away, and all know what it has decided.
+    /// Whether a shard has ended: its keys have migrated and its transactions are resolved.
     pub(crate) fn is_over(&self, shard: ShardId) -> bool {
         shard < self.next_shard() && !self.is_in_use(shard)
     }
 
-    /// Whether a shard of a space was founded, and no other can take its place any more.
+    /// Whether a shard of a space has been founded, and so can no longer be replaced.
     pub(crate) fn is_founded(&self, shard: ShardId) -> bool {
         self.slots(shard).is_some() && !self.founders.contains_key(&shard)
     }
 
-    /// Whether a shard hands something over, or gets something.
+    /// Whether a shard is the source or target of a migration.
     pub(crate) fn is_moving(&self, shard: ShardId) -> bool {
         self.moving.contains_key(&shard)
     }
 
-    /// Whether a shard hands something over.
+    /// Whether a shard is the source of an unfinished migration.
     pub(crate) fn is_giving(&self, shard: ShardId) -> bool {
         self.moving.get(&shard).is_some_and(|gives| *gives)
     }
 
-    /// Whether a handover has ended, as this map knows.
+    /// Whether this map records the migration as complete.
     pub(crate) fn is_handed_over(&self, id: u64) -> bool {
         id <= self.last_migration && !self.migrations.contains(&id)
     }

@@ -1,20 +1,20 @@
-//! Spaces and shards that change while the cluster runs.
+//! Online changes to spaces and shards.
 //!
-//! The map says at once how things are to be, and lists what shards have to hand over to each other
-//! until they are. Whoever routes a key looks there as well (`data/src/place.rs`).
+//! The map switches to the new layout immediately and lists the migrations that lead there. Routing
+//! takes these into account (`data/src/place.rs`).
 //!
 //! ```text
 //!           a new space "cart:"              split of 3           merge of 3 and 4
 //! new       shards for it                    shard 9              –
 //! founded   on nodes that may hold it        where 3 is led       –
 //! moving    its keys from the shards of      the upper slots      all of 4
-//!           the space around it              from 3 to 9          to 3
+//!           the enclosing space              from 3 to 9          to 3
 //! ```
 //!
-//! A space that goes gives its keys back in the same way, and is listed until it has. A shard that
-//! neither belongs to a space nor hands anything over is *over*: nodes drop what they have of it.
+//! A dropped space migrates its keys back in the same way, and stays listed until it is done. A
+//! shard that belongs to no space and no migration is *over*: nodes delete their replicas of it.
 //!
-//! No shard takes part in two of these things at a time: what would need that is refused.
+//! A shard takes part in one such change at a time; a conflicting change is rejected.
 
 use super::replica_sets::Copies;
 use super::{ClusterMap, Space, SpaceKind};
@@ -29,16 +29,16 @@ use quorate_data::place::{META_PREFIX, Migration, Part, SpaceShards};
 use quorate_log::ElectionRule;
 use std::collections::BTreeSet;
 
-/// Spaces of a cluster: SCAN asks a shard of each at a time, and ranked cursors have room for so
+/// Spaces of a cluster: SCAN queries one shard of each at a time, and ranked cursors hold this
 /// many.
-/// At the bound: refused.
+/// At the bound: rejected.
 pub const SPACES_MAX: usize = 200;
 
-/// Shards that a space may begin with.
-/// At the bound: refused.
+/// Initial shards of a space.
+/// At the bound: rejected.
 pub const SPACE_SHARDS_MAX: u32 = 1_024;
 
-/// With how many shards a database begins, beside 0. They are split when that helps.
+/// Initial shards of a database other than 0. They are split as needed.
 const DATABASE_SHARDS: u32 = 1;
 
 /// Voters of a shard.
@@ -47,61 +47,61 @@ pub const REPLICAS_MAX: u8 = 9;
 /// Bytes of a space's name or prefix.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// A space that somebody wants.
+/// The parameters of a new space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewSpace {
     /// Its name.
     pub name: String,
     /// Its prefix.
     pub prefix: Vec<u8>,
-    /// How many replicas its shards have; none: as the space around it.
+    /// Replicas per shard. `None` inherits from the enclosing space.
     pub replicas: Option<u8>,
-    /// What it promises; none: as the space around it.
+    /// The durability. `None` inherits from the enclosing space.
     pub durability: Option<Durability>,
-    /// How its shards elect their leaders; none: as the space around it.
+    /// The election rule. `None` inherits from the enclosing space.
     pub elections: Option<ElectionRule>,
-    /// How big it may become. What the space around it may says nothing of it.
+    /// The size limit, which is never inherited.
     pub size: NewSize,
-    /// Regions that its data may be in; empty: as the space around it.
+    /// The regions allowed to hold its data. An empty list inherits from the enclosing space.
     pub regions: Vec<String>,
-    /// With how many shards it begins.
+    /// The initial number of shards.
     pub shards: u32,
-    /// What it promises while nodes cannot reach each other.
+    /// The consistency options.
     pub consistency: NewConsistency,
 }
 
-/// What changes about a space; the rest stays.
+/// Changes to a space's settings. Unset fields keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlteredSpace {
     /// Its name.
     pub name: String,
-    /// How many replicas its shards have.
+    /// Replicas per shard.
     pub replicas: Option<u8>,
-    /// What it promises.
+    /// The durability.
     pub durability: Option<Durability>,
-    /// How its shards elect their leaders.
+    /// The election rule.
     pub elections: Option<ElectionRule>,
-    /// How big it may become.
+    /// The size limit.
     pub size: NewSize,
     /// Regions that its data may be in; an empty list allows all.
     pub regions: Option<Vec<String>>,
-    /// Its kind stays what it is.
+    /// The consistency options. The kind cannot change.
     pub consistency: NewConsistency,
 }
 
-/// What is said of the consistency of a space.
+/// The consistency options of a new or altered space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NewConsistency {
-    /// Its kind; none: as the space around it.
+    /// The kind. `None` inherits from the enclosing space.
     pub kind: Option<SpaceKind>,
-    /// Whether an eventual one executes commands that need agreement.
+    /// Whether an eventual space executes commands that need consensus to be safe.
     pub allows_unsafe: Option<bool>,
-    /// Whether an eventual one executes transactions shard by shard.
+    /// Whether an eventual space executes transactions shard by shard.
     pub splits_transactions: Option<bool>,
 }
 
 impl NewConsistency {
-    /// Refuses what a space of this kind has no use for.
+    /// Rejects options that do not apply to `kind`.
     fn check(self, kind: SpaceKind, elections: Option<ElectionRule>) -> Result<(), String> {
         match kind {
             SpaceKind::Strong if self.allows_unsafe.is_some() => {
@@ -119,7 +119,7 @@ impl NewConsistency {
         }
     }
 
-    /// `kind + 1, or 0 for none │ the same of whether it allows`
+    /// `kind + 1, or 0 for none │ allows_unsafe + 1, or 0 for none`
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         out.push(self.kind.map_or(0, |kind| kind.number() + 1));
         out.push(self.allows_unsafe.map_or(0, |allows| u8::from(allows) + 1));
@@ -135,17 +135,17 @@ impl NewConsistency {
     }
 }
 
-/// What changes about how big a space may become; the rest stays.
+/// Changes to a space's size limit. Unset fields keep their values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NewSize {
-    /// What its keys may take; 0: as much as there is room.
+    /// The limit in bytes; 0 means unlimited.
     pub bytes: Option<u64>,
-    /// What goes beyond it.
+    /// The eviction policy at the limit.
     pub eviction: Option<Eviction>,
 }
 
 impl NewSize {
-    /// How big `space` may become then.
+    /// Returns `old` with these changes applied. `space` names the space in errors.
     fn of(self, space: &str, old: SizeLimit) -> Result<SizeLimit, String> {
         let bytes = self.bytes.unwrap_or(old.bytes);
         let eviction = self.eviction.unwrap_or(old.eviction);
@@ -160,12 +160,12 @@ impl NewSize {
 }
 
 impl Space {
-    /// The database that its keys are in.
+    /// Returns the database that the space's keys belong to.
     pub fn database(&self) -> u8 {
         database::of_prefix(&self.prefix).unwrap_or(0)
     }
 
-    /// Which shard has which of its slots.
+    /// Returns the assignment of the space's slots to shards.
     pub fn places(&self) -> SpaceShards {
         if self.ranges.is_empty() {
             SpaceShards::equal(self.id, self.prefix.as_slice(), self.first, self.shards)
@@ -176,14 +176,13 @@ impl Space {
 }
 
 impl ClusterMap {
-    /// The id that the next shard gets: all others are below.
+    /// Returns the next unused shard id.
     pub fn next_shard(&self) -> ShardId {
         let ends = self.spaces.iter().map(|space| space.first + space.shards);
         ends.chain([self.meta + 1, self.last_shard + 1]).max().unwrap_or(0)
     }
 
-    /// The shards that belong to a space, or still have something to hand over, and the meta
-    /// group's.
+    /// Returns the meta group and all shards that belong to a space or take part in a migration.
     pub fn shards_in_use(&self) -> BTreeSet<ShardId> {
         let moving = self.moving.iter().flat_map(|migration| [migration.from, migration.to]);
         let mut shards: BTreeSet<ShardId> = moving.chain([self.meta]).collect();
@@ -191,7 +190,7 @@ impl ClusterMap {
         shards
     }
 
-    /// Whether a shard hands something over, or gets something.
+    /// Whether a shard is the source or target of a migration.
     fn is_moving(&self, shard: ShardId) -> bool {
         self.moving.iter().any(|migration| migration.from == shard || migration.to == shard)
     }
@@ -201,9 +200,9 @@ impl ClusterMap {
         self.moving.push(Migration { id: self.last_migration, from, to, part, done: false });
     }
 
-    /// All that lies in both: what each shard of `from` has of each shard of `to`.
+    /// Adds a migration for each slot range in which a shard of `from` overlaps a shard of `to`.
     fn hand_over_all(&mut self, prefix: &[u8], from: &SpaceShards, to: &SpaceShards) {
-        // Between two of these slots nothing changes on either side.
+        // Between two boundaries, both source and target are constant.
         let cuts: BTreeSet<u16> =
             from.ranges().chain(to.ranges()).map(|(first, _)| first).collect();
         let ends = cuts.iter().skip(1).copied().chain([SLOTS]);
@@ -213,7 +212,8 @@ impl ClusterMap {
         }
     }
 
-    /// The space that has the keys with `prefix`, unless one with that prefix has.
+    /// Returns the index of the enclosing space: the one with the longest proper prefix of
+    /// `prefix`.
     fn around(&self, prefix: &[u8]) -> usize {
         let around = |(_, space): &(usize, &Space)| {
             space.prefix.len() < prefix.len() && prefix.starts_with(&space.prefix)
@@ -239,7 +239,7 @@ impl ClusterMap {
         found.ok_or_else(|| format!("ERR no space '{name}'; `quorate space list` shows all"))
     }
 
-    /// The nodes that may hold data of these regions.
+    /// Returns the nodes that may hold data restricted to these regions.
     pub(crate) fn nodes_in<'a>(
         &'a self,
         regions: &'a [String],
@@ -309,7 +309,7 @@ impl ClusterMap {
         Ok(i64::from(id))
     }
 
-    /// Gives a space its id and its shards, which are to be founded.
+    /// Adds a space, assigning its id, its shard ids and their founders.
     fn add_space(&mut self, space: Space) -> Result<&Space, String> {
         let last = self.spaces.last().map_or(0, |space| space.id).max(self.last_space);
         let id: SpaceId = last.checked_add(1).ok_or("ERR no more spaces can be made")?;
@@ -326,8 +326,8 @@ impl ClusterMap {
         Ok(self.spaces.last().expect("it was just added"))
     }
 
-    /// A database gets a space of its own, with the settings of the default space. No key is handed
-    /// over: nobody can have written one before.
+    /// Creates the space of a database, with the settings of the default space. No migration is
+    /// needed, because the database cannot have keys yet.
     pub(super) fn use_database(&mut self, number: u8) -> Result<i64, String> {
         if self.spaces.iter().any(|space| space.database() == number) {
             return Ok(0);
@@ -391,11 +391,11 @@ impl ClusterMap {
         Ok(0)
     }
 
-    /// How big the space around all others may become.
+    /// Sets the size limit of the default space.
     pub(super) fn size_default(&mut self, size: NewSize) {
         let default = self.spaces.iter_mut().find(|space| space.prefix.is_empty());
         let default = default.expect("there always is one");
-        // As in Redis, a policy may stay without a size, and does nothing then.
+        // As in Redis, a policy without a limit is allowed and has no effect.
         let SizeLimit { bytes, eviction } = default.size;
         default.size = SizeLimit {
             bytes: size.bytes.unwrap_or(bytes),
@@ -403,7 +403,7 @@ impl ClusterMap {
         };
     }
 
-    /// The kind of a space, and that which its keys would be of without it.
+    /// Returns the kind of a space and the kind of its enclosing space.
     pub(crate) fn kinds_at_drop(&self, name: &str) -> Option<(SpaceKind, SpaceKind)> {
         let space = &self.spaces[self.find_space(name).ok()?];
         let around =
@@ -432,7 +432,7 @@ impl ClusterMap {
         Ok(0)
     }
 
-    /// Slots from `at` on go to a new shard, which `founder` founds; answers with its id.
+    /// Moves the slots from `at` upwards to a new shard, which `founder` founds. Returns its id.
     pub(super) fn split(
         &mut self,
         shard: ShardId,
@@ -460,7 +460,7 @@ impl ClusterMap {
         Ok(i64::from(new))
     }
 
-    /// All that `right` has goes to `left`, its neighbour.
+    /// Migrates all slots of `right` to its neighbour `left`.
     pub(super) fn merge(&mut self, left: ShardId, right: ShardId) -> Result<i64, String> {
         let space = self.space_at_rest(left)?;
         if self.space_at_rest(right)? != space {
@@ -486,7 +486,7 @@ impl ClusterMap {
         Ok(at)
     }
 
-    /// A handover has ended.
+    /// Records that a migration is complete.
     pub(super) fn handed_over(&mut self, id: u64) {
         let Some(at) = self.moving.iter().position(|migration| migration.id == id) else { return };
         let from = self.moving[at].from;
@@ -495,7 +495,7 @@ impl ClusterMap {
             self.moving.remove(at);
             return;
         };
-        // Its shards are listed until all of them are empty.
+        // A dropped space's migrations stay listed until all of them are done.
         self.moving[at].done = true;
         let theirs = |migration: &Migration| space.has(migration.from);
         if self.moving.iter().filter(|migration| theirs(migration)).all(|migration| migration.done)
@@ -505,7 +505,7 @@ impl ClusterMap {
         }
     }
 
-    /// The copies of shards that are over are not listed any more.
+    /// Removes the replica sets of shards that are over.
     pub(super) fn forget_copies_of_ended(&mut self) {
         if !self.copies.is_empty() {
             let in_use = self.shards_in_use();
@@ -513,8 +513,8 @@ impl ClusterMap {
         }
     }
 
-    /// Whether `node` may found a shard: nobody has, and it is to. Answers with the number of its copy if
-    /// the shard is an eventual one, else with 0.
+    /// Checks that `node` is the founder of a shard that is not founded yet. Returns its replica id
+    /// for an eventual shard, and 0 otherwise.
     pub(super) fn may_found(&self, shard: ShardId, node: NodeId) -> Result<i64, String> {
         if self.founders.get(&shard) == Some(&node) {
             return self.copies.get(&shard).map_or(Ok(0), Copies::next_id).map(i64::from);
@@ -531,8 +531,8 @@ impl ClusterMap {
         Ok(0)
     }
 
-    /// A shard that nobody has founded gets another id, and another node that is to found it: the
-    /// first may have begun, and must never be taken for it.
+    /// Assigns an unfounded shard a new id and a new founder. The old founder may have created a
+    /// replica already, which must never be mistaken for the new shard.
     pub(super) fn found_elsewhere(&mut self, shard: ShardId, node: NodeId) -> Result<i64, String> {
         if self.founders.remove(&shard).is_none() {
             return Err(format!("ERR shard {shard} was founded"));
@@ -550,7 +550,7 @@ impl ClusterMap {
                 space.ranges = places.ranges().map(renamed).collect();
             }
         }
-        // What was begun with the old one is begun anew.
+        // Migrations that involve the old shard restart under new ids.
         let mut renamed: BTreeSet<usize> = BTreeSet::new();
         for (at, migration) in self.moving.iter_mut().enumerate() {
             for end in
@@ -602,7 +602,7 @@ fn check_replicas(replicas: u8) -> Result<(), String> {
     Ok(())
 }
 
-// --- as bytes ------------------------------------------------------------------------------------
+// --- encoding ------------------------------------------------------------------------------------
 
 fn put_texts(out: &mut Vec<u8>, texts: &[String]) {
     put_varint(out, texts.len() as u64);
@@ -621,7 +621,7 @@ fn texts(reader: &mut Reader<'_>) -> Option<Vec<String>> {
     (0..count).map(|_| text(reader)).collect()
 }
 
-/// 0 for none.
+/// Encodes `None` as 0.
 fn put_durability(out: &mut Vec<u8>, durability: Option<Durability>) {
     out.push(match durability {
         None => 0,
@@ -639,7 +639,7 @@ fn durability(reader: &mut Reader<'_>) -> Option<Option<Durability>> {
     })
 }
 
-/// 0 for none, which no space has.
+/// Decodes 0, which is not a valid count, as `None`.
 fn replicas(reader: &mut Reader<'_>) -> Option<Option<u8>> {
     reader.u8().map(|replicas| (replicas != 0).then_some(replicas))
 }

@@ -1,4 +1,4 @@
-//! The regions to which a space is restricted: how they are written, and what they allow.
+//! Parsing and enforcement of a space's region restrictions.
 
 use super::known::KnownMap;
 use quorate_base::ShardId;
@@ -43,7 +43,7 @@ impl KnownMap {
         let Some(space) = self.space_of(shard).filter(|space| !space.regions.is_empty()) else {
             return false;
         };
-        // Nobody asks for a split or a merge, so a draining node must not make it cost replicas.
+        // Splits and merges are automatic, so a draining node must not make them lose replicas.
         let counts_draining = self.regions_of(source) == space.regions;
         let nodes = self.nodes.values().filter(|member| {
             let is_usable = member.weight > 0 && (counts_draining || !member.draining);

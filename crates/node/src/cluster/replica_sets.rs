@@ -1,5 +1,5 @@
-//! Which nodes have the copies of an eventual shard. The cluster map says that, as such a shard has no log
-//! of all copies that could.
+//! The replica sets of eventual shards. They live in the cluster map, because an eventual shard has
+//! no shared log in which to commit its membership.
 //!
 //! ```text
 //!            add             ready             leave              gone
@@ -8,8 +8,8 @@
 //!                                       └──────────▶ retired ◀┘──────┘ gone
 //! ```
 //!
-//! Each change begins another *epoch*. No number of a copy is given twice. A retired copy is none any more:
-//! it is listed until its node has handed in what only it has, or is forgotten.
+//! Each change starts a new *epoch*. Replica ids are never reused. A retired replica is no longer a
+//! member, but stays listed until its node has delivered its unreplicated writes or is forgotten.
 
 use super::ClusterMap;
 use quorate_base::ShardId;
@@ -18,119 +18,118 @@ use quorate_base::ids::NodeId;
 use quorate_data::eventual::{REPLICA_ID_MAX, ReplicaId};
 use quorate_log::ReplicaName;
 
-/// The copies of one shard; none before it is founded.
+/// The replicas of one eventual shard. Empty until the shard is founded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
-    /// Grows by one with each change.
+    /// Incremented by each change.
     pub epoch: u64,
-    /// The last number given to a copy.
+    /// The last replica id assigned.
     pub last_id: ReplicaId,
-    /// Ascending by number, at most one a node.
+    /// Sorted by id, at most one per node.
     pub all: Vec<Listed>,
 }
 
-/// A copy as the cluster map lists it.
+/// A replica's entry in the cluster map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Which one; its life is not known while it joins.
+    /// The replica's identity. Its `life` is unknown while it joins.
     pub name: ReplicaName,
-    /// Where.
+    /// The node that hosts it.
     pub node: NodeId,
-    /// How far it has come.
+    /// Its lifecycle state.
     pub state: EventualState,
 }
 
-/// See the module.
+/// The lifecycle state of a replica of an eventual shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventualState {
-    /// It gets the data.
+    /// Receiving the data.
     Joining,
-    /// It takes reads and writes.
+    /// Serving reads and writes.
     Serving,
-    /// It goes once another one has all that it has.
+    /// To be removed once another replica has all its writes.
     Leaving,
-    /// The others do not wait for it any more.
+    /// The other replicas no longer wait for it.
     Retired,
 }
 
-/// What happens to the copies of a shard.
+/// A change to the replica set of an eventual shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaSetChange {
-    /// None is left, and this node is to found the shard anew.
+    /// No replica is left, so this node founds the shard again.
     Found(NodeId),
-    /// This node is to get one.
+    /// Adds a replica on this node.
     Add(NodeId),
-    /// One that joins has the data.
+    /// A joining replica has received the data.
     Ready(ReplicaName),
-    /// One is to go.
+    /// Starts removing a replica.
     Leave(ReplicaId),
-    /// The first one is not waited for any more, at the wish of the second.
+    /// Retires the first replica at the request of the second.
     Retire(ReplicaId, ReplicaId),
-    /// Its node does not have it, or has handed on all that it has.
+    /// Removes a replica that its node no longer has, or whose writes are all delivered.
     Gone(ReplicaId),
 }
 
 impl EventualState {
     const ALL: [Self; 4] = [Self::Joining, Self::Serving, Self::Leaving, Self::Retired];
 
-    /// In a word.
+    /// Returns the state's name in replies.
     pub fn name(self) -> &'static str {
         ["joining", "serving", "leaving", "retired"][self as usize]
     }
 
-    /// Whether such a copy may make batches.
+    /// Whether a replica in this state may create batches.
     pub(crate) fn writes(self) -> bool {
         matches!(self, Self::Serving | Self::Leaving)
     }
 }
 
 impl Copies {
-    /// Those of a shard that only this node has, as before it was the first of a cluster.
+    /// Returns a set whose only replica is on `node`, as when a standalone node founds a cluster.
     pub fn of_first(node: NodeId) -> Self {
         let mut copies = Self::default();
         copies.begin_at(node);
         copies
     }
 
-    /// Those that are copies: all but the retired.
+    /// Returns all replicas that are not retired.
     pub fn members(&self) -> impl Iterator<Item = &Listed> {
         self.all.iter().filter(|copy| copy.state != EventualState::Retired)
     }
 
-    /// The nodes of those in a state.
+    /// Returns the nodes of the replicas in `state`.
     pub fn nodes(&self, state: EventualState) -> impl Iterator<Item = NodeId> {
         self.all.iter().filter(move |copy| copy.state == state).map(|copy| copy.node)
     }
 
-    /// The one with this number.
+    /// Returns the replica with this id.
     pub fn get(&self, id: ReplicaId) -> Option<&Listed> {
         self.all.iter().find(|copy| copy.name.id == id)
     }
 
-    /// The one of this node.
+    /// Returns the replica on `node`.
     pub fn at(&self, node: NodeId) -> Option<&Listed> {
         self.all.iter().find(|copy| copy.node == node)
     }
 
-    /// Whether a retired one may still bring writes.
+    /// Whether a retired replica may still deliver writes.
     pub(crate) fn has_retired(&self) -> bool {
         self.nodes(EventualState::Retired).next().is_some()
     }
 
-    /// The number that the next copy gets.
     pub(super) fn next_id(&self) -> Result<ReplicaId, String> {
         let used_up = || format!("ERR a shard has at most {REPLICA_ID_MAX} copies in all its life");
         self.last_id.checked_add(1).filter(|id| *id <= REPLICA_ID_MAX).ok_or_else(used_up)
     }
 
-    /// From now on this node has the only one.
+    /// Replaces all replicas with a new one on `node`.
     pub(super) fn begin_at(&mut self, node: NodeId) {
         (self.epoch, self.last_id) = (self.epoch + 1, self.last_id.saturating_add(1));
         let name = ReplicaName::founder(self.last_id);
         self.all = vec![Listed { name, node, state: EventualState::Serving }];
     }
 
-    /// A node is gone for good.
+    /// Removes the replica of a permanently lost node.
     pub(super) fn forget(&mut self, node: NodeId) {
         if self.at(node).is_some() {
             self.all.retain(|copy| copy.node != node);
@@ -169,7 +168,7 @@ impl Copies {
             {
                 self.edit(id, |copy| copy.state = EventualState::Retired);
             }
-            // What is left of the last one stays, until an operator gives it up with its node.
+            // The last replica with data stays listed until an operator forgets its node.
             ReplicaSetChange::Gone(id)
                 if self
                     .all
@@ -190,7 +189,7 @@ impl Copies {
         self.all.iter_mut().filter(|copy| copy.name.id == id).for_each(change);
     }
 
-    /// Sees to it that one serves, if any has data.
+    /// Starts a new epoch and ensures that a replica is serving, if any has data.
     fn end_change(&mut self) {
         self.epoch += 1;
         let states = [EventualState::Serving, EventualState::Leaving, EventualState::Retired];
@@ -261,8 +260,8 @@ fn id(reader: &mut Reader<'_>) -> Option<ReplicaId> {
 }
 
 impl ClusterMap {
-    /// Changes the copies of a shard, unless they are others than those of `epoch` by now. What does not
-    /// apply to them any more changes nothing.
+    /// Changes a shard's replica set, provided that it is still at `epoch`. A change that no longer
+    /// applies is ignored.
     pub(super) fn change_copies(
         &mut self,
         shard: ShardId,
@@ -284,7 +283,7 @@ impl ClusterMap {
         Ok(())
     }
 
-    /// How many copies a node has, or still has to hand in.
+    /// Counts the eventual replicas on `node`, including retired ones.
     pub(crate) fn copies_on(&self, node: NodeId) -> usize {
         self.copies.values().filter(|copies| copies.at(node).is_some()).count()
     }
@@ -295,7 +294,7 @@ mod tests {
     use super::ReplicaSetChange::{Add, Gone, Leave, Ready, Retire};
     use super::*;
 
-    /// Number and state of each copy after these changes.
+    /// Applies the changes and returns each replica's id and state.
     fn after(copies: &mut Copies, changes: &[ReplicaSetChange]) -> String {
         for change in changes {
             let mut bytes = Vec::new();

@@ -1,7 +1,7 @@
-//! The cluster map of a cluster that begins anew, on one node, with data from a backup.
+//! The cluster map of a one-node cluster that is restored from a backup.
 //!
-//! It has the spaces, the users and the functions of the original, and nothing by which nodes of one
-//! could take those of the other for their own.
+//! It keeps the original's spaces, users and functions, but no identity or credentials, so nodes of
+//! the two clusters never accept each other.
 
 use super::ca::CaState;
 use super::definitions::{Change, Definitions};
@@ -19,7 +19,7 @@ pub struct MetaShard {
 }
 
 impl MetaShard {
-    /// What `table` has of it. `seed` is the cluster's.
+    /// Opens the shard stored in `table`. `seed` is the cluster's hash seed.
     pub fn new(shard: ShardId, seed: u64, table: Box<dyn Table>) -> Result<Self, String> {
         let spaces = vec![SpaceShards::equal(0, b"".as_slice(), 0, 1)];
         let mut db = Db::new(SpaceMap::new(spaces, seed).with_meta(shard));
@@ -29,7 +29,7 @@ impl MetaShard {
         Ok(Self { shard, db })
     }
 
-    /// The cluster map in it.
+    /// Reads the stored cluster map.
     pub fn map(&mut self) -> Result<ClusterMap, String> {
         let bytes = self.db.string(MAP_KEY).map_err(|error| error.to_string())?;
         let map = ClusterMap::decode(bytes.ok_or("the cluster had no map yet")?);
@@ -38,7 +38,7 @@ impl MetaShard {
         })
     }
 
-    /// What gives its table another one, as the next entry of its log would.
+    /// Returns a flush that stores `map` in the table, as if by the next log entry.
     pub fn replace(mut self, map: &ClusterMap, now: Millis) -> Result<Flush, String> {
         let keyspace = self.db.shard(self.shard);
         let (next, term) = (keyspace.durable().applied + 1, keyspace.durable().term.max(1));
@@ -50,12 +50,12 @@ impl MetaShard {
 }
 
 impl ClusterMap {
-    /// Makes it the map of another cluster, whose only node is `own`, which has all shards. Returns the
-    /// node's id. `id` is random, and so are the `secrets` that the caller puts into the map.
+    /// Turns this into the map of a new cluster whose only node, `own`, hosts all shards. Returns
+    /// the node's id. `id` must be random, and the caller must set new `secrets`.
     pub fn begin_anew(&mut self, id: u64, own: Member) -> NodeId {
         self.id = id;
         self.version += 1;
-        // What is in the shards may name nodes of the original.
+        // Use a fresh node id: the shards may refer to nodes of the original.
         self.last_node += 1;
         self.nodes = [(self.last_node, own)].into();
         self.tokens.clear();
@@ -72,7 +72,8 @@ impl ClusterMap {
         self.last_node
     }
 
-    /// The spaces whose keys may not be where this node is: it serves them all the same.
+    /// Returns the spaces whose restrictions exclude `region`. The restored node serves them
+    /// anyway.
     pub fn spaces_elsewhere(&self, region: &str) -> Vec<&str> {
         let is_elsewhere = |regions: &[String]| {
             !regions.is_empty() && !regions.iter().any(|allowed| allowed == region)

@@ -1,4 +1,4 @@
-//! What the nodes agree on about `SWAPDB`; `clients/swap.rs` has the protocol.
+//! The replicated state of `SWAPDB`; `clients/swap.rs` has the protocol.
 //!
 //! ```text
 //! ended │ first aborted │ last aborted │ 16 × last move │ ( number u8 │ number u8 ) …    varints
@@ -15,14 +15,13 @@ pub(crate) struct Swaps {
     pub(crate) ended: u64,
     /// The first and last id of the swaps that were aborted last; zeros if none was.
     aborted: (u64, u64),
-    /// For each database, as it is inside: the id of the last swap that changed its number.
+    /// For each internal database, the id of the last swap that changed its number.
     last_move: [u64; DATABASES as usize],
     /// The numbers of the swaps that have begun since, in order. `SWAPDB` waits while any is
     /// pending, so only commands that race add to it.
     pending: Vec<(u8, u8)>,
 }
 
-/// What became of a swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SwapOutcome {
     Pending,

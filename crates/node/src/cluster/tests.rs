@@ -84,7 +84,7 @@ fn a_map_survives_its_bytes_and_a_cut_one_is_refused() {
     let bytes = map.encode();
     assert_eq!(ClusterMap::decode(&bytes).as_ref(), Some(&map));
     for len in 0..bytes.len() {
-        // Cut between two fields it is a shorter map, which lacks what the cut took.
+        // A map truncated between two fields decodes, but lacks the later fields.
         assert_ne!(ClusterMap::decode(&bytes[..len]).as_ref(), Some(&map), "cut at {len}");
     }
     let mut without_default = map.clone();
@@ -175,7 +175,7 @@ fn a_node_may_go_back_to_an_older_release_until_all_have_the_newer_one() {
 #[test]
 fn a_cluster_is_founded_once() {
     let mut state = None;
-    // Whoever asks waits for that.
+    // The sender retries on this error.
     assert_eq!(apply(&mut state, &admit("b", 12), 5), Err(change::BEING_FOUNDED.into()));
     apply(&mut state, &Change::Found(Box::new(map())), 5).unwrap();
     assert_eq!(apply(&mut state, &Change::Found(Box::new(map())), 5), Ok(0));
@@ -183,7 +183,7 @@ fn a_cluster_is_founded_once() {
     assert!(apply(&mut state, &Change::Found(Box::new(other)), 5).is_err());
 }
 
-/// A map in which everything was handed over.
+/// Completes all migrations and foundings, and returns the map.
 fn at_rest(state: &mut Option<ClusterMap>) -> ClusterMap {
     for id in state.as_ref().unwrap().moving.iter().map(|h| h.id).collect::<Vec<_>>() {
         apply(state, &Change::HandedOver(id), 5).unwrap();
@@ -354,7 +354,7 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
     let cut = at_rest(&mut state);
     apply(&mut state, &new_space("new", "new:", 3), 5).unwrap();
     check(&state);
-    // Each slot goes from the shard that has it to the one that shall.
+    // Each slot migrates from its old shard to its new one.
     let made = state.clone().unwrap();
     for slot in 0..SLOTS {
         let theirs = |h: &&Migration| (h.part.first..=h.part.last).contains(&slot);

@@ -9,7 +9,7 @@ use quorate_base::ids::NodeId;
 use quorate_data::eventual::{Eventual, ReplicaId};
 
 impl Shards {
-    /// What this node has for a shard at home here, if that is an eventual one.
+    /// Returns the state of a shard if it is eventual and this worker is its home.
     #[inline]
     pub(crate) fn eventual(&self, shard: ShardId) -> Option<&EventualShard> {
         self.get(shard)?.replica.as_ref()?.eventual.as_deref()
@@ -27,7 +27,7 @@ impl Shards {
         self.replica(shard).eventual.as_mut().expect("the shard is an eventual one")
     }
 
-    /// The copy here, if there is one with data.
+    /// Returns the local replica, if there is one with data.
     pub(super) fn local_replica(&self, shard: ShardId) -> Option<&LocalReplica> {
         self.eventual(shard)?.own.as_ref()
     }
@@ -36,19 +36,19 @@ impl Shards {
         self.get_mut(shard)?.replica.as_mut()?.eventual.as_mut()?.own.as_mut()
     }
 
-    /// What the data of that copy knows of the others.
+    /// Returns the CRDT state of the local replica.
     pub(super) fn merged(&self, shard: ShardId) -> &Eventual {
         let keyspace = self.db.get(shard).expect("log and data stay together");
         keyspace.eventual().expect("the data of a copy knows that it is one")
     }
 
-    /// Whether the copy here executes requests.
+    /// Whether the local replica executes requests.
     #[inline]
     pub(crate) fn is_open(&self, shard: ShardId) -> bool {
         self.local_replica(shard).is_some_and(|own| own.is_open) && self.may_execute(shard)
     }
 
-    /// The copy `id`, if it is one that this one exchanges batches with, at that node.
+    /// Returns replica `id` if it is a peer of the local replica and is hosted on `node`.
     pub(super) fn peer_mut(
         &mut self,
         shard: ShardId,
@@ -58,7 +58,7 @@ impl Shards {
         self.local_replica_mut(shard)?.streams.get_mut(id).filter(|peer| peer.node == node)
     }
 
-    /// How the cluster map lists the copy that is here.
+    /// Returns the local replica's entry in the cluster map.
     pub(super) fn listed(&self, shard: ShardId) -> Option<Listed> {
         let name = self[shard].log.copy()?;
         let listed = *self.eventual(shard)?.copies.get(name.id)?;

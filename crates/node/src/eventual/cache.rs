@@ -5,8 +5,9 @@
 //! reports. When these stop, the others take over in the order of their ids. An evictor yields to one with
 //! a lower id.
 //!
-//! Each side of a partition evicts as much as it writes, so the merged cache is still full. But a backlog
-//! has its writes before the evictions that made room for them, so no replica evicts while one catches up.
+//! Each side of a partition evicts as much as it writes, so the merged cache is still full. But in
+//! a backlog, writes precede the evictions that freed space for them, so no replica evicts while
+//! one catches up.
 //!
 //! Every replica reports its reads to all others, so that a new evictor knows them too.
 

@@ -1,66 +1,66 @@
-//! Pieces of a handover on their way to the primary of an eventual shard, and its answers.
+//! Tracks migration pieces sent to the primary of an eventual shard, and its replies.
 //!
-//! They do not go by the gateway, which sends everything to the nearest copy. Nothing is sent again: whoever
-//! gives begins another attempt after any error.
+//! Pieces bypass the gateway, which would route them to the nearest replica. They are never resent:
+//! after any error the source starts a new attempt.
 
 use crate::protocol::request::Origin;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
 use std::collections::BTreeMap;
 
-/// How long the primary waits for all copies to have a piece.
-/// At the bound: the handover begins anew.
+/// How long the primary waits for all replicas to have a piece.
+/// At the bound: the migration restarts.
 const PIECE_MS_MAX: Millis = 30_000;
 
-/// Who has brought a piece.
+/// The sender of a piece.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Bringer {
     /// A worker of this node.
     Here(Origin),
-    /// The courier of another node, over this link.
+    /// Another node, over this link.
     Peer { node: NodeId, link: u64, ticket: u64 },
 }
 
-/// See the module.
+/// The migration pieces of one eventual shard that await a reply.
 #[derive(Debug, Default)]
 pub(crate) struct Courier {
     last_ticket: u64,
-    /// Pieces that went to another node: for whom, where, over which link, and until when they are waited for.
+    /// Pieces sent to another node, by ticket: origin, node, link and deadline.
     sent: BTreeMap<u64, (Origin, NodeId, u64, Millis)>,
-    /// Answers that wait until all copies have an entry, and until when.
+    /// Replies held until all replicas have an entry, with their deadlines.
     held: Vec<(Index, Bringer, Vec<u8>, Millis)>,
-    /// For each shard that gives: the attempt whose pieces are taken, and the epoch in which it began. A new
-    /// space gets keys from many shards at once.
+    /// For each source shard, the current attempt and the epoch in which it began. A new space
+    /// receives keys from many shards at once.
     pub(crate) attempts: BTreeMap<ShardId, (u64, u64)>,
-    /// When an operator may be told again that a handover cannot go on.
+    /// The earliest time for the next report of a stalled migration.
     pub(crate) tells_at: Millis,
 }
 
 impl Courier {
-    /// A piece goes to a node; its ticket.
+    /// Records a piece sent to `node` and returns its ticket.
     pub(crate) fn send(&mut self, now: Millis, origin: Origin, node: NodeId, link: u64) -> u64 {
         self.last_ticket += 1;
         self.sent.insert(self.last_ticket, (origin, node, link, now + 2 * PIECE_MS_MAX));
         self.last_ticket
     }
 
-    /// Who gets the answer that has come.
+    /// Returns the origin that waits for the reply to `ticket`.
     pub(crate) fn on_answer(&mut self, ticket: u64) -> Option<Origin> {
         self.sent.remove(&ticket).map(|(origin, ..)| origin)
     }
 
-    /// Holds an answer until all copies have the entry at `index`.
+    /// Holds a reply until all replicas have the entry at `index`.
     pub(crate) fn hold(&mut self, now: Millis, index: Index, bringer: Bringer, reply: Vec<u8>) {
         self.held.push((index, bringer, reply, now + PIECE_MS_MAX));
     }
 
-    /// The answers that need not wait any more.
+    /// Removes and returns the replies whose entries all replicas have.
     pub(crate) fn release(&mut self, all_have: impl Fn(Index) -> bool) -> Vec<(Bringer, Vec<u8>)> {
         let free = self.held.extract_if(.., |(index, ..)| all_have(*index));
         free.map(|(_, bringer, reply, _)| (bringer, reply)).collect()
     }
 
-    /// Who waits in vain: too long, or for a link that is another one now.
+    /// Removes the pieces that timed out or lost their link, and returns their senders.
     pub(crate) fn give_up(
         &mut self,
         now: Millis,
@@ -76,7 +76,7 @@ impl Courier {
         lost
     }
 
-    /// The copy here ends: who has waited for it.
+    /// Drops all held replies when the local replica is removed. Returns the waiting senders.
     pub(crate) fn drop_held(&mut self) -> Vec<Bringer> {
         self.attempts.clear();
         self.held.drain(..).map(|(_, bringer, ..)| bringer).collect()

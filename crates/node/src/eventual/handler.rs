@@ -1,4 +1,4 @@
-//! The worker's side of eventual shards (`crate::eventual`): what events mean for their parts.
+//! Event handlers for eventual shards (`crate::eventual`).
 
 mod cache;
 mod hosting;
@@ -33,7 +33,7 @@ use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 
 impl Worker {
-    /// Goes on with the eventual spaces and their copies as they are known now.
+    /// Applies the current space settings and replica sets to the eventual shards.
     pub(crate) fn follow_copies(&mut self) {
         self.topology.has_eventual =
             self.config.spaces.iter().any(|space| space.kind == SpaceKind::Eventual);
@@ -57,7 +57,7 @@ impl Worker {
         }
     }
 
-    /// From time to time, and when copies or links are others: does what is due.
+    /// Runs a shard's periodic work. Also called when its replica set or the links change.
     pub(crate) fn tick_eventual(&mut self, shard: ShardId) {
         if self.shards.eventual(shard).is_none() {
             return;
@@ -77,14 +77,14 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    /// After the log of an eventual shard was looked at.
+    /// Runs after the log of an eventual shard has been drained.
     pub(crate) fn check_copy(&mut self, shard: ShardId) {
         self.send_batches(shard);
         self.replicator().release_deliveries(shard);
         self.resume_switching(shard);
     }
 
-    /// Another node says something about an eventual shard.
+    /// Handles a peer's message for an eventual shard.
     pub(crate) fn on_copy_message(
         &mut self,
         from: NodeId,
@@ -92,7 +92,7 @@ impl Worker {
         message: EventualMessage,
     ) {
         if self.shards.eventual(shard).is_none() {
-            // Whoever needs an answer asks again, when this node has the map.
+            // This node does not have the map yet. A sender that needs a reply retries.
             return;
         }
         match message {

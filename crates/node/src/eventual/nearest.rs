@@ -1,36 +1,37 @@
-//! Which copy of a shard gets the requests of this node: the nearest one, as long as no client goes back in
-//! time by that.
+//! Chooses the replica for this node's requests: the nearest one that preserves monotonic reads.
 //!
-//! The *floor* is what the answers so far may have shown. Before requests go to another copy, those under way
-//! are answered, if that can be, and the other copy has the floor. If it has not within [`SWITCH_MS`], either the
-//! old one goes on, or the connections that have used the shard are closed: a session is a connection, and one
-//! that cannot keep its promise ends. Clients connect again, and are served.
+//! The *floor* is a version vector that covers everything that replies may have exposed. A switch
+//! to another replica waits for in-flight requests, if possible, and until the new replica has the
+//! floor. If that takes longer than [`SWITCH_MS`], either the old replica continues, or the
+//! connections that used the shard are closed: session guarantees hold per connection, so clients
+//! are served again when they reconnect.
 //!
-//! It does not know which copies there are, or what requests say.
+//! This module knows neither the replica set nor the contents of requests.
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_data::eventual::{ReplicaId, VersionVector};
 
-/// How long requests wait for another copy to have what clients have seen.
-/// At the bound: the old copy goes on if it can; else the connections that used the shard are closed.
+/// How long requests wait for another replica to catch up with what clients have seen.
+/// At the bound: the old replica continues if it can; otherwise the connections that used the shard
+/// are closed.
 const SWITCH_MS: Millis = 1_000;
 
-/// A copy that was not ready is not tried again for so long, while the old one serves.
+/// The delay before a failed switch is retried, while the old replica serves.
 const REST_MS: Millis = 10_000;
 
-/// A copy, and where it is.
+/// A replica and its node.
 pub(crate) type Place = (ReplicaId, NodeId);
 
-/// See the module.
+/// This node's choice of replica for one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Nearest {
-    /// The copy that gets the requests, or got them last.
+    /// The most recently chosen replica.
     pub(crate) current: Option<Place>,
     pub(crate) floor: VersionVector,
     switch: Option<Switch>,
     rests_until: Millis,
-    /// No copy is in reach.
+    /// No replica is reachable.
     pub(crate) is_lost: bool,
 }
 
@@ -46,30 +47,30 @@ struct Switch {
     has: VersionVector,
 }
 
-/// How it stands with the copy that has got the requests so far.
+/// The state of the replica that has received the requests so far.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Old {
-    /// It serves, and will go on with that.
+    /// It is serving and not leaving.
     pub(crate) stays: bool,
-    /// It is about to answer something.
+    /// It has requests in flight.
     pub(crate) is_busy: bool,
 }
 
-/// What is to be done on the way to another copy.
+/// The caller's next step in a switch of replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Requests go to [`Nearest::current`].
+    /// Send requests to [`Nearest::current`].
     Go,
-    /// They wait.
+    /// Hold requests.
     Wait,
-    /// They wait, and this node is to say when its copy has the floor.
+    /// Hold requests, and ask this node to reply when its replica has the floor.
     Ask(NodeId),
-    /// They wait until the sessions have ended: [`Nearest::forget_floor`].
+    /// Close the sessions, then call [`Nearest::forget_floor`].
     EndSessions,
 }
 
 impl Nearest {
-    /// Whether requests wait for another copy.
+    /// Whether requests are held for a switch.
     pub(crate) fn is_switching(&self) -> bool {
         self.switch.is_some()
     }
@@ -90,12 +91,12 @@ impl Nearest {
         }
     }
 
-    /// No client is left that has seen anything.
+    /// Resets the floor, once all sessions that used the shard are closed.
     pub(crate) fn forget_floor(&mut self) {
         self.floor = VersionVector::default();
     }
 
-    /// Goes on towards the best copy in reach, if there is any.
+    /// Advances the switch to `best`, the best reachable replica.
     pub(crate) fn steer(&mut self, now: Millis, best: Option<Place>, old: Old) -> Step {
         let rests = old.stays && now < self.rests_until;
         let Some(to) = best.filter(|best| Some(*best) != self.current && !rests) else {
@@ -142,7 +143,7 @@ mod tests {
     const GONE: Old = Old { stays: false, is_busy: false };
     const IDLE: Old = Old { stays: true, is_busy: false };
 
-    /// All batches of copy 1 up to a time.
+    /// Returns a version vector that covers replica 1 up to `time`.
     fn upto(time: u8) -> VersionVector {
         VersionVector::decode(&mut Reader::new(&[1, 1, time, 0, 0, 0, 0, 0, 0, 0])).unwrap()
     }

@@ -10,7 +10,8 @@ use quorate_data::eventual::VersionVector;
 /// At the bound: it is retired if the backlog is full.
 const UNLINKED_MS_MAX: Millis = 2_500;
 
-/// The same for a replica with a link, which may be slow and shared by many shards.
+/// How long a replica with a link may make no progress. The link may be slow and shared by many
+/// shards.
 /// At the bound: it is retired if the backlog is full.
 const LINKED_MS_MAX: Millis = 30_000;
 

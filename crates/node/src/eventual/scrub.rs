@@ -1,9 +1,9 @@
-//! The comparison of a shard's copies, in the background: the primary tells the others the digests of a few
-//! keys after another (`quorate_data::eventual::Digests`), and they answer whether they hold the same.
+//! Background comparison of a shard's replicas. The primary sends digests of one key range after
+//! another (`quorate_data::eventual::Digests`), and the others reply whether their data matches.
 //!
-//! A copy that differs from the primary leaves, and is replaced by a new one; the primary itself if it differs
-//! from two or more, and agrees with none. What only the leaving copy has written is passed on first, as
-//! always.
+//! A replica that differs from the primary is replaced. The primary itself is replaced if it
+//! differs from two or more replicas and matches none. As always, the leaving replica first
+//! delivers its unreplicated writes.
 
 use quorate_base::Millis;
 use quorate_data::eventual::{Digests, ReplicaId};
@@ -15,37 +15,36 @@ pub(crate) const CHECK_KEYS: usize = 256;
 
 const CHECK_MS: Millis = 1_000;
 
-/// All keys are compared no more often than this.
+/// The minimum interval between full passes.
 const ROUND_MS: Millis = 10_000;
 
-/// See the module.
+/// One replica's scrub state.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
-    /// How often all keys were compared, and when the round under way began.
+    /// The number of full passes completed.
     pub(crate) round: u64,
     round_began: Millis,
-    /// The place at which the check under way begins, and where the next one does; none behind the last.
+    /// The current check covers the places `from..until`; `until` is `None` for the last range.
     pub(crate) from: u64,
     until: Option<u64>,
-    /// Its number, who was asked, and what they have said.
+    /// The current check's number, to which `verdicts` belong.
     check: u64,
     verdicts: BTreeMap<ReplicaId, Option<bool>>,
     next_at: Millis,
-    /// At another copy: the primary's last digests, until it has applied as much.
+    /// On a non-primary: the primary's last digests, held until this replica has caught up.
     pub(crate) asked: Option<(ReplicaId, u64, Box<Digests>)>,
-    /// Comparisons that this copy took part in, and those that found a difference.
+    /// The comparisons that this replica took part in, of which `differed` found a difference.
     pub(crate) compared: u64,
     pub(crate) differed: u64,
 }
 
 impl Scrub {
-    /// Whether it is time for the next check.
     pub(crate) fn is_due(&self, now: Millis) -> bool {
         now >= self.next_at
     }
 
-    /// Ends the check under way at primary `me`, of a shard with so many copies. Returns the copy that is to
-    /// leave; then the same keys are compared again.
+    /// Ends the current check at primary `me`. Returns the replica to replace, if any; the same
+    /// keys are then compared again.
     pub(crate) fn conclude(
         &mut self,
         now: Millis,
@@ -57,7 +56,7 @@ impl Scrub {
         let first_other = verdicts.iter().find(|(_, verdict)| **verdict == Some(false));
         match (first_other, count(true), count(false)) {
             (Some(_), 0, 2..) => return Some(me),
-            // Another copy may tell which of the two is wrong.
+            // A third replica may show which of the two is wrong.
             (Some(_), 0, _) if copies > 2 => return None,
             (Some((other, _)), ..) => return Some(*other),
             (None, ..) if verdicts.is_empty() => return None,
@@ -72,7 +71,7 @@ impl Scrub {
         None
     }
 
-    /// These copies are told these digests; the number of the check.
+    /// Starts a check with the replicas in `asked`, and returns its number.
     pub(crate) fn begin(&mut self, now: Millis, digests: &Digests, asked: &[ReplicaId]) -> u64 {
         self.until = (!digests.is_last()).then_some(digests.until);
         self.verdicts = asked.iter().map(|copy| (*copy, None)).collect();
@@ -80,7 +79,6 @@ impl Scrub {
         self.check
     }
 
-    /// A copy has answered.
     pub(crate) fn on_verdict(&mut self, copy: ReplicaId, check: u64, same: bool) {
         if let Some(verdict) = self.verdicts.get_mut(&copy).filter(|_| check == self.check) {
             *verdict = Some(same);

@@ -1,15 +1,15 @@
-//! Batches on their way between the copies of a shard.
+//! Batch streams between the replicas of an eventual shard.
 //!
-//! Each copy *subscribes* to each other one that it has a link with. It says what it has, and which further
-//! copies it *hears* itself. It then gets all other batches that the sender has on disk, in the order of the
-//! sender's log. So a batch usually travels once, from its author; and where two copies have no link, a third
-//! passes on what they write.
+//! Each replica *subscribes* to every linked replica, stating its version vector and the other
+//! replicas that it *hears* directly. It then receives all remaining batches that the sender has on
+//! disk, in the sender's log order. So a batch usually travels once, from its author, and a third
+//! replica relays between two that have no link.
 //!
-//! A batch waits here until what its author had seen has come, which another stream brings. If that takes
-//! long, the copy subscribes anew and asks for everything. A new subscription is another *round*: what is still
-//! on its way of the last one is dropped, and comes again.
+//! A batch waits here until its causal dependencies arrive on another stream. If that takes too
+//! long, the replica resubscribes and asks for everything. Each subscription starts a new *round*:
+//! batches in flight from the previous round are dropped and sent again.
 //!
-//! It does not know what batches say, or how messages travel.
+//! This module knows neither the contents of batches nor the transport.
 
 use super::progress::Progress;
 use crate::protocol::peer::eventual::{Batch, EventualMessage};
@@ -18,79 +18,78 @@ use quorate_base::{Index, Millis};
 use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Bytes of batches that a copy has sent to another one, and that this one does not have on disk yet.
-/// At the bound: the next wait in the backlog.
+/// Bytes of batches sent to a replica and not yet durable there.
+/// At the bound: further batches wait in the backlog.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 /// Bytes of batches in one message, unless a single one has more.
 /// At the bound: another message follows.
 pub(crate) const BATCHES_BYTES: usize = 128 << 10;
 
-/// A subscription that is not confirmed is sent again after so long: the other copy may not have known this
-/// one.
+/// The retry interval for an unconfirmed subscription. The peer may not have known this replica.
 const AGAIN_MS: Millis = 200;
 
-/// How long a batch waits for one that another stream is to bring.
-/// At the bound: its sender is asked for everything, for ten times as long.
+/// How long a batch waits for a dependency from another stream.
+/// At the bound: its sender is asked for all batches, for ten times as long.
 const EARLY_MS_MAX: Millis = 1_000;
 
-/// The streams of one copy, by the other copies.
+/// A replica's streams, by peer.
 #[derive(Debug, Default)]
 pub(crate) struct Streams(BTreeMap<ReplicaId, Peer>);
 
-/// Another copy.
+/// Another replica of the shard.
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
-    /// The session of the link there, while it is up.
+    /// The session of the link to its node, while that is up.
     link: Option<u64>,
-    /// What it has said to have on disk.
+    /// The version vector that it has reported as durable.
     pub(crate) has: VersionVector,
     outflow: Option<Outflow>,
     pub(crate) inflow: Inflow,
-    /// Its clock is far ahead, and that was told.
+    /// Its clock has been reported as far ahead.
     pub(crate) is_ahead: bool,
     pub(crate) progress: Progress,
 }
 
-/// What goes to another copy.
+/// The stream to a peer.
 #[derive(Debug)]
 struct Outflow {
     round: u64,
     hears: Vec<ReplicaId>,
-    /// It was sent all that it wants up to this index.
+    /// All wanted batches up to this index have been sent.
     upto: Index,
-    /// Bytes that were sent in this round, and that it is done with.
+    /// Bytes sent in this round, of which `done` are acknowledged.
     sent: u64,
     done: u64,
-    /// It was told that it has got all there was.
+    /// The peer has been notified that it reached the end of the log.
     had_all: bool,
 }
 
-/// What comes from another copy.
+/// The stream from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     round: u64,
-    /// What was said in it; none before the first one on this link.
+    /// The `hears` of the current subscription; `None` before the first one on this link.
     hears: Option<Vec<ReplicaId>>,
-    /// When it was asked for, until it is confirmed.
+    /// When the subscription was sent, until it is confirmed.
     asked_at: Option<Millis>,
     /// A round was confirmed on this link.
     is_heard: bool,
-    /// The sender had no more at some time.
+    /// The sender has reached the end of its log at least once.
     had_all: bool,
     waiting: VecDeque<Batch>,
-    /// Since when the first one waits for others, and until when everything is asked for.
+    /// Since when the first batch has waited for its dependencies.
     early_since: Option<Millis>,
     all_until: Millis,
-    /// Bytes that were taken in this round.
+    /// Bytes consumed in this round.
     taken: u64,
-    /// How many of them are on disk once the log is committed so far.
+    /// Values of `taken` to acknowledge when the log commits their index.
     unsynced: VecDeque<(Index, u64)>,
 }
 
 impl Streams {
-    /// Goes on with these other copies, at these nodes, with these links.
+    /// Replaces the set of peers, and resets the streams whose link has changed.
     pub(crate) fn follow(&mut self, peers: impl Iterator<Item = (ReplicaId, NodeId, Option<u64>)>) {
         let mut known = std::mem::take(&mut self.0);
         for (id, node, link) in peers {
@@ -120,7 +119,7 @@ impl Streams {
         self.0.get_mut(&id)
     }
 
-    /// The subscriptions that copy `me` is to send now, which has `seen` on disk.
+    /// Returns the subscriptions that are due from replica `me`, which has `seen` on disk.
     pub(crate) fn subscribe(
         &mut self,
         me: ReplicaId,
@@ -152,12 +151,11 @@ impl Streams {
 }
 
 impl Peer {
-    /// Whether batches go both ways.
+    /// Whether batches flow in both directions.
     pub(crate) fn is_in_touch(&self) -> bool {
         self.outflow.is_some() && self.inflow.is_heard
     }
 
-    /// It subscribes.
     pub(crate) fn on_subscribe(&mut self, round: u64, hears: Vec<ReplicaId>, seen: &VersionVector) {
         self.has.join(seen);
         if self.outflow.as_ref().is_none_or(|outflow| outflow.round != round) {
@@ -166,7 +164,7 @@ impl Peer {
         }
     }
 
-    /// It has more on disk.
+    /// Handles the peer's acknowledgement.
     pub(crate) fn on_has(&mut self, round: u64, bytes: u64, seen: &VersionVector) {
         self.has.join(seen);
         if let Some(outflow) = self.outflow.as_mut().filter(|outflow| outflow.round == round) {
@@ -174,20 +172,20 @@ impl Peer {
         }
     }
 
-    /// Behind which index it is to get batches now, where the log is committed up to `commit`.
+    /// Returns the index after which to send batches, if a message is due and the window allows it.
     pub(crate) fn wants_after(&self, commit: Index) -> Option<Index> {
         let outflow = self.outflow.as_ref()?;
         let has_room = outflow.sent - outflow.done < WINDOW_BYTES;
         (has_room && (outflow.upto < commit || !outflow.had_all)).then_some(outflow.upto)
     }
 
-    /// Whether it is to get this batch from here.
+    /// Whether the peer needs this batch from this replica.
     pub(crate) fn wants(&self, dot: Dot) -> bool {
         !self.has.has(dot) && self.outflow.as_ref().is_some_and(|it| !it.hears.contains(&dot.copy))
     }
 
-    /// These batches of copy `me` go to it, and no others are wanted up to `upto`. The message, if there is
-    /// anything to say.
+    /// Records `batches` as sent and the log as covered up to `upto`. Returns the message to send,
+    /// if one is needed.
     pub(crate) fn send(
         &mut self,
         me: ReplicaId,
@@ -210,7 +208,6 @@ impl Inflow {
         *self = Self { round, hears, is_heard, had_all, all_until, ..Self::default() };
     }
 
-    /// Batches have come.
     pub(crate) fn on_batches(&mut self, round: u64, is_all: bool, batches: Vec<Batch>) {
         if round == self.round && self.hears.is_some() {
             (self.asked_at, self.is_heard) = (None, true);
@@ -219,29 +216,29 @@ impl Inflow {
         }
     }
 
-    /// Whether it has brought all that the other copy had at some time.
+    /// Whether the stream has reached the end of the sender's log at least once.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.had_all
     }
 
-    /// The batch whose turn it is.
+    /// Returns the next batch to merge.
     pub(crate) fn first(&self) -> Option<Batch> {
         self.waiting.front().cloned()
     }
 
-    /// That one has to wait for others.
+    /// Records that the next batch is waiting for its dependencies.
     pub(crate) fn note_early(&mut self, now: Millis) {
         self.early_since.get_or_insert(now);
     }
 
-    /// That one is in the log, which ends at `last`.
+    /// Consumes the next batch, which is now in the log that ends at `last`.
     pub(crate) fn take(&mut self, last: Index) {
         self.taken += self.waiting.pop_front().map_or(0, |batch| batch.len() as u64);
         self.early_since = None;
         self.unsynced.push_back((last, self.taken));
     }
 
-    /// What copy `me` tells the sender now that it has `seen` on disk, up to the index `commit`.
+    /// Returns the acknowledgement to send now that `seen` is durable, up to index `commit`.
     pub(crate) fn on_commit(
         &mut self,
         me: ReplicaId,
@@ -259,7 +256,7 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    /// Node and `hears` of the subscriptions of copy 1.
+    /// Returns the node and `hears` of each subscription that replica 1 sends.
     fn subscribe(streams: &mut Streams, now: Millis) -> Vec<(NodeId, Vec<ReplicaId>)> {
         let said = |(node, message)| match message {
             EventualMessage::Subscribe { hears, .. } => (node, hears),

@@ -1,12 +1,11 @@
-//! `QUORATE SEEN` and `QUORATE AFTER`: a session that goes on at another node.
+//! `QUORATE SEEN` and `QUORATE AFTER`, which carry a session to another node.
 //!
-//! A *token* says of each eventual shard that a connection has used what its copy had applied. To make one, or
-//! to wait for one, the copies that serve this node are asked what they have: for the second, until it is
-//! enough.
+//! A *token* holds a version vector for each eventual shard that a connection has used. Both
+//! commands query the replicas that serve this node; `AFTER` polls them until they cover the token.
 //!
 //! ```text
-//! token   q │ in hexadecimal digits: ( shard varint │ context ) …
-//! answer  context │ last number of a replica │ member …      older releases have only the context
+//! token   q │ in hexadecimal digits: ( shard varint │ version vector ) …
+//! answer  version vector │ last replica id │ member …     older releases send only the vector
 //! ```
 
 use crate::protocol::ids::ConnId;
@@ -17,17 +16,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
 
-/// The command by which a copy is asked what it has applied; only nodes say it.
+/// The internal command that asks a replica what it has applied.
 pub(crate) const SEEN: &[u8] = b"copies|seen";
 
-/// The numbers of these waits, which are not those of other commands over several shards.
+/// The ids of token waits, disjoint from those of other multi-shard commands.
 const NUMBERS: Range<u64> = 1 << 62..1 << 63;
 
-/// How long after an answer a copy is asked again; twice as long each time, up to the second.
+/// The initial polling interval. It doubles up to [`AGAIN_MS_MAX`].
 const AGAIN_MS: Millis = 2;
 const AGAIN_MS_MAX: Millis = 50;
 
-/// See the module.
+/// A session token: one version vector per shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Token(pub(crate) BTreeMap<ShardId, VersionVector>);
 
@@ -45,7 +44,7 @@ impl Token {
     }
 
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
-        /// Far more than a cluster has shards and copies for.
+        /// Far larger than any real token.
         const BYTES_MAX: usize = 1 << 17;
         let (pairs, []) = text.trim_ascii().strip_prefix(b"q")?.as_chunks::<2>() else {
             return None;
@@ -112,7 +111,7 @@ impl UsedShards {
     }
 }
 
-/// Clients that wait for a token, or for what one says.
+/// The `QUORATE SEEN` and `QUORATE AFTER` commands in progress.
 #[derive(Debug, Default)]
 pub(crate) struct TokenWaits {
     pub(crate) running: BTreeMap<u64, TokenWait>,
@@ -123,19 +122,19 @@ pub(crate) struct TokenWaits {
 pub(crate) struct TokenWait {
     pub(crate) conn: ConnId,
     pub(crate) slot: u64,
-    /// The shards that have not answered well yet, with what they must have.
+    /// The outstanding shards, with the version vector that each must cover.
     pub(crate) wanted: Token,
-    /// The answers, where a token is made.
+    /// The token being built, for `QUORATE SEEN`.
     pub(crate) made: Option<Token>,
     pub(crate) until: Millis,
-    /// Answers that are under way.
+    /// Replies in flight.
     pub(crate) missing: usize,
     again: Millis,
     pause_ms: Millis,
 }
 
 impl TokenWaits {
-    /// The number of a new wait.
+    /// Starts a wait and returns its id.
     pub(crate) fn begin(
         &mut self,
         place: (ConnId, u64),
@@ -161,18 +160,18 @@ impl TokenWaits {
 }
 
 impl TokenWait {
-    /// When copies are asked again, or the time is over.
+    /// Returns the time of the next poll or of the timeout.
     pub(crate) fn deadline(&self) -> Millis {
         if self.missing == 0 { self.again.min(self.until) } else { self.until }
     }
 
-    /// So many copies are asked now.
+    /// Records that `count` replicas were queried, and backs off.
     pub(crate) fn note_asked(&mut self, now: Millis, count: usize) {
         (self.missing, self.again) = (count, now + self.pause_ms);
         self.pause_ms = (2 * self.pause_ms).min(AGAIN_MS_MAX);
     }
 
-    /// A copy has answered; with nothing if it could not.
+    /// Handles a replica's reply; `None` stands for an error.
     pub(crate) fn on_answer(&mut self, shard: ShardId, answer: Option<Applied>) {
         self.missing = self.missing.saturating_sub(1);
         let is_enough =

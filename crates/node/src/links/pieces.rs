@@ -1,5 +1,5 @@
-//! Long messages go to another node in pieces, so that short ones need not wait for them: above all
-//! what the replicas of all shards tell each other.
+//! Sends long messages in pieces, so that they do not delay short ones, above all replication
+//! traffic.
 //!
 //! ```text
 //! message ──▶ waiting ──▶ leaving ── PIECE ──▶ coming ──▶ handled as if it had come at once
@@ -7,15 +7,14 @@
 //!                            └────── TAKEN ───────┘
 //! ```
 //!
-//! From a worker to a node one long message is on its way at a time, and [`UNDER_WAY_MAX`] pieces
-//! of it. What the same receiver must not get before it waits behind it.
+//! A worker sends one long message at a time to each node, with up to [`UNDER_WAY_MAX`] pieces in
+//! flight. Later ordered messages to the same receiver queue behind it.
 //!
-//! Whoever handles something very long copies it as a whole now and then, and does nothing else
-//! meanwhile. As long as it is coming in, the node tells all others that it may be BUSY soon: for
-//! [`BUSY_MS`] from then on they do not take its silence for its end.
+//! Copying a very long message blocks a worker. So while one is arriving, the node sends BUSY to
+//! all peers, which then tolerate its silence for [`BUSY_MS`].
 //!
-//! A request is not given up for the length of what its shard is busy with: each piece that was
-//! taken shows that the shard goes on, and so does a leader with a long entry, by the word GOES-ON.
+//! Requests do not time out merely because their shard is processing something long: each
+//! acknowledged piece counts as progress, and so does GOES-ON from a leader with a long entry.
 
 use super::{Link, Links};
 use crate::protocol::ids::WorkerId;
@@ -25,26 +24,25 @@ use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Pieces that were sent and not taken yet.
-/// At the bound: the next wait.
+/// Unacknowledged pieces of long messages.
+/// At the bound: further pieces wait.
 const UNDER_WAY_MAX: usize = 16;
 
-/// Bytes of messages to a node that wait behind a long one, beyond which what clients publish is
-/// dropped: nobody waits for its delivery, so nothing else slows them down.
-/// At the bound: what clients publish is not passed on to it.
+/// Bytes queued for a node behind a long message. Publishers have no other backpressure.
+/// At the bound: published messages are not forwarded to that node.
 const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 
-/// What is longer than this may keep a worker busy for longer than others wait for it.
+/// A message longer than this may block a worker beyond its peers' timeouts.
 pub(crate) const VERY_LONG_BYTES: usize = 8 << 20;
 
-/// The long messages of a link, from and to one worker here.
+/// One worker's long messages on one link, in both directions.
 #[derive(Debug, Default)]
 pub(super) struct LongMessages {
     waiting: VecDeque<(Address, PeerMessage)>,
     waiting_bytes: usize,
     leaving: Option<Leaving>,
     under_way: usize,
-    /// What has come so far, by the worker there that sends it.
+    /// Partly received messages, by sending worker.
     coming: BTreeMap<WorkerId, Vec<u8>>,
 }
 
@@ -56,8 +54,7 @@ struct Leaving {
 }
 
 impl LongMessages {
-    /// Whether something is on its way, or waits, that a message to the same receiver must not
-    /// overtake.
+    /// Whether a message to `to` is in flight or queued, and so must not be overtaken.
     fn is_before(&self, to: Address) -> bool {
         self.leaving.as_ref().is_some_and(|leaving| leaving.to == to)
             || self.waiting.iter().any(|(other, _)| *other == to)
@@ -65,8 +62,8 @@ impl LongMessages {
 }
 
 impl Links {
-    /// A piece has come. Returns how many bytes its message has, and the whole message if it was the
-    /// last piece; nothing if the link is gone.
+    /// Handles a received piece. Returns the total length of its message and, after the last piece,
+    /// the message. Returns `None` if the link is gone.
     pub(crate) fn on_piece(
         &mut self,
         from: NodeId,
@@ -93,8 +90,7 @@ impl Links {
         })
     }
 
-    /// A piece that this worker sent was taken. Returns how many bytes its message has, if there is
-    /// more of it.
+    /// Handles the acknowledgement of a piece. Returns the length of the message being sent, or 0.
     pub(crate) fn on_piece_taken(&mut self, from: NodeId) -> usize {
         let Some(link) = self.links.get_mut(&from) else { return 0 };
         let leaving_bytes = link.long.leaving.as_ref().map_or(0, |leaving| leaving.bytes.len());

@@ -1,11 +1,11 @@
-//! A shard that this node has no replica of: its log holds nothing, and neither does its table.
+//! The placeholder log for a shard without a local replica.
 
 use quorate_base::ids::NodeId;
 use quorate_base::rare::Reached;
 use quorate_base::{Index, Millis, Term, Time};
 use quorate_log::{Committed, ElectionRule, Follower, Log, Members, NotLeader, Outputs, Proof};
 
-/// The log of a shard that is elsewhere: it never leads, and wants nothing.
+/// An empty log that never leads and produces no output.
 #[derive(Debug, Default)]
 pub(crate) struct NoLog {
     reached: Reached,

@@ -1,25 +1,25 @@
-//! Shards that begin while the cluster runs.
+//! Creates (*founds*) shards at run time.
 //!
-//! The cluster map names for each the node that founds it, as its only replica; further ones follow
-//! as for any shard that has too few. It must be founded once: a second one would be empty, and
-//! some nodes would take it for the first.
+//! The cluster map names a founder for each new shard, which creates the first replica; more are
+//! added as for any under-replicated shard. A shard must be founded only once: a second instance
+//! would be empty, and some nodes would mistake it for the first.
 //!
 //! ```text
 //!  founder                                   meta group
-//!   │ may I?                                    │ yes, while the map says so
+//!   │ may I?                                    │ yes, while the map names it as founder
 //!   ├──────────────────────────────────────────▶│
 //!   │ an empty table, a log with one voter      │
-//!   │ founded                                   │ the map does not say so any more
+//!   │ founded                                   │ removes the founder from the map
 //!   ├──────────────────────────────────────────▶│
 //! ```
 //!
-//! The founder says so, and serves, only when its journal has the beginning of the log: otherwise a
-//! crash could leave a shard that all take for founded, and that nobody has.
+//! The founder reports success, and serves, only once the start of the log is in its journal.
+//! Otherwise a crash could leave a founded shard without any replica.
 //!
-//! Nobody is added to its members before that, so when it has moved away the map that the meta
-//! group has does not name a founder. A founder asks anew after each start, because the map on its
-//! own disk may be an old one, and asks once at a time, so no late answer is taken for a new one.
-//! If it is gone for long the shard gets another id and another founder (`cluster/layout.rs`).
+//! No member is added before that, so by the time the shard has moved away, the meta group's map
+//! names no founder. A founder asks again after each restart, because its stored map may be stale.
+//! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
+//! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
 use crate::cluster::Change;
 use crate::membership::Membership;
@@ -33,11 +33,11 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_log::ReplicaName;
 
-/// Who has not founded a shard within this time, and is out of reach, is not waited for.
+/// A founder that is unreachable for this long is replaced.
 const FOUNDER_GONE_MS: Millis = 5_000;
 
 impl Worker {
-    /// From time to time: founds a shard at home here that this node is to found.
+    /// Advances the founding of a shard, if this node is its founder.
     pub(crate) fn tick_founding(&mut self, shard: ShardId) {
         let node = self.links.node;
         let Some(map) = self.topology.cluster_map() else { return };
@@ -57,7 +57,7 @@ impl Worker {
         }
     }
 
-    /// At the meta group's leader: shards whose founders are gone are founded elsewhere.
+    /// On the meta group's leader: replaces one founder that is gone.
     pub(crate) fn replace_founders(&mut self) {
         let now = self.turn.now.mono;
         let Some(dynamic) = &self.cluster.dynamic else { return };

@@ -1,14 +1,14 @@
-//! Which nodes have replicas of a shard, where nodes come and go.
+//! Creates, removes and locates the replicas of strong shards in a dynamic cluster.
 //!
-//! The members of a shard's log say who has a replica; its leader tells all nodes whenever it or
-//! they change (*leads*), and each node that it is linked with anew. Who has none keeps what it was
-//! told, and sends its clients' requests there.
+//! The membership of a shard's log defines its replicas. The leader announces itself and the
+//! members (*leads*) to all nodes whenever either changes, and on each new link. A node without a
+//! replica routes its clients' requests by the last announcement.
 //!
 //! ```text
 //!  leader                                       another node
-//!   │ members: a learner there, that knows nothing    │ absent: no log, no table
+//!   │ members: adds an empty learner there            │ absent: no log, no table
 //!   ├── host: the members ───────────────────────────▶│ opening: asks for an empty table
-//!   │                                                 │ serving, as a replica that is lost
+//!   │                                                 │ serving, as a lost replica
 //!   │◀─────── a log's own messages, a snapshot ──────▶│ …
 //!   │ members: without it, committed                  │
 //!   ├── removed, as of an index ─────────────────────▶│ leaving: until its last write is durable
@@ -16,21 +16,21 @@
 //!   │                                                 │ then the table is dropped
 //! ```
 //!
-//! A replica that hears of no leader, or finds that it is no member or that others have gone on to
-//! another term, asks everybody (*member?*): the message that removed it may have been lost.
+//! A replica asks all nodes (*member?*) if it knows no leader, is not a member or is behind in
+//! term: the message that removed it may have been lost.
 //!
-//! A leader may take what an earlier replica of a node said last for the word of the one that is to
-//! begin there. So a node does not depend on being told: it begins a replica whenever it hears who
-//! leads (*leads*) that it is a member and has none, and asks once an earlier one is gone.
+//! A leader may attribute the last acknowledgement of a node's previous replica to the new one, and
+//! so never send *host*. Therefore a node also creates a replica when *leads* lists it as a member,
+//! and asks for the leader after dropping a replica.
 //!
 //! # Why this is safe
 //!
-//! A new replica begins as one that is lost (`log/src/raft/lost.rs`): it neither votes nor
-//! acknowledges anything that could matter before it has caught up. So it does not matter that an
-//! earlier replica of this node may have voted and was dropped. A replica goes only when it hears
-//! of members without it that were committed after those that it knows itself. It may have been
-//! added once more since; then it is told to host the shard again. It cannot have become a voter
-//! since: for that it would have had to follow the log past the change that added it.
+//! A new replica starts as a lost replica (`log/src/raft/lost.rs`): it neither votes nor
+//! acknowledges anything that matters until it has caught up. So the votes of a dropped predecessor
+//! on the same node are harmless. A replica is removed only by a committed membership that excludes
+//! it and is newer than its own. If it has been re-added since, it receives *host* again. It cannot
+//! have become a voter since, because that requires following the log past the change that added
+//! it.
 
 mod worker;
 
@@ -38,25 +38,25 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Index, Term};
 use quorate_log::Members;
 
-/// What is known of where a shard's replicas are.
+/// This node's view of a shard's leader and members.
 #[derive(Debug)]
 pub(crate) struct Locations {
-    /// Who said last that it leads, and in which term.
+    /// The last announced leader, for `term`.
     pub(crate) leader: Option<NodeId>,
     term: Term,
-    /// The members, and since which index.
+    /// The members as of `index`.
     pub(crate) members: Members,
     index: Index,
-    /// The index of members without this node that it was told of while it had a replica.
+    /// The index of the latest membership that excluded this node while it had a replica.
     left_out: Index,
-    /// This node reaches a majority of them, as far as known.
+    /// Whether this node reaches a majority of the known members.
     pub(crate) reaches: bool,
-    /// The term and members' index that this node, leading, told of last.
+    /// The term and membership index that this node last announced as leader.
     told: (Term, Index),
 }
 
 impl Default for Locations {
-    /// Nobody is refused before anything is known.
+    /// Assumes a reachable majority, so that no request is rejected before the members are known.
     fn default() -> Self {
         let (leader, term, members, index, told) = (None, 0, Members::default(), 0, (0, 0));
         Self { leader, term, members, index, left_out: 0, reaches: true, told }
@@ -69,7 +69,7 @@ fn names(members: &Members, node: NodeId) -> bool {
 }
 
 impl Locations {
-    /// The index of the members.
+    /// Returns the log index of the membership.
     pub(crate) fn since(&self) -> Index {
         self.index
     }

@@ -29,7 +29,7 @@ impl MapRepair {
 
     /// A node has sent its map, which the caller adopts if it is newer.
     pub(crate) fn on_map(&mut self, from: NodeId, map: &ClusterMap) {
-        // Version 0 is a question, from a node that also takes itself for the leader.
+        // Version 0 is a query from a node that also believes it is the leader.
         if map.version > 0 {
             self.answered.insert(from);
         }

@@ -1,9 +1,9 @@
-//! A cluster whose nodes come and go: the cluster map, and a node that becomes part of one.
+//! Maintains the cluster map of a dynamic cluster, and turns a standalone node into a cluster.
 //!
 //! ```text
-//! members.rs   the map: changed by the meta group's leader, told to everybody
-//! hosting.rs   where replicas are, and how they begin and go
-//! scheduler.rs   what the meta group's leader has moved, and shards' leaders carry out
+//! members.rs     the map, which the meta group's leader changes and broadcasts
+//! hosting.rs     locating, creating and removing replicas
+//! scheduler.rs   moves that the meta group's leader plans and shard leaders execute
 //! ```
 
 use crate::clients::conn::{Conn, Parked};
@@ -43,16 +43,16 @@ use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How often a worker looks after what is not told to it.
+/// The interval of a worker's periodic cluster checks.
 pub(crate) const LOOK_MS: Millis = 250;
 
-/// The ticket of the request that founds a cluster, which the outside has not asked for.
+/// The ticket of the internal request that founds a cluster. The runtime never uses it.
 const FOUNDING: u64 = 0;
 
-/// The token of a watched key that no key ever has.
+/// A WATCH token that matches no key.
 pub(crate) const NEVER: u64 = u64::MAX;
 
-/// What a worker knows of such a cluster.
+/// A worker's state in a dynamic cluster.
 #[derive(Debug)]
 pub(crate) struct Dynamic {
     /// The meta group may have a newer map that has not been announced yet.
@@ -61,32 +61,32 @@ pub(crate) struct Dynamic {
     founding: bool,
     /// Set while this worker leads a meta group that has lost the map.
     repair: Option<MapRepair>,
-    /// Who leads the meta group; every worker knows.
+    /// The meta group's leader, which every worker tracks.
     pub(crate) meta_leader: Option<NodeId>,
     /// Messages about shards that this worker has not heard of yet.
     early: Vec<Message>,
-    /// When it looks next.
+    /// The time of the next periodic check.
     pub(crate) next: Millis,
-    /// Shards whose handovers are to be looked at at once.
+    /// Shards to check in the next turn, without waiting for `next`.
     pub(crate) hurried: BTreeSet<ShardId>,
-    /// Shards led here whose members were to change of late, until when they are looked at often,
-    /// and the order if it is to be tried again.
+    /// Locally led shards with a recent membership order: until when they are checked frequently,
+    /// and the order if it must be retried.
     pub(crate) ordered: BTreeMap<ShardId, (Millis, Option<Order>)>,
-    /// When it looks at those next.
+    /// The time of the next check of `ordered`.
     pub(crate) next_ordered: Millis,
-    /// Requests for shards that this node does not know yet, and when they are given up.
+    /// Requests for shards that this node does not know yet, with their deadlines.
     pub(crate) homeless: Vec<(Millis, ShardId, (Origin, Proto, Body))>,
     pub(crate) moving: Moving,
 }
 
-/// A node that stands alone is about to become part of a cluster. Its logs keep from now on what
-/// tables lack, which replicas elsewhere will need; when the tables have all that came before, its
-/// clients wait until nothing is under way.
+/// The state of a standalone node that is about to found a cluster. From now on its logs retain
+/// unflushed entries, which new replicas will need. Once all earlier entries are flushed, clients
+/// are paused until nothing is in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Quiescing {
-    /// What each shard had committed when that began.
+    /// Each shard's commit index when quiescing began.
     from: BTreeMap<ShardId, Index>,
-    /// That nothing is under way was told.
+    /// Whether [`Effect::Quiet`] has been emitted.
     told: bool,
 }
 
@@ -133,7 +133,7 @@ impl Worker {
         self.moving_deadline().into_iter().chain([dynamic.next]).min()
     }
 
-    /// From time to time: looks after replicas that begin, go, or are to move.
+    /// Runs the periodic work of creating, removing and moving replicas.
     pub(crate) fn tick_dynamic(&mut self) {
         let now = self.turn.now.mono;
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
@@ -162,7 +162,7 @@ impl Worker {
             }
         }
         if self.stopping {
-            // Whoever plans may not know it, and have given this node something to lead.
+            // The planner may not know of the shutdown, and may have made this node a leader.
             self.hand_over(RarePath::TransferBeforeStop);
         }
         self.tick_databases();
@@ -177,7 +177,7 @@ impl Worker {
 
     // --- the map -----------------------------------------------------------------------------
 
-    /// The outside, or this node itself, wants the cluster map changed.
+    /// Submits a map change from the runtime or from this node.
     pub(crate) fn on_change(&mut self, ticket: u64, change: Box<Change>) {
         match self.shards.meta_here() {
             Some(meta) => {
@@ -213,8 +213,8 @@ impl Worker {
         self.on_change(FOUNDING, Box::new(Change::Found(Box::new(first))));
     }
 
-    /// After the log of a shard was looked at: if it is the meta group's, which this node leads,
-    /// and all that it has in memory is committed, a new map is told to everybody.
+    /// Broadcasts a new map after the meta group's log has been drained, if this node leads the
+    /// group and all its changes are committed.
     pub(crate) fn check_map(&mut self, shard: ShardId) {
         if self.shards.db.map().meta() != Some(shard) {
             return;
@@ -234,7 +234,7 @@ impl Worker {
         if !agreed || !std::mem::take(&mut dynamic.untold) {
             return;
         }
-        // A table that cannot be read says so to whoever changes the map next.
+        // The next change of the map reports an unreadable table.
         let Ok(Some(map)) = self.membership().read_map() else { return };
         let bytes = map.encode();
         let old = self.links.nodes.clone();
@@ -248,7 +248,7 @@ impl Worker {
         }
     }
 
-    /// Another node tells the map that it knows. If that is an older one, it is told this one.
+    /// Adopts a peer's map, or replies with this node's if that is newer.
     pub(crate) fn on_map(&mut self, from: NodeId, bytes: &[u8]) {
         let Some(map) = ClusterMap::decode(bytes) else { return };
         if let Some(repair) = self.cluster.dynamic.as_mut().and_then(|d| d.repair.as_mut()) {
@@ -261,7 +261,7 @@ impl Worker {
         }
     }
 
-    /// Goes on with a map, if it is newer: this worker, the others, and the outside.
+    /// Installs a newer map in this worker, the other workers and the runtime.
     pub(crate) fn adopt_map(&mut self, map: ClusterMap) {
         let known = self.topology.cluster_map();
         let Some(known) = known.filter(|known| known.version < map.version) else { return };
@@ -273,8 +273,8 @@ impl Worker {
         self.turn.broadcast(&self.topology, &|| Message::Map(Arc::clone(&map)));
         self.turn.effects.push(Effect::Map(Arc::clone(&map)));
         self.follow_map(&map);
-        // A node that was started anew cannot be told by a leader that was, too, before either
-        // knows where the other is. So those who vote on the map pass it on.
+        // If a node and the leader both restart at new addresses, neither can reach the other. So
+        // the members of the meta group relay the map.
         if has_moved && self.shards.members_of(map.meta).contains(&self.links.node) {
             for node in self.links.in_reach().collect::<Vec<_>>() {
                 self.membership().tell_map(node);
@@ -282,7 +282,7 @@ impl Worker {
         }
     }
 
-    /// Follows a map that the worker at home with the meta group has heard of.
+    /// Applies a map that the meta group's home worker has received.
     pub(crate) fn follow_map(&mut self, map: &Arc<ClusterMap>) {
         if self.topology.cluster_map().is_none_or(|known| known.version >= map.version) {
             return;
@@ -311,7 +311,7 @@ impl Worker {
         }
     }
 
-    /// Shards are others than before, or have other keys.
+    /// Applies a change to spaces, shards or migrations.
     fn follow_places(&mut self, map: &ClusterMap) {
         let mut config = (*self.config).clone();
         (config.map, config.spaces) = (map.places(), map.space_settings());
@@ -324,7 +324,7 @@ impl Worker {
         let early = self.cluster.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
         early.into_iter().flatten().for_each(|message| self.on_message(self.id, message));
         for client in self.clients.connected.values_mut() {
-            // Its next command must not overtake one that goes the old way.
+            // The next command must not overtake one that took the old route.
             client.conn.wait_for_all();
         }
         for shard in self.shards.ids() {
@@ -336,8 +336,8 @@ impl Worker {
         self.transaction_anew();
     }
 
-    /// Holds a command until the client's earlier ones are answered, as after a change of the cluster
-    /// map, when keys may go another way. False if all are answered.
+    /// Holds a command until the client's earlier ones are answered, as when a new map may have
+    /// changed routes. Returns false if all are answered.
     pub(crate) fn waits_for_answers(&mut self, conn: &mut Conn, args: &[&[u8]]) -> bool {
         let awaits = conn.output.awaits();
         conn.unsettled = awaits.is_some();
@@ -347,7 +347,7 @@ impl Worker {
         true
     }
 
-    // --- a node that stood alone -------------------------------------------------------------
+    // --- from standalone to cluster ----------------------------------------------------------
 
     /// The node is about to become part of a cluster: see [`Quiescing`].
     pub(crate) fn on_quiesce(&mut self) {
@@ -359,13 +359,13 @@ impl Worker {
         }
     }
 
-    /// Goes on towards standing still, and says when nothing is under way any more.
+    /// Advances quiescing, and notifies the runtime once nothing is in flight.
     pub(crate) fn resume_quiescing(&mut self) {
         let Some(quiescing) = self.quiescing.as_ref().filter(|quiescing| !quiescing.told) else {
             return;
         };
         if !self.clients.pause.is_some_and(Pause::is_own) {
-            // The table of a shard that is not served gets nothing more.
+            // A shard that is not served never flushes again.
             let lacks = |(shard, from): (&ShardId, &Index)| {
                 let keyspace = self.shards.db.get(*shard);
                 self.shards.is_serving(*shard)
@@ -398,7 +398,7 @@ impl Worker {
         }
     }
 
-    /// This node, whose workers are all quiet, is the first of a cluster from here on.
+    /// Makes this node the first of a cluster. All its workers must be quiescent.
     pub(crate) fn on_convert(&mut self, cluster: Cluster) {
         let Some(map) = &cluster.map else { return };
         assert!(!self.topology.in_cluster(), "only a node that stands alone is converted");
@@ -435,7 +435,7 @@ impl Worker {
             if self.topology.cluster_map().is_none_or(|map| map.is_in_use(shard)) {
                 self.shards.mark_ready(shard);
             } else {
-                // It was for a database that nobody uses.
+                // The shard belongs to an unused database.
                 self.leave(shard);
             }
         }
@@ -449,7 +449,7 @@ impl Worker {
             let Some(crate::worker::command::Command::Data(spec)) = keyed else { continue };
             let mut shards = crate::worker::dispatch::ShardList::new();
             self.shards_of(spec, &args.slices(), &mut shards);
-            // All keys of a command that was forwarded may lie in different shards of this home.
+            // The keys of a forwarded command may span several shards of this worker.
             match shards[..] {
                 [shard] => self.on_client_request(shard, origin, proto, Body::Command(args)),
                 _ => match self.divide_command(spec, &args.slices()) {
@@ -465,8 +465,8 @@ impl Worker {
         }
     }
 
-    /// Ends what waits for keys: clients of this worker send their command once more, and those of
-    /// others are returned, to be asked for again. Watched keys count as changed.
+    /// Cancels blocked commands. Those of this worker's clients are dispatched again; the others
+    /// are returned for resubmission. Watched keys count as changed.
     fn end_waits(&mut self) -> Vec<(Origin, Proto, Args)> {
         let mut waiting = Vec::new();
         let ids: Vec<JobId> = self.jobs.by_id.keys().copied().collect();
@@ -479,7 +479,7 @@ impl Worker {
                     if let Some(client) = self.clients.connected.get_mut(&conn)
                         && client.conn.parked == Some(Parked::Job(id))
                     {
-                        // It is taken in anew, as its client wrote it.
+                        // Dispatch the command again in its original form.
                         let crate::worker::command::Command::Data(spec) = command else { continue };
                         let args = args.slices();
                         let args = Args::new(&in_database::without(spec, &args).1);
@@ -501,12 +501,12 @@ impl Worker {
 }
 
 impl Membership<'_> {
-    /// The meta group has answered the outside.
+    /// Passes the meta group's reply to the runtime.
     pub(crate) fn on_changed(&mut self, ticket: u64, reply: Vec<u8>) {
         if ticket != FOUNDING {
             self.turn.effects.push(Effect::Changed { ticket, reply });
         } else if let Some(dynamic) = self.dynamic.as_mut() {
-            // If it failed it is tried again.
+            // A failed attempt is retried.
             dynamic.founding = false;
         }
     }
@@ -556,7 +556,7 @@ impl Membership<'_> {
         Done { reply, changed, observed: keyspace.observed() }
     }
 
-    /// The answer to a change of functions or users.
+    /// Returns the reply to a change of definitions.
     fn changed_libraries(&mut self, change: &[u8]) -> Option<Vec<u8>> {
         let (version, mut definitions) = self.read_map().ok()??.functions;
         let reply = definitions::Change::decode(change)?.reply();
@@ -564,12 +564,12 @@ impl Membership<'_> {
             // `QUORATE OUTCOME` needs the id of the swap, and a long answer is not recorded.
             definitions = definitions::Definitions::decode(&definitions)?.only_swaps().encode();
         }
-        // A map that never had any is not newer than what other nodes start with.
+        // A map that never had definitions is no newer than a node's initial state.
         let source = u8::from(version > 0);
         Some(functions::answer((source, version), &definitions, &reply))
     }
 
-    /// Refuses to remove a node that still has replicas, and to forget one that is there.
+    /// Rejects removing a node that still has replicas, and forgetting a reachable node.
     fn check_removal(&self, change: &Change, map: Option<&ClusterMap>) -> Result<(), String> {
         if let (Change::Forget { node }, Some(map)) = (change, map) {
             let id = map.named(node).or_else(|| node.parse().ok());
@@ -622,7 +622,8 @@ impl Membership<'_> {
         Ok(())
     }
 
-    /// The cluster map as the meta group has it in memory. Starts a repair if the group has lost it.
+    /// Reads the map from the meta group's in-memory state. Starts a repair if the group has lost
+    /// it.
     pub(crate) fn read_map(&mut self) -> Result<Option<ClusterMap>, String> {
         let stored = self.shards.db.string(MAP_KEY);
         let is_overwritten = matches!(stored, Err(quorate_data::Error::WrongType));
@@ -642,18 +643,18 @@ impl Membership<'_> {
         }
         let bytes = stored.map_err(|error| error.to_string())?;
         let Some(bytes) = bytes else {
-            // It has just begun: for the first time, or anew after the loss of all its copies.
+            // The meta group is new, or was recreated after losing all its replicas.
             let known = self.topology.cluster_map().filter(|known| known.version > 0);
             return Ok(known.map(|known| ClusterMap::clone(known)));
         };
         let map = ClusterMap::decode(bytes)
             .ok_or("ERR the cluster map was written by a newer release")?;
-        // What was told was committed. Only a copy that was told to go on alone may lack it.
+        // An announced map was committed. Only a replica forced to be the sole voter can lack it.
         let newer = self.topology.cluster_map().filter(|known| known.version > map.version);
         Ok(Some(newer.map_or(map, |known| ClusterMap::clone(known))))
     }
 
-    /// Notes who leads the meta group, if this is its shard; every worker is told.
+    /// If `shard` is the meta group, broadcasts a change of its leader to all workers.
     pub(crate) fn note_meta_leader(&mut self, shard: ShardId) {
         if self.shards.db.map().meta() != Some(shard) {
             return;
@@ -669,8 +670,8 @@ impl Membership<'_> {
         self.turn.broadcast(self.topology, &|| Message::MetaLeader(leader));
     }
 
-    /// A link is up: tells the map. The leader of the meta group may have no link with that node,
-    /// for want of the address that a newer map has.
+    /// Sends the map to `node`, as on each new link. The meta group's leader may be unable to, if a
+    /// link to that node needs an address from a newer map.
     pub(crate) fn tell_map(&mut self, node: NodeId) {
         let Some(meta) = self.shards.meta_here() else { return };
         let Some(map) = self.topology.cluster_map() else { return };
@@ -678,8 +679,8 @@ impl Membership<'_> {
         self.links.post(node, Address::Shard(meta), &message);
     }
 
-    /// Looks at a message again when the cluster map has come here that has its shard. Another
-    /// worker, or the log of a shard, has heard of it first.
+    /// Defers a message until this worker has a map with its shard. Another worker, or a shard's
+    /// log, learned of the shard first.
     pub(crate) fn keep_early(&mut self, message: Message) {
         if let Some(dynamic) = self.dynamic.as_mut() {
             dynamic.early.push(message);

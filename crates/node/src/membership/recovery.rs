@@ -1,20 +1,18 @@
-//! What an operator can do when a majority of a shard's replicas is gone for good.
+//! Manual recovery from the permanent loss of a majority of a shard's replicas.
 //!
-//! Nothing here happens by itself: nobody can know that a node which does not answer never will.
-//! `quorate recover` asks all nodes that are left what they hold, tells its user what will be lost,
-//! and then does this:
+//! Recovery is never automatic, because the cluster cannot know that an unresponsive node will not
+//! return. `quorate recover` surveys the surviving nodes, shows what will be lost, and then:
 //!
-//! 0. if no replica of the meta group is left, a node begins it anew with the cluster map that it
-//!    knows: every node has one;
-//! 1. of each shard without a majority, the replica whose log is the newest goes on alone
-//!    (`Log::force_sole_voter`); the planner gives it company again;
-//! 2. the nodes that are gone are forgotten, so that none of them can come back with what it had;
-//! 3. a shard of which no replica is left begins anew, empty.
+//! 0. recreates the meta group from a node's stored map, if it has no replica left;
+//! 1. makes the replica with the newest log the sole voter of each shard without a majority
+//!    (`Log::force_sole_voter`); the planner then adds replicas;
+//! 2. forgets the lost nodes, so that none can return with stale data;
+//! 3. recreates, empty, each shard that has no replica left.
 //!
 //! Steps 1 and 3 are refused at a node outside the shard's regions, unless the operator forces them.
 //!
-//! The newest log, by the term of its last entry and then its length, holds everything that any of
-//! those left knows to be committed: what was committed in a term, all leaders of later terms had.
+//! The newest log, by last term and then length, holds everything that any survivor knows to be
+//! committed, because an entry committed in one term is in the logs of all later leaders.
 
 use crate::cluster::SpaceKind;
 use crate::membership::Membership;
@@ -25,7 +23,7 @@ use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 
 impl Worker {
-    /// One line for each shard at home with this worker: what there is to recover from.
+    /// Returns one line of recovery state for each of this worker's strong shards.
     pub(crate) fn recovery_lines(&self) -> Vec<(u64, String)> {
         let Some(map) = self.topology.cluster_map() else { return Vec::new() };
         let line = |slot: &crate::shards::shard::Shard| {
@@ -57,8 +55,8 @@ impl Worker {
         in_use.filter_map(line).collect()
     }
 
-    /// Has a shard go on with what this node has of it; with nothing if it is to begin `anew`.
-    /// `None` if the shard is not at home with this worker, or what stands against it.
+    /// Recovers a shard from the local replica, or as an empty shard if `anew`. Returns `None` if
+    /// this worker is not the shard's home.
     pub(crate) fn recover_shard(
         &mut self,
         shard: ShardId,
@@ -106,7 +104,7 @@ impl Worker {
         if map.nodes.get(&self.links.node).is_none_or(|own| own.weight == 0) {
             return Err("this node is a gateway, which holds no data".into());
         }
-        // To forget nodes takes the meta group, so it begins anew before they are forgotten.
+        // Forgetting nodes needs the meta group, so it is recreated while they are still listed.
         let is_meta = shard == map.meta;
         let may_have_it = |node: &&NodeId| match is_meta {
             true => self.links.is_up(**node),
@@ -126,7 +124,7 @@ impl Worker {
 }
 
 impl Membership<'_> {
-    /// Nodes were forgotten: what they said last of shards that only they had counts no more.
+    /// Resets the locations of shards whose members have all been forgotten.
     pub(crate) fn forget_locations(&mut self) {
         for slot in self.shards.iter_mut() {
             let Some(replica) = slot.replica.as_mut() else { continue };

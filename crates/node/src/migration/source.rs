@@ -1,49 +1,47 @@
-//! A shard hands keys over to another while both serve.
+//! The migration protocol, which moves keys from a source shard to a target while both serve.
 //!
-//! The cluster map lists what is to be handed over (`cluster/layout.rs`). The leader of the shard
-//! that gives drives it; what it sends are requests to the other shard like those of clients, so
-//! they find its leader, are committed there, and execute once. Each side's log says how it stands
-//! (`data/src/keyspace/slot_ownership.rs`).
+//! The cluster map lists the migrations (`cluster/layout.rs`), and the source's leader drives each.
+//! It sends ordinary requests to the target, so they are routed to its leader, committed there and
+//! executed once. Each side records its state in its log (`data/src/keyspace/slot_ownership.rs`).
 //!
 //! ```text
-//!  who gives                                         who gets
-//!   │ begin: an attempt, a random number                │ Incoming: copies of earlier attempts go,
-//!   ├──────────────────────────────────────────────────▶│ what belongs to them is refused from now on
-//!   │ once there are as many replicas there as here:    │
+//!  source                                            target
+//!   │ begin: an attempt, a random number                │ Incoming: drops earlier attempts' keys,
+//!   ├──────────────────────────────────────────────────▶│ and rejects their pieces from now on
+//!   │ once the target has as many replicas:             │
 //!   │ the keys in the order of their places; those that │
-//!   │ change behind that are sent again                 │
-//!   ├──────────────────────────────────────────────────▶│ copies, which nobody sees
+//!   │ change afterwards are sent again                  │
+//!   ├──────────────────────────────────────────────────▶│ stores them, invisible to clients
 //!   │ little is left, and the replicas are still there: │
 //!   │ Sealed. Requests for these keys wait from now on  │
 //!   │ that is committed: the last changes               │
 //!   ├──────────────────────────────────────────────────▶│ Opened: it serves
-//!   │ Given: those who wait are told to go there        │
-//!   ├── the cluster map may say so ──▶ meta group       │
-//!   │ what is left goes, little by little               │
+//!   │ Given: waiting requests are redirected            │
+//!   ├── the migration is complete ───▶ meta group       │
+//!   │ deletes the migrated keys incrementally           │
 //! ```
 //!
-//! # Why no key is served by two, or by none
+//! # Why exactly one shard serves each key
 //!
-//! *Who gets* opens only what comes of its present attempt, and its log orders attempts. *Who
-//! gives* sends the last piece of an attempt only after a seal of that attempt was committed, by
-//! the leader that proposed it, which has seen every change since the attempt began. A leader that
-//! comes later and finds a seal does not know how far it went, so it begins another attempt. If the
-//! answer is that the keys were opened, they are given. Else the old attempt never will be opened,
-//! and the seal is lifted. A former leader that does not know it yet may begin attempts as well:
-//! that costs time, but it gets no seal committed.
+//! The target opens only its current attempt, and its log orders attempts. The source sends the
+//! last piece only after that attempt's seal is committed, and only from the leader that proposed
+//! the seal, which has seen every change since the attempt began. A later leader that finds a seal
+//! does not know how far the attempt got, so it begins another. If the target replies that the keys
+//! are open, they are given. Otherwise the old attempt can never be opened, and the seal is lifted.
+//! A deposed leader may begin attempts too; that costs time, but it cannot commit a seal.
 //!
-//! A request that came before the seal is in the record of requests and is answered from there. One
-//! that is sent on was not executed here, and will not be: whoever leads this shard has the seal.
+//! A request that preceded the seal is answered from the request record. A redirected request was
+//! not executed here and never will be, because every later leader has the seal.
 //!
-//! `eventual/handler/migration.rs` says how the same goes with eventual shards, which have no leaders.
+//! `eventual/handler/migration.rs` adapts the protocol to eventual shards, which have no leaders.
 //!
 //! # Big values
 //!
-//! No piece has much more than [`PIECE_BYTES`], so that neither side works on one for long, and
-//! other requests go between. A value with more goes over in several, and what changes of it
-//! meanwhile follows element by element (`data/src/keyspace/change_tracker.rs`). What is left for the time behind the
-//! seal is what changed last. A value that is replaced as a whole again and again goes once behind
-//! the seal. Pieces grow only where a handover would not end otherwise (`source/pace.rs`).
+//! No piece is much larger than [`PIECE_BYTES`], so other requests can interleave on both sides. A
+//! larger value is sent in several pieces, and concurrent changes to it follow element by element
+//! (`data/src/keyspace/change_tracker.rs`). Only the latest changes remain to be sent after the
+//! seal. A value that is repeatedly overwritten is sent once, after the seal. Pieces grow only if a
+//! migration would otherwise never finish (`source/pace.rs`).
 
 mod pace;
 mod worker;
@@ -55,50 +53,49 @@ use quorate_base::{Index, Millis};
 use quorate_data::place::Migration;
 use quorate_resp::Proto;
 
-/// After so many rounds that have not left fewer changes than any before, the rest follows behind
-/// the seal, however much it is.
+/// After this many rounds without a new minimum of pending changes, the source seals regardless.
 const ROUNDS_MAX: u32 = 8;
 
-/// Keys of a handover that has ended which are dropped in one go.
-/// At the bound: clients first, then the rest.
+/// Migrated keys that the source deletes at a time.
+/// At the bound: the rest waits until clients are served.
 const DROP_KEYS_MAX: usize = 500;
 
-/// What the meta group was told and has not told everybody is told again after so long.
+/// The retry interval for reporting a completed migration to the meta group.
 const TELL_MS: Millis = 2_000;
 
-/// Keys are not sealed until their leader has known of the handover for so long. By then the other nodes
-/// know of it as well, and keep their pipelines in order (`distributed_txn/resharded.rs`).
+/// The leader seals keys only after it has known of the migration for this long. By then the other
+/// nodes know of it too, and keep their pipelines in order (`distributed_txn/resharded.rs`).
 const NOTICE_MS: Millis = 500;
 
-/// How long after an attempt that eventual copies have refused the next one begins.
+/// The delay before a new attempt, after an eventual target has rejected one.
 const REST_MS: Millis = 500;
 
-/// How the shard that gets keys answers: the last two bits say what, the others how many keys.
+/// The target's reply codes. They fill the two low bits; the other bits hold a key count.
 pub(crate) const AGAIN: u64 = 0;
 pub(crate) const TAKEN: u64 = 1;
 pub(crate) const READY: u64 = 2;
 pub(crate) const OPENED: u64 = 3;
 
-/// A handover that this node drives; another leader begins anew.
+/// A migration attempt that this node drives. A new leader starts its own.
 #[derive(Debug)]
 pub(crate) struct Giving {
     migration: Migration,
     attempt: u64,
-    /// The other side has begun.
+    /// The target has accepted the attempt.
     begun: bool,
     /// The place from which keys are still to be sent.
     from: Option<u64>,
     pace: Pace,
-    /// Since all keys were sent and the other side has enough replicas: the fewest changes that a
-    /// round has left, and the rounds that have left no fewer.
+    /// The fewest pending changes after any round since all keys were sent and the target was
+    /// ready. `rounds` counts the rounds that did not lower it.
     least: usize,
     rounds: u32,
-    /// A piece is on its way, or when one was sent last.
+    /// Whether a piece is in flight. `asked` is the time of the last one.
     waits: bool,
     asked: Millis,
-    /// The other side has enough replicas.
+    /// The target has enough replicas.
     ready: bool,
-    /// The entry that seals it, and when that was made.
+    /// The index of the seal, which was proposed at `sealed_at`.
     sealed: Option<Index>,
     sealed_at: Millis,
 }
@@ -113,22 +110,21 @@ pub(crate) struct ParkedRequest {
     pub(crate) has_other_keys: bool,
 }
 
-/// What a shard's leader knows of handovers besides.
+/// The in-memory migration state of a shard's leader.
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
     pub(crate) giving: Option<Box<Giving>>,
     pub(crate) parked: Vec<ParkedRequest>,
-    /// Where dropping what was given away goes on: the handover and the place.
+    /// The cursor for deleting migrated keys: migration id and place.
     tidying: (u64, u64),
-    /// When the meta group was told of a handover that has ended.
+    /// The last completed migration reported to the meta group, and when.
     told: (u64, Millis),
-    /// Where dropping what an earlier attempt left goes on: the attempt and the place.
+    /// The cursor for deleting an earlier attempt's keys: attempt and place.
     pub(crate) clearing: (u64, u64),
-    /// The last handover of the cluster when one of this shard began, and from when those up to it
-    /// may be sealed.
+    /// Migrations up to this id may be sealed from this time; see [`NOTICE_MS`].
     notice: (u64, Millis),
-    /// No attempt begins before: copies of an eventual shard have refused the last one.
+    /// The earliest start of the next attempt; see [`REST_MS`].
     rests_until: Millis,
-    /// The answer whether this node may found the shard is under way.
+    /// A `MayFound` request is in flight.
     pub(crate) asks: bool,
 }

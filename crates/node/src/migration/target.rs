@@ -1,4 +1,5 @@
-//! The other side of a handover (`eventual/handler/migration.rs`), and whether a shard serves what it is asked for.
+//! The target's side of a migration (`migration/source.rs`), and the check that a shard owns a
+//! request's keys.
 
 use crate::cluster::SpaceKind;
 use crate::executor::Done;
@@ -23,8 +24,8 @@ use quorate_data::command::KeyPositions;
 use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
 use quorate_resp::{Proto, Reply};
 
-/// Keys of earlier attempts that are dropped in one go.
-/// At the bound: clients first, then the rest.
+/// Keys of earlier attempts that the target deletes at a time.
+/// At the bound: the rest waits until clients are served.
 const DROP_KEYS_MAX: usize = 500;
 
 fn elsewhere(to: ShardId) -> Vec<u8> {
@@ -33,26 +34,26 @@ fn elsewhere(to: ShardId) -> Vec<u8> {
     reply
 }
 
-/// Whose keys a request is about.
+/// The owner of a request's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Whose {
     Ours,
-    /// Nobody serves them for a moment.
+    /// All keys are sealed, so no shard serves them for now.
     Sealed,
-    /// That holds for some of them.
+    /// Some keys are sealed.
     PartlySealed,
-    /// Nobody should ask here yet.
+    /// The keys are migrating to this shard, but are not open yet.
     Early,
     Theirs(ShardId),
-    /// Not all of one shard.
+    /// The keys belong to different shards.
     Mixed,
 }
 
 impl Worker {
-    // --- whose keys --------------------------------------------------------------------------
+    // --- key ownership -----------------------------------------------------------------------
 
-    /// Sees to a request for keys that this shard does not serve; true if it does, or if the
-    /// request names no keys.
+    /// Returns true if this shard serves the request's keys, or if it has none. Otherwise parks,
+    /// redirects or rejects the request.
     pub(crate) fn is_ours(
         &mut self,
         asked: PendingRequest,
@@ -80,7 +81,7 @@ impl Worker {
         if whose != Whose::Ours
             && matches!(body, Body::Look { .. } | Body::Prepare { .. } | Body::Decide { .. })
         {
-            // It was divided by an older map, and the others have their parts.
+            // The transaction was split by an older map, and other shards already have their parts.
             self.shards.touch(&mut self.turn, shard);
             self.finish(asked, Done { reply: vec![MOVED], changed: false, observed: 0 });
             return Ok(false);
@@ -100,7 +101,7 @@ impl Worker {
         Ok(false)
     }
 
-    /// Serves the requests that have waited for sealed keys, or has them wait on.
+    /// Retries the requests that are parked on sealed keys.
     pub(crate) fn serve_parked(&mut self, shard: ShardId) {
         for parked in std::mem::take(&mut self.shards.replica(shard).moves.parked) {
             let ParkedRequest { asked, proto, body, has_other_keys } = parked;
@@ -113,16 +114,15 @@ impl Worker {
         }
     }
 
-    /// Tells a gateway where to send a request.
+    /// Redirects a request to shard `to`.
     pub(crate) fn send_on(&mut self, asked: PendingRequest, to: ShardId) {
         self.turn.mark(RarePath::RequestSentOn);
         self.give_back(asked, elsewhere(to));
     }
 
-    /// Gives a request back to its gateway. Under its name it will never be executed, should its
-    /// keys ever return: a copy of it may still be on its way. Requests go back in the order in
-    /// which they came, so that a client's read and write do not overtake each other on the way to
-    /// the other shard.
+    /// Returns a request to its gateway and voids its request id, so that a duplicate in flight
+    /// cannot execute if the keys ever migrate back. Requests are returned in arrival order, so
+    /// that a client's reads and writes are not reordered on the way to the other shard.
     fn give_back(&mut self, asked: PendingRequest, reply: Vec<u8>) {
         let shard = asked.shard;
         let Some((id, _)) = asked.name else { return self.hold_behind_all(asked, reply) };
@@ -138,19 +138,19 @@ impl Worker {
 
     // --- at the gateway ----------------------------------------------------------------------
 
-    /// A request of this node is to go to another shard.
+    /// Resends a redirected request to its new shard.
     pub(crate) fn resend(&mut self, shard: ShardId, ticket: u64, answer: &[u8]) {
         let to = Reader::new(&answer[1..]).varint().and_then(|to| ShardId::try_from(to).ok());
         let now = self.turn.now.mono;
         let Some(request) = self.shards.gateway(shard).take_back(now, ticket) else { return };
         if let Origin::InternalRequest { internal: InternalRequest::Awaited { .. }, .. } = request.0
         {
-            // Where its keys are now, they are looked at first.
+            // The keys must be checked again on their new shard first.
             return self.turn.replies.push((request.0, answer.to_vec()));
         }
         let known = to.filter(|to| (*to as usize) < self.shards.len());
         let Some(to) = known else {
-            // The cluster map that names it is on its way here.
+            // This node has not received the map with that shard yet.
             let (until, to) = (self.turn.now.mono + REQUEST_MS, to.unwrap_or(ShardId::MAX));
             if let Some(dynamic) = &mut self.cluster.dynamic {
                 dynamic.homeless.push((until, to, request));
@@ -160,7 +160,7 @@ impl Worker {
         self.request_elsewhere(to, request);
     }
 
-    /// From time to time, and when there is a new map: requests for shards that were not known.
+    /// Retries or times out requests for unknown shards. Runs periodically and on each new map.
     pub(crate) fn send_homeless(&mut self) {
         let (now, known) = (self.turn.now.mono, self.shards.len());
         let Some(dynamic) = self.cluster.dynamic.as_mut().filter(|d| !d.homeless.is_empty()) else {
@@ -187,9 +187,9 @@ impl Worker {
         self.request(to, origin, proto, body);
     }
 
-    /// Ends the replica of a shard that is over, and later forgets the shard.
+    /// Removes the replica of a shard that is over, and later forgets the shard.
     pub(crate) fn end_if_over(&mut self, shard: ShardId) {
-        /// Gateways may ask for so long what became of their requests.
+        /// How long gateways may still ask for the outcome of their requests.
         const LINGER_MS: Millis = 15 * 60 * 1_000;
         let Some(map) = self.topology.cluster_map() else { return };
         let (in_use, now) = (map.is_in_use(shard), self.turn.now.mono);
@@ -198,11 +198,11 @@ impl Worker {
         if in_use || !matches!(replica.phase, Phase::Serving | Phase::Absent) {
             replica.over_since = None;
         } else if replica.is_here() && is_lost {
-            // Nobody will ever lead it. What was not committed would keep the journal from being
-            // trimmed.
+            // The shard can never elect a leader, and its uncommitted entries would block journal
+            // trimming.
             self.leave(shard);
         } else if now < *replica.over_since.get_or_insert(now) + LINGER_MS {
-            // Somebody may still ask.
+            // A gateway may still ask for an outcome.
         } else if replica.is_here() {
             self.leave(shard);
         } else {
@@ -212,9 +212,9 @@ impl Worker {
 }
 
 impl Migrator<'_> {
-    // --- taking ------------------------------------------------------------------------------
+    // --- receiving pieces --------------------------------------------------------------------
 
-    /// Another shard hands something over.
+    /// Applies a piece from the source shard.
     pub(crate) fn take_delivery(&mut self, shard: ShardId, delivery: &Delivery) -> Done {
         self.raise_time(shard, delivery.time);
         self.shards.touch(self.turn, shard);
@@ -233,7 +233,7 @@ impl Migrator<'_> {
         Done { reply, changed, observed }
     }
 
-    /// What has expired where keys come from has expired here.
+    /// Advances the shard's clock to the source's, so that expired keys stay expired.
     fn raise_time(&mut self, shard: ShardId, time: Millis) {
         if self.shards.db.shard(shard).now() >= time {
             return;
@@ -245,7 +245,7 @@ impl Migrator<'_> {
         self.shards.db.shard(shard).begin_batch(index, time);
     }
 
-    /// None if the piece is refused.
+    /// Returns the reply code, or `None` if the piece is rejected.
     fn take_piece(
         &mut self,
         shard: ShardId,
@@ -260,8 +260,8 @@ impl Migrator<'_> {
             Some(Role::Opened) => {
                 return Ok(Some(OPENED + 4 * share.map_or(0, |share| share.keys)));
             }
-            // It has concluded one. What was to go to a shard that another has replaced is over as
-            // well.
+            // The floor shows that this shard has concluded a migration. `is_over` alone also holds
+            // for a migration whose target was replaced.
             None if is_over && ownership.floor > 0 => return Ok(Some(OPENED)),
             _ => {}
         }
@@ -278,7 +278,7 @@ impl Migrator<'_> {
             return Ok(None);
         };
         if self.disk.is_full && !opens && !items.is_empty() {
-            // Others need what room there is. What was copied goes when the next attempt begins.
+            // Leave the remaining space to others. The next attempt deletes the keys copied so far.
             return Ok(None);
         }
         let before = self.shards.db.shard(shard).keys_held();
@@ -295,7 +295,7 @@ impl Migrator<'_> {
         Ok(Some(self.readiness(shard, delivery)))
     }
 
-    /// Another attempt begins: what earlier ones left goes first, little by little.
+    /// Starts an attempt, first deleting the keys of earlier attempts incrementally.
     fn begin_taking(
         &mut self,
         shard: ShardId,
@@ -310,7 +310,7 @@ impl Migrator<'_> {
         };
         let given = |share: &Share| matches!(share.role, Role::Given | Role::Left);
         if ownership.shares.iter().any(|share| given(share) && meets(share)) {
-            // What it gave away itself is not gone yet.
+            // Keys that this shard migrated out of the same range are not deleted yet.
             self.hurry(shard);
             return Ok(AGAIN);
         }
@@ -332,12 +332,13 @@ impl Migrator<'_> {
         Ok(self.readiness(shard, delivery))
     }
 
-    /// Whether keys are as safe here as where they come from, or as this shard's regions allow.
+    /// Returns `READY` if the target is as well replicated as the source, or as its regions allow.
     fn readiness(&self, shard: ShardId, delivery: &Delivery) -> u64 {
         let map = self.topology.cluster_map();
         let asked =
             map.and_then(|map| map.space_of(shard)).map_or(1, |space| space.replicas.into());
-        // Between the two kinds numbers differ: two copies are of use, and two voters are not.
+        // The kinds count differently: a second eventual replica helps, but a second voter does
+        // not.
         let is_mixed =
             [shard, delivery.from].into_iter().any(|end| match self.topology.kind(end) {
                 SpaceKind::Strong => false,
@@ -352,7 +353,7 @@ impl Migrator<'_> {
         if founded && enough { READY } else { TAKEN }
     }
 
-    // --- whose keys --------------------------------------------------------------------------
+    // --- key ownership -----------------------------------------------------------------------
 
     fn whose(&self, shard: ShardId, body: &Body) -> Whose {
         let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
@@ -377,7 +378,7 @@ impl Migrator<'_> {
             whose = Some(match whose {
                 None => one,
                 Some(other) if other == one => one,
-                // Those that wait may be of one shard later.
+                // The keys may all be in one shard once the seal is gone.
                 Some(Whose::Sealed | Whose::PartlySealed) => Whose::PartlySealed,
                 Some(_) if one == Whose::Sealed => Whose::PartlySealed,
                 Some(_) => Whose::Mixed,
@@ -386,8 +387,8 @@ impl Migrator<'_> {
         whose.unwrap_or(Whose::Ours)
     }
 
-    /// In a cluster a script has its one shard, whatever the map says of where its keys are:
-    /// corrects the shards of a command of it.
+    /// Corrects the shards of a script's command by local ownership. In a cluster a script is
+    /// confined to one shard, regardless of where the map places its keys.
     pub(crate) fn note_own_shard(&self, spec: &Spec, args: &[&[u8]], shards: &mut ShardList) {
         let Some(shard) = self.shards.db.only() else { return };
         let mut positions = KeyPositions::new();
@@ -411,7 +412,7 @@ impl Migrator<'_> {
         shards.dedup();
     }
 
-    /// The answer that sends on a request which must not be executed under its name.
+    /// Returns the redirect for a request whose request id is void.
     pub(crate) fn elsewhere(&self, shard: ShardId, body: &Body) -> Vec<u8> {
         match self.whose(shard, body) {
             Whose::Theirs(other) => elsewhere(other),
@@ -421,8 +422,8 @@ impl Migrator<'_> {
 
     // --- at the gateway ----------------------------------------------------------------------
 
-    /// Whether most nodes that have to agree on anything in a shard are no nodes of the cluster any
-    /// more.
+    /// Whether so large a share of the shard's voters has left the cluster that no majority
+    /// remains.
     fn has_lost_its_members(&self, shard: ShardId) -> bool {
         let (Some(map), Some(slot)) = (self.topology.cluster_map(), self.shards.get(shard)) else {
             return false;

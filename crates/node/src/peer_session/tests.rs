@@ -7,13 +7,13 @@ fn hello(node: NodeId, nonce: u64) -> Hello {
     Hello { cluster: 7, node, version: LINK_VERSION, nonce }
 }
 
-/// Two ends that have not met.
+/// Returns two ends before the handshake.
 fn strangers(nonces: [u64; 2]) -> [Link; 2] {
     let [a, b] = nonces;
     [Link::new(hello(1, a), Some(2), NOW), Link::new(hello(2, b), None, NOW)]
 }
 
-/// Everything the other end makes of `bytes`.
+/// Feeds `bytes` to `link` and returns the outcome.
 fn take(link: &mut Link, bytes: &[u8]) -> (Vec<LinkEvent>, Result<(), LinkError>) {
     let mut events = Vec::new();
     let result = link.received(NOW, bytes, &mut events);
@@ -76,7 +76,7 @@ fn message_batches_arrive_whole_however_the_stream_is_cut() {
     }
 }
 
-/// What the network does to a list of frames.
+/// A network fault applied to a list of frames.
 #[derive(Clone, Copy, Debug)]
 enum Harm {
     Flip,
@@ -117,7 +117,7 @@ fn no_harm_makes_a_wrong_message_batch() {
                     message_batches.iter().map(|p| earlier.seal(NOW, p)).nth(at).expect("as many");
             }
         }
-        // What follows shows at last that a frame was cut short.
+        // A truncated frame is detected only when more bytes follow.
         frames.extend((0..8).map(|_| a.seal(NOW, b"more")));
         let (events, result) = take(&mut b, &frames.concat());
         let intact = at + usize::from(matches!(harm, Harm::Double));
@@ -230,7 +230,7 @@ fn an_idle_link_stays_up_by_empty_frames() {
         }
     }
     assert_eq!(frames, 2 * (3 * SILENCE_MS / KEEPALIVE_MS - 1));
-    // A message batch does as well as an empty frame.
+    // A message batch counts as a keepalive.
     let now = NOW + 3 * SILENCE_MS;
     a.seal(now, b"message batch");
     assert_eq!(a.next_deadline(), now + KEEPALIVE_MS);
@@ -246,7 +246,7 @@ fn silence_ends_a_session() {
     assert_eq!(a.tick(NOW + SILENCE_MS, &mut out), Err(silent));
     assert!(!a.is_up());
 
-    // Also one that never came up, though bytes keep coming.
+    // The handshake times out even if bytes keep arriving.
     let [mut a, mut b] = strangers([1, 2]);
     a.start(NOW);
     let hello = b.start(NOW);

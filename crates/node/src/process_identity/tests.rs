@@ -20,7 +20,7 @@ impl Directory {
         self
     }
 
-    /// The identity that a hello tells, which copies share.
+    /// Returns the directory's identity, which its clones share.
     fn identity(&self) -> u64 {
         100 + self.node
     }
@@ -30,7 +30,7 @@ impl Directory {
     }
 }
 
-/// Has two processes greet each other over a link; both ends agree on what comes of it.
+/// Runs the handshake between two processes, and checks that both reach the same verdict.
 fn link(a: &mut Directory, b: &mut Directory) -> Result<(), [TurnedAway; 2]> {
     let (mut at_a, to_b) = Greeting::begin(&a.starts, a.node, b.node, b.identity());
     let (mut at_b, to_a) = Greeting::begin(&b.starts, b.node, a.node, a.identity());
@@ -54,7 +54,7 @@ fn link(a: &mut Directory, b: &mut Directory) -> Result<(), [TurnedAway; 2]> {
     }
 }
 
-/// Tells the nodes that `from` is linked with who else is.
+/// Delivers the company message of `from` to `to`.
 fn tell_company(from: &Directory, to: &mut Directory) {
     let mut company = from.starts.company();
     let (_, message_batch) = company.find(|(node, _)| *node == to.node).unwrap();
@@ -93,7 +93,7 @@ fn a_node_that_starts_again_is_welcome_once_its_last_process_is_gone() {
     }
     c.start(&mut random);
     assert_eq!((link(&mut a, &mut c), link(&mut b, &mut c)), (Ok(()), Ok(())));
-    // The same process connects anew, while its old link looks open.
+    // A process reconnects while its old link still looks open.
     assert_eq!(link(&mut a, &mut c), Ok(()));
 }
 
@@ -129,11 +129,11 @@ fn a_directory_that_went_back_to_an_older_copy_is_told() {
     backup.start(&mut random);
     let told = [TurnedAway::Them(3), TurnedAway::Us(1)];
     assert_eq!(link(&mut a, &mut backup), Err(told));
-    // Whoever met it first goes on with it, and the others do not.
+    // A node keeps to the clone that it met first.
     b.starts.on_down(3);
     assert_eq!(link(&mut b, &mut backup), Ok(()));
     assert_eq!(link(&mut b, &mut c), Err([TurnedAway::Them(3), TurnedAway::Us(2)]));
-    // What takes the place of a lost directory is another one.
+    // The replacement of a lost directory has a new identity.
     a.starts.met.insert(3, Process { directory: 7, start: 7 });
     assert_eq!(link(&mut a, &mut c), Ok(()));
 }
@@ -163,7 +163,7 @@ fn a_node_of_an_older_release_is_met_as_before() {
         let (mut greeting, _) = Greeting::begin(&a.starts, 1, 2, b.identity());
         greeting.take(&a.starts, &ping)
     };
-    // It went back to that release; until its newer process is gone it cannot be it.
+    // A rolled-back node is rejected until its newer process is gone.
     assert_eq!(greet(&a), Err(TurnedAway::ThemTwice { node: 2, at: 1 }));
     a.starts.on_down(2);
     assert_eq!(greet(&a), Ok(Greeted::Older));

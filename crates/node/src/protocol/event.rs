@@ -1,4 +1,4 @@
-//! What enters a worker and what leaves it.
+//! A worker's inputs (events) and outputs (effects).
 
 use crate::cluster::{Change, ClusterMap};
 use crate::config::Cluster;
@@ -16,7 +16,7 @@ use quorate_resp::Proto;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What happened outside.
+/// An input from the runtime.
 pub enum Event<'a> {
     /// A client connected to this worker.
     Connected {
@@ -27,195 +27,189 @@ pub enum Event<'a> {
         /// `ADDR:PORT` it connected to.
         local: String,
     },
-    /// This client is the outside itself: it needs no password, and hands in what the server says
-    /// that the node follows.
+    /// This connection belongs to the runtime. It needs no password, and carries the replication
+    /// stream of the followed Redis server.
     Trusted {
-        /// Which client.
+        /// The connection.
         conn: ConnId,
     },
-    /// How it stands with the server that this node follows; none: it follows none. Every worker is
-    /// told.
+    /// The status of the followed Redis server, if any. Sent to every worker.
     Following(Option<Box<SourceFacts>>),
-    /// How it stands with the RDB file of this node. Every worker is told.
+    /// The status of this node's RDB file. Sent to every worker.
     Saving(SaveFacts),
-    /// The tables of all shards are wanted as of one moment, or not any more. Every worker is told;
-    /// answered by an [`Effect::Cut`] for each shard with users' keys, by [`Effect::NoCut`], or by
+    /// Requests or cancels a consistent cut of all tables. Sent to every worker, which answers with
+    /// an [`Effect::Cut`] for each shard with user keys, [`Effect::NoCut`] or
     /// [`Effect::CutByBackup`].
     Cut {
-        /// Whether they are.
+        /// True to request, false to cancel.
         on: bool,
     },
-    /// Bytes came from a client.
+    /// A client sent bytes.
     Received {
-        /// From whom.
+        /// The connection.
         conn: ConnId,
-        /// What it sent.
+        /// The bytes.
         bytes: &'a [u8],
     },
-    /// The client will send nothing more. What it has sent is still executed and answered, unless
-    /// it waits for a key to change, or may not begin yet (`CLIENT PAUSE`, no room); then it is
-    /// closed.
+    /// The client has closed its sending side. Its pending commands are still executed and
+    /// answered, unless they block on a key or cannot start yet (`CLIENT PAUSE`, no free space).
+    /// Then the connection is closed.
     Ended {
-        /// Who.
+        /// The connection.
         conn: ConnId,
     },
     /// The client's socket closed.
     Disconnected {
-        /// Who left.
+        /// The connection.
         conn: ConnId,
     },
-    /// How many bytes of output a client has not taken yet; sent whenever that changes.
+    /// The amount of output queued for a client has changed.
     Backlog {
-        /// Which client.
+        /// The connection.
         conn: ConnId,
-        /// The bytes that wait outside for its socket.
+        /// The bytes that the runtime has yet to write to the socket.
         bytes: usize,
     },
-    /// Another worker of this node says something. Messages between two workers keep their order.
+    /// A message from another worker of this node. Messages between two workers keep their order.
     Message {
-        /// Who.
+        /// The sender.
         from: WorkerId,
-        /// What.
+        /// The message.
         message: Box<Message>,
     },
-    /// The frames of this worker up to `ticket` are as durable as they asked to be.
+    /// This worker's frames up to `ticket` have reached their requested durability.
     Persisted {
         /// See [`Frame::ticket`].
         ticket: u64,
     },
     /// A flush took effect in the shard's table.
     Flushed {
-        /// Whose table.
+        /// The shard.
         shard: ShardId,
-        /// What the flush carried.
+        /// The checkpoint of the flush.
         mark: Checkpoint,
     },
-    /// Something of a shard's table cannot be read. Where others have it as well it is fetched from
-    /// them.
+    /// Part of a shard's table is unreadable. It is restored from other replicas, if there are any.
     TableDamaged {
         /// The shard.
         shard: ShardId,
     },
     /// The journal cannot be trimmed before this shard is flushed.
     FlushWanted {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
     },
-    /// The disk is full, or has room again.
+    /// The disk is full, or has free space again.
     DiskFull {
-        /// Writes are refused while it is.
+        /// Writes are rejected while this is true.
         full: bool,
     },
-    /// How much room the disk has: where it is short no replicas are put. Every worker is told,
-    /// again when it has changed by an eighth.
+    /// The free disk space, for replica placement. Sent to every worker whenever it changes by an
+    /// eighth.
     DiskFree {
         /// Bytes.
         bytes: u64,
     },
-    /// A part of the reserve is used that is kept for commands which make room on a full disk, or
-    /// can be used again.
+    /// The disk reserve for commands that free space is partly used, or is available again.
     ReserveUsed {
-        /// These are refused as well while it is.
+        /// Those commands are rejected too while this is true.
         used: bool,
     },
     /// The tables are far behind the journal, or have caught up.
     Throttled {
-        /// Writes wait while they are.
+        /// Writes wait while this is true.
         on: bool,
     },
-    /// A link to another node is up: from now on, what is sent to it arrives in order, unless
-    /// [`Event::PeerDown`] says that the link broke. Every worker is told.
+    /// A link is up: messages to the peer arrive in order until [`Event::PeerDown`]. Sent to every
+    /// worker.
     PeerUp {
-        /// Which node.
+        /// The peer.
         node: NodeId,
     },
-    /// The link to another node broke: anything sent over it may be lost. Every worker is told.
+    /// A link broke, and anything sent over it may be lost. Sent to every worker.
     PeerDown {
-        /// Which node.
+        /// The peer.
         node: NodeId,
     },
-    /// A node refuses a link because it knows another process of this node, see [`crate::process_identity`].
-    /// That holds until [`Event::PeerUp`]. Every worker is told.
+    /// A peer rejected a link because it knows another process of this node; see
+    /// [`crate::process_identity`]. This holds until [`Event::PeerUp`]. Sent to every worker.
     TurnedAway {
-        /// Which node refuses.
+        /// The peer.
         by: NodeId,
     },
-    /// Another node says something to this worker: its part of a message batch, see
-    /// [`crate::protocol::peer`].
+    /// This worker's part of a peer's message batch; see [`crate::protocol::peer`].
     Peer {
-        /// Which node.
+        /// The peer.
         from: NodeId,
         /// Its messages for this worker, in the order in which they were sent.
         bytes: &'a [u8],
     },
-    /// Time passed; wanted at [`crate::Worker::next_deadline`].
+    /// Time has passed. Due at [`crate::Worker::next_deadline`].
     Tick,
     /// The answer to [`Effect::Observe`].
     Observed {
-        /// Who asked.
+        /// The requesting job.
         job: JobId,
-        /// What the outside knows.
+        /// The runtime's status.
         outside: Box<Outside>,
     },
     /// The node is about to stop: no new commands, flush everything.
     Shutdown,
     /// The answer to [`Effect::OpenTable`].
     TableOpened {
-        /// Whose table.
+        /// The shard.
         shard: ShardId,
         /// The table, which is empty.
         table: Box<dyn Table>,
     },
     /// The answer to [`Effect::ReadAhead`].
     WasRead(WasRead),
-    /// This node, which stands alone, is about to become the first of a cluster: clients wait.
-    /// Answered by [`Effect::Quiet`] once nothing is under way here. Every worker is told, and when
-    /// all are quiet told once more: what was on its way between them then has an end as well.
+    /// Pauses the clients of a standalone node that is about to found a cluster. Answered by
+    /// [`Effect::Quiet`] once nothing is in flight. Sent to every worker, and again when all are
+    /// quiet, to drain the messages between them.
     Quiesce,
-    /// Every worker is quiet and is told this now: from here on the node is part of `cluster`,
-    /// whose map names it as the only node.
+    /// Makes this node the only member of `cluster`. Sent to every worker once all are quiet.
     Convert {
         /// The cluster, with its map.
         cluster: Box<Cluster>,
     },
-    /// Has the meta group change the cluster map; answered by [`Effect::Changed`]. For the home of
-    /// the meta group's shard.
+    /// Submits a change of the cluster map; answered by [`Effect::Changed`]. Sent to the meta
+    /// group's home worker.
     Change {
-        /// Names the answer.
+        /// Identifies the answer.
         ticket: u64,
-        /// What is to change.
+        /// The change.
         change: Box<Change>,
     },
-    /// Another node that there is no link with tells the cluster map that it knows. For the home of
-    /// the meta group's shard.
+    /// A cluster map from a node without a link. Sent to the meta group's home worker.
     Map(Box<ClusterMap>),
     /// The answer to [`Effect::Control`].
     Controlled {
-        /// Who asked.
+        /// The connection.
         conn: ConnId,
-        /// The place of the reply among the client's replies.
+        /// The reply id.
         slot: u64,
         /// The reply in RESP.
         reply: Vec<u8>,
     },
 }
 
-/// What a client asks of the outside.
+/// A client command that the runtime executes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// `QUORATE CLUSTER INIT`: this node, which stands alone, becomes the first of a cluster.
+    /// `QUORATE CLUSTER INIT`: make this standalone node the first of a cluster.
     Init {
         /// The name of the cluster; empty for the default.
         name: String,
     },
-    /// `QUORATE CLUSTER TOKEN`: draw a secret that lets newcomers in, and have its hash noted.
+    /// `QUORATE CLUSTER TOKEN`: generate a join token and add its hash to the map.
     Token {
-        /// For how long it is valid.
+        /// Its TTL.
         lasts: Millis,
     },
-    /// `ACL GENPASS`: draw a password that nobody can foretell.
+    /// `ACL GENPASS`: generate a secure random password.
     Password {
-        /// Of so many hexadecimal digits.
+        /// Its length in hexadecimal digits.
         digits: usize,
     },
     /// `QUORATE CLUSTER ROTATE-CA`: generate a certificate authority and start the rotation to it.
@@ -227,141 +221,138 @@ pub enum Control {
     },
 }
 
-/// What a worker wants done.
+/// An action that a worker requests from the runtime.
 #[derive(Debug)]
 pub enum Effect {
-    /// A script has something to say in the node's log.
+    /// Log a message from a script.
     Log {
         /// 0 for debugging, 1 for details, 2 for notices, 3 for warnings.
         level: u8,
-        /// What.
+        /// The message.
         text: String,
     },
-    /// Something for the node's log that its operator may want to know.
+    /// Log a notice for the operator.
     Notice(String),
-    /// The same of a shard; a line of the log may tell of many.
+    /// Log a shard event. One log line may cover many shards.
     Shard(ShardEvent),
-    /// The same of stored data that is damaged.
+    /// Log that stored data is corrupt.
     Damage(String),
     /// Send bytes to a client, in this order.
     Send {
-        /// To whom.
+        /// The connection.
         conn: ConnId,
-        /// What.
+        /// The bytes.
         bytes: Vec<u8>,
     },
-    /// Close a client's connection once everything sent before has left.
+    /// Close a client's connection after writing its pending output.
     Close {
-        /// Whose.
+        /// The connection.
         conn: ConnId,
     },
-    /// Close a client's connection at once, whatever it has not taken.
+    /// Close a client's connection immediately, discarding its pending output.
     CutOff {
-        /// Whose.
+        /// The connection.
         conn: ConnId,
     },
     /// Append to the journal; answered by [`Event::Persisted`].
     Persist(Frame),
     /// Apply to a shard's table; answered by [`Event::Flushed`].
     Flush(Flush),
-    /// A client asked the node to stop: every worker is to get [`Event::Shutdown`].
+    /// Send [`Event::Shutdown`] to every worker, at a client's request.
     Shutdown,
-    /// Send a message batch to another node: all that this worker has to tell it, in this order. It is
-    /// dropped if there is no link.
+    /// Send a message batch to a peer. It is dropped if the link is down.
     Peer {
-        /// Which node.
+        /// The peer.
         to: NodeId,
         /// Messages for workers of that node, see [`crate::protocol::peer`].
         bytes: Vec<u8>,
     },
-    /// Tell what only the outside knows of this node; answered by [`Event::Observed`].
+    /// Collect the runtime's status; answered by [`Event::Observed`].
     Observe {
-        /// Who asks.
+        /// The requesting job.
         job: JobId,
     },
-    /// Note how long a message to another node and its answer took, from worker to worker.
+    /// Record the worker-to-worker round-trip time to a peer.
     RoundTrip {
-        /// Which node.
+        /// The peer.
         node: NodeId,
-        /// What [`crate::protocol::peer::ping`] was given.
+        /// The argument of [`crate::protocol::peer::ping`].
         stamp: u64,
     },
-    /// Tell another worker of this node.
+    /// Send a message to another worker of this node.
     Message {
-        /// To whom.
+        /// The receiver.
         to: WorkerId,
-        /// What.
+        /// The message.
         message: Box<Message>,
     },
-    /// Make an empty table for a shard that this node had no replica of; answered by
-    /// [`Event::TableOpened`]. What is left of an earlier one goes first.
+    /// Create an empty table for a new replica, first deleting any remains of an earlier one;
+    /// answered by [`Event::TableOpened`].
     OpenTable {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
     },
-    /// Read a stretch of a table that the worker will go through; answered by [`Event::WasRead`].
+    /// Prefetch a table range that the worker is about to scan; answered by [`Event::WasRead`].
     ReadAhead(ReadAhead),
-    /// This node has no replica of this shard any more, which the journal knows durably: its table
-    /// goes, and nothing of it keeps the journal from being trimmed.
+    /// Delete the table of a replica whose removal is durable in the journal. The shard no longer
+    /// holds back journal trimming.
     DropTable {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
     },
-    /// A client asks the outside for something that is about whole data sets; answered by
-    /// [`Event::Controlled`].
+    /// Run a Redis sync task for a client; answered by [`Event::Controlled`].
     RedisSync {
-        /// Who asks.
+        /// The connection.
         conn: ConnId,
-        /// The place of the reply among the client's replies.
+        /// The reply id.
         slot: u64,
-        /// What.
+        /// The task.
         task: SyncTask,
     },
-    /// The cluster does not follow another server any more, or by another node.
+    /// Stop following the Redis server: the cluster follows none, or does so through another node.
     Unfollow,
     /// The table of a shard, see [`Event::Cut`].
     Cut(CutTable),
-    /// Why no tables can be had.
+    /// The cut failed for this reason.
     NoCut(String),
-    /// The node is one of a cluster, of which only a backup has all tables as of one moment.
+    /// This node is in a cluster, where only a backup provides a consistent cut.
     CutByBackup,
-    /// Send all data as an RDB file to this client, whose connection is the outside's from here on.
+    /// Take over a client's connection, and send it all data as an RDB file.
     Replicate {
-        /// Which client.
+        /// The connection.
         conn: ConnId,
-        /// It has asked with `PSYNC`, and wants to know of which data.
+        /// The client sent `PSYNC`, and expects a replication id.
         names: bool,
     },
-    /// Nothing is under way here, and nothing begins: see [`Event::Quiesce`].
+    /// This worker is paused with nothing in flight; see [`Event::Quiesce`].
     Quiet {
-        /// The databases beside 0 that have keys here.
+        /// The databases other than 0 that have keys on this worker.
         databases: BTreeSet<u8>,
     },
-    /// Keys of other databases than 0 are about to be written on a node that stands alone: its directory
-    /// is to say so, since releases that know none would drop them.
+    /// Mark a standalone node's directory before the first write to a database other than 0,
+    /// because older releases would drop those keys.
     UsesDatabases,
-    /// The newest cluster map that this node has heard of: to be kept on disk, and links are to be
-    /// held to the nodes that it names.
+    /// Store this newer cluster map on disk, and maintain links to its nodes.
     Map(Arc<ClusterMap>),
     /// The answer to [`Event::Change`].
     Changed {
-        /// Which change.
+        /// The ticket of the change.
         ticket: u64,
         /// A number or an error, in RESP.
         reply: Vec<u8>,
     },
-    /// A client asks the outside for something; answered by [`Event::Controlled`].
+    /// Execute a client's command in the runtime; answered by [`Event::Controlled`].
     Control {
-        /// Who asks.
+        /// The connection.
         conn: ConnId,
-        /// The place of the reply among the client's replies.
+        /// The reply id.
         slot: u64,
-        /// What.
+        /// The command.
         control: Control,
     },
 }
 
-/// What a worker's turn adds to the journal: it survives a crash whole or not at all.
+/// The journal records of one turn, which survive a crash together or not at all.
 #[derive(Debug)]
 pub struct Frame {
     /// Ascending by one within a worker.
@@ -372,7 +363,7 @@ pub struct Frame {
     pub sync: bool,
 }
 
-/// A stretch of a table to be read, for no other reason than that it is read quickly afterwards.
+/// A request to prefetch a range of a table.
 pub struct ReadAhead {
     pub(crate) ticket: u64,
     pub(crate) table: Box<dyn Table>,
@@ -381,10 +372,9 @@ pub struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Reads it. That takes as long as the disk needs, and belongs on a thread that nobody waits
-    /// for.
+    /// Reads the range. This blocks on the disk, so call it on a background thread.
     pub fn read(&self) -> WasRead {
-        // Who needs what cannot be read finds out.
+        // The actual read reports any error.
         let stretch = read_stretch(&*self.table, &self.from, self.pairs).unwrap_or_default();
         WasRead { ticket: self.ticket, stretch }
     }
@@ -396,10 +386,10 @@ impl std::fmt::Debug for ReadAhead {
     }
 }
 
-/// A stretch that was read.
+/// A completed prefetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WasRead {
-    /// Which one; they are numbered within a worker.
+    /// Identifies the request within its worker.
     pub ticket: u64,
     pub(crate) stretch: Stretch,
 }

@@ -1,4 +1,4 @@
-//! Who is who within one node.
+//! Identifiers within one node.
 
 use quorate_base::ShardId;
 pub use quorate_base::Time;
@@ -13,17 +13,17 @@ pub type WorkerId = u16;
 /// A job of one worker; never used twice.
 pub type JobId = u64;
 
-/// Whose output it is.
+/// The owner of an output buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Owner {
     Conn(ConnId),
     Job(JobId),
 }
 
-/// The home of a shard: workers take turns.
+/// Returns the worker that owns a shard. Shards are assigned round-robin.
 pub fn home(shard: ShardId, workers: WorkerId) -> WorkerId {
     (shard % u32::from(workers)) as WorkerId
 }
 
-/// Nobody waits for this answer; job ids start at 1.
+/// Marks an answer that no job waits for. Job ids start at 1.
 pub(crate) const NO_JOB: JobId = 0;

@@ -1,21 +1,20 @@
-//! What travels in front of everything that workers tell each other while backups are made; see
-//! `archive.rs`.
+//! The backup marker, which precedes later messages between workers; see `archive.rs`.
 
 use quorate_base::Millis;
 
-/// A moment for backups, and what archivers have told of them.
+/// A backup marker, together with the progress that archivers have reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
-    /// Its number: when it was, by an archiver's clock.
+    /// Identifies the marker: a time on an archiver's clock.
     pub time: Millis,
-    /// Up to when a backup has everything, by the same clock; 0 if nobody has said so.
+    /// The time up to which a backup is complete, on the same clock; 0 if unknown.
     pub backed_up: Millis,
-    /// When somebody last tried whether a backup can be restored; 0 if nobody has said so.
+    /// When a backup was last verified; 0 if unknown.
     pub verified: Millis,
 }
 
 impl Moment {
-    /// Learns what `other` knows.
+    /// Keeps the later value of each field.
     pub(crate) fn learn(&mut self, other: Self) {
         self.time = self.time.max(other.time);
         self.backed_up = self.backed_up.max(other.backed_up);

@@ -1,4 +1,4 @@
-//! What the workers of one node tell each other.
+//! Messages between the workers of one node.
 
 use crate::cluster::ClusterMap;
 use crate::cluster::definitions::{Known, Version};
@@ -25,61 +25,61 @@ use std::sync::Arc;
 /// A message from one worker to another.
 #[derive(Debug)]
 pub enum Message {
-    /// Execute a command all of whose shards are at home with the receiver.
+    /// Execute a command whose shards all belong to the receiver.
     Forward(Forwarded),
     /// The reply to a [`Message::Forward`].
     Reply {
-        /// Whose command it was.
+        /// The client.
         conn: ConnId,
-        /// The place of the reply among the client's replies.
+        /// The reply id.
         slot: u64,
         /// The reply in RESP.
         bytes: Vec<u8>,
     },
-    /// Ask the replicas of a shard at home with the receiver.
+    /// Submit a request to one of the receiver's shards.
     Request(Box<Requested>),
-    /// See a command or transaction over several shards through.
+    /// Drive a multi-shard command or transaction.
     Transaction(Box<TransactionRequest>),
-    /// The answer to something that the receiver has asked of a shard at home with the sender.
+    /// The reply to an internal request of the receiver.
     InternalRequest(Box<Answered>),
-    /// The sender does not need the answer any more to something that it has asked.
+    /// Cancels an internal request of the sender.
     NeverMind(Unneeded),
-    /// To a client's worker: a shard has given this back, whose keys lie together no more.
+    /// To a client's worker: a shard returned this request, because its keys now span several
+    /// shards.
     Parted(Box<TransactionRequest>),
     /// To a client's worker: answer with [`Message::Replied`] once the client has this reply.
     AwaitsReply {
-        /// Whose reply it is.
+        /// The client.
         conn: ConnId,
-        /// Its place among the client's replies.
+        /// The reply id.
         slot: u64,
     },
     /// The client has that reply, or is gone.
     Replied {
-        /// Whose reply it is.
+        /// The client.
         conn: ConnId,
-        /// Its place among the client's replies.
+        /// The reply id.
         slot: u64,
     },
-    /// The command of a client waits for keys to change.
+    /// A client's command has blocked on keys.
     Waits {
-        /// Whose command it is.
+        /// The client.
         conn: ConnId,
-        /// The place of the reply among the client's replies.
+        /// The reply id.
         slot: u64,
     },
     /// A shard's part of the reply to a command over the whole keyspace.
     Part {
         /// The receiver's number for that command.
         gather: u64,
-        /// Whose part.
+        /// The shard.
         shard: ShardId,
         /// The reply in RESP.
         reply: Vec<u8>,
     },
-    /// The script or function with this hash uses keys that it does not name.
+    /// The script or function with this hash uses undeclared keys.
     Reaches(u64),
-    /// Clients that have used this eventual shard have seen more than the copy has that serves it from now
-    /// on.
+    /// This eventual shard failed over to a replica that lacks writes which its clients have seen.
     SessionsLost(ShardId),
     /// A part of a transaction was forwarded to an eventual shard.
     PartForwarded {
@@ -95,21 +95,21 @@ pub enum Message {
         /// The shard.
         shard: ShardId,
     },
-    /// The client will say nothing more: what of it waits for a leader does not any longer.
+    /// The client has closed its sending side, so its requests stop waiting for a leader.
     Ended {
-        /// Who.
+        /// The client.
         conn: ConnId,
     },
     /// The client is gone: drop what it is blocked on.
     Gone {
-        /// Who left.
+        /// The client.
         conn: ConnId,
     },
-    /// Lend me these shards, all at home with the receiver.
+    /// Requests a loan of some of the receiver's shards.
     Borrow {
         /// The sender's job that needs them.
         job: JobId,
-        /// Which shards.
+        /// The shards.
         shards: Vec<ShardId>,
     },
     /// The shards that were asked for.
@@ -119,21 +119,21 @@ pub enum Message {
         /// The shards.
         shards: Vec<Travelling>,
     },
-    /// The shards that were lent, with everything done to them durable.
+    /// Returns borrowed shards, with all changes to them durable.
     Return {
         /// The shards.
         shards: Vec<Travelling>,
     },
     /// A key that the receiver's job waits for has changed.
     Wake {
-        /// Which job.
+        /// The job.
         job: JobId,
     },
     /// Forget a watched key or waiting job at the shard's home.
     Release {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// Which key.
+        /// The key.
         key: Vec<u8>,
         /// The waiting job; `None` for a watch.
         job: Option<JobId>,
@@ -144,16 +144,16 @@ pub enum Message {
     Publish {
         /// Whether the channel is a sharded one.
         sharded: bool,
-        /// Where to.
+        /// The channel.
         channel: Vec<u8>,
-        /// What.
+        /// The message.
         payload: Vec<u8>,
-        /// It tells of a key that another node leads.
+        /// It is an event for a key whose shard another node leads.
         foreign: bool,
     },
-    /// The sender's clients make it remember this many bytes; see `clients/memory.rs`.
+    /// The bytes of memory that the sender's clients use; see `clients/memory.rs`.
     ClientMemory(usize),
-    /// For the home of the meta shard.
+    /// Reports to the meta group's home worker that databases are paused for a swap.
     SwapReady(SwapReady),
     /// See `clients/swap.rs`.
     SwapDrained {
@@ -166,108 +166,108 @@ pub enum Message {
     AwaitVersion(Asker),
     /// For a worker whose clients track keys.
     UnnamedReads(UnnamedReads),
-    /// The sender's clients have not taken so many bytes of their replies.
+    /// The bytes of replies that the sender's clients have not read yet.
     Unread(usize),
-    /// What the shards have of spaces with a size that this worker leads.
+    /// The sizes of the shards that one worker leads in spaces with a size limit.
     Sizes {
-        /// Of which node; 0 for this one.
+        /// The reporting node; 0 for this one.
         node: NodeId,
-        /// Whose.
+        /// The reporting worker.
         worker: WorkerId,
         /// Their sizes.
         report: SizeReport,
     },
-    /// A command that a client of the receiver is shown.
+    /// A MONITOR line for a client of the receiver.
     Monitored {
-        /// Who.
+        /// The client.
         conn: ConnId,
-        /// What, in RESP.
+        /// The line in RESP.
         line: Arc<[u8]>,
     },
-    /// A command of the receiver's client took long.
+    /// A command of the receiver's client was slow.
     Slow {
-        /// Whose.
+        /// The client.
         conn: ConnId,
-        /// What, and how long.
+        /// The slow log entry.
         command: Box<SlowCommand>,
     },
-    /// An archiver has begun a moment; see `archive.rs`.
+    /// An archiver has issued a marker; see `archive.rs`.
     Moment(Moment),
     /// A newer cluster map.
     Map(Arc<ClusterMap>),
-    /// Where the replicas of a shard at home with the sender are.
+    /// The route of one of the sender's shards.
     Route {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// Where.
+        /// Its leader and replicas.
         route: Route,
     },
-    /// What another node tells of itself.
+    /// A peer's description of itself.
     About {
-        /// Which node.
+        /// The peer.
         node: NodeId,
-        /// What.
+        /// The description.
         about: PeerAbout,
     },
-    /// Newer libraries of functions.
+    /// Newer function libraries, users and settings.
     Functions(Known),
-    /// How it stands with the server that the cluster follows by this node.
+    /// The status of the Redis server that the cluster follows through this node.
     Source(NodeId, Box<SourceFacts>),
-    /// What has changed at the sender's shards, for clients that keep values.
+    /// Changes in the sender's shards, for client-side caching.
     Changed(Changes),
-    /// What another connection is to forget, for the one that it has named.
+    /// An invalidation for the redirect target of a tracking client.
     Invalidated {
-        /// The one that is told.
+        /// The redirect target.
         to: ConnId,
-        /// The other, with its worker.
+        /// The tracking client and its worker.
         of: (WorkerId, ConnId),
-        /// What.
+        /// The invalidated keys.
         what: Forget,
     },
-    /// Who listens to keyspace events at a worker.
+    /// A worker's subscribers to keyspace events.
     Listening {
         /// Its node.
         from: NodeId,
-        /// Which worker.
+        /// The worker.
         worker: WorkerId,
-        /// Who.
+        /// The subscribers.
         listening: Listening,
     },
-    /// The connection is no more that this one has named.
+    /// This client's redirect target has disconnected.
     RedirectGone(ConnId),
-    /// A worker of another node wants to be told of changes; without a ticket: not any more.
+    /// A worker of another node subscribes to invalidations, or unsubscribes with ticket 0.
     Track {
         /// Its node.
         from: NodeId,
-        /// Which worker.
+        /// The worker.
         worker: WorkerId,
-        /// What the confirmation names.
+        /// Identifies the confirmation.
         ticket: u64,
     },
-    /// Who leads the meta group now.
+    /// The meta group's new leader.
     MetaLeader(Option<NodeId>),
-    /// How a shard of the sender is, for the leader of the meta group.
+    /// A shard's report for the meta group's leader.
     Report(Box<Report>),
-    /// What that leader wants done with a shard of the receiver.
+    /// The planner's order for one of the receiver's shards.
     Order(Order),
-    /// Every worker is asked something.
+    /// A question that is broadcast to all workers.
     Ask {
         /// The sender's job.
         job: JobId,
-        /// What.
+        /// The question.
         question: Question,
     },
     /// The answer to [`Message::Ask`].
     Answer {
         /// The receiver's job.
         job: JobId,
-        /// What.
+        /// The answer.
         answer: Answer,
     },
 }
 
 impl Message {
-    /// Whether only a worker of a cluster can make sense of it.
+    /// Whether the message is valid only in a cluster.
     pub(crate) fn is_for_clusters(&self) -> bool {
         matches!(
             self,
@@ -292,7 +292,7 @@ impl Message {
     }
 }
 
-/// A worker that wants to be told when a version of the definitions is known.
+/// A worker that awaits confirmation of a version of the definitions.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
     pub(crate) node: NodeId,
@@ -323,9 +323,9 @@ pub struct UnnamedReads {
 /// A command executed by another worker than its client's.
 #[derive(Debug)]
 pub struct Forwarded {
-    /// Whose command it is.
+    /// The client.
     pub conn: ConnId,
-    /// The place of the reply among the client's replies.
+    /// The reply id.
     pub slot: u64,
     /// The command.
     pub args: Args,
@@ -337,7 +337,6 @@ pub struct Forwarded {
 #[derive(Debug)]
 pub struct Requested {
     pub(crate) shard: ShardId,
-    /// Who gets the reply.
     pub(crate) origin: Origin,
     /// The protocol version of the reply.
     pub(crate) proto: Proto,
@@ -348,11 +347,11 @@ pub struct Requested {
 #[derive(Debug)]
 pub struct Answered {
     pub(crate) internal: InternalRequest,
-    /// In RESP, or as only nodes understand it.
+    /// In RESP or an internal format.
     pub(crate) reply: Vec<u8>,
 }
 
-/// A task to a shard, whose answer nobody needs any more.
+/// A cancelled internal request.
 #[derive(Debug)]
 pub struct Unneeded {
     pub(crate) shard: ShardId,
@@ -371,7 +370,7 @@ impl std::fmt::Debug for Travelling {
     }
 }
 
-/// Something that every worker answers.
+/// A query or command that is broadcast to all workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
     /// Counters for these sections of INFO.
@@ -382,7 +381,7 @@ pub enum Question {
     ClientKill(ClientFilter, bool),
     /// CLIENT UNBLOCK of a client; true means with an error.
     Unblock(ConnId, bool),
-    /// CLIENT PAUSE for so many milliseconds; true means all commands.
+    /// CLIENT PAUSE for this many milliseconds; true means all commands.
     Pause(Millis, bool),
     /// CLIENT UNPAUSE.
     Unpause,
@@ -390,22 +389,22 @@ pub enum Question {
     ConfigSet(Vec<(String, String)>),
     /// CONFIG RESETSTAT.
     ResetStats,
-    /// CLIENT TRACKING: this worker has clients that keep values; without options: no more.
+    /// CLIENT TRACKING: a worker has tracking clients or, without options, no longer has any.
     Track {
-        /// Whose clients.
+        /// The worker.
         worker: WorkerId,
-        /// The one that asks.
+        /// The requesting client.
         client: ConnId,
-        /// What the client asks for.
+        /// Its options.
         options: Option<TrackingOptions>,
     },
     /// MONITOR of a client.
     Monitor {
         /// Its worker.
         worker: WorkerId,
-        /// Who.
+        /// The client.
         conn: ConnId,
-        /// It begins; else it ends.
+        /// True to start, false to stop.
         on: bool,
     },
     /// LATENCY HISTOGRAM of these commands, or of all.
@@ -414,13 +413,13 @@ pub enum Question {
     Spikes(SpikeView),
     /// LATENCY RESET of these events, or of all.
     ForgetSpikes(Vec<Vec<u8>>),
-    /// SLOWLOG GET of so many entries.
+    /// SLOWLOG GET of this many entries.
     SlowLog(usize),
     /// SLOWLOG LEN.
     SlowLogLen,
     /// SLOWLOG RESET.
     ForgetSlow,
-    /// ACL LOG of so many entries.
+    /// ACL LOG of this many entries.
     Denials(usize),
     /// ACL LOG RESET.
     ForgetDenials,
@@ -428,22 +427,22 @@ pub enum Question {
     Replicas,
     /// QUORATE RECOVER LIST.
     Recovery,
-    /// QUORATE RECOVER of a shard; true means that it begins anew.
+    /// QUORATE RECOVER of a shard; true recreates it empty.
     Recover(ShardId, bool),
     /// QUORATE STATUS.
     Status,
     /// MEMORY STATS, or MEMORY DOCTOR.
     Memory {
-        /// The latter.
+        /// True for MEMORY DOCTOR.
         doctor: bool,
     },
     /// SCRIPT LOAD of a script that was found valid.
     LoadScript(Vec<u8>),
     /// SCRIPT FLUSH.
     FlushScripts,
-    /// To go on with these libraries of functions; a client waits for `reply` until all do.
+    /// Installs these definitions. The client gets `reply` once all workers have them.
     Functions {
-        /// The libraries.
+        /// The definitions.
         known: Known,
         /// In RESP.
         reply: Vec<u8>,
@@ -451,7 +450,7 @@ pub enum Question {
 }
 
 impl Question {
-    /// True if a worker that answers it changes.
+    /// Whether answering changes a worker's state.
     pub(crate) fn changes(&self) -> bool {
         !matches!(
             self,
@@ -470,43 +469,43 @@ impl Question {
     }
 }
 
-/// The clients of a worker that listen to keyspace events, by the addresses that they come from.
+/// A worker's subscribers to keyspace events, by client address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listening {
-    /// What they are subscribed to, and how many of them.
+    /// Subscriber counts by address and subscription.
     pub subscriptions: BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, u32>>,
-    /// Addresses from which somebody has asked for the cluster's map.
+    /// Addresses from which a client has requested the cluster's topology.
     pub readers: BTreeSet<Vec<u8>>,
 }
 
-/// What CLIENT TRACKING ON was given.
+/// The options of CLIENT TRACKING ON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrackingOptions {
-    /// The connection that is told instead; 0: none.
+    /// The connection that receives the invalidations instead; 0 for none.
     pub redirect: ConnId,
-    /// Which keys it is about.
+    /// Selects the tracked keys.
     pub mode: TrackingMode,
-    /// Those with these prefixes, if it is told of all.
+    /// The tracked prefixes in broadcast mode.
     pub prefixes: Vec<Vec<u8>>,
-    /// What it changes itself it need not be told.
+    /// Suppresses invalidations for the client's own writes.
     pub no_loop: bool,
 }
 
-/// Which keys a connection is told of.
+/// The keys for which a connection receives invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TrackingMode {
-    /// Those that it has read.
+    /// All keys that it has read.
     #[default]
     All,
-    /// Those that it has read behind `CLIENT CACHING YES`.
+    /// Keys read after `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it has read, but not behind `CLIENT CACHING NO`.
+    /// All keys read, except after `CLIENT CACHING NO`.
     OptOut,
-    /// All.
+    /// All keys, read or not.
     Broadcast,
 }
 
-/// What a client is to forget.
+/// An invalidation of a client's cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forget {
     /// The values of these keys.
@@ -515,7 +514,7 @@ pub enum Forget {
     All,
 }
 
-/// Which clients CLIENT LIST and CLIENT KILL mean: those for which everything given holds.
+/// The filter of CLIENT LIST and CLIENT KILL. A client must match every field that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientFilter {
     /// One of these ids.
@@ -526,13 +525,13 @@ pub struct ClientFilter {
     pub peer: Option<Vec<u8>>,
     /// The address it connected to.
     pub local: Option<Vec<u8>>,
-    /// Who it is.
+    /// The client's user.
     pub user: Option<Vec<u8>>,
-    /// Not the client that asks.
+    /// Excludes the requesting client.
     pub skip_asker: bool,
 }
 
-/// What a worker answers to a [`Question`].
+/// A worker's answer to a [`Question`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// To `Memory`.
@@ -541,7 +540,7 @@ pub enum Answer {
     Info(Box<InfoNumbers>),
     /// To `Latency`.
     Calls(Box<CallCounts>),
-    /// To `Spikes`, and to `ForgetSpikes`: what was forgotten.
+    /// To `Spikes`; or to `ForgetSpikes`, with the removed spikes.
     Spikes(Spikes),
     /// To `SlowLog`.
     Slow(Vec<SlowCommand>),
@@ -552,20 +551,20 @@ pub enum Answer {
     Lines(Vec<(ConnId, String)>),
     /// To `Status`.
     Status(Box<crate::status::WorkerStatus>),
-    /// To `Status`, `Info` and `Memory`, from the outside.
+    /// To `Status`, `Info` and `Memory`, from the runtime.
     Outside(Box<crate::status::Outside>),
     /// How many were affected.
     Count(u64),
 }
 
-/// What of the spikes is shown.
+/// A view of the recorded latency spikes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpikeView {
-    /// The last of each event.
+    /// The latest spike of each event.
     Latest,
-    /// All of this event.
+    /// All spikes of this event.
     History(Vec<u8>),
-    /// What to think of them.
+    /// An analysis, for LATENCY DOCTOR.
     Judged,
 }
 
@@ -574,67 +573,65 @@ pub enum SpikeView {
 pub struct InfoNumbers {
     /// Counters.
     pub stats: Stats,
-    /// What happened of late.
+    /// Recent rates.
     pub rates: Rates,
     /// Commands and errors.
     pub calls: CallCounts,
 }
 
-/// Something that was refused.
+/// An ACL LOG entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// How often.
+    /// The number of occurrences.
     pub(crate) count: u64,
     /// `auth`, `command`, `key` or `channel`.
     pub(crate) reason: &'static str,
     /// `toplevel`, `multi` or `lua`.
     pub(crate) context: &'static str,
-    /// What must not be used.
+    /// The denied command, key or channel.
     pub(crate) object: Vec<u8>,
-    /// Who must not.
     pub(crate) user: Vec<u8>,
     /// The client, as in CLIENT LIST.
     pub(crate) client: String,
     /// Unique in the node.
     pub(crate) id: u64,
-    /// When it was refused first and last, by the wall clock.
+    /// The wall-clock time of the first denial; `updated` is that of the last.
     pub(crate) created: Millis,
     pub(crate) updated: Millis,
 }
 
-/// Where the replicas of a shard are.
+/// The nodes that lead and host a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Route {
-    /// Who leads, as far as known.
     pub(crate) leader: Option<NodeId>,
-    /// Who has a replica; empty where all nodes do.
+    /// Empty if every node has a replica.
     pub(crate) replicas: Vec<NodeId>,
 }
 
-/// A transaction on its way to the worker that sees it through: the coordinator's home.
+/// A transaction for the worker that drives it: the coordinator shard's home.
 #[derive(Debug)]
 pub struct TransactionRequest {
     pub(crate) origin: Origin,
     pub(crate) proto: Proto,
     pub(crate) division: Division,
-    /// No further step begins after it.
+    /// The deadline for starting further steps.
     pub(crate) until: Millis,
-    /// Its command waits for keys to change, and gets this reply then.
+    /// For a blocking command, the reply on timeout.
     pub(crate) in_vain: Option<Vec<u8>>,
 }
 
 /// A worker's subscribers to one channel or pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
-    /// To what.
+    /// The kind of subscription.
     pub kind: Kind,
-    /// Its name.
+    /// The channel or pattern.
     pub name: Vec<u8>,
     /// How many subscribers the worker now has.
     pub subscribers: u32,
 }
 
-/// What a subscription is to.
+/// A kind of pub/sub subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A channel by name.
@@ -674,14 +671,14 @@ pub(crate) struct MigrationEpoch {
     pub(crate) pending: u64,
 }
 
-/// Subscribers by the names of channels, or patterns.
+/// Subscriber counts by channel or pattern.
 pub(crate) type SubscriberCounts = BTreeMap<Vec<u8>, u64>;
 
-/// Which subscribers are asked for.
+/// A query for subscriber counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AskedSubscribers {
     pub(crate) kind: Kind,
-    /// `names` are these; else there is one, a pattern.
+    /// If true, `names` are literal. Otherwise it holds one pattern.
     pub(crate) exact: bool,
     pub(crate) names: Vec<Vec<u8>>,
 }

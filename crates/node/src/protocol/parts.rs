@@ -1,8 +1,8 @@
-//! Reads what shards reply to their parts of a command, so that one reply can be made of them.
+//! Parses the shards' partial replies, so that they can be combined.
 
 use quorate_resp::Token;
 
-/// The number that a reply is.
+/// Parses an integer reply.
 pub(crate) fn number_of(reply: &[u8]) -> Option<i64> {
     match Token::take(&mut &*reply) {
         Ok(Some(Token::Int(number))) => Some(number),
@@ -10,7 +10,7 @@ pub(crate) fn number_of(reply: &[u8]) -> Option<i64> {
     }
 }
 
-/// How many members an array has, and their bytes.
+/// Returns an array's length and its encoded elements.
 pub(crate) fn members_of(mut array: &[u8]) -> Option<(usize, &[u8])> {
     match Token::take(&mut array) {
         Ok(Some(Token::Array(len))) => Some((len, array)),
@@ -18,7 +18,7 @@ pub(crate) fn members_of(mut array: &[u8]) -> Option<(usize, &[u8])> {
     }
 }
 
-/// The texts in a row of bulk strings.
+/// Parses consecutive bulk strings.
 pub(crate) fn bulks(mut row: &[u8]) -> Vec<&[u8]> {
     let mut texts = Vec::new();
     while let Ok(Some(Token::Bulk(text))) = Token::take(&mut row) {

@@ -1,17 +1,17 @@
-//! What the nodes of a cluster tell each other, as bytes.
+//! The wire format between nodes.
 //!
-//! All that a worker has to tell another node in one turn is one *message batch*: messages, one after the
-//! other, each with the address of its receiver there.
+//! A worker's messages to one node in one turn form a *message batch*. Each message carries the
+//! address of its receiver within that node.
 //!
 //! ```text
-//! message batch   message …
+//! batch    message …
 //! message  shard varint + 1, or 0 │ [worker varint, when 0] │ body: varint length, bytes
 //! ```
 //!
-//! Nodes may have different numbers of workers, so most messages name a shard, and the receiving
-//! node knows its home; answers name the worker that asked. [`split`] cuts a message batch into the
-//! parts of the workers; news of a moment (`archive.rs`) goes to all of them. The outside frames, checksums and carries message batches,
-//! and promises to keep their order as long as a link lasts.
+//! Nodes may have different numbers of workers, so most messages are addressed to a shard, which
+//! the receiving node maps to its home; answers are addressed to the worker that asked. [`split`]
+//! divides a batch among the workers, and gives backup markers (`archive.rs`) to all of them. The
+//! runtime frames, checksums and transports batches, and preserves their order while a link lasts.
 
 pub(crate) mod answer;
 pub(crate) mod delivery;
@@ -28,10 +28,10 @@ use crate::protocol::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Millis, ShardId};
 
-/// Room that a message batch begins with: that of a few short messages.
+/// The initial capacity of a message batch, enough for a few short messages.
 const MESSAGE_BATCH_BYTES_USUAL: usize = 512;
 
-/// Who gets a message at the receiving node.
+/// The receiver of a message within a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Address {
     /// The home of this shard.
@@ -46,7 +46,7 @@ pub(crate) fn put(message_batch: &mut Vec<u8>, address: Address, body: &[u8]) {
     put_bytes(message_batch, body);
 }
 
-/// The same for a message that is not encoded yet.
+/// Encodes a message directly into a message batch.
 pub(crate) fn put_message(
     message_batch: &mut Vec<u8>,
     address: Address,
@@ -58,7 +58,7 @@ pub(crate) fn put_message(
     put_address(message_batch, address);
     let start = message_batch.len();
     message.encode_into(message_batch);
-    // Its length is known only now, and belongs before it.
+    // The length is known only now, so rotate it in front of the body.
     let end = message_batch.len();
     put_varint(message_batch, (end - start) as u64);
     let length_bytes = message_batch.len() - end;
@@ -75,8 +75,8 @@ fn put_address(message_batch: &mut Vec<u8>, address: Address) {
     }
 }
 
-/// A message batch that asks for a sign of life: the workers answer with [`crate::Effect::RoundTrip`] at
-/// the node that sent it. A node of a release that does not know it says nothing.
+/// Returns a ping batch. The peer's reply produces an [`crate::Effect::RoundTrip`] on this node.
+/// Releases without pings ignore it.
 pub fn ping(stamp: u64) -> Vec<u8> {
     let mut message_batch = Vec::new();
     put_message(&mut message_batch, Address::Worker(0), &message::PeerMessage::Ping { stamp });
@@ -89,7 +89,7 @@ pub fn says_busy(message_batch: &[u8]) -> bool {
     std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == [message::BUSY])
 }
 
-/// The next message of a message batch; `None` if the rest makes no sense.
+/// Reads the next message of a batch. Returns `None` at the end or on malformed input.
 pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Option<(Address, &'a [u8])> {
     let address = match reader.varint()? {
         0 => Address::Worker(WorkerId::try_from(reader.varint()?).ok()?),
@@ -98,8 +98,8 @@ pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Option<(Address, &'a [u8])> {
     Some((address, reader.bytes()?))
 }
 
-/// Cuts a message batch into the parts of the receiving node's workers, each in order; workers without a
-/// message are left out. `None` if the message batch makes no sense, which no node of ours sends.
+/// Splits a message batch by receiving worker, preserving order and omitting workers without
+/// messages. Returns `None` if the batch is malformed.
 pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)>> {
     let mut parts: Vec<(WorkerId, Vec<u8>)> = Vec::new();
     let share = message_batch.len() / usize::from(workers);
@@ -109,7 +109,7 @@ pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, V
         let (address, body) = next(&mut reader)?;
         let message = &before[..before.len() - reader.rest().len()];
         if body.first() == Some(&message::MOMENT) {
-            // Each worker hears of it before whatever follows.
+            // Every worker must see the marker before any later message.
             for worker in 0..workers {
                 add(&mut parts, worker, message, share);
             }
@@ -125,7 +125,7 @@ pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, V
     Some(parts)
 }
 
-/// Appends a message to a worker's part, which begins with room for `share` bytes.
+/// Appends a message to a worker's part, whose initial capacity is `share` bytes.
 fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8], share: usize) {
     let at = parts.iter().position(|(id, _)| *id == worker).unwrap_or_else(|| {
         parts.push((worker, Vec::with_capacity(share)));
@@ -134,12 +134,12 @@ fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8], s
     parts[at].1.extend_from_slice(message);
 }
 
-/// How long a node that said that it may be busy is not taken for dead, and how often it says so.
-/// At the bound: it is taken for dead.
+/// How long a node may stay silent after warning that it is busy.
+/// At the bound: it is considered down.
 pub const BUSY_MS: Millis = 2_000;
 
-/// The largest message batch: as much as one frame of the journal can hold, and what a worker tells a
-/// peer in one turn is mostly that.
+/// The largest message batch. It equals the largest journal frame, because a turn's messages are
+/// mostly its log entries.
 pub const MESSAGE_BATCH_BYTES_MAX: usize = 3 << 30;
 
 #[cfg(test)]

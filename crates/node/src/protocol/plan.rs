@@ -1,4 +1,4 @@
-//! How a command or a transaction is divided among shards, and how their replies become one.
+//! Splits a command or transaction among shards, and combines their replies.
 //!
 //! ```text
 //! plan     exec u8 │ count │ count × step
@@ -21,18 +21,18 @@ pub(crate) type Source = (ShardId, u32);
 /// The replies of each shard to the commands of its part.
 pub(crate) type Replies = BTreeMap<ShardId, Vec<Vec<u8>>>;
 
-/// What one shard has to do.
+/// One shard's share of a transaction.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Part {
-    /// Watched keys, with what WATCH remembered of them.
+    /// Watched keys, each with whether it existed and its token.
     pub(crate) watched: Vec<(Vec<u8>, bool, u64)>,
     pub(crate) commands: Vec<Args>,
 }
 
-/// How the replies of all parts become the client's.
+/// Describes how to combine the shards' replies into the client's.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Plan {
-    /// It is a transaction of a client, whose reply is an array.
+    /// The request is an EXEC, whose reply is an array.
     pub(crate) exec: bool,
     /// One for each command of the client.
     pub(crate) steps: Vec<Step>,
@@ -41,20 +41,20 @@ pub(crate) struct Plan {
 /// How one command of the client is answered.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Step {
-    /// As its shard answers.
+    /// One shard's reply, unchanged.
     Whole(Source),
     /// The shards' integers are added.
     Sum(Vec<Source>),
-    /// All shards say the same.
+    /// All shards give the same reply.
     Same(Vec<Source>),
     /// The elements of the shards' arrays, each from the next source in `order`.
     Merge { sources: Vec<Source>, order: Vec<u32> },
-    /// It has executed on copies, with this reply.
+    /// The reply of a command that has already executed on a read set.
     Given(Vec<u8>),
 }
 
 impl Plan {
-    /// The client's reply, once all shards have answered.
+    /// Builds the client's reply from the replies of all shards.
     pub(crate) fn compose(&self, replies: &Replies, proto: Proto) -> Vec<u8> {
         let mut out = Vec::new();
         if self.exec {
@@ -66,7 +66,7 @@ impl Plan {
         out
     }
 
-    /// Whether commands of it have executed on copies.
+    /// Whether any command has executed on a read set.
     pub(crate) fn is_given(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::Given(_)))
     }
@@ -161,45 +161,44 @@ impl Step {
     }
 }
 
-/// Commands that need their keys together, so that they execute on copies: see `copies.rs`.
+/// Commands that need keys of several shards at once, and so execute on a read set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Whole {
-    /// They are a transaction of a client.
+    /// The commands belong to an EXEC.
     pub(crate) exec: bool,
     pub(crate) watched: Vec<(Vec<u8>, bool, u64)>,
     pub(crate) commands: Vec<Args>,
-    /// Keys that a script has used and did not name.
+    /// Undeclared keys that a script has used.
     pub(crate) more: BTreeSet<Vec<u8>>,
-    /// The shard that decides, whichever come to light later. None yet: the highest.
+    /// The coordinator, which stays fixed when more shards are discovered. If `None`, the highest
+    /// shard is chosen.
     pub(crate) coordinator: Option<ShardId>,
-    /// What scripts take for the time and for random, each time they execute: so they end up with the
-    /// same keys.
+    /// The time and seed for scripts, fixed across re-executions so that they use the same keys.
     pub(crate) chance: Option<Chance>,
-    /// What was executed on keys that are too big to copy.
+    /// The commands executed on remote keys, which are too big to fetch.
     pub(crate) apart: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
-    /// Those that have to be copied all the same.
+    /// Big keys that must be fetched anyway.
     pub(crate) bulky: BTreeSet<Vec<u8>>,
-    /// Scripts that were ended, by their places among the commands, with the replies that say so. They
-    /// do not execute again, so that nothing they did is asked of the shards of big keys.
+    /// The replies of terminated scripts, by command position. These scripts are not re-executed,
+    /// so none of their commands reaches the shards of remote keys.
     pub(crate) ended: BTreeMap<usize, Vec<u8>>,
-    /// Whose scripts they are, in order, if they are of several clients.
+    /// The client of each script, in order, if several clients share the transaction.
     pub(crate) riders: Vec<Rider>,
-    /// It must not share a transaction with those of others.
+    /// The commands must not share a transaction with those of other clients.
     pub(crate) is_alone: bool,
 }
 
-/// What a script's run depends on beside data and arguments.
+/// The nondeterministic inputs of a script.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Chance {
-    /// By the wall clock.
+    /// Wall-clock time.
     pub(crate) time_us: u64,
-    /// As commands see it.
+    /// The time that commands see.
     pub(crate) now: Millis,
-    /// Where random numbers begin.
     pub(crate) seed: u64,
 }
 
-/// Who gets the reply to a script that shares a transaction with others.
+/// The client of a script that shares a transaction with others.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rider {
     pub(crate) origin: Origin,
@@ -211,15 +210,15 @@ pub(crate) struct Rider {
 #[derive(Debug, Default)]
 pub(crate) struct Division {
     pub(crate) plan: Plan,
-    /// Of at least two shards.
+    /// The parts of at least two shards.
     pub(crate) parts: BTreeMap<ShardId, Part>,
     /// Some command may change data.
     pub(crate) writes: bool,
     /// Nothing is done unless every shard answers 1 (MSETNX).
     pub(crate) all_or_none: bool,
-    /// It is a WATCH: the shard of each key, in order.
+    /// For WATCH, the shard of each key, in order.
     pub(crate) watching: Vec<ShardId>,
-    /// What executes on the copies that the shards are asked for.
+    /// The commands to execute on the read set that `parts` fetch.
     pub(crate) whole: Option<Whole>,
 }
 
@@ -231,7 +230,7 @@ impl Division {
         (shard, commands.len() as u32 - 1)
     }
 
-    /// The watched keys of all shards; those of a WATCH in its order.
+    /// Returns the watched keys of all shards; for WATCH, in argument order.
     pub(crate) fn watched(&self) -> Vec<(Vec<u8>, bool, u64)> {
         if let Some(whole) = &self.whole {
             return whole.watched.clone();
@@ -245,7 +244,7 @@ impl Division {
         self.watching.iter().filter_map(next).collect()
     }
 
-    /// The commands as the client sent them, but for the order of keys where it does not matter.
+    /// Reconstructs the client's commands. Keys may be reordered where their order does not matter.
     pub(crate) fn commands(&self) -> Vec<Args> {
         if let Some(whole) = &self.whole {
             return whole.commands.clone();
@@ -253,7 +252,7 @@ impl Division {
         self.plan.steps.iter().map(|step| self.command(step)).collect()
     }
 
-    /// Whether it is a transaction of a client.
+    /// Whether the request is an EXEC.
     pub(crate) fn is_exec(&self) -> bool {
         self.whole.as_ref().map_or(self.plan.exec, |whole| whole.exec)
     }
@@ -284,7 +283,7 @@ impl Division {
         }
     }
 
-    /// Divides a command of a name and then keys, each with `step - 1` arguments behind it.
+    /// Splits a command whose arguments are keys, each followed by `step - 1` values.
     pub(crate) fn spread(
         &mut self,
         args: &[&[u8]],

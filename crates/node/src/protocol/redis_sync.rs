@@ -1,9 +1,10 @@
-//! What the node and the outside tell each other of whole data sets on their way from and to Redis.
+//! Types that the node and the runtime exchange for Redis sync: following a server and writing RDB
+//! files.
 
 use quorate_base::ShardId;
 use quorate_data::table::Table;
 
-/// What a client asks of the outside that is about whole data sets.
+/// A Redis sync task that the runtime executes for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncTask {
     /// `REPLICAOF`: follow another server.
@@ -17,40 +18,40 @@ pub enum SyncTask {
     },
     /// `SAVE` and `BGSAVE`: write an RDB file.
     Save {
-        /// The answer waits until it is complete.
+        /// The reply waits until the file is complete.
         waits: bool,
     },
 }
 
-/// A Redis server that this node is to follow.
+/// A Redis server to follow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     /// Its name or address.
     pub host: String,
     /// Its port.
     pub port: u16,
-    /// The keys that are here may be deleted.
+    /// Existing keys may be deleted.
     pub replaces: bool,
 }
 
-/// How it stands with the server that this node follows.
+/// The replication status of the followed server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceFacts {
     /// Its name or address.
     pub host: String,
     /// Its port.
     pub port: u16,
-    /// There is a connection, and all that was there when it began is here.
+    /// The link is connected, and its full sync is complete.
     pub is_up: bool,
-    /// All of its keys are on their way.
+    /// A full sync is in progress.
     pub is_syncing: bool,
     /// Its replication id.
     pub id: String,
-    /// Up to where in its stream of commands everything has been executed here.
+    /// The replication offset that has been applied.
     pub offset: u64,
-    /// When it last said something, by the wall clock in seconds.
+    /// When it last sent data, in Unix seconds.
     pub heard_s: u64,
-    /// Keys and commands that could not be taken over.
+    /// The number of keys and commands that could not be imported.
     pub left_out: u64,
     /// Why the data here is not a full copy, apart from `left_out`; otherwise empty.
     pub incomplete: String,
@@ -88,7 +89,7 @@ impl SourceFacts {
         !self.incomplete.is_empty() || !self.primaries.is_empty()
     }
 
-    /// The state in Redis' words.
+    /// Returns Redis' name for the link state.
     pub(crate) fn state(&self) -> &'static str {
         match (self.is_up, self.is_syncing) {
             (true, _) => "connected",
@@ -98,28 +99,28 @@ impl SourceFacts {
     }
 }
 
-/// How it stands with the RDB file of this node.
+/// The status of this node's RDB file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SaveFacts {
-    /// When the one being written was begun, by the wall clock in seconds.
+    /// When the save in progress began, in Unix seconds.
     pub begun_s: Option<u64>,
-    /// When the last one was complete.
+    /// When the last save completed, in Unix seconds.
     pub last_s: Option<u64>,
-    /// How long that took.
+    /// The duration of the last save.
     pub took_s: Option<u64>,
     /// The last attempt failed.
     pub has_failed: bool,
 }
 
-/// The table of a shard as of the moment of a cut.
+/// A shard's table as of a consistent cut.
 pub struct CutTable {
-    /// Whose table.
+    /// The shard.
     pub shard: ShardId,
     /// The database of its keys, as clients number it.
     pub database: u8,
-    /// The same database as it is inside, which tells how its keys are named.
+    /// The internal database number, which determines how its keys are encoded.
     pub inside: u8,
-    /// The same state for as long as it lives.
+    /// An immutable snapshot of the table.
     pub table: Box<dyn Table>,
 }
 

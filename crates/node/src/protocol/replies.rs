@@ -1,4 +1,4 @@
-//! What a client is told when a cluster cannot give it its command's own reply, as bytes.
+//! The replies that a cluster sends when it cannot return a command's own.
 
 use crate::protocol::request_ids::RequestIds;
 use quorate_base::ShardId;
@@ -49,7 +49,7 @@ pub(crate) fn not_executed() -> Vec<u8> {
     b"*1\r\n$12\r\nNOT-EXECUTED\r\n".to_vec()
 }
 
-/// What became of a request is not on record any more.
+/// To `QUORATE OUTCOME`: the outcome is no longer on record.
 pub(crate) fn forgotten() -> Vec<u8> {
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, Proto::Resp2);
@@ -58,8 +58,8 @@ pub(crate) fn forgotten() -> Vec<u8> {
     out
 }
 
-/// Whether a leader refuses a write for a state that may pass. It keeps no record of that, and may execute
-/// the same request when it comes again.
+/// Whether a reply rejects a write for a transient reason. The leader does not record such a reply,
+/// so a retry of the same request may execute.
 pub(crate) fn is_passing_refusal(reply: &[u8]) -> bool {
     const BEGINNINGS: [&str; 9] = [
         BEING_DELETED,

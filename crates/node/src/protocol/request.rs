@@ -1,4 +1,4 @@
-//! What is asked for, for whom, and who gets the answer.
+//! The arguments, origin and reply address of a request.
 
 use crate::{ConnId, WorkerId};
 use quorate_base::ShardId;
@@ -10,12 +10,12 @@ use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The arguments of a command, kept. A clone shares them.
+/// The owned arguments of a command. Clones share the bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Args(Arc<Kept>);
 
 impl Args {
-    /// A copy of `args`.
+    /// Copies `args`.
     pub fn new(args: &[&[u8]]) -> Self {
         let mut bytes = Vec::with_capacity(args.iter().map(|a| a.len()).sum());
         let mut ends = SmallVec::with_capacity(args.len());
@@ -26,8 +26,7 @@ impl Args {
         Self(Arc::new(Kept { bytes, ends }))
     }
 
-    /// Arguments that lie at these places of `bytes`, in order and apart. They are not copied
-    /// elsewhere.
+    /// Builds the arguments in place from ascending, disjoint ranges of `bytes`.
     pub(crate) fn within(mut bytes: Vec<u8>, places: &[Range<usize>]) -> Self {
         let mut ends = SmallVec::with_capacity(places.len());
         let mut end = 0;
@@ -40,7 +39,7 @@ impl Args {
         Self(Arc::new(Kept { bytes, ends }))
     }
 
-    /// The arguments.
+    /// Returns the arguments as slices.
     pub fn slices(&self) -> SmallVec<[&[u8]; 8]> {
         let mut start = 0;
         let Kept { bytes, ends } = &*self.0;
@@ -53,17 +52,16 @@ impl Args {
             .collect()
     }
 
-    /// The first one.
     pub(crate) fn first(&self) -> &[u8] {
         &self.0.bytes[..self.0.ends.first().copied().unwrap_or(0)]
     }
 
-    /// About how many bytes of memory they take.
+    /// Returns the approximate memory used.
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Kept>() + self.0.bytes.len() + self.0.ends.len() * size_of::<usize>()
     }
 
-    /// How many bytes the arguments have together.
+    /// Returns the total length of the arguments.
     pub fn len_bytes(&self) -> usize {
         self.0.bytes.len()
     }
@@ -75,27 +73,27 @@ struct Kept {
     ends: SmallVec<[usize; 4]>,
 }
 
-/// Whose command a job executes.
+/// The sender of a request, which receives its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// A client of this worker.
     Local(ConnId),
-    /// The place of the reply among those of a client of this worker.
+    /// A reserved reply of a client of this worker.
     Slot { conn: ConnId, slot: u64 },
-    /// The same of another worker.
+    /// A reserved reply of a client of another worker.
     Remote { worker: WorkerId, conn: ConnId, slot: u64 },
     /// A shard's part of a command over the whole keyspace.
     Gather { worker: WorkerId, gather: u64, shard: ShardId },
     /// A gateway of the cluster.
     PendingRequest(PendingRequest),
-    /// The outside, which asked with this ticket.
+    /// The runtime, which asked with this ticket.
     Outside(u64),
     /// A worker of this node.
     InternalRequest { worker: WorkerId, internal: InternalRequest },
 }
 
 impl Origin {
-    /// The client of this node whose changes they are, if there is one.
+    /// Returns the local client on whose behalf the request runs, if any.
     pub(crate) fn client(self) -> Option<ConnId> {
         match self {
             Self::Local(conn) | Self::Slot { conn, .. } | Self::Remote { conn, .. } => Some(conn),
@@ -108,7 +106,7 @@ impl Origin {
         }
     }
 
-    /// What one worker calls a client's place, as another calls it.
+    /// Translates an origin on worker `one` to its equivalent on worker `other`.
     pub(crate) fn seen_from(self, one: WorkerId, other: WorkerId) -> Self {
         let (worker, conn, slot) = match self {
             Self::Slot { conn, slot } => (one, conn, slot),
@@ -123,24 +121,24 @@ impl Origin {
     }
 }
 
-/// What a worker asks of a shard without a client.
+/// The purpose of a request that a worker sends on its own behalf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InternalRequest {
-    /// A part of a transaction over several shards that it sees through, for this client.
+    /// A part of a distributed transaction that the worker drives for `client`.
     Part { transaction: u64, shard: ShardId, client: Option<ConnId> },
-    /// A transaction that takes an element for a command of this client over several shards.
+    /// A transaction that pops an element for a multi-shard command of `client`.
     Taken { transaction: u64, client: Option<ConnId> },
-    /// To say when a key changes for which such a transaction waits, in this round.
+    /// Waits, in this round, for a change of a key on which such a transaction blocks.
     Awaited { transaction: u64, round: u64, shard: ShardId },
-    /// To settle what `coordinator`, which it leads, has decided.
+    /// Delivers the decision of `coordinator`, which the worker leads.
     Settled { coordinator: ShardId, request: RequestId, shard: ShardId },
-    /// What became of a transaction that is prepared in `shard`, which it leads.
+    /// Queries the outcome of a transaction that is prepared in `shard`, which the worker leads.
     RequestState { shard: ShardId, id: TransactionId },
-    /// A piece of what a shard hands over, which it leads, of this attempt.
+    /// A migration piece of shard `from`, which the worker leads.
     Deliver { from: ShardId, attempt: u64 },
-    /// Whether this node may found a shard.
+    /// Asks whether this node may found a shard.
     MayFound(ShardId),
-    /// It does not need the answer.
+    /// The reply is ignored.
     Nothing,
 }
 
@@ -149,24 +147,24 @@ pub(crate) enum InternalRequest {
 pub(crate) struct PendingRequest {
     pub(crate) shard: ShardId,
     pub(crate) reply_to: ReplyTo,
-    /// The name of a write, and the floor of its session.
+    /// A write's request id, and the floor of its session.
     pub(crate) name: Option<(RequestId, u64)>,
-    /// Who asked, if he is not told of his own changes.
+    /// The requesting client, if it tracks with NOLOOP.
     pub(crate) author: Option<Author>,
-    /// Who changes the data, as its gateway knows: see [`Authority::number`].
+    /// The [`Authority::number`] that the gateway knew.
     ///
     /// [`Authority::number`]: crate::cluster::definitions::Authority::number
     pub(crate) authority: u64,
-    /// How many `SWAPDB`s its gateway knew of when it took the request in; see `clients/swap.rs`.
+    /// How many `SWAPDB`s the gateway knew of when it accepted the request; see `clients/swap.rs`.
     pub(crate) swaps_known: u64,
 }
 
-/// Who is to be answered.
+/// The gateway and ticket that a reply goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyTo {
     /// The gateway of this node.
     Here(u64),
-    /// That of another one, over this link.
+    /// The gateway of another node, over this link.
     Peer { node: NodeId, link: u64, ticket: u64 },
 }
 

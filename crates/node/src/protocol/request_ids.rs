@@ -4,9 +4,9 @@
 //! shard - session, 16 hex digits [signature, 24 hex digits] - number
 //! ```
 //!
-//! The clients of a worker share sessions and numbers are consecutive, so one id tells its neighbours.
-//! The signature proves that the cluster gave out this very id. All nodes derive its key from the
-//! cluster map.
+//! The clients of a worker share sessions and numbers are consecutive, so one id reveals its
+//! neighbours. The signature proves that the cluster issued this exact id. All nodes derive the
+//! signing key from the cluster map.
 
 use crate::cluster::{ClusterMap, SIGNED_IDS_LEVEL};
 use quorate_base::ShardId;
@@ -48,7 +48,7 @@ impl RequestIds {
         let (session, signature) = middle.split_at_checked(SESSION_DIGITS).unwrap_or((middle, ""));
         let session = u64::from_str_radix(session, 16).ok()?;
         let id = RequestId { session, number: parts.next()?.parse().ok()? };
-        // Comparing digests keeps the time of the comparison from telling the signature.
+        // Compare digests, so that timing does not leak the signature.
         let digest = |text: &str| ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
         let is_authentic = self.key.is_none()
             || digest(signature).as_ref() == digest(&self.signature(shard, id)).as_ref();

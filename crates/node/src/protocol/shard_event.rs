@@ -1,64 +1,64 @@
-//! What replication does with shards that an operator may want to follow: for the node's log.
+//! Replication events for the node's log.
 
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 
-/// Something happened to the replica of a shard here.
+/// An event concerning a shard on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardEvent {
-    /// Of which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// What.
+    /// The kind of event.
     pub kind: ShardEventKind,
-    /// The other node that has to do with it.
+    /// The other node involved, if any.
     pub peer: Option<NodeId>,
 }
 
-/// See [`ShardEvent`].
+/// The kinds of [`ShardEvent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShardEventKind {
-    /// This replica began to lead.
+    /// This replica became the leader.
     LeadershipGained,
-    /// It ceased to.
+    /// This replica is no longer the leader.
     LeadershipLost,
-    /// It led, and asked the peer to take over.
+    /// This replica began a leadership transfer to the peer.
     LeadershipHandedOver,
-    /// This node reaches no majority of the replicas any more.
+    /// A majority of the replicas is no longer reachable.
     MajorityLost,
-    /// It does again.
+    /// A majority is reachable again.
     MajorityReached,
-    /// The peer lacks entries that are gone, and gets the whole state.
+    /// The peer needs compacted entries, and is sent a snapshot.
     SnapshotBegun,
-    /// This replica got the whole state of a leader.
+    /// This replica installed a snapshot.
     SnapshotInstalled,
-    /// Memory was ahead of what is committed, and was built anew from the table.
+    /// Memory held uncommitted changes, and was rebuilt from the table.
     Rebuilt,
-    /// A replica began here.
+    /// A replica is being created on this node.
     ReplicaBegun,
-    /// The replica here is none any more.
+    /// The local replica is being removed.
     ReplicaRemoved,
-    /// Keys began to go to another shard.
+    /// A migration from this shard began.
     MigrationBegun,
-    /// The other shard serves them.
+    /// The target now serves the migrated keys.
     MigrationDone,
-    /// This node reaches no copy of an eventual shard any more.
+    /// No replica of an eventual shard is reachable.
     CopiesLost,
-    /// It does again.
+    /// A replica is reachable again.
     ReplicaReached,
-    /// The copy of the peer lacks so much, or has forgotten so much, that it is not waited for.
+    /// The peer's replica is too far behind or has lost state, and is retired.
     ReplicaRetired,
-    /// What only the retired copy of the peer had is written anew.
+    /// The unreplicated writes of the peer's retired replica were adopted.
     WritesAdopted,
-    /// The copy of the peer, or this one, holds something else than the others.
+    /// The peer's replica, or this one, has diverged from the others.
     ReplicaDiffers,
-    /// The peer's batches tell of a time that is far ahead.
+    /// The timestamps of the peer's batches are far in the future.
     ClockAhead,
-    /// Clients are closed: the copy in reach lacks what they have seen.
+    /// Clients were disconnected, because the reachable replica lacks writes that they have seen.
     SessionsLost,
 }
 
 impl ShardEventKind {
-    /// A word for programs.
+    /// Returns the value of the log's `event` field.
     pub fn name(self) -> &'static str {
         match self {
             Self::LeadershipGained => "leadership_gained",
@@ -83,7 +83,7 @@ impl ShardEventKind {
         }
     }
 
-    /// A sentence for people, which goes for one shard and for many.
+    /// Returns the log message, which must suit one shard as well as many.
     pub fn text(self) -> &'static str {
         match self {
             Self::LeadershipGained => "leadership gained",

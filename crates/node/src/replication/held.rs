@@ -1,8 +1,8 @@
-//! Answers that must not leave yet, and the read barriers that some of them wait for.
+//! Holds replies until their entries commit and their read barriers pass.
 //!
-//! A request that changed something waits for the commit of its entry. One that only read waits
-//! until its replica is known to still lead, which is asked once for all reads of a turn (a *read
-//! barrier*), and for the commit of what it has seen.
+//! A write waits for its entry to commit. A read waits for the entries that it observed to commit,
+//! and for a *read barrier*: a confirmation, shared by all reads of a turn, that the replica is
+//! still the leader.
 //!
 //! ```text
 //!           read ──▶ behind a barrier ──pass──┐
@@ -10,47 +10,47 @@
 //!           └─ write ──────────▶ behind an index ──committed──▶ release
 //! ```
 //!
-//! Whatever else may be told only of what is committed, such as events about keys, waits behind an
-//! index as well.
+//! Other output that must reflect only committed state, such as keyspace events, also waits for an
+//! index.
 //!
-//! It does not know how one learns who leads, or how an answer gets to who asked.
+//! This module knows neither how leadership is confirmed nor how replies are delivered.
 
 use crate::protocol::request::ReplyTo;
 use quorate_base::Index;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A reply, and who gets it.
+/// A reply and its destination.
 pub(crate) type Answer = (ReplyTo, Vec<u8>);
 
-/// The answers of one replica.
+/// The held replies of one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
-    /// In the order in which they came, for the same index.
+    /// Ordered by index, then by arrival.
     by_index: BTreeMap<(Index, u64), Answer>,
     by_barrier: VecDeque<(u64, Index, Answer)>,
     count: u64,
-    /// The last barrier, which the log is asked for at the end of the turn.
+    /// The latest barrier, which is submitted to the log at the end of the turn.
     barrier: u64,
-    /// It was not asked for yet, so reads may join it.
+    /// The latest barrier is not submitted yet, so reads may join it.
     is_open: bool,
-    /// The last one that was passed.
+    /// The latest barrier that has passed.
     passed: u64,
 }
 
 impl Held {
-    /// The barrier for a read that executes now, and whether it is a new one.
+    /// Returns the barrier for a read that executes now, and whether it is new.
     pub(crate) fn join_barrier(&mut self) -> (u64, bool) {
         let is_new = !std::mem::replace(&mut self.is_open, true);
         self.barrier += u64::from(is_new);
         (self.barrier, is_new)
     }
 
-    /// The barrier that reads of this turn have joined: no more do.
+    /// Closes this turn's barrier to further reads and returns it, if there is one.
     pub(crate) fn close_barrier(&mut self) -> Option<u64> {
         std::mem::take(&mut self.is_open).then_some(self.barrier)
     }
 
-    /// This replica led when the barrier was asked for.
+    /// Records that this replica was the leader when `barrier` was submitted.
     pub(crate) fn pass(&mut self, barrier: u64) {
         self.passed = self.passed.max(barrier);
     }
@@ -73,7 +73,7 @@ impl Held {
         None
     }
 
-    /// The answers that need not wait any more.
+    /// Removes and returns the replies that can be sent.
     pub(crate) fn release(&mut self, committed: Index) -> Vec<Answer> {
         let (mut free, passed) = (Vec::new(), self.passed);
         while let Some((_, index, answer)) =
@@ -93,7 +93,7 @@ impl Held {
         free
     }
 
-    /// Whoever asked asks again, elsewhere.
+    /// Drops all held replies. Their gateways retry on another replica.
     pub(crate) fn forget(&mut self) {
         self.by_index.clear();
         self.by_barrier.clear();

@@ -22,8 +22,8 @@ impl Proposer<'_> {
     /// the role of its replica.
     pub(crate) fn propose_one(&mut self, shard: ShardId) {
         let slot = &mut self.shards[shard];
-        // The next command begins another batch, also after one that only read: the log may append
-        // an entry of its own now.
+        // The next command starts a new batch even if this one is empty, because the log may now
+        // append an entry of its own.
         slot.turn = 0;
         self.hold_events(&[shard]);
         if !self.shards.has_changes(shard) {
@@ -33,7 +33,7 @@ impl Proposer<'_> {
         let keyspace = self.shards.db.shard(shard);
         let (payload, meant) = (keyspace.take_batch(), keyspace.batch_index());
         let long_bytes = self.config.long_bytes;
-        // A cluster of fixed nodes has no level: there each node must have told its own.
+        // A static cluster has no feature level, so each node must have reported its own.
         let all_know_pieces = match self.topology.cluster_map() {
             Some(map) => map.level >= LONG_LEVEL,
             None => self.links.all_know_pieces(),
@@ -49,8 +49,8 @@ impl Proposer<'_> {
         self.shards.mark_ready(shard);
     }
 
-    /// Drops what the commands of this turn changed in a shard, before it is proposed: the shard's
-    /// memory goes as well, or is built anew. True if there was anything.
+    /// Discards this turn's unproposed changes to a shard, whose memory the caller then drops or
+    /// rebuilds. Returns true if there were any.
     pub(crate) fn drop_changes(&mut self, shard: ShardId) -> bool {
         self.shards[shard].turn = 0;
         self.drop_events(shard);

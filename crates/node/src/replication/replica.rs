@@ -1,13 +1,12 @@
-//! A shard's replica in a cluster: what its log wants done, and what leading and following mean.
+//! The state of a shard's replica in a cluster.
 //!
-//! A leader executes a command at once, in memory, and holds the reply until its entry is
-//! committed. Memory is therefore ahead of what is committed. Whoever stops leading while it is
-//! drops what it has in memory and starts again from its table and the committed log
-//! (*rebuilding*).
+//! A leader executes a command immediately, in memory, and holds the reply until its entry commits,
+//! so its memory runs ahead of the commit index. A leader that steps down in that state discards
+//! its memory and *rebuilds* it from the table and the committed log.
 //!
-//! Invariants: memory holds the effects of all entries up to `memory` and no others. A follower's
+//! Invariants: memory holds the effects of exactly the entries up to `memory`. A follower's
 //! `memory` never passes the commit index. Commands execute only where the log accepts proposals,
-//! which includes that everything of earlier leaders is in memory.
+//! which implies that all entries of earlier leaders are applied.
 
 use crate::cluster::SpaceKind;
 use crate::distributed_txn::locks::{Offer, Waiting};
@@ -26,37 +25,36 @@ use quorate_data::keyspace::effects::ReplayError;
 use quorate_log::{Outputs, ReplicaName};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What a replica is about.
+/// The lifecycle state of a replica.
 #[derive(Debug)]
 pub(crate) enum Phase {
-    /// It follows, or leads.
+    /// Following or leading.
     Serving,
-    /// Its memory is ahead of what is committed and must go, once the flush under way has ended.
+    /// Memory holds uncommitted changes, and is discarded once the current flush ends.
     Rebuilding,
-    /// Its table cannot be read: it waits for a leader's state.
+    /// The table is unreadable; waiting for a snapshot.
     Damaged {
-        /// Its log knows.
+        /// The log has been marked as lost.
         told: bool,
-        /// When it asks the leader again.
+        /// The time of the next snapshot request.
         ask_at: Millis,
     },
-    /// Its state is being replaced by a leader's.
+    /// Installing a snapshot.
     Installing(Box<Installing>),
     /// This node has no replica.
     Absent,
-    /// It is about to have one, and waits for an empty table.
+    /// Waiting for the empty table of a new replica.
     Opening {
-        /// Those that vote, as far as known.
+        /// The known voters.
         voters: Vec<NodeId>,
         /// It is the first replica of the shard.
         founds: bool,
-        /// Which copy it is, if the shard is an eventual one.
+        /// The replica's name, if the shard is eventual.
         copy: Option<ReplicaName>,
     },
-    /// It is the first replica of the shard, and the journal is being told: before that is durable
-    /// nobody may count on it.
+    /// The first replica of a shard, which must not be used until it is durable in the journal.
     Founding,
-    /// It is no member any more, and goes once nothing of it is under way.
+    /// No longer a member; removed once its pending writes finish.
     Leaving,
 }
 
@@ -65,50 +63,50 @@ pub(crate) enum Phase {
 pub(crate) struct Replica {
     /// The last entry whose effects memory holds.
     pub(crate) memory: Index,
-    /// The empty entry that opened the leadership under way.
+    /// The empty entry that began the current leadership.
     pub(crate) opening: Option<Index>,
-    /// The last entry that the log knows to be in memory.
+    /// The last entry reported to the log as applied.
     pub(crate) told: Index,
     pub(crate) phase: Phase,
-    /// When it is in the worker's list of deadlines.
+    /// Its entry in the worker's list of deadlines.
     pub(crate) deadline: Option<Millis>,
-    /// The leader and whether commands execute here, as last looked at.
+    /// The last observed leader, and whether commands executed here then.
     pub(crate) seen: (Option<NodeId>, bool),
-    /// What the other workers were told of it.
+    /// The route last sent to the other workers.
     pub(crate) routed: Routed,
     pub(crate) held: Held,
     /// Requests for locked keys.
     pub(crate) waiting: Waiting,
-    /// What lies there for clients that were woken and are on their way.
+    /// Elements reserved for unblocked clients.
     pub(crate) offers: VecDeque<Offer>,
-    /// Transactions over several shards that a leader sees to.
+    /// The distributed transactions that the leader must resolve.
     pub(crate) duties: Duties,
-    /// Of each gateway: its link, and the first round of requests that is not refused.
+    /// For each gateway, its link and the first round of requests that is accepted.
     pub(crate) rounds: BTreeMap<NodeId, (u64, u64)>,
     pub(crate) gateway: Gateway,
-    /// Snapshots on their way to followers.
+    /// Snapshots being sent to followers.
     pub(crate) sending: BTreeMap<NodeId, Sending>,
-    /// What the table must contain before the node stops.
+    /// The index that must be flushed before the node stops.
     pub(crate) stop_at: Index,
     pub(crate) locations: Locations,
-    /// The journal is being told that it is gone.
+    /// The replica's tombstone is being written to the journal.
     pub(crate) dropping: bool,
     pub(crate) moves: crate::migration::source::Moves,
-    /// Since when its shard has nothing to do any more.
+    /// Since when the shard has been over.
     pub(crate) over_since: Option<Millis>,
-    /// What was last told to the leader of the meta group: to whom, when, and what.
+    /// The last report to the meta group's leader, with its receiver and time.
     pub(crate) reported: Option<(NodeId, Millis, crate::protocol::peer::placement::Report)>,
     pub(crate) meter: crate::scheduler::sizing::Meter,
-    /// The last long entry that gateways heard of.
+    /// The last long entry announced to gateways.
     pub(crate) long_entry: LongEntry,
-    /// If the shard is an eventual one.
+    /// Set if the shard is eventual.
     pub(crate) eventual: Option<Box<EventualShard>>,
 }
 
-/// What a [`Route`] was made of: it is made anew when this changes.
+/// The inputs of a `Route`, which is rebuilt when they change.
 pub(crate) type Routed = (Option<NodeId>, Index);
 
-/// How far a long entry was when gateways were last told.
+/// The progress of a long entry, as last announced to gateways.
 #[derive(Debug, Default)]
 pub(crate) struct LongEntry {
     pub(crate) index: Index,
@@ -144,26 +142,25 @@ impl Replica {
         }
     }
 
-    /// What stands for a replica that is elsewhere.
+    /// Creates the placeholder for a shard without a local replica.
     pub(crate) fn absent() -> Self {
         Self { phase: Phase::Absent, ..Self::new(0) }
     }
 
-    /// Whether there is a replica here.
+    /// Whether this node hosts a replica.
     pub(crate) fn is_here(&self) -> bool {
         use Phase::{Absent, Founding, Leaving, Opening};
         !matches!(self.phase, Absent | Opening { .. } | Founding | Leaving)
     }
 
-    /// The replica of a shard whose node starts: replays what the log hands out on top of what the
-    /// table holds.
+    /// Restores a replica at startup by replaying the log on top of the table.
     pub(crate) fn start(
         shard: &mut Shard,
         keyspace: &mut Keyspace,
         outputs: &mut Outputs,
     ) -> Result<Self, ReplayError> {
         if shard.log.is_lost() && keyspace.durable().applied == 0 {
-            // It may hold a part of a snapshot.
+            // The table may hold a partial snapshot.
             keyspace.distrust_table();
         } else if !mutation::active(Mutation::ApplyTwice) {
             keyspace.load_requests().map_err(ReplayError::Table)?;
@@ -175,8 +172,8 @@ impl Replica {
         Ok(Self::new(shard.log.commit()))
     }
 
-    /// The replica of a shard whose node starts and cannot read its table, which contains the log
-    /// up to `durable`. It waits for a leader's state.
+    /// Creates a replica whose table, flushed up to `durable`, is unreadable at startup. It waits
+    /// for a snapshot.
     pub(crate) fn without_table(durable: Index) -> Self {
         Self { phase: Phase::Damaged { told: false, ask_at: 0 }, ..Self::new(durable) }
     }
@@ -188,10 +185,10 @@ impl Replica {
     }
 }
 
-/// How one replica stands, for tests and operators.
+/// The status of one replica, for tests and operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaView {
-    /// Whose it is.
+    /// The shard.
     pub shard: ShardId,
     /// The leader it knows of.
     pub leader: Option<NodeId>,
@@ -199,17 +196,17 @@ pub struct ReplicaView {
     pub leads: bool,
     /// The log's term.
     pub term: u64,
-    /// What is committed, as far as it knows.
+    /// Its commit index.
     pub commit: Index,
-    /// What memory holds.
+    /// The last entry applied in memory.
     pub memory: Index,
     /// It has lost what it once acknowledged and is catching up.
     pub lost: bool,
     /// It neither rebuilds nor installs.
     pub serving: bool,
-    /// Who votes, as far as it knows.
+    /// The voters that it knows of.
     pub voters: Vec<NodeId>,
-    /// Its number, if it is a copy of an eventual shard.
+    /// Its replica id, if the shard is eventual.
     pub copy: Option<u16>,
     /// It takes part in a migration, or has yet to clean up after one.
     pub migrating: bool,

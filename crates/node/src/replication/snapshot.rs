@@ -1,29 +1,29 @@
-//! The state for a replica that needs entries which the leader's memory does not have any more.
+//! Snapshots for replicas that need entries which the leader has compacted.
 //!
 //! ```text
 //!  leader                                            follower
-//!  the table, as it is at its mark
-//!   │  chunk 0 … 3 (at most 4 under way)                │ its log says, durably, that it has
+//!  the table as of its checkpoint
+//!   │  chunk 0 … 3 (at most 4 in flight)                │ its log records, durably, that it has
 //!   ├──────────────────────────────────────────────────▶│ lost its state: no votes from now on
 //!   │                                                   │ table: drop everything, write chunk 0
 //!   │◀───────────────── received 0 ─────────────────────┤ … written
 //!   │  chunk 4 …                                        │
-//!   ├──────────────────────────────────────────────────▶│ the last one with the mark, durably
+//!   ├──────────────────────────────────────────────────▶│ the last one with the checkpoint, durably
 //!   │◀───────────────── received n ─────────────────────┤ memory starts from the table; the log
-//!   │  entries after the mark                           │ goes on behind the mark
+//!   │  entries after the checkpoint                     │ continues after the checkpoint
 //! ```
 //!
-//! A follower that crashes in between comes back as one that has lost its state, and is sent
-//! another snapshot. Chunks are bounded, so neither side holds more of a shard than a few.
+//! A follower that crashes midway restarts as a lost replica, and is sent another snapshot. Chunks
+//! are bounded in size, and neither side holds more than a few.
 //!
 //! The snapshots of all shards share one link to a follower, so a chunk may wait long for its turn.
 //! A transfer has not stalled while the link delivers what is ahead of it. Restarting it would put
 //! its first chunks at the end of the same queue, and none would ever finish.
 //!
-//! The leader keeps the entries after the mark until the follower has caught up: else it would need
-//! another snapshot at once wherever much is written, and so for ever. It lets go of them if the
-//! follower stands still or falls back, or if they take more than [`KEPT_BYTES_MAX`]; not because
-//! the link breaks, which their sheer size may cause.
+//! The leader retains the entries after the checkpoint until the follower has caught up; otherwise
+//! a busy shard would need one snapshot after another. It releases them if the follower stalls or
+//! falls further behind, or if they exceed [`KEPT_BYTES_MAX`]. It keeps them when the link breaks,
+//! because their size alone can cause that.
 
 mod worker;
 
@@ -38,33 +38,33 @@ use quorate_data::table::{Checkpoint, Table, TableError, read_pairs};
 use quorate_log::Log;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Bytes of one chunk, unless a single pair is larger.
-/// At the bound: the next waits.
+/// Bytes of one snapshot chunk, unless a single pair is larger.
+/// At the bound: another chunk follows.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Chunks on their way.
-/// At the bound: the next waits.
+/// Chunks of a snapshot in flight.
+/// At the bound: the next chunk waits.
 const WINDOW: u64 = 4;
 
-/// How often a replica whose table is damaged asks for another state.
+/// The interval at which a replica with a corrupt table requests a snapshot.
 const ASK_MS: Millis = 500;
 
-/// A transfer that the follower has not gone on with for so long is begun anew.
+/// A transfer without progress for this long is restarted.
 const STALLED_MS: Millis = 10_000;
 
-/// A replica asks for another snapshot when it has heard no more of this one for so long. A leader
-/// that is still sending it goes on.
+/// A replica requests another snapshot after receiving nothing for this long. A leader that is
+/// still sending the first one continues it.
 const SILENCE_MS: Millis = 2_000;
 
-/// What the logs of a worker may hold while entries are kept for those that get snapshots: as much
-/// as a shard itself, of which another snapshot costs no more.
-/// At the bound: it may need another one.
+/// Log bytes that a worker retains for followers that receive snapshots: the size of a shard,
+/// beyond which another snapshot is cheaper.
+/// At the bound: the follower may need another snapshot.
 const KEPT_BYTES_MAX: usize = SHARD_BYTES_MAX as usize;
 
 /// A snapshot on its way to a follower, which then catches up.
 pub(crate) struct Sending {
     transfer: u64,
-    /// The state as it was at its mark; none when all of it was sent.
+    /// The table as of the checkpoint; `None` once all of it is sent.
     table: Option<Box<dyn Table>>,
     mark: Checkpoint,
     /// The next chunk, and how many the follower has written.
@@ -79,11 +79,11 @@ pub(crate) struct Sending {
 /// The entries that follow a snapshot, which are kept for its follower.
 #[derive(Debug)]
 struct Tail {
-    /// It has all up to here.
+    /// The follower has all entries up to this index.
     after: Index,
-    /// When it last went on.
+    /// The time of its last progress.
     moved: Millis,
-    /// How many it lacked when these were fewest.
+    /// Its smallest lag so far, in entries.
     fewest: u64,
 }
 
@@ -98,25 +98,27 @@ impl std::fmt::Debug for Sending {
 pub(crate) struct Installing {
     from: NodeId,
     transfer: u64,
-    /// The chunk that must come next, and those that wait to be written.
+    /// The number of the next expected chunk.
     next: u64,
     chunks: VecDeque<Chunk>,
-    /// The old state may go: that it is lost is durable, and no flush of it runs.
+    /// The old state may be dropped: the replica is durably marked as lost, and no flush is
+    /// running.
     ready: bool,
-    /// A chunk is on its way to the table: its transfer and number, and whether it is the last.
+    /// The chunk being written: its transfer, its number, and whether it is the last.
     writing: Option<(u64, u64, bool)>,
     mark: Checkpoint,
-    /// When it last went on.
+    /// The time of the last progress.
     moved: Millis,
 }
 
 impl crate::replication::replica::Replica {
-    /// The link to a follower broke. If it has its snapshot, it still needs the entries after that.
+    /// Aborts a transfer whose link broke. A follower that has its snapshot still needs the later
+    /// entries.
     pub(crate) fn break_off_transfer(&mut self, to: NodeId) {
         self.sending.retain(|peer, one| *peer != to || one.is_installed());
     }
 
-    /// A long chunk of a snapshot to or from this node comes along.
+    /// Records progress of a long chunk to or from node `with`.
     pub(crate) fn note_transfer(&mut self, with: NodeId, now: Millis) {
         if let Some(sending) = self.sending.get_mut(&with) {
             sending.tail.moved = now;
@@ -159,20 +161,19 @@ fn note_network_progress(shards: &mut Shards, peer: NodeId, sent_at: Millis, now
 }
 
 impl Installing {
-    /// When another snapshot is asked for unless this one has gone on.
+    /// Returns when to request another snapshot if this one makes no progress.
     pub(crate) fn stalls_at(&self) -> Millis {
         self.moved + SILENCE_MS
     }
 
-    /// Whether a piece is on its way to the table.
+    /// Whether a chunk is being written to the table.
     pub(crate) fn is_writing(&self) -> bool {
         self.writing.is_some()
     }
 }
 
-/// Up to where a leader may compact its log, of which it does not need `unneeded` itself: what
-/// follows a snapshot is kept for the follower that gets it, unless the log has more than
-/// `bytes_max`.
+/// Returns the index, at most `unneeded`, up to which a leader may compact its log. Entries after a
+/// snapshot are retained for its follower, unless the log exceeds `bytes_max`.
 fn keep_tails(
     sending: &mut BTreeMap<NodeId, Sending>,
     log: &dyn Log,
@@ -195,17 +196,17 @@ fn keep_tails(
 }
 
 impl Sending {
-    /// The disk has given what comes next; until then the follower could not go on.
+    /// Counts a completed prefetch as progress, because the follower could not advance without it.
     pub(crate) fn was_read(&mut self, now: Millis) {
         self.tail.moved = now;
     }
 
-    /// What is sent, unless all was.
+    /// Returns the table being sent, until the last chunk is out.
     pub(crate) fn table(&self) -> Option<Box<dyn Table>> {
         self.table.as_ref().map(|table| table.snapshot())
     }
 
-    /// Whether the follower has all of it.
+    /// Whether the follower has written every chunk.
     fn is_installed(&self) -> bool {
         self.table.is_none() && self.received == self.next
     }
@@ -218,7 +219,7 @@ impl Sending {
         self.sent_at.drain(..new.min(self.sent_at.len())).next_back()
     }
 
-    /// The next piece, which ends before `until` where there is one; none when all of it was sent.
+    /// Returns the next chunk, ending before `until` if given, or `None` once all are sent.
     fn chunk(&mut self, until: Option<&[u8]>) -> Result<Option<Chunk>, TableError> {
         let Some(table) = &self.table else { return Ok(None) };
         let (pairs, next) = read_pairs(&**table, &self.from, until, CHUNK_BYTES)?;
@@ -238,11 +239,11 @@ impl Tail {
         now >= self.moved + STALLED_MS
     }
 
-    /// Whether the follower, which has all up to `matched`, still catches up. One that has done so
-    /// lacks now more, now less.
+    /// Whether a follower at `matched` is still catching up. Once it has, its lag fluctuates
+    /// instead of shrinking.
     fn is_needed(&mut self, matched: Index, last: Index, now: Millis) -> bool {
         if matched <= self.after {
-            // It has not said yet that it goes on from the snapshot, or there was nothing since.
+            // It has acknowledged nothing beyond `after` yet, or nothing was written since.
             return matched < last && !self.is_stalled(now);
         }
         let lacks = last - matched;
@@ -263,7 +264,7 @@ mod tests {
     #[test]
     fn entries_are_kept_until_the_follower_has_caught_up() {
         let mut tail = tail();
-        // What it had before the snapshot is no progress.
+        // A position from before the snapshot is not progress.
         assert!(tail.is_needed(7, 1_000, 5) && tail.after == 100);
         for matched in (200..1_900).step_by(100) {
             assert!(tail.is_needed(matched, 1_000 + matched / 2, matched));

@@ -1,5 +1,5 @@
-//! The same for eventual shards. The meta group's leader needs nobody to carry out what it plans for them: it
-//! changes the cluster map, and nodes follow that.
+//! Scheduling for eventual shards. No orders are sent: the meta group's leader changes the cluster
+//! map, and the nodes follow it.
 
 use super::Moving;
 use crate::cluster::Change;
@@ -10,7 +10,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_placement::{Action, EventualShard, EventualStep, Limits, State, plan_eventual};
 
 impl Moving {
-    /// How the copies of shards are to change now. Notes those that cannot go where they should.
+    /// Returns the replica set changes that are due, and records the replicas that are stuck.
     pub(super) fn plan_eventual(
         &mut self,
         map: &KnownMap,
@@ -46,8 +46,8 @@ impl Moving {
         plan.steps.into_iter().filter_map(change).collect()
     }
 
-    /// An eventual shard that is to be split for its size, or merged with the next one. Load splits none: each
-    /// copy executes every write anyway.
+    /// Returns an order to split an oversized eventual shard or to merge two small ones. Load never
+    /// causes a split, because every replica applies every write anyway.
     pub(super) fn resize_copies(
         &self,
         map: &KnownMap,

@@ -85,7 +85,7 @@ fn shard(
         SpaceKind::Eventual => return None,
     }
     if map.founders.contains_key(&shard) {
-        // Its members stay as they are until everybody knows that there is one.
+        // The membership must not change until the map records the shard as founded.
         return None;
     }
     let slots = map.slots(shard)?;

@@ -1,20 +1,19 @@
-//! In a cluster of fixed nodes each one leads about as many shards as any other.
+//! Balances leaders across the nodes of a static cluster.
 //!
-//! Each shard has an order of all nodes, and the first one in reach is its *heir*. A node that
-//! follows where it is the heir asks the leader for the shard, and the leader hands it over if that
-//! node holds nearly everything. Nobody counts or plans: the orders are made so that each node
-//! comes first for its share, and so that the shares of nodes that are gone are divided among the
-//! others.
+//! Each shard ranks all nodes, and the first reachable one is its *heir*. An heir that is a
+//! follower claims the shard, and the leader transfers leadership if the heir is nearly caught up.
+//! No planner is needed: the rankings put each node first for an equal share, and spread the shares
+//! of failed nodes over the others.
 //!
-//! # It comes to rest
+//! # Convergence
 //!
-//! Who is given a shard reaches its leader and comes before it in the order, so leadership moves up
-//! the order only. What moves it down is a failure, a slow node or a stop. A node that lost a shard
-//! does not ask for any for [`WARY_MS`], and not while it is slow: else it would lose and get them
-//! again and again. One that is slow whenever it leads waits twice as long each time.
+//! A claimant reaches the leader and ranks above it, so claims only move leadership up the ranking.
+//! Only a failure, a slow node or a shutdown moves it down. To avoid flapping, a node that lost a
+//! shard claims none for [`WARY_MS`], nor while it is slow. The delay doubles each time a node
+//! turns slow as a leader.
 //!
-//! Where nodes come and go, the leader of the meta group plans this. Nodes of
-//! releases that do not know the question neither ask nor answer, and keep what they lead.
+//! In a dynamic cluster the meta group's leader plans this instead. Releases without claims neither
+//! send nor answer them, and keep their leaderships.
 
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
@@ -25,31 +24,29 @@ use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 
-/// Links that came or went are likely to do so again within this time.
+/// The delay after a link changes state, because it may flap.
 pub(crate) const CALM_MS: Millis = 5_000;
 
-/// What went wrong is likely to do so again within this time.
+/// The delay after a failure, because it may recur.
 pub(crate) const WARY_MS: Millis = 30_000;
 
-/// A node that is slow whenever it leads waits for so long at most, and that is forgotten when it
-/// was well for as long.
+/// The maximum backoff of a slow node. The backoff resets after the node is healthy for as long.
 const WARY_MS_MAX: Millis = 32 * WARY_MS;
 
-/// The time between two shards that a worker asks for: their clients wait one after the other.
+/// The interval between a worker's claims, so that shards pause one at a time.
 const NEXT_MS: Millis = 500;
 
-/// When a worker asks for shards.
+/// A worker's schedule for claiming shards.
 #[derive(Debug, Default)]
 pub(crate) struct Balance {
-    /// When it looks next; never if it leads all that it should.
+    /// The time of the next check; `None` if it leads all that it should.
     pub(crate) next: Option<Millis>,
-    /// The shard it asked for last: others come before it the next time.
+    /// The shard claimed last, for round-robin order.
     last: ShardId,
     wary: Wary,
 }
 
-/// A node that gives away what it leads, because it is slow or stops, is not to get it back at
-/// once; the more often that happens, the later.
+/// Exponential backoff before a node that resigned, because it was slow or stopping, leads again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wary {
     last_ms: Millis,
@@ -61,8 +58,8 @@ impl Wary {
         now >= self.until
     }
 
-    /// It gave something away. Returns for how long it is to get nothing, unless that had begun:
-    /// then it was the rest of what it led before.
+    /// Starts a backoff and returns its length. Returns `None` during a backoff, when the node is
+    /// only giving up its remaining shards.
     pub(crate) fn begin(&mut self, now: Millis) -> Option<Millis> {
         if !self.is_over(now) {
             return None;
@@ -75,7 +72,7 @@ impl Wary {
     }
 }
 
-/// The first node in the order of a shard that is in reach.
+/// Returns the first reachable node in the shard's ranking.
 pub(crate) fn heir(
     shard: ShardId,
     nodes: &[NodeId],
@@ -83,7 +80,7 @@ pub(crate) fn heir(
 ) -> Option<NodeId> {
     let (mut left, mut number) = (nodes.to_vec(), shard as usize);
     while !left.is_empty() {
-        // The digits of the number, in a base that shrinks, name one node after the other.
+        // The mixed-radix digits of the shard id select one node after another.
         let at = number % left.len();
         number /= left.len();
         let node = left.remove(at);
@@ -95,9 +92,9 @@ pub(crate) fn heir(
 }
 
 impl Worker {
-    /// A node that reaches these others wants to lead a shard.
+    /// Handles a claim from a node that reaches the nodes in `reaches`.
     pub(crate) fn on_claim(&mut self, from: NodeId, shard: ShardId, reaches: &[NodeId]) {
-        // Who only reaches this node would be without a leader.
+        // A peer that cannot reach the claimant would be left without a leader.
         let all_reach_it =
             self.links.in_reach().all(|node| node == from || reaches.contains(&node));
         if self.topology.is_dynamic() || !self.shards.is_primary(shard) || !all_reach_it {
@@ -115,7 +112,7 @@ impl Worker {
 }
 
 impl Scheduler<'_> {
-    /// Has this node ask for what it should lead, though not before so much time has passed.
+    /// Schedules a balance check, at least `ms` from now.
     pub(crate) fn balance_after(&mut self, ms: Millis) {
         if !self.topology.is_dynamic() {
             let next = &mut self.balance.next;
@@ -123,14 +120,14 @@ impl Scheduler<'_> {
         }
     }
 
-    /// This node was slow, and has given away what it led.
+    /// Backs off after this node gave up its leaderships for being slow.
     pub(crate) fn balance_after_slowness(&mut self) {
         if let Some(ms) = self.balance.wary.begin(self.turn.now.mono) {
             self.balance_after(ms);
         }
     }
 
-    /// Asks for a shard that this node should lead, if it is time to.
+    /// Claims one shard that this node should lead, if a check is due.
     pub(crate) fn check_balance(&mut self) {
         if self.balance.next.is_none_or(|at| at > self.turn.now.mono) {
             return;
@@ -152,7 +149,7 @@ impl Scheduler<'_> {
         self.claim(shard);
     }
 
-    /// Whether a shard at home here should be led by this node, and is not.
+    /// Whether this node should lead one of this worker's shards, but does not.
     fn is_missing(&self, shard: ShardId) -> bool {
         let (links, own) = (&*self.links, self.links.node);
         let in_reach = |node| node == own || links.is_up(node);
@@ -160,7 +157,7 @@ impl Scheduler<'_> {
             && heir(shard, &links.nodes, in_reach) == Some(own)
     }
 
-    /// Asks the leader of a shard for it, unless the replica here is in no state to lead.
+    /// Sends a claim to the shard's leader, if the local replica is fit to lead.
     fn claim(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
         if let Some(leader) = log.leader()

@@ -1,18 +1,18 @@
-//! When shards are split and merged.
+//! Decides when shards are split and merged.
 //!
-//! A shard is split that has more than the cluster map allows, in bytes or in requests a second.
-//! Neighbours are merged that have at most an eighth of both, together. Nothing is split and merged
-//! in turn, because
+//! A shard is split when it exceeds the cluster map's limit on bytes or on requests per second.
+//! Neighbours are merged when together they have at most an eighth of both limits. Splits and
+//! merges do not oscillate, because
 //!
 //! - load is a mean over whole windows ([`LOAD_WINDOW_MS`]), so that a short peak splits nothing;
-//! - what was merged must have eight times as much before it is split; and
-//! - what was split, or was anything but small, must have been small for [`CALM_WINDOWS`] of these
-//!   windows before it is merged, so that load which comes and goes leaves the shards as they are.
+//! - a merged shard must grow eightfold before it is split; and
+//! - a shard must stay small for [`CALM_WINDOWS`] windows before it is merged, so that periodic
+//!   load changes nothing.
 //!
-//! A split that moved next to nothing away is not followed by another one: one key, or one slot,
-//! has most of what there is, and stays whole. Only when that has doubled is a split tried again.
+//! A split that moved almost nothing is not repeated: one key or slot dominates, and cannot be
+//! divided. It is retried only after the size or load has doubled.
 //!
-//! What is not known yet, after a start or a failover, is neither much nor little.
+//! An unknown size or load, as after a start or failover, counts as neither large nor small.
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
@@ -21,52 +21,51 @@ use quorate_base::{Millis, ShardId};
 use quorate_placement::Limits;
 use std::collections::BTreeMap;
 
-/// For so many windows neighbours must have been small before they are merged.
+/// Neighbours must be small for this many windows before they are merged.
 const CALM_WINDOWS: u64 = 30;
 
-/// Neighbours are merged that have no more than a part of what would be split, together.
+/// The merge threshold is the split threshold divided by this.
 const MERGE_SHARE: u64 = 8;
 
-/// After so many shards have ended, neighbours must have been small for twice as long, and so on.
+/// The wait before a merge grows by [`CALM_WINDOWS`] each time this many shards have ended.
 const ENDED_PER_CALM: u32 = 256;
 
-/// With so many shards that are or were, none is split any more. No shard gets the id of one that
-/// has ended, and each worker has a place for every id, which it passes by in each turn: 32,768
-/// places take 2 MB and some microseconds. Because of [`ENDED_PER_CALM`] a shard that is split and
-/// merged as often as possible has used them up after twenty years.
-/// At the bound: none is split any more.
+/// Shards over a cluster's lifetime. Ids are never reused, and each worker scans an entry per id in
+/// every turn: 32,768 cost 2 MB and a few microseconds. With [`ENDED_PER_CALM`], constant splitting
+/// and merging of a shard exhausts them in twenty years.
+/// At the bound: shards are no longer split.
 const SHARDS_EVER_MAX: u32 = 1 << 15;
 
-/// The requests of a shard, as its leader counts them.
+/// Measures a shard's load on its leader.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    /// How many there had been when the window under way began, and when that was.
+    /// The command count and time at the start of the current window.
     from: (u64, Millis),
-    /// Requests a second of the last whole window.
+    /// Requests per second in the last complete window.
     load: u64,
-    /// Where half of them came, if there were enough.
+    /// The split point that halves those requests, if there were enough samples.
     cut: Option<u16>,
-    /// Those of the window under way.
+    /// The samples of the current window.
     requests: split_point::Requests,
 }
 
 impl Meter {
-    /// A replica that does not lead measures nothing.
+    /// Resets the meter, as on a replica that is not the leader.
     pub(crate) fn restart(&mut self, commands: u64, now: Millis) {
         *self = Self { from: (commands, now), ..Self::default() };
     }
 
-    /// One of many commands was for this slot.
+    /// Records the slot of a sampled command.
     pub(crate) fn look(&mut self, slot: u16) {
         self.requests.note(slot);
     }
 
-    /// Where the shard had better be cut if there are too many requests.
+    /// Returns the best split point by load.
     pub(crate) fn cut(&self) -> Option<u16> {
         self.cut
     }
 
-    /// Requests a second, at least 1; 0 before a whole window has passed.
+    /// Returns requests per second, at least 1; 0 before the first window is complete.
     pub(crate) fn load(&mut self, commands: u64, now: Millis, window: Millis) -> u64 {
         let passed = now.saturating_sub(self.from.1);
         if passed >= window.max(1) {
@@ -78,24 +77,24 @@ impl Meter {
     }
 }
 
-/// How long shards have been as they are, at the meta group's leader.
+/// The size history of each shard, on the meta group's leader.
 #[derive(Debug, Default)]
 pub(crate) struct Calm {
-    /// Since when they are small.
+    /// Since when each shard has been small.
     small: BTreeMap<ShardId, Millis>,
-    /// When keys last left or came to them, or this leader first heard of them.
+    /// When each shard last took part in a migration, or was first reported to this leader.
     moved: BTreeMap<ShardId, Millis>,
-    /// Shards that were split, and from which slot on, until it is known what that has brought.
+    /// Recent splits and their split points, until their effect is measured.
     split: BTreeMap<ShardId, u16>,
-    /// What those had then that had kept nearly all of what was too much; 0 for what was not.
+    /// The size and load of shards that a split barely reduced; 0 for a measure that it did help.
     lumps: BTreeMap<ShardId, Size>,
 }
 
-/// What a shard has: bytes, and requests a second.
+/// A shard's bytes and requests per second.
 type Size = (u64, u64);
 
 impl Calm {
-    /// Notes what a shard has, which is looked at from time to time.
+    /// Records a periodic observation of a shard.
     pub(crate) fn note(&mut self, map: &KnownMap, shard: ShardId, has: Size, now: Millis) {
         let limits = limits(map);
         let (bytes, load) = has;
@@ -113,19 +112,19 @@ impl Calm {
         }
     }
 
-    /// Keys are about to leave or to come to a shard, or do so.
+    /// Records that a shard is migrating keys, or is about to.
     pub(crate) fn disturb(&mut self, shard: ShardId, now: Millis) {
         self.moved.insert(shard, now);
         self.lumps.remove(&shard);
     }
 
-    /// A shard is about to be split at a slot.
+    /// Records that a shard is about to be split at slot `at`.
     pub(crate) fn on_split(&mut self, shard: ShardId, at: u16, now: Millis) {
         self.disturb(shard, now);
         self.split.insert(shard, at);
     }
 
-    /// Looks at what splits have brought, once that is known.
+    /// Evaluates recent splits once both halves are measured.
     pub(crate) fn judge_splits(
         &mut self,
         map: &KnownMap,
@@ -134,7 +133,7 @@ impl Calm {
         window: Millis,
     ) {
         let (mut split, limits) = (std::mem::take(&mut self.split), limits(map));
-        // It is still too much, and more than three quarters of what both halves have.
+        // A lump is still over the limit, and has more than three quarters of both halves.
         let lump = |has: u64, other: u64, max: u64| {
             if has > max && other < has / 3 { has } else { 0 }
         };
@@ -148,7 +147,7 @@ impl Calm {
                 && let [Some(left), Some(right)] = halves.map(&has)
             {
                 for (half, has, other) in [(halves[0], left, right), (halves[1], right, left)] {
-                    // A shard tells of no bytes only while it does not know.
+                    // A shard reports 0 bytes only while its size is unknown.
                     let is_told = other.0 > 0;
                     let bytes = if is_told { lump(has.0, other.0, limits.split_bytes) } else { 0 };
                     let load = lump(has.1, other.1, limits.split_load);
@@ -183,21 +182,21 @@ impl Calm {
         self.small.get(&shard).is_some_and(|since| now >= since + windows * window)
     }
 
-    /// Shards that have ended do not count any more.
+    /// Drops the state of ended shards.
     pub(crate) fn forget_all_but(&mut self, is_in_use: impl Fn(ShardId) -> bool) {
         self.small.retain(|shard, _| is_in_use(*shard));
         self.moved.retain(|shard, _| is_in_use(*shard));
         self.lumps.retain(|shard, _| is_in_use(*shard));
     }
 
-    /// Whether what is told of a shard can have been measured since keys moved: the window that was
-    /// under way then has passed, and another one.
+    /// Whether a shard's reports can reflect its last migration: the window of that time and one
+    /// more have passed.
     pub(crate) fn is_known(&self, shard: ShardId, now: Millis, window: Millis) -> bool {
         self.moved.get(&shard).is_some_and(|since| now >= since + 2 * window)
     }
 }
 
-/// How many shards there were that are no more.
+/// Counts the shards that have ended.
 fn ended_shards(map: &ClusterMap) -> u32 {
     let shards = |space: &Space| match space.ranges.len() {
         0 => space.shards,
@@ -207,8 +206,8 @@ fn ended_shards(map: &ClusterMap) -> u32 {
     map.next_shard().saturating_sub(here + 1)
 }
 
-/// What the planner goes by. A bound that is off splits nothing, and counts for merges as usual; if
-/// both are off, nothing is merged either.
+/// Returns the planner's limits. A disabled limit causes no splits, and uses its default for
+/// merges. If both are disabled, nothing is merged either.
 pub(crate) fn limits(map: &ClusterMap) -> Limits {
     let is_off = map.shard_bytes_max == 0 && map.shard_load_max == 0;
     let bounds = |set: u64, usual: u64| match set {
@@ -236,7 +235,7 @@ mod tests {
     use quorate_data::place::Migration;
     use std::sync::Arc;
 
-    /// The smallest cluster map that there is.
+    /// Returns a minimal cluster map.
     fn a_map() -> ClusterMap {
         let space = Space { shards: 1, ..Space::default() };
         ClusterMap { meta: 1, spaces: vec![space], ..ClusterMap::default() }

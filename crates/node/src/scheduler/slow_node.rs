@@ -1,6 +1,6 @@
-//! Gray failures: a node whose disk or event loop is slow still answers, slowly, and would slow
-//! down everything it leads. It notices by itself and hands over what it leads. So does one whose
-//! disk is full: it would refuse writes for which others have room.
+//! Gray failures: a node with a slow disk or event loop still responds, but slows down every shard
+//! that it leads. It detects this itself and transfers its leaderships. So does a node with a full
+//! disk, which would reject writes that others could accept.
 
 use crate::protocol::shard_event::ShardEventKind;
 use crate::scheduler::Scheduler;
@@ -10,29 +10,29 @@ use quorate_base::rare::RarePath;
 
 /// A short frame that waits for the journal this long shows a slow disk.
 const SLOW_SYNC_MS: Millis = 500;
-/// A tick that comes so much later than it was wanted shows a slow event loop.
+/// A tick that is this late indicates a slow event loop.
 const LATE_TICK_MS: Millis = 200;
-/// So many late ticks within [`FORGET_MS`] are not chance.
+/// This many late ticks within [`FORGET_MS`] mark the node as slow.
 const LATE_TICKS: u32 = 3;
 /// Lateness is forgotten after this time.
 const FORGET_MS: Millis = 10_000;
-/// How often a slow node looks for somebody to hand over to.
+/// The interval at which a slow node retries leadership transfers.
 const RETRY_MS: Millis = 500;
 
-/// A worker that has just started, or stood still so long that others took it for dead, waits this
-/// long for its links before it says that there is no majority.
+/// After a start or a long stall, a worker waits this long for its links before it reports that
+/// there is no majority.
 const WAKING_MS: Millis = 1_000;
 
-/// What a worker knows of its own slowness.
+/// A worker's slowness detector.
 #[derive(Debug, Default)]
 pub(crate) struct Slowness {
-    /// When the last tick was wanted.
+    /// When the next tick is due.
     wanted: Option<Millis>,
     late: u32,
-    /// It has no links yet, or lost them because it stood still: they are about to come.
+    /// The end of the grace period for links; see [`WAKING_MS`].
     wakes_until: Option<Millis>,
     late_since: Millis,
-    /// It is slow, and tries again to hand over at this time.
+    /// The time of the next transfer attempt, while the worker is slow.
     next: Option<Millis>,
     until: Millis,
 }
@@ -50,7 +50,7 @@ impl Slowness {
 impl Worker {
     pub(crate) fn slowness_deadline(&self) -> Option<Millis> {
         let slow = self.journal.late_at(SLOW_SYNC_MS);
-        // A frame that is late already is looked after by the retries.
+        // The retries already cover a frame that is overdue.
         let slow = slow.filter(|at| *at > self.turn.now.mono);
         [slow, self.cluster.slowness.next, self.cluster.slowness.wakes_until]
             .into_iter()
@@ -59,7 +59,8 @@ impl Worker {
     }
 
     pub(crate) fn check_slowness(&mut self) {
-        // Others would be no quicker with something long, and would have to begin it anew.
+        // Long work is not slowness: another leader would be no faster, and would have to restart
+        // it.
         let (now, has_long_work) =
             (self.turn.now.mono, self.links.has_long_work(self.turn.now.mono));
         if self.cluster.slowness.wakes_until.take_if(|until| *until <= now).is_some() {
@@ -83,7 +84,7 @@ impl Worker {
         }
     }
 
-    /// Hands over every shard that this worker leads and somebody else can; false if there was
+    /// Transfers the leadership of every shard that has a successor. Returns false if there was
     /// none.
     pub(crate) fn hand_over(&mut self, why: RarePath) -> bool {
         let mut found = false;
@@ -106,12 +107,12 @@ impl Worker {
 }
 
 impl Scheduler<'_> {
-    /// Notes when the outside is to tick next, to see later whether it did.
+    /// Records when the runtime should tick next, to detect lateness.
     pub(crate) fn expect_tick(&mut self, at: Option<Millis>) {
         self.slowness.wanted = at.map(|at| at.max(self.turn.now.mono));
     }
 
-    /// Notes whether the turn that begins comes later than it should.
+    /// Records whether this turn started late.
     pub(crate) fn note_lateness(&mut self) {
         let has_long_work = self.links.has_long_work(self.turn.now.mono);
         let (now, slowness) = (self.turn.now.mono, &mut *self.slowness);
@@ -121,19 +122,19 @@ impl Scheduler<'_> {
         }
     }
 
-    /// From `now` on links are about to come.
+    /// Starts the grace period for links to come up.
     pub(crate) fn await_links(&mut self, now: Millis) {
         self.slowness.wakes_until = Some(now + WAKING_MS);
     }
 
-    /// Notes how long the turn took that ends now: a script may have.
+    /// Starts the grace period if this turn took long, as a script may.
     pub(crate) fn note_duration(&mut self, now: Millis) {
         if now > self.turn.now.mono + LATE_TICK_MS {
             self.await_links(now);
         }
     }
 
-    /// Has this worker look for others that can lead its shards, for a while.
+    /// Makes this worker give up its leaderships for the next [`FORGET_MS`].
     pub(crate) fn lead_nothing(&mut self) {
         let now = self.turn.now.mono;
         self.slowness.until = now + FORGET_MS;

@@ -1,33 +1,33 @@
-//! Where to cut a shard, so that its halves are alike.
+//! Finds the split point that divides a shard evenly.
 //!
-//! If all slots were alike, the middle one would do. They are not: what has the same `{tag}` lies
-//! in one of them, and two big customers may both be in the upper half of a shard. So the leader
-//! tells where half of the requests come, by a sample, or half of the data, by the files of its
-//! table. A cut is the first slot of the upper half.
+//! The middle slot will not do, because slots are uneven: keys with the same `{tag}` share one, and
+//! two large tenants may both be in the upper half. So the leader reports the median of the
+//! requests, from a sample, or of the data, from its table's files. A split point is the first slot
+//! of the upper half.
 
 use crate::executor::keys_of;
 use crate::shards::Shards;
 use quorate_base::ShardId;
 use quorate_base::slot::slot_of;
 use quorate_data::Spec;
-/// One of so many commands is looked at: a prime, for clients repeat themselves.
+/// One in this many commands is sampled. It is prime because workloads are periodic.
 pub(crate) const COMMANDS_PER_LOOK: u64 = 61;
 
-/// Slots of a sample: a cut by fewer would be a guess, and more would not make it better.
+/// The range of sample sizes: fewer would be a guess, and more would not help.
 const SLOTS_MIN: usize = 32;
 const SLOTS_MAX: usize = 512;
 
-/// The slots of some of the requests since it began, evenly over that time.
+/// A sample of request slots, spread evenly over time.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     slots: Vec<u16>,
     looks: u32,
-    /// One look of so many counts; 0 is 1.
+    /// One in this many observations is kept; 0 means 1.
     every: u32,
 }
 
 impl Requests {
-    /// A look at a request.
+    /// Observes one request.
     pub(crate) fn note(&mut self, slot: u16) {
         self.looks += 1;
         if !self.looks.is_multiple_of(self.every.max(1)) {
@@ -44,7 +44,7 @@ impl Requests {
         self.slots.push(slot);
     }
 
-    /// Where to cut; `None` after too few requests.
+    /// Returns the split point, or `None` if the sample is too small.
     pub(crate) fn cut(mut self) -> Option<u16> {
         if self.slots.len() < SLOTS_MIN {
             return None;
@@ -57,12 +57,12 @@ impl Requests {
     }
 }
 
-/// Where to cut the slots from `first` to `last`, of which so many bytes are `below` a slot; `None`
-/// if there are none.
+/// Returns the split point of `first..=last`, given the bytes `below` each slot. Returns `None` if
+/// there is no data or only one slot.
 pub(crate) fn cut_by_bytes(first: u16, last: u16, below: impl Fn(u16) -> u64) -> Option<u16> {
     let all = below(last + 1);
     let (mut low, mut high) = (first, last);
-    // The last cut with less than half of it below.
+    // Find the last split point with less than half of the bytes below it.
     while low < high {
         let middle = high - (high - low) / 2;
         if below(middle) < all.div_ceil(2) {
@@ -76,7 +76,7 @@ pub(crate) fn cut_by_bytes(first: u16, last: u16, below: impl Fn(u16) -> u64) ->
 }
 
 impl Shards {
-    /// Looks now and then at what is asked of a shard.
+    /// Samples the slot of a command, for the shard's split point.
     #[inline]
     pub(crate) fn sample_keys(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
         let slot = &mut self[shard];
@@ -94,8 +94,8 @@ mod tests {
     use super::*;
     use quorate_base::Prng;
 
-    /// The cut after so many requests to these slots, one of which is asked for in that many of a
-    /// hundred.
+    /// Returns the split point after `requests` requests. Each `hot` slot gets its percentage, and
+    /// the rest go to `others`.
     fn cut(requests: u32, hot: &[(u16, u64)], others: std::ops::Range<u16>) -> Option<u16> {
         let (mut prng, mut sample) = (Prng::new(7), Requests::default());
         for _ in 0..requests {
@@ -118,7 +118,7 @@ mod tests {
         for requests in [100, 1_000, 100_000] {
             let parted = cut(requests, &[(900, 50), (910, 50)], 0..1_000).unwrap();
             assert!((901..=910).contains(&parted), "{parted}");
-            // What lies below a single one goes away, but for slots that are hardly asked for.
+            // The slots below a single hot one are split off, except for a few nearly idle ones.
             let alone = cut(requests, &[(900, 60)], 0..1_000).unwrap();
             assert!((800..=900).contains(&alone), "{alone}");
         }

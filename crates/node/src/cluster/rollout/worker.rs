@@ -34,7 +34,7 @@ pub(crate) fn begin(
     release_replies(worker);
 }
 
-/// Another node asks. Its message reaches worker 0, which passes it on.
+/// Handles another node's request to confirm a version. Worker 0 receives and broadcasts it.
 pub(crate) fn on_asked(worker: &mut Worker, asker: Asker) {
     if worker.id == 0 {
         worker.turn.broadcast(&worker.topology, &|| Message::AwaitVersion(asker));

@@ -87,7 +87,7 @@ impl Replicator<'_> {
         self.send_cache_report(shard, &linked, &report);
     }
 
-    /// Batches of a replica arrive. If they are its backlog, suspends eviction before they are merged.
+    /// Suspends eviction before a peer's batches are merged, if they belong to its backlog.
     pub(super) fn before_batches(&mut self, shard: ShardId, from: ReplicaId) {
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
         if own.streams.get(from).is_some_and(|peer| !peer.inflow.has_caught_up()) {

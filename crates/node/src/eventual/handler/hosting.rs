@@ -1,17 +1,17 @@
-//! A copy begins, serves, leaves, or is retired, as the cluster map says (`cluster/replica_sets.rs`).
+//! Drives the local replica through the states in the cluster map (`cluster/replica_sets.rs`).
 //!
 //! ```text
 //! the map lists it as   its node
 //! ──────────────────────────────────────────────────────────────────────────────────────────────────
-//! joining               gets the table of the nearest copy, and the batches since; then: ready
-//! serving               executes requests, makes batches
-//! leaving               serves for a moment longer; once another copy has all that it has: gone
-//! retired, or not       offers what only it has to the primary, who writes it anew; then drops it
+//! joining               fetches the nearest replica's table and later batches; then: ready
+//! serving               executes requests and creates batches
+//! leaving               serves briefly; once another replica has all its writes: gone
+//! retired, or unlisted  offers its unreplicated writes to the primary for adoption; then drops it
 //! ```
 //!
-//! A node looks at that from time to time and asks the meta group for what is due, until the map says it. So
-//! nothing depends on a message, or on what a node knew before a crash. Where the map lists a copy that the node
-//! does not have as it was, the node says that it is gone.
+//! The node periodically compares its state with the map, and repeats its request to the meta group
+//! until the map reflects it. So nothing depends on a single message, or on state lost in a crash.
+//! If the node no longer has a listed replica intact, it reports the replica as gone.
 
 use crate::cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
 use crate::cluster::{Change, MERGE_RULES_LEVEL, SpaceKind};
@@ -32,14 +32,14 @@ use quorate_data::clock;
 use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
 use quorate_log::ReplicaName;
 
-/// How long a copy that is to leave goes on serving.
+/// How long a leaving replica continues to serve.
 const GRACE_MS: Millis = 2_000;
 
-/// What the meta group, or the primary, has not answered is asked again after so long.
+/// The retry interval for requests to the meta group or the primary.
 const AGAIN_MS: Millis = 2_000;
 
 impl Worker {
-    /// What the copy has kept for the others cannot be read.
+    /// Gives up the local replica because its backlog is unreadable.
     pub(super) fn lose_backlog(&mut self, shard: ShardId) {
         if self.shards.is_serving(shard) {
             self.abandon_table(shard, "what it keeps for other copies cannot be read");
@@ -47,7 +47,7 @@ impl Worker {
         self.replicator().end_own_copy(shard);
     }
 
-    /// Takes the copy here, or the lack of one, a step towards what the cluster map says.
+    /// Takes one step towards the state that the cluster map lists for this node.
     pub(super) fn tick_own_copy(&mut self, shard: ShardId) {
         let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
         let (wanted, last_id) = (copies.at(self.links.node).copied(), copies.last_id);
@@ -63,7 +63,7 @@ impl Worker {
                 }
                 None => {}
             },
-            // This node's map may be older than its copy.
+            // This node's map may be older than its replica.
             (Phase::Serving | Phase::Damaged { .. } | Phase::Installing(_), Some(name))
                 if name.id <= last_id =>
             {
@@ -86,7 +86,7 @@ impl Worker {
                 self.set_open(shard, false);
                 self.offer_writes(shard);
             }
-            // It is of no use; but what is left of the last copy stays.
+            // The replica is unusable. The meta group decides, because the last one must be kept.
             _ => match wanted.filter(|wanted| wanted.state != EventualState::Joining) {
                 Some(wanted) => {
                     self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id));
@@ -96,7 +96,7 @@ impl Worker {
         }
     }
 
-    /// Asks it, unless that was just done.
+    /// Requests a change from the meta group. Returns false if it cannot be asked now.
     pub(super) fn ask_meta_for(&mut self, shard: ShardId, change: ReplicaSetChange) -> bool {
         if !self.eventual_view().may_ask_meta(shard) {
             return false;
@@ -115,7 +115,7 @@ impl Worker {
         }
     }
 
-    // --- a new copy --------------------------------------------------------------------------
+    // --- joining -----------------------------------------------------------------------------
 
     fn join(&mut self, shard: ShardId) {
         let Some(own) = self.shards.local_replica(shard) else {
@@ -130,7 +130,8 @@ impl Worker {
         }
     }
 
-    /// Whether the table here will do for the copy that joins at `node`. If not yet, it catches up.
+    /// Whether the local table is recent enough for the replica joining at `node`. Requests a flush
+    /// if it is not.
     pub(crate) fn has_table_for(&mut self, shard: ShardId, node: NodeId) -> bool {
         let joins = |it: &&Listed| {
             it.state == EventualState::Joining && self.eventual_view().may_make_batches(shard)
@@ -150,7 +151,7 @@ impl Worker {
         is_ready
     }
 
-    // --- one that serves ---------------------------------------------------------------------
+    // --- serving -----------------------------------------------------------------------------
 
     fn serve_as(&mut self, shard: ShardId, listed: Listed) {
         let (now, is_whole) = (self.turn.now.mono, self.shards.is_serving(shard));
@@ -200,7 +201,7 @@ impl Worker {
         }
     }
 
-    /// Says in a batch which copies there are, if the cluster map knows better than the batches here.
+    /// Logs the replica set in a batch, if the map's epoch is newer than the roster's.
     fn follow_roster(&mut self, shard: ShardId) {
         let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
         if copies.epoch > self.shards.merged(shard).roster().epoch()
@@ -216,7 +217,7 @@ impl Worker {
         }
     }
 
-    /// The copies may be others: then another one may speak.
+    /// Handles a new roster epoch, in which the primary may have changed.
     pub(super) fn check_epoch(&mut self, shard: ShardId) {
         let epoch = self.shards.merged(shard).roster().epoch();
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
@@ -226,9 +227,9 @@ impl Worker {
         }
     }
 
-    // --- one that is none any more -----------------------------------------------------------
+    // --- former members ----------------------------------------------------------------------
 
-    /// Asks the first copy in reach what it has.
+    /// Starts an offer by asking the first reachable replica for its version vector.
     fn offer_writes(&mut self, shard: ShardId) {
         if active(Mutation::Copies(EventualBug::DropRetired)) {
             return self.drop_copy(shard);
@@ -245,7 +246,7 @@ impl Worker {
         }
     }
 
-    /// A copy has said what it has: this one offers the next that it lacks, or is done.
+    /// Offers the next batches that `seen` lacks, or drops the local replica if there are none.
     pub(super) fn on_offer_answered(
         &mut self,
         from: NodeId,
@@ -281,9 +282,9 @@ impl Worker {
         }
     }
 
-    /// A former copy offers batches, or asks what this one has.
+    /// Handles a former member's offer. An empty offer only asks for the version vector.
     pub(super) fn on_offer(&mut self, from: NodeId, shard: ShardId, epoch: u64, batches: &[Batch]) {
-        // It must know which of their authors are copies.
+        // The roster must be recent enough to show which authors are still members.
         if !self.eventual_view().may_make_batches(shard)
             || self.shards.merged(shard).roster().epoch() < epoch
         {
@@ -304,7 +305,7 @@ impl Worker {
                         own.into_iter().for_each(|own| self.replicator().log_merged(shard, own))
                     }
                     Err(_) if self.check_damage(shard) => return,
-                    // It makes no sense, and will not when it is offered again.
+                    // The batch is malformed, so a retry would not help.
                     Err(_) => return self.after_merging(shard),
                 }
                 self.turn.changed_bytes += batch.len();
@@ -320,7 +321,7 @@ impl Worker {
 }
 
 impl Replicator<'_> {
-    /// Notes that the replica of a shard is a copy with data, if it is.
+    /// Creates the [`LocalReplica`] once this node has the data of an eventual shard.
     pub(crate) fn begin_own_copy(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
         let (Some(name), true) = (log.copy(), log.accepts()) else { return };
@@ -332,7 +333,7 @@ impl Replicator<'_> {
         }
     }
 
-    /// The copy here ends, or has nothing any more that others could use.
+    /// Drops the [`LocalReplica`], because the replica is removed or its data is unusable.
     pub(crate) fn end_own_copy(&mut self, shard: ShardId) {
         if self.shards.eventual(shard).is_some() {
             self.shards.eventual_mut(shard).own = None;
@@ -351,7 +352,7 @@ impl Replicator<'_> {
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 
-    /// Asks the nearest copy for its table.
+    /// Requests a snapshot from the nearest replica.
     pub(crate) fn ask_copy_for_table(&mut self, shard: ShardId) {
         if let Some((_, node)) = self.eventual_view().best_replica(shard) {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
@@ -366,7 +367,7 @@ impl Replicator<'_> {
         self.links.post_to_replica(to, shard, EventualMessage::Offer { epoch, batches });
     }
 
-    /// Answers the former copies whose batches are on disk.
+    /// Replies to the former members whose offered batches are now durable.
     pub(super) fn answer_offers(&mut self, shard: ShardId) {
         let Some(own) = self.shards.local_replica_mut(shard).filter(|own| !own.offers.is_empty())
         else {
@@ -382,21 +383,21 @@ impl Replicator<'_> {
 }
 
 impl EventualView<'_> {
-    /// Whether the copy here may add to what the others merge.
+    /// Whether the local replica may create batches.
     pub(super) fn may_make_batches(&self, shard: ShardId) -> bool {
         self.shards.local_replica(shard).is_some()
             && self.shards.may_execute(shard)
             && self.shards.listed(shard).is_some_and(|listed| listed.state.writes())
     }
 
-    /// Whether another copy may have what this one should have.
+    /// Whether another node has a serving replica.
     pub(crate) fn has_other_copy(&self, shard: ShardId) -> bool {
         let copies = self.shards.eventual(shard).map(|eventual| &eventual.copies);
         copies
             .is_some_and(|it| it.nodes(EventualState::Serving).any(|node| node != self.links.node))
     }
 
-    /// Whether the meta group may be asked for a change of this shard's copies now.
+    /// Whether a change to the shard's replica set may be requested now.
     pub(super) fn may_ask_meta(&self, shard: ShardId) -> bool {
         let is_due = |eventual: &crate::eventual::EventualShard| {
             let is_over =

@@ -1,21 +1,22 @@
-//! How much a copy may keep for others. Their batches are on disk, but what is remembered of each change until
-//! it settles is in memory, and takes several times as much.
+//! Limits a replica's backlog by memory. The batches are on disk, but each change's CRDT metadata
+//! stays in memory until it is compacted, and is several times larger.
 
 use crate::eventual::handler::{EventualView, Replicator};
 use quorate_base::ShardId;
 
-/// What an unsettled change takes in memory, about: `examples/eventual_speed.rs` of `quorate_data` measures it.
+/// The approximate memory per uncompacted change, as measured by `examples/eventual_speed.rs` of
+/// `quorate_data`.
 const CHANGE_BYTES: u64 = 320;
 
-/// Unsettled changes may take one part in so many of the memory for data, on top of it.
-/// At the bound: as at that of the backlog.
+/// Uncompacted changes may use the data memory divided by this, in addition to it.
+/// At the bound: the backlog counts as full.
 const MEMORY_PARTS: u64 = 4;
 
-/// So many changes a copy may always keep.
+/// A replica may always keep this many changes.
 const CHANGES_MIN: u64 = 50_000;
 
 impl Replicator<'_> {
-    /// Divides the memory among the copies here that keep much.
+    /// Divides the memory among the local replicas with large backlogs.
     pub(super) fn share_memory(&mut self, shard: ShardId) {
         let keeps_much = |shard: &ShardId| {
             self.shards.local_replica(*shard).is_some()
@@ -33,7 +34,7 @@ impl Replicator<'_> {
 }
 
 impl EventualView<'_> {
-    /// The bound of the backlog here: the setting, or as much of it as there is memory for.
+    /// Returns the backlog limit: the configured value, or less if memory is short.
     pub(super) fn backlog_bytes_max(&self, shard: ShardId) -> u64 {
         let Some(changes_max) = self.shards.local_replica(shard).and_then(|own| own.changes_max)
         else {

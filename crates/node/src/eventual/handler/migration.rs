@@ -1,17 +1,19 @@
-//! Keys go from or to an eventual shard as between strong ones (`migration/source.rs`). The primary stands for
-//! the leader, and what it logs counts as committed once *every* copy has it:
+//! Migration from or to an eventual shard follows the protocol of strong shards
+//! (`migration/source.rs`). The primary acts as the leader, and its entries count as committed once
+//! *every* replica has them:
 //!
-//! - A seal is a batch like any other, and a copy that has merged it serves none of these keys. So once the
-//!   seal is stable, the primary has all that any copy ever wrote to them, and their values are final.
-//! - The keys come to the other shard's copies as batches of its primary, before the one that opens them.
+//! - A seal is an ordinary batch, and a replica that has merged it stops serving the sealed keys.
+//!   So once the seal is stable, the primary has every write to them, and their values are final.
+//! - The target's replicas receive the keys as batches of their primary, before the batch that
+//!   opens them.
 //!
-//! Nothing is sealed or taken while either shard has a retired copy: what that still brings would be about keys
-//! that are elsewhere, or would be older than what came since. Whenever the copies change, the attempt begins
-//! anew.
+//! Nothing is sealed or accepted while either shard has a retired replica: its late writes would
+//! refer to keys that have moved, or be older than the migrated values. Any change to a replica set
+//! restarts the attempt.
 //!
-//! If a copy is cut off just when keys are sealed, the primary lifts the seal after [`SEAL_MS_MAX`]: it has sent
-//! nothing that opens them elsewhere. Only a copy that has the seal, and not its end, keeps these keys waiting
-//! until it hears from the others.
+//! If a replica is partitioned just as keys are sealed, the primary lifts the seal after
+//! [`SEAL_MS_MAX`], which is safe because it has not opened them at the target. Only a replica that
+//! has merged the seal but not its removal blocks these keys, until it hears from the others.
 
 use crate::cluster::replica_sets::Copies;
 use crate::eventual::delivery::Bringer;
@@ -30,19 +32,19 @@ use quorate_data::db::migration::first_stream;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::Migration;
 
-/// How long keys stay sealed while some copy has not said that it has stopped serving them.
-/// At the bound: they are served again, and the handover begins anew.
+/// How long keys stay sealed while a replica has not acknowledged the seal.
+/// At the bound: they are served again, and the migration restarts.
 const SEAL_MS_MAX: Millis = 2_000;
 
-/// How often an operator is told of a handover that cannot go on.
+/// The interval between log lines about a stalled migration.
 const TELL_MS: Millis = 60_000;
 
 const NOT_NOW: &str = "TRYAGAIN the copies of this shard cannot take keys now";
 
 impl Worker {
-    // --- who gives ---------------------------------------------------------------------------
+    // --- source ------------------------------------------------------------------------------
 
-    /// Lifts a seal that some copy has not confirmed in time.
+    /// Lifts a seal that a replica has not acknowledged in time.
     pub(crate) fn lift_late_seal(&mut self, shard: ShardId, id: u64, since: Millis) {
         if self.shards.eventual(shard).is_some() && self.turn.now.mono >= since + SEAL_MS_MAX {
             self.migrator().end_attempt(shard);
@@ -51,15 +53,15 @@ impl Worker {
         }
     }
 
-    /// At another copy than the primary: handovers stand otherwise.
+    /// Parks or resumes requests after a merged batch has changed slot ownership.
     pub(super) fn follow_ownership(&mut self, shard: ShardId) {
         self.park_sealed_waiters(shard);
         self.serve_parked(shard);
     }
 
-    // --- who gets ----------------------------------------------------------------------------
+    // --- target ------------------------------------------------------------------------------
 
-    /// A worker of this node has a piece for an eventual shard.
+    /// Passes a local worker's migration piece to the primary of an eventual shard.
     pub(crate) fn deliver_to_copies(
         &mut self,
         shard: ShardId,
@@ -113,7 +115,7 @@ impl Worker {
 }
 
 impl EventualView<'_> {
-    /// Whether nothing can take back the entry at `index` any more.
+    /// Whether the entry at `index` is final: committed and, in an eventual shard, stable.
     pub(crate) fn is_agreed(&self, shard: ShardId, index: Index) -> bool {
         let is_stable = || {
             let merged = self.shards.db.get(shard).and_then(Keyspace::eventual);
@@ -123,7 +125,7 @@ impl EventualView<'_> {
             && (is_stable() || active(Mutation::Copies(EventualBug::SealAlone)))
     }
 
-    /// Whether nothing is known of the copies of two shards that would make a handover fail.
+    /// Whether all eventual replicas of source and target are reachable, and none is retired.
     pub(crate) fn are_copies_ready(&self, migration: &Migration) -> bool {
         let Some(map) = self.topology.cluster_map() else { return true };
         let is_here = |node| node == self.links.node || self.links.is_up(node);
@@ -139,7 +141,7 @@ impl EventualView<'_> {
             && (self.shards.eventual(migration.from).is_none() || self.is_at_rest(migration.from))
     }
 
-    /// Whether the primary knows that its shard has no retired copy.
+    /// Whether the roster is current and the shard has no retired replica.
     fn is_at_rest(&self, shard: ShardId) -> bool {
         let epoch = self.shards.merged(shard).roster().epoch();
         self.shards
@@ -149,8 +151,8 @@ impl EventualView<'_> {
 }
 
 impl Replicator<'_> {
-    /// Whether a piece may be taken. An attempt may always begin: that tells who gives whether its keys are served
-    /// here.
+    /// Whether to accept a piece. `Begin` is always accepted, because its reply shows the source
+    /// whether its keys are already served here.
     fn admits(&mut self, shard: ShardId, delivery: &Delivery) -> bool {
         let attempt = (delivery.attempt, self.shards.merged(shard).roster().epoch());
         let (now, is_at_rest) = (self.turn.now.mono, self.eventual_view().is_at_rest(shard));
@@ -176,7 +178,7 @@ impl Replicator<'_> {
         false
     }
 
-    /// Answers for the pieces that all copies have.
+    /// Acknowledges the pieces that all replicas have.
     pub(super) fn release_deliveries(&mut self, shard: ShardId) {
         let mut courier = std::mem::take(&mut self.shards.eventual_mut(shard).courier);
         let free = courier.release(|index| self.eventual_view().is_agreed(shard, index));

@@ -1,4 +1,4 @@
-//! Requests go to the nearest copy (`crate::eventual::nearest`).
+//! Routes requests to the nearest replica (`crate::eventual::nearest`).
 
 use crate::clients::conn::Conn;
 use crate::cluster::SpaceKind;
@@ -17,7 +17,7 @@ use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_data::eventual::VersionVector;
 
 impl Worker {
-    /// Whether this node's requests for a shard go to its own copy, which is to stay.
+    /// Whether this node's requests for a shard go to a local replica that is not leaving.
     pub fn uses_local_replica(&self, shard: ShardId) -> bool {
         let stays = |eventual: &crate::eventual::EventualShard| {
             eventual.copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Serving)
@@ -26,8 +26,8 @@ impl Worker {
             && self.shards.eventual(shard).is_some_and(stays)
     }
 
-    /// Looks which copy is to get the requests. Connections are closed only if it `is_time`: then none is
-    /// being served.
+    /// Chooses the replica for this node's requests. Closes connections only if `is_time`, which
+    /// the caller sets when no connection is being served.
     pub(crate) fn steer(&mut self, shard: ShardId, is_time: bool) {
         if self.stopping {
             return;
@@ -46,7 +46,7 @@ impl Worker {
             eventual.nearest.forget_floor();
         }
         let step = eventual.nearest.steer(now, best, Old { stays, is_busy });
-        // One that is being founded will come, and so will a copy here that is just starting.
+        // A shard that is being founded, or a local replica that is starting, is not lost.
         let is_lost = best.is_none() && !eventual.copies.all.is_empty() && !is_waking;
         if std::mem::replace(&mut eventual.nearest.is_lost, is_lost) != is_lost {
             let kind =
@@ -78,7 +78,7 @@ impl Worker {
         self.pump_requests(shard);
     }
 
-    /// Something was answered, or has come to the disk: requests may have waited for that.
+    /// Resumes a pending switch after a reply or a sync.
     pub(crate) fn resume_switching(&mut self, shard: ShardId) {
         if self.shards.eventual(shard).is_some_and(|eventual| eventual.nearest.is_switching()) {
             self.steer(shard, false);
@@ -105,7 +105,7 @@ impl Worker {
 }
 
 impl EventualView<'_> {
-    /// Notes which eventual shards a client uses.
+    /// Records which eventual shards a client uses.
     #[inline]
     pub(crate) fn note_used(&self, conn: &mut Conn, shards: &[ShardId]) {
         if self.topology.has_eventual {
@@ -115,7 +115,7 @@ impl EventualView<'_> {
         }
     }
 
-    /// How requests get to a copy, if it takes any.
+    /// Returns the route to a replica, if it accepts requests.
     fn way_to(&self, shard: ShardId, (id, node): Place) -> Option<Target> {
         if node == self.links.node {
             let is_it = self.shards.local_replica(shard).is_some_and(|own| own.id == id);
@@ -125,12 +125,12 @@ impl EventualView<'_> {
         self.links.session(node).map(|link| Target::Peer { node, link })
     }
 
-    /// The copy that gets this node's requests, or has got those that are under way.
+    /// Returns the route to the currently chosen replica, if it is reachable.
     pub(crate) fn copy_in_reach(&self, shard: ShardId) -> Option<Target> {
         self.way_to(shard, self.shards.eventual(shard)?.nearest.current?)
     }
 
-    /// The nearest copy that takes requests.
+    /// Returns the nearest replica that accepts requests.
     pub(super) fn best_replica(&self, shard: ShardId) -> Option<Place> {
         let eventual = self.shards.eventual(shard).filter(|_| self.topology.is_dynamic())?;
         let place = |copy: &Listed| (copy.name.id, copy.node);
@@ -148,7 +148,7 @@ impl EventualView<'_> {
 }
 
 impl Replicator<'_> {
-    /// Tells a node's gateway how much the answers that follow may show, if that is news.
+    /// Sends a gateway the version vector that the following replies may expose, if it has changed.
     pub(crate) fn tell_seen(&mut self, shard: ShardId, node: NodeId, link: u64) {
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let told = (link, own.durable_index);
@@ -164,7 +164,7 @@ impl Replicator<'_> {
         }
     }
 
-    /// Answers the gateways that have waited for what is on disk now.
+    /// Replies to the gateways whose awaited version vectors are now durable.
     pub(super) fn answer_awaited(&mut self, shard: ShardId) {
         let Some(own) = self.shards.local_replica_mut(shard).filter(|own| !own.awaited.is_empty())
         else {

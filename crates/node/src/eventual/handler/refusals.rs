@@ -1,4 +1,4 @@
-//! What eventual spaces do not execute, and what their clients are told instead.
+//! Rejects the commands that eventual spaces do not support.
 
 use crate::cluster::SpaceKind;
 use crate::config::{Config, Space};
@@ -13,7 +13,7 @@ use quorate_base::ShardId;
 use quorate_data::command::{Keys, Merging, Split, flag};
 use quorate_data::{Error, Spec};
 
-/// The error for what would have to happen at once in several shards.
+/// The error for a request that would have to be atomic across shards.
 pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: in an eventual space the keys of a transaction, a \
      script or this command must be of one shard. Give them the same {tag}, or use a strong space. With \
      `--split-transactions allow` a space executes transactions without WATCH and scripts shard by shard";
@@ -25,8 +25,8 @@ const TURNED_AWAY: &str = "EVENTUAL The write was not executed: the cluster has 
      would reach no other replica. Use another node; the log of this one says what to do";
 
 impl Worker {
-    /// Refuses a command that is about to execute on a copy which could not merge it. Scripts come by here,
-    /// and so do keys that are still to move to the strong space that has them now.
+    /// Rejects an unmergeable command just before it executes on an eventual replica. This catches
+    /// commands in scripts, and keys that have yet to migrate to a new strong space.
     #[cold]
     pub(crate) fn check_copies(
         &self,
@@ -44,14 +44,14 @@ impl Worker {
         }
         let Some(shard) = shards.iter().find(is_copy) else { return Ok(()) };
         let map = &self.config.map;
-        // One that is merged into its neighbour is in no space any more.
+        // A shard that is being merged away belongs to no space.
         let keys = keys_of(spec, args);
         let space = map.space_of_shard(*shard).or_else(|| Some(map.space_of(keys.first()?)));
         let space = space.and_then(|space| self.config.spaces.get(usize::from(space.id)));
         check(space.unwrap_or(&Space::default()), spec.name, merging)
     }
 
-    /// Why the copy here does not execute a request.
+    /// Returns the error with which the local replica rejects a request, if any.
     pub(crate) fn refusal_of_copy(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
         match body {
             Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
@@ -78,21 +78,21 @@ pub(crate) struct SpaceRules<'a> {
 }
 
 impl SpaceRules<'_> {
-    /// The space of a key, if that is an eventual one.
+    /// Returns the key's space, if it is eventual.
     fn eventual_space_of(&self, key: &[u8]) -> Option<&Space> {
         let space = self.config.spaces.get(usize::from(self.config.map.space_of(key).id))?;
         (space.kind == SpaceKind::Eventual).then_some(space)
     }
 
-    /// Refuses a client's command that the spaces of its keys do not execute.
+    /// Rejects a client's command if the space of one of its keys does not support it.
     #[cold]
     pub(crate) fn check_spaces(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
         let is_refused =
             matches!(spec.merging(args), Some(Merging::NeedsAgreement | Merging::Refused));
         let has_one_key = matches!(spec.keys, Keys::Range { first: 1, last: 1, .. });
-        // MSET and DEL are divided among shards, each of which does its part by itself.
+        // MSET and DEL are split among shards, which execute their parts independently.
         let is_divided = has_one_key || matches!(spec.split, Split::Same | Split::Sum);
-        // One that lacks a value cannot be divided, and no single shard would accept its keys.
+        // A command that lacks a value cannot be split, and no single shard would accept its keys.
         if matches!(spec.keys, Keys::Range { step: 2, .. }) && args.len().is_multiple_of(2) {
             let wrong_arity = |_| Error::WrongArity(spec.name.into()).to_string();
             self.check_together(&keys_of(spec, args)).map_err(wrong_arity)?;
@@ -106,7 +106,8 @@ impl SpaceRules<'_> {
         if is_divided { Ok(()) } else { self.check_together(&keys) }
     }
 
-    /// The same for the commands of a transaction that writes, and the keys that it watches.
+    /// Rejects a writing transaction whose queued or watched keys span shards and include an
+    /// eventual one, unless it may be split.
     pub(crate) fn check_queued_spaces(
         &self,
         queued: &[(Command, Args)],
@@ -136,7 +137,7 @@ impl SpaceRules<'_> {
         self.check_together(&keys)
     }
 
-    /// The same for WATCH.
+    /// Rejects WATCH in eventual spaces that do not allow unsafe commands.
     pub(crate) fn check_watched_spaces(&self, keys: &[&[u8]]) -> Result<(), String> {
         let mut spaces = keys.iter().filter_map(|key| self.eventual_space_of(key));
         spaces.try_for_each(|space| check(space, "watch", Some(Merging::NeedsAgreement)))
@@ -154,7 +155,8 @@ impl SpaceRules<'_> {
         keys.iter().all(|key| self.eventual_space_of(key).is_some_and(|it| it.splits_transactions))
     }
 
-    /// How a command merges. A followed server is the only writer, so its commands need no agreement.
+    /// Returns how a command merges. A followed server is the only writer, so its commands need no
+    /// consensus.
     fn merging_of(&self, spec: &Spec, args: &[&[u8]]) -> Option<Merging> {
         match spec.merging(args) {
             Some(Merging::NeedsAgreement) if self.redis_sync.source().is_some() => None,

@@ -1,4 +1,4 @@
-//! What is told of a copy: how far the others are behind it, and what has lost in conflicts.
+//! Reports a replica's status, the lag of its peers, and its last-writer-wins conflicts.
 
 use crate::cluster::replica_sets::{EventualState, Listed};
 use crate::eventual::handler::{EventualView, Replicator};
@@ -11,14 +11,14 @@ use quorate_data::database;
 use quorate_data::eventual::{CLOCK_AHEAD_MS_MAX, Dot, ReplicaId, VersionVector};
 use quorate_resp::{Proto, Reply};
 
-/// The command by which a copy is asked for its conflicts; only nodes say it.
+/// The internal command that asks a replica for its conflicts.
 pub(crate) const CONFLICTS: &[u8] = b"copies|conflicts";
 
-/// The bits of an index in what WAIT is told; the number of the copy is in front of them.
+/// The low bits of a WAIT position, which hold the log index. The high bits hold the replica id.
 const INDEX_BITS: u32 = 44;
 
 impl Worker {
-    /// Tells the conflicts that the copy here remembers, the newest first.
+    /// Replies with the local replica's recorded conflicts, newest first.
     pub(crate) fn tell_conflicts(&mut self, asked: PendingRequest, proto: Proto) {
         let shard = asked.shard;
         let merged = self.shards.db.get(shard).and_then(|keyspace| keyspace.eventual());
@@ -47,7 +47,7 @@ impl Worker {
 }
 
 impl EventualView<'_> {
-    /// What another copy has on disk, as far as is known here.
+    /// Returns the version vector that another replica is known to have on disk.
     pub(super) fn known_to_have(&self, shard: ShardId, id: ReplicaId) -> VersionVector {
         let mut has = self.shards.merged(shard).roster().stated(id).cloned().unwrap_or_default();
         if let Some(peer) = self.shards.local_replica(shard).and_then(|own| own.streams.get(id)) {
@@ -56,7 +56,7 @@ impl EventualView<'_> {
         has
     }
 
-    /// Whether another copy has all changes that were logged here up to `index`.
+    /// Whether another replica has all changes that were logged here up to `index`.
     pub(super) fn has_changes_upto(&self, shard: ShardId, id: ReplicaId, index: Index) -> bool {
         let Some(own) =
             self.shards.local_replica(shard).filter(|own| own.streams.get(id).is_some())
@@ -70,14 +70,15 @@ impl EventualView<'_> {
         )
     }
 
-    /// By how much the last batch of a copy is ahead of the clock here, if that is far.
+    /// Returns how far a replica's last batch is ahead of the local clock, or 0 if within
+    /// tolerance.
     pub(super) fn clock_ahead_ms(&self, shard: ShardId, copy: ReplicaId) -> Millis {
         let last = Dot { time: self.shards.merged(shard).seen().time_of(copy), copy };
         let ahead = last.ms().saturating_sub(self.turn.now.wall);
         if ahead > CLOCK_AHEAD_MS_MAX { ahead } else { 0 }
     }
 
-    /// How the copy here stands at the time `now`, if the shard is an eventual one.
+    /// Returns the local replica's status, if the shard is eventual.
     pub(crate) fn copy_status(&self, shard: ShardId, now: Millis) -> Option<EventualStatus> {
         let (copies, id) =
             (&self.shards.eventual(shard)?.copies, self.shards[shard].log.copy()?.id);
@@ -116,7 +117,7 @@ impl EventualView<'_> {
         })
     }
 
-    /// The node that made a batch, as far as that is known.
+    /// Returns the name of the node that created a batch, if known.
     fn author_of(&self, shard: ShardId, dot: Dot) -> String {
         let listed = self.shards.eventual(shard).and_then(|eventual| eventual.copies.get(dot.copy));
         match listed.and_then(|listed| self.topology.cluster_map()?.nodes.get(&listed.node)) {
@@ -128,8 +129,9 @@ impl EventualView<'_> {
 }
 
 impl Replicator<'_> {
-    /// For WAIT: how many other copies have what this one held at `place`, or holds now if that is not a place
-    /// in its log. Returns the place as well; none if the shard is no eventual one.
+    /// Counts, for WAIT, the other replicas that have this replica's writes up to position `place`,
+    /// or all its writes if `place` is not in its log. Returns the position used and the count, or
+    /// `None` without a local eventual replica.
     pub(crate) fn count_copies(&mut self, shard: ShardId, place: u64) -> Option<(u64, usize)> {
         let me = u64::from(self.shards.local_replica(shard)?.id);
         self.proposer().propose_one(shard);

@@ -1,4 +1,4 @@
-//! Copies are compared (`crate::eventual::scrub`).
+//! Compares replicas in the background (`crate::eventual::scrub`).
 
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::scrub::CHECK_KEYS;
@@ -53,7 +53,7 @@ impl Worker {
         }
     }
 
-    /// At another copy: answers the primary's last digests, if it has applied as much.
+    /// Compares the primary's last digests with the local data, once this replica has caught up.
     pub(super) fn compare(&mut self, shard: ShardId) {
         let asked = self.shards.local_replica_mut(shard).and_then(|own| own.scrub.asked.take());
         let Some((primary, check, digests)) = asked.filter(|_| self.shards.is_serving(shard))

@@ -1,5 +1,5 @@
-//! Which eventual shards a connection has used, where routing cannot tell: a request may be forwarded
-//! after a migration, divided again, or sent to every shard.
+//! Tracks the eventual shards that a connection uses beyond its initial routing: a request may be
+//! forwarded after a migration, split again, or sent to every shard.
 //!
 //! A shard that is missed here is missing from the connection's tokens, and the connection stays open
 //! when that shard fails over to a replica that is behind.

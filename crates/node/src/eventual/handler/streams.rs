@@ -1,4 +1,4 @@
-//! Batches leave, are merged, and settle.
+//! Sends and merges batches, and compacts stable changes.
 
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::handler::{EventualView, Replicator};
@@ -11,25 +11,25 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::eventual::{Arrival, Duty, ReplicaId};
 
-/// Bytes of batches that a shard merges in one go.
-/// At the bound: clients first, then the rest.
+/// Bytes of batches that a shard merges at a time.
+/// At the bound: the rest waits until clients are served.
 const MERGE_BYTES_MAX: usize = 256 << 10;
 
-/// Changes that settle in one go.
-/// At the bound: clients first, then the rest.
+/// Stable changes compacted at a time.
+/// At the bound: the rest waits until clients are served.
 const SETTLE_CHANGES_MAX: usize = 4_096;
 
-/// How often changes settle while batches keep coming: each time goes through all that is remembered of a key.
+/// The compaction interval while batches keep arriving. Each run scans all metadata of a key.
 const SETTLE_MS: Millis = 20;
 
-/// How often a copy may ask the others for statements.
+/// The minimum interval between a replica's requests for statements.
 const ASK_MS: Millis = 1_000;
 
 impl Worker {
-    // --- batches leave -----------------------------------------------------------------------
+    // --- sending -----------------------------------------------------------------------------
 
-    /// Sends the others what they want of all that is on disk here: what a crash could take back would get
-    /// the name of another batch.
+    /// Sends each peer the batches that it needs. Only durable batches are sent: the dot of a batch
+    /// lost in a crash could be reused.
     pub(super) fn send_batches(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
         let is_hasty = active(Mutation::Copies(EventualBug::SendBeforeSync));
@@ -52,9 +52,9 @@ impl Worker {
         }
     }
 
-    // --- batches come ------------------------------------------------------------------------
+    // --- receiving ---------------------------------------------------------------------------
 
-    /// Merges the batches that have come, as far as it is their turn.
+    /// Merges the received batches whose causal dependencies are met.
     pub(super) fn merge_waiting(&mut self, shard: ShardId) {
         if !self.eventual_view().has_room_for_batches(shard) {
             return;
@@ -87,10 +87,10 @@ impl Worker {
         }
     }
 
-    /// A batch that need not wait: from whom, and whether it is new here.
+    /// Returns a batch that is ready to merge, with its sender and whether it is new.
     fn next_batch(&mut self, shard: ShardId) -> Option<(ReplicaId, Batch, bool)> {
         let roster = self.shards.merged(shard).roster();
-        // Once this copy knows that another one is none any more, it takes nothing from it.
+        // Accept nothing from a replica that has left the roster.
         let peers =
             self.shards.local_replica(shard)?.streams.iter().filter(|(id, _)| roster.has(*id));
         let firsts: Vec<_> =
@@ -111,14 +111,14 @@ impl Worker {
                         .note_early(now);
                 }
                 Ok(Arrival::Forked(author)) => self.retire(shard, author),
-                // No copy of ours makes it; the sender's table may have changed it.
+                // No replica creates a malformed batch, so the sender's table may be corrupt.
                 Err(_) => self.retire(shard, from),
             }
         }
         None
     }
 
-    /// Merges a batch and logs it; false if the copy was given up for that.
+    /// Merges and logs a batch. Returns false if that failed and the table was abandoned.
     fn merge(&mut self, shard: ShardId, batch: &[u8]) -> bool {
         let index = self.shards[shard].log.next_index();
         if let Err(error) = self.shards.db.shard(shard).replay(index, batch) {
@@ -129,7 +129,7 @@ impl Worker {
         true
     }
 
-    /// Sees to all that may have waited for the batches that were merged.
+    /// Resumes everything that may have waited for the merged batches.
     pub(super) fn after_merging(&mut self, shard: ShardId) {
         self.proposer().hold_events(&[shard]);
         self.wake_waiters(shard);
@@ -146,9 +146,9 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    // --- what all copies have ----------------------------------------------------------------
+    // --- stable changes ----------------------------------------------------------------------
 
-    /// Forgets some of what every copy has.
+    /// Compacts a bounded number of stable changes.
     pub(super) fn settle_changes(&mut self, shard: ShardId) {
         if !self.shards.is_serving(shard) {
             return;
@@ -165,7 +165,7 @@ impl Worker {
         self.check_damage(shard);
     }
 
-    /// Has those retired for which too much is kept, and warns of clocks that are far ahead.
+    /// Retires replicas that overflow the backlog, and warns of clocks that are far ahead.
     pub(super) fn watch_peers(&mut self, shard: ShardId) {
         self.replicator().share_memory(shard);
         self.retire_laggard(shard);
@@ -223,7 +223,7 @@ impl Worker {
         }
     }
 
-    /// Asks the meta group that nobody waits for a copy any more.
+    /// Asks the meta group to retire a replica.
     fn retire(&mut self, shard: ShardId, id: ReplicaId) {
         let Some(own) = self.shards.local_replica(shard) else { return };
         let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
@@ -234,7 +234,7 @@ impl Worker {
 }
 
 impl Replicator<'_> {
-    /// Has streams with the copies that both the cluster map and the batches here tell of, and with no others.
+    /// Keeps streams to exactly those replicas that are in both the cluster map and the roster.
     pub(crate) fn follow_peers(&mut self, shard: ShardId) {
         let Some((eventual, own)) =
             self.shards.eventual(shard).zip(self.shards.local_replica(shard))
@@ -256,8 +256,8 @@ impl Replicator<'_> {
         }
     }
 
-    /// Notes what the log of a copy has on disk, and tells those who wait for that. Answers leave only after
-    /// this.
+    /// Records what is durable and notifies the peers that wait for it. Must run before replies are
+    /// released.
     pub(crate) fn note_durable(&mut self, shard: ShardId) {
         let (node, is_serving) = (self.links.node, self.shards.is_serving(shard));
         let slot = &mut self.shards.logs[shard];
@@ -289,8 +289,9 @@ impl Replicator<'_> {
         self.shards.replica(shard).memory = index;
     }
 
-    /// Tells the others what this copy has applied, if they wait for that; from time to time also if it only
-    /// lets them settle, and asks them for the same.
+    /// Logs a *statement*, a batch that acknowledges what this replica has applied, if peers wait
+    /// for one. On a tick (`is_time`) it also does so just to let them compact, and may request
+    /// theirs.
     pub(super) fn make_statement(&mut self, shard: ShardId, is_time: bool) {
         if !self.eventual_view().may_make_batches(shard)
             || !self.eventual_view().has_room_for_batches(shard)
@@ -321,7 +322,7 @@ impl Replicator<'_> {
 }
 
 impl EventualView<'_> {
-    /// Whether the log of a copy can take more that no client waits for.
+    /// Whether the replica's log can accept background writes.
     pub(super) fn has_room_for_batches(&self, shard: ShardId) -> bool {
         let is_held_up = self.stopping || self.disk.is_full || self.disk.throttled;
         self.shards.may_execute(shard) && !is_held_up && !self.journal.is_behind()

@@ -1,4 +1,4 @@
-//! Tokens are made and waited for (`crate::eventual::tokens`).
+//! Creates session tokens and waits for them (`crate::eventual::tokens`).
 
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::SpaceKind;
@@ -32,7 +32,7 @@ impl Worker {
 
     /// `QUORATE AFTER`.
     pub(crate) fn wait_for_token(&mut self, conn: &mut Conn, token: Token, timeout_ms: Millis) {
-        // The session goes on here.
+        // This connection continues the token's session.
         self.eventual_view().note_used(conn, &Vec::from_iter(token.0.keys().copied()));
         self.begin_token_wait(conn, token, false, timeout_ms);
     }
@@ -58,7 +58,7 @@ impl Worker {
     fn ask_for_token(&mut self, number: u64) {
         let Some(mut wait) = self.cluster.tokens.running.remove(&number) else { return };
         wait.wanted.0.retain(|shard, _| self.eventual_view().may_lack(*shard));
-        // Others are in a map that has not come here yet.
+        // The other shards are in a map that this node has not received yet.
         let known = wait
             .wanted
             .0
@@ -74,7 +74,7 @@ impl Worker {
         }
     }
 
-    /// A copy has answered.
+    /// Handles a replica's reply to `SEEN`.
     pub(crate) fn on_seen(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
         let Some(wait) = self.cluster.tokens.running.get_mut(&number) else { return };
         let seen = bulks(reply).first().and_then(|bytes| Applied::decode(bytes));
@@ -110,7 +110,7 @@ impl Worker {
         }
     }
 
-    /// At a copy: tells what it has applied, once that is on disk.
+    /// Replies with the local replica's version vector, once that is durable.
     pub(crate) fn tell_applied(&mut self, asked: PendingRequest) {
         self.proposer().propose_one(asked.shard);
         let (mut applied, mut reply) = (Applied::default(), Vec::new());
@@ -130,15 +130,15 @@ impl Worker {
 }
 
 impl EventualView<'_> {
-    /// Whether a copy of this shard may lack something. The keys of one that is over were handed on only when
-    /// all copies had everything.
+    /// Whether a replica of this shard may be behind. A shard that is over cannot be: its keys
+    /// migrated only after all replicas had every write.
     fn may_lack(&self, shard: ShardId) -> bool {
         self.topology.cluster_map().is_some_and(|map| shard >= map.next_shard())
             || self.topology.kind(shard) == SpaceKind::Eventual
     }
 }
 
-/// The token that was made, or that the one waited for is met.
+/// Encodes the reply: the new token, or `OK` after a wait.
 fn done(made: Option<Token>) -> Vec<u8> {
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, Proto::Resp2);

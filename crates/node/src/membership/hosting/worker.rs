@@ -25,7 +25,7 @@ use quorate_log::{
 };
 
 impl Worker {
-    /// Whether a majority of the replicas of a shard at home here is in reach, or any copy of an eventual
+    /// Whether a majority of a strong shard's replicas is reachable, or any replica of an eventual
     /// one.
     pub(crate) fn reaches_quorum(&self, shard: ShardId) -> bool {
         match self.shards.kind(shard) {
@@ -38,7 +38,7 @@ impl Worker {
         }
     }
 
-    /// Looks again which members are in reach.
+    /// Re-evaluates which members are reachable.
     pub(crate) fn check_reachability(&mut self, shard: ShardId) {
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
@@ -70,7 +70,7 @@ impl Worker {
         }
     }
 
-    /// After the log of a shard was looked at: its members or its leader may be others.
+    /// Handles changes of members or leader after a shard's log has been drained.
     pub(crate) fn check_members(&mut self, shard: ShardId) {
         let slot = &mut self.shards[shard];
         let index = slot.log.members_index();
@@ -102,7 +102,7 @@ impl Worker {
         }
     }
 
-    /// A node says that it leads a shard.
+    /// Handles a leader's announcement.
     pub(crate) fn on_leads(
         &mut self,
         from: NodeId,
@@ -131,8 +131,8 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    /// From time to time: members that have no replica yet are told to begin one; a replica that
-    /// knows no leader, or a shard without one here that somebody asks for, asks who leads.
+    /// Periodic work: a leader asks new members to create their replicas. Other nodes look for an
+    /// unknown leader if they have a replica or pending requests.
     pub(crate) fn tick_hosting(&mut self, shard: ShardId) {
         self.resume_leaving(shard);
         let Some(slot) = self.shards.get(shard) else { return };
@@ -146,8 +146,8 @@ impl Worker {
         }
         let here = replica.is_here();
         let wanted = here || replica.gateway.has_requests();
-        // Whom it follows may have left as well, and be there still; or still leads, and has
-        // nothing more to say to it, which a replica that sleeps does not notice.
+        // The leader that this replica follows may have been removed too while its node stays up,
+        // or may have stopped sending to it. An idle replica notices neither.
         let is_left_behind = here
             && (replica.locations.term > slot.log.term()
                 || replica.locations.left_out > slot.log.members_index()
@@ -158,7 +158,7 @@ impl Worker {
         }
     }
 
-    /// The table for a new replica is there, and empty.
+    /// Starts a new replica once its empty table is open.
     pub(crate) fn on_table_opened(&mut self, shard: ShardId, table: Box<dyn Table>) {
         let slot = self.shards.get(shard);
         let replica = slot.and_then(|slot| slot.replica.as_ref());
@@ -203,7 +203,7 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    /// The journal knows of a shard that was founded here: it serves.
+    /// Starts serving a newly founded shard once it is durable in the journal.
     pub(crate) fn begin_founded(&mut self, shard: ShardId) {
         let replica = self.shards.replica(shard);
         if matches!(replica.phase, Phase::Founding) {
@@ -213,7 +213,7 @@ impl Worker {
         }
     }
 
-    /// A leader says that this node is not a member of a shard, as of an index.
+    /// Handles a leader's notice that this node is not a member as of `index`.
     pub(crate) fn on_removed(&mut self, shard: ShardId, index: Index) {
         let slot = &self.shards[shard];
         let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
@@ -224,7 +224,7 @@ impl Worker {
         };
         let (members, known) = (slot.log.members(), slot.log.members_index());
         let is_member = names(&members, self.links.node);
-        // If it cannot go now, it asks again.
+        // Makes the replica ask again if it cannot be removed now.
         let left_out = &mut self.shards.replica(shard).locations.left_out;
         *left_out = index.max(*left_out);
         let slot = &self.shards[shard];
@@ -237,7 +237,7 @@ impl Worker {
         self.leave(shard);
     }
 
-    /// Begins to end a replica.
+    /// Starts removing the local replica.
     pub(crate) fn leave(&mut self, shard: ShardId) {
         let replica = self.shards.replica(shard);
         replica.phase = Phase::Leaving;
@@ -250,7 +250,7 @@ impl Worker {
         self.resume_leaving(shard);
     }
 
-    /// Ends a replica that leaves, once nothing of it is on its way to journal or table.
+    /// Finishes removing a replica once it has no journal write or flush in flight.
     pub(crate) fn resume_leaving(&mut self, shard: ShardId) {
         let Some(slot) = self.shards.logs.get_mut(shard) else { return };
         let leaves = slot.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
@@ -276,8 +276,8 @@ impl Worker {
 }
 
 impl Membership<'_> {
-    /// Makes room for shards that this node has no replica of, yet or any more; of the first
-    /// `known`, which it may have forgotten, only if they are in use.
+    /// Creates placeholders for shards without a local replica. Ids below `known` may have been
+    /// forgotten, and get one only if they are in use.
     pub(crate) fn fill_absent(&mut self, known: usize) {
         let count = self.shards.db.map().shards();
         let map = self.topology.shared_map();
@@ -293,8 +293,7 @@ impl Membership<'_> {
         }
     }
 
-    /// Nothing is left of a shard that is over but its id, which no other gets, unless somebody
-    /// here still has to do with it.
+    /// Frees the state of a shard that is over, unless it has pending work. Its id is never reused.
     pub(crate) fn forget_shard(&mut self, shard: ShardId) {
         let slot = &self.shards[shard];
         let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
@@ -320,7 +319,7 @@ impl Membership<'_> {
         self.shards.put(Box::new(slot));
     }
 
-    /// Tells a node that this one leads a shard, if it does.
+    /// Announces to `node` that this node leads the shard, if it does.
     pub(crate) fn tell_who_leads(&mut self, shard: ShardId, node: NodeId) {
         let Some(slot) = self.shards.get(shard) else { return };
         if !self.topology.is_dynamic() || !slot.log.is_leader() || node == self.links.node {
@@ -332,14 +331,15 @@ impl Membership<'_> {
         self.links.post(node, Address::Shard(shard), &message);
     }
 
-    /// Asks everybody; whoever leads answers, also whether a replica that is here is a member.
+    /// Asks all nodes for the leader. If `here`, the leader also checks the local replica's
+    /// membership.
     fn ask_who_leads(&mut self, shard: ShardId, here: bool) {
         for node in self.links.nodes.clone() {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Member { here });
         }
     }
 
-    /// At a shard's leader: members that are not known to have anything are told to begin.
+    /// On the leader: asks members that have acknowledged nothing to create their replicas.
     fn tell_new_members(&mut self, shard: ShardId) {
         let slot = &self.shards[shard];
         let new = slot.log.followers().into_iter().filter(|follower| follower.matched == 0);
@@ -354,7 +354,7 @@ impl Membership<'_> {
         }
     }
 
-    /// A node asks who leads a shard, and whether its replica, if it has one, is a member.
+    /// Answers a node that asks who leads a shard and whether its replica, if any, is a member.
     pub(crate) fn on_member(&mut self, from: NodeId, shard: ShardId, here: bool) {
         let Some(slot) = self.shards.get(shard) else { return };
         if !slot.log.is_leader() {
@@ -366,12 +366,11 @@ impl Membership<'_> {
         } else {
             self.tell_who_leads(shard, from);
         }
-        // A leader that nobody follows any more notices: the round of messages that this takes
-        // also wakes the group.
+        // The barrier exposes a deposed leader, and its round of messages wakes an idle group.
         self.shards.read_barrier(shard);
     }
 
-    /// A leader wants this node to have a replica.
+    /// Handles a leader's request to create a replica.
     pub(crate) fn on_host(&mut self, shard: ShardId, index: Index, members: Members) {
         let node = self.links.node;
         let replica = self.shards.replica(shard);
@@ -383,7 +382,7 @@ impl Membership<'_> {
         }
         let replica = self.shards.replica(shard);
         if index < replica.locations.index {
-            // It was removed since.
+            // This node has been removed since.
             return self.turn.mark(RarePath::HostOutdated);
         }
         replica.locations.index = index;
@@ -393,22 +392,24 @@ impl Membership<'_> {
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 
-    /// Founds a shard whose only replica is here; as this `copy` if it is an eventual one.
+    /// Founds a shard with its only replica on this node. `copy` names the replica of an eventual
+    /// shard.
     pub(crate) fn found_shard(&mut self, shard: ShardId, copy: Option<ReplicaName>) {
         let voters = vec![self.links.node];
         self.shards.replica(shard).phase = Phase::Opening { voters, founds: true, copy };
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 
-    /// What the space of a shard promises, which may be younger than this worker's configuration.
+    /// Returns a shard's durability from the map, which may be newer than the worker's
+    /// configuration.
     fn promise_of(&self, shard: ShardId) -> Durability {
         let map = self.topology.cluster_map();
         let space = map.and_then(|map| map.space_of(shard));
         space.map_or_else(Default::default, |space| space.durability)
     }
 
-    /// The journal knows that a replica is gone: its table goes too. This node may have become a
-    /// member again meanwhile, when it could not begin another one.
+    /// Drops a replica's table once its tombstone is durable. Then asks for the leader, because
+    /// this node may have been re-added while it could not create a replica.
     pub(crate) fn drop_table(&mut self, shard: ShardId) {
         let replica = self.shards.replica(shard);
         if std::mem::take(&mut replica.dropping) {

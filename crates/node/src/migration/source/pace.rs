@@ -1,22 +1,22 @@
-//! How large the pieces of a handover are. One is under way at a time, so where round trips are long
-//! clients may write faster than pieces carry it over, and the copy would never get to its end.
+//! Sizes the pieces of a migration. Only one is in flight at a time, so with long round trips and a
+//! fixed size, clients could write faster than the migration copies.
 
 use quorate_base::Millis;
 use std::ops::Range;
 
-/// Progress is judged over at least so long and so many pieces.
+/// The minimum duration and number of pieces over which progress is measured.
 const WINDOW_MS: Millis = 10_000;
 const WINDOW_PIECES: u32 = 32;
 
-/// Pieces double if less than one part in so many of the range was copied in that time, or less
-/// than half as much as before: then the data grows ahead of the copy.
+/// The piece size doubles if a window covers less than the range divided by this, or less than half
+/// of the best window, which means that the data is outgrowing the migration.
 const SLOW_PARTS: u64 = 100;
 
-/// Pieces become at most so many times as large.
-/// At the bound: the handover goes on at that pace, and ends when clients write less.
+/// The factor by which migration pieces may grow.
+/// At the bound: the migration keeps that pace, and finishes when clients write less.
 const FACTOR_MAX: usize = 32;
 
-/// See the module.
+/// The piece size controller of one attempt.
 #[derive(Debug)]
 pub(super) struct Pace {
     factor: usize,
@@ -32,7 +32,7 @@ impl Pace {
         Self { factor: 1, begun: None, pieces: 0, best: 0 }
     }
 
-    /// How many times the usual size the next piece has, which begins at `from` of `places`.
+    /// Returns the size factor of the next piece, which starts at `from` within `places`.
     pub(super) fn next(&mut self, now: Millis, from: Option<u64>, places: &Range<u64>) -> usize {
         let Some(from) = from else { return self.factor };
         let (since, place) = *self.begun.get_or_insert((now, from));
@@ -53,7 +53,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// The factor after so many pieces, so far apart, each of which gets on by `step` in a million.
+    /// Returns the factor after `pieces` pieces, each of which advances by `step` millionths.
     fn after(pieces: u64, apart_ms: Millis, step: u64) -> usize {
         let mut pace = Pace::new();
         let factors = (0..pieces).map(|n| pace.next(n * apart_ms, Some(n * step), &(0..1_000_000)));

@@ -24,7 +24,7 @@ use quorate_data::place::Migration;
 use quorate_resp::Proto;
 
 impl Worker {
-    /// Sends a request of this node's own.
+    /// Sends a request on this node's own behalf.
     pub(crate) fn send_internal_request(
         &mut self,
         shard: ShardId,
@@ -35,7 +35,7 @@ impl Worker {
         self.request(shard, origin, Proto::Resp2, body);
     }
 
-    /// Hands a request to the home of its shard at this node.
+    /// Passes a request to its shard's home worker.
     pub(crate) fn request(&mut self, shard: ShardId, origin: Origin, proto: Proto, body: Body) {
         let worker: WorkerId = home(shard, self.config.workers);
         if worker == self.id {
@@ -46,7 +46,7 @@ impl Worker {
         }
     }
 
-    /// Tells the meta group something, if there is one.
+    /// Submits a change to the meta group, if there is one, and ignores the reply.
     pub(crate) fn tell_meta(&mut self, change: Change) {
         if let Some(meta) = self.shards.db.map().meta() {
             self.send_internal_request(
@@ -57,8 +57,7 @@ impl Worker {
         }
     }
 
-    /// How the handovers of a shard stand, if this node leads it: for whoever looks for what is
-    /// wrong.
+    /// Returns a debug description of a shard's migrations, if this node leads it.
     pub fn migrations(&self, shard: ShardId) -> Option<String> {
         let slot = self.shards.get(shard)?;
         let replica = slot.replica.as_ref().filter(|_| self.shards.is_primary(shard))?;
@@ -68,7 +67,7 @@ impl Worker {
         Some(format!("{giving:?}, {ownership:?}, {members:?}, {followers:?}"))
     }
 
-    /// Goes on with what a shard has to hand over, if this node leads it.
+    /// Advances a shard's outgoing migrations, if this node leads it.
     pub(crate) fn tick_migrations(&mut self, shard: ShardId) {
         if !self.shards.is_primary(shard) || self.stopping {
             return;
@@ -76,7 +75,7 @@ impl Worker {
         let map = self.topology.cluster_map().map_or(0, |map| map.version);
         let ownership = self.shards.db.shard(shard).ownership();
         if map < ownership.floor {
-            // An old map lists handovers that have ended long ago.
+            // A stale map may list migrations that have already finished.
             return;
         }
         if !ownership.is_plain() {
@@ -87,7 +86,7 @@ impl Worker {
             && self.shards.db.map().moving().iter().all(|migration| migration.id != id)
             && self.shards.db.shard(shard).ownership().share(id).is_none()
         {
-            // Another shard is to get the keys: nobody has founded the first.
+            // The target was never founded and has been replaced.
             self.migrator().end_attempt(shard);
         }
         if self.shards.replica(shard).moves.giving.is_none() {
@@ -124,7 +123,7 @@ impl Worker {
         self.give(shard);
     }
 
-    /// Sends the next piece, unless one is on its way.
+    /// Sends the next piece, unless one is in flight.
     fn give(&mut self, shard: ShardId) {
         let (now, throttled) = (self.turn.now.mono, self.disk.throttled);
         let Some(giving) = &self.shards.replica(shard).moves.giving else { return };
@@ -138,14 +137,14 @@ impl Worker {
             return;
         }
         if throttled && giving.sealed.is_none() {
-            // The tables have enough to do.
+            // Do not add to the flush backlog.
             return;
         }
         if !giving.begun {
             return self.send_piece(shard, Piece::Begin);
         }
         if !giving.ready && giving.from == Some(giving.migration.part.places().start) {
-            // What was copied before there are replicas would go to each of them in a snapshot.
+            // Wait for the target's replicas: keys copied earlier would need a snapshot for each.
             if now >= giving.asked + LOOK_MS {
                 giving.asked = now;
                 self.send_piece(shard, Piece::Keys(Vec::new()));
@@ -172,14 +171,15 @@ impl Worker {
         }
     }
 
-    /// What changed since it was sent, and then more keys. Seals when little is left.
+    /// Builds a piece from changes to keys already sent, then from new keys. Seals when little is
+    /// left.
     fn gather_piece(&mut self, shard: ShardId) -> Result<Option<Piece>, quorate_data::Error> {
         let moves = &mut self.shards.replica(shard).moves;
         let Some(mut giving) = moves.giving.take() else { return Ok(None) };
         let is_ready = giving.ready && self.turn.now.mono >= moves.notice.1;
         let trail = self.shards.db.shard(shard).interest().trail();
         if trail.is_none_or(|trail| trail.cleared) {
-            // The copies are of what was dropped: it begins anew.
+            // The shard was cleared, so the keys sent so far are stale. Restart.
             self.shards.db.shard(shard).interest().end_trail();
             self.migrator().hurry(shard);
             return Ok(None);
@@ -196,7 +196,7 @@ impl Worker {
             items.clear();
         }
         if items.is_empty() && !is_last && self.shards.db.shard(shard).has_wanted() {
-            // It goes on when what comes next was loaded.
+            // Resume once the next keys are loaded.
             self.maintenance.hurry();
             self.shards.replica(shard).moves.giving = Some(giving);
             return Ok(None);
@@ -208,7 +208,7 @@ impl Worker {
             self.turn.mark(RarePath::MigrationInPieces);
         }
         if !is_ready {
-            // There is time for whatever comes.
+            // Rounds do not count until sealing is possible.
             (giving.least, giving.rounds) = (usize::MAX, 0);
         } else if is_copied && left < giving.least {
             giving.least = left;
@@ -218,13 +218,13 @@ impl Worker {
         let enough = is_last || is_copied && giving.rounds > ROUNDS_MAX;
         let places = giving.migration.part.places();
         let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
-        // What is prepared here must be settled here.
+        // A transaction that is prepared here must be resolved here.
         let locked = locked && !active(Mutation::SealLocked);
         let may_seal =
             is_ready && !locked && self.eventual_view().are_copies_ready(&giving.migration);
         let (sealed, seals) = (giving.sealed.is_some(), enough && may_seal);
         let (attempt, now) = (giving.attempt, self.turn.now.mono);
-        // While it may not seal yet, it asks for the replicas there from time to time.
+        // Until it may seal, the source polls the target's readiness.
         let idle =
             items.is_empty() && is_last && !sealed && (seals || now < giving.asked + LOOK_MS);
         if !idle {
@@ -242,7 +242,7 @@ impl Worker {
         })
     }
 
-    /// From here on this shard serves none of the keys that it hands over.
+    /// Stops serving the migrating keys.
     fn seal(&mut self, shard: ShardId, attempt: u64) {
         self.turn.mark(RarePath::MigrationSealed);
         let index = self.migrator().log_index(shard);
@@ -258,7 +258,7 @@ impl Worker {
         self.park_sealed_waiters(shard);
     }
 
-    /// Whoever waits for a key that is sealed waits where it goes.
+    /// Parks the commands that are blocked on sealed keys, so that they follow the keys.
     pub(crate) fn park_sealed_waiters(&mut self, shard: ShardId) {
         for id in self.jobs.jobs_asked(shard, |_| true) {
             let job = &self.jobs.by_id[&id];
@@ -302,7 +302,7 @@ impl Worker {
     pub(crate) fn on_delivered(&mut self, shard: ShardId, attempt: u64, reply: &[u8]) {
         let answer = std::str::from_utf8(reply).ok().and_then(|reply| reply.strip_prefix(':'));
         let answer = answer.and_then(|number| number.trim_end().parse::<u64>().ok());
-        // While another node is asked to lead nothing can be noted, and this one may go on leading.
+        // Nothing can be logged during a leadership transfer, and this node may remain the leader.
         let answer = answer.filter(|_| self.shards.is_primary(shard));
         let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
         if giving.attempt != attempt && NodeGuard::AnswerOfAttempt.is_on() {
@@ -314,7 +314,7 @@ impl Worker {
             Some((AGAIN, _)) if !begun => return self.migrator().hurry(shard),
             Some((OPENED, keys)) => return self.hand_on(shard, &migration, keys),
             Some((taken @ (TAKEN | READY), _)) => giving.ready = taken == READY,
-            // Another attempt has begun, or nobody knows what became of this piece.
+            // Another attempt has begun, or the outcome of this piece is unknown.
             _ => {
                 self.turn.mark(RarePath::MigrationAgain);
                 match self.topology.kind(migration.to) {
@@ -331,7 +331,7 @@ impl Worker {
             giving.begun = true;
             giving.from = Some(migration.part.places().start);
             let all_know = self.topology.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
-            // Copies of an eventual shard would each log a whole string for every piece of it.
+            // Each eventual replica would log the whole string for every piece of it.
             let takes_pieces = match self.topology.kind(migration.to) {
                 SpaceKind::Strong => all_know,
                 SpaceKind::Eventual => false,
@@ -347,7 +347,7 @@ impl Worker {
         self.migrator().hurry(shard);
     }
 
-    /// The other shard serves the keys now.
+    /// Records that the target now serves the keys, and redirects the parked requests.
     fn hand_on(&mut self, shard: ShardId, migration: &Migration, keys: u64) {
         self.turn.mark(RarePath::MigrationDone);
         self.turn.tell(shard, ShardEventKind::MigrationDone, None);
@@ -363,14 +363,14 @@ impl Worker {
         self.migrator().hurry(shard);
     }
 
-    /// After a handover: tells the meta group, and drops what is left here, little by little, once
-    /// the cluster map says that the keys are elsewhere.
+    /// Reports finished migrations to the meta group. Once the map reflects them, deletes the
+    /// migrated keys incrementally.
     fn conclude_migrations(&mut self, shard: ShardId) {
         let Some(map) = self.topology.shared_map() else { return };
         for share in self.shards.db.shard(shard).ownership().shares.clone() {
             let known = map.is_handed_over(share.id);
             match share.role {
-                // Shards that have prepared a transaction may ask this one for its fate.
+                // Shards that have prepared a transaction may still ask this one for the decision.
                 Role::Given
                     if !known
                         && (!map.stays(shard) || share.id > map.last_migration)
@@ -388,8 +388,7 @@ impl Worker {
                     ownership.put(Share { role: Role::Left, ..share });
                 }),
                 Role::Opened if known => self.migrator().forget_share(shard, share.id, map.version),
-                // The replica that had heard of more is gone for good, and this one was told to go
-                // on.
+                // Forced recovery has lost the entry that opened these keys.
                 Role::Incoming(_) if known && map.is_founded(shard) => {
                     self.migrator().forget_share(shard, share.id, map.version);
                 }
@@ -428,7 +427,7 @@ impl Worker {
         self.migrator().hurry(shard);
     }
 
-    /// After the log of a shard was looked at: a seal may be committed.
+    /// Checks whether a seal has been committed, after the shard's log has been drained.
     pub(crate) fn check_seal(&mut self, shard: ShardId) {
         let giving = self.shards.replica(shard).moves.giving.as_ref();
         let sealed = giving.filter(|giving| !giving.waits).and_then(|giving| giving.sealed);
@@ -439,19 +438,20 @@ impl Worker {
 }
 
 impl Migrator<'_> {
-    /// Forgets what only a leader knows.
+    /// Clears the leader-only migration state.
     pub(crate) fn stop_giving(&mut self, shard: ShardId) {
         self.shards.replica(shard).moves.parked.clear();
         self.end_attempt(shard);
     }
 
-    /// Gives up the attempt under way; what it has sealed stays so.
+    /// Abandons the current attempt. Its seal, if any, stays in place.
     pub(crate) fn end_attempt(&mut self, shard: ShardId) {
         self.shards.replica(shard).moves.giving = None;
         self.shards.db.shard(shard).interest().end_trail();
     }
 
-    /// One that was sealed goes first: nobody serves its keys.
+    /// Returns the next migration to run. A sealed one comes first, because its keys are
+    /// unavailable.
     fn next_migration(&self, shard: ShardId) -> Option<Migration> {
         let ownership = self.shards.db.get(shard)?.ownership();
         let sealed = ownership.shares.iter().find(|share| matches!(share.role, Role::Sealed(_)));
@@ -464,13 +464,13 @@ impl Migrator<'_> {
         own.min_by_key(|migration| migration.id).cloned()
     }
 
-    /// The index that the entry of this turn gets.
+    /// Returns the index of this turn's entry.
     fn log_index(&self, shard: ShardId) -> Index {
         let slot = &self.shards[shard];
         slot.log.next_index()
     }
 
-    /// Notes in the shard's log how a handover stands.
+    /// Records a migration's state in the shard's log.
     pub(crate) fn note_share(&mut self, shard: ShardId, share: Share) {
         self.change_ownership(shard, |ownership| ownership.put(share));
     }
@@ -492,8 +492,8 @@ impl Migrator<'_> {
         self.shards.mark_ready(shard);
     }
 
-    /// On how many nodes the keys of a shard are, as far as that is of use: of an even number one
-    /// more survives nothing more, and a node that was forgotten has nothing.
+    /// Returns the shard's effective replica count. Forgotten nodes do not count, and an even
+    /// number of voters is rounded down, because the extra one tolerates no further failure.
     fn safety(&self, shard: ShardId) -> u64 {
         let map = self.topology.cluster_map();
         let is_known = |node: &&NodeId| map.is_none_or(|map| map.nodes.contains_key(*node));
@@ -504,7 +504,7 @@ impl Migrator<'_> {
         }
     }
 
-    /// Everybody knows that what came is served here.
+    /// Removes the record of an incoming migration that map `version` shows as complete.
     fn forget_share(&mut self, shard: ShardId, id: u64, version: u64) {
         self.change_ownership(shard, |ownership| {
             ownership.floor = ownership.floor.max(version);
@@ -516,7 +516,7 @@ impl Migrator<'_> {
         self.shards.db.get(shard).is_some_and(|keyspace| keyspace.decisions().next().is_some())
     }
 
-    /// Has this shard's handovers looked at again at once, in another turn.
+    /// Schedules a check of the shard's migrations for the next turn.
     pub(crate) fn hurry(&mut self, shard: ShardId) {
         if let Some(dynamic) = self.dynamic.as_mut() {
             dynamic.hurried.insert(shard);

@@ -1,47 +1,47 @@
-//! What a shard hands over to another, as bytes.
+//! The wire format of migration pieces.
 //!
 //! ```text
 //! delivery   id │ from │ attempt u64 │ time u64, ms │ voters │ part │ piece u8 │ items
-//! piece      1 it begins   2 some keys   3 the last ones: they are all there
+//! piece      1 begin   2 keys   3 open, with the last keys
 //! ```
 //!
-//! `data/src/db/migration.rs` draws the items.
+//! `data/src/db/migration.rs` describes the items.
 
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
 use quorate_data::place::Part;
 
-/// A piece of a handover, on its way to the shard that gets the keys.
+/// A migration piece for the target shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Delivery {
-    /// Which handover.
+    /// The migration's id.
     pub(crate) id: u64,
-    /// Who gives.
+    /// The source shard.
     pub(crate) from: ShardId,
-    /// Which keys it is about.
+    /// The migrating range.
     pub(crate) part: Part,
-    /// Everything of one attempt comes from one leadership; a later one begins anew.
+    /// The attempt, which belongs to one leadership of the source.
     pub(crate) attempt: u64,
-    /// The logged time of who gives: no key that expired there may come to life.
+    /// The source's logged time, so that expired keys do not reappear on the target.
     pub(crate) time: Millis,
-    /// How many replicas vote there.
+    /// The source's effective replica count.
     pub(crate) voters: u64,
     pub(crate) piece: Piece,
 }
 
-/// What it brings.
+/// The payload of a delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
-    /// What earlier attempts left goes.
+    /// Starts an attempt; the target deletes the keys of earlier ones.
     Begin,
     /// Some keys.
     Keys(Vec<u8>),
-    /// The last ones.
+    /// The last keys; the target starts serving.
     Open(Vec<u8>),
 }
 
 impl Piece {
-    /// The keys that it brings.
+    /// Returns the encoded keys.
     pub(crate) fn items(&self) -> Option<&[u8]> {
         match self {
             Self::Begin => None,

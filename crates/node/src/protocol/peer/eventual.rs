@@ -1,17 +1,17 @@
-//! What the copies of an eventual shard tell each other, and the nodes that send them requests.
+//! Messages among the replicas of an eventual shard and their gateways.
 //!
 //! ```text
-//! 1 SUBSCRIBE  copy │ round │ count × copy: those that it hears itself │ context
-//! 2 BATCHES    copy │ round │ all u8 │ batch …
-//! 3 HAS        copy │ round │ bytes │ context
-//! 4 OFFER      epoch │ batch …              5 TAKEN  adopts u8 │ context
-//! 6 AWAIT      context                      7 SEEN   context
+//! 1 SUBSCRIBE  replica │ round │ count × replica: those that it hears directly │ vector
+//! 2 BATCHES    replica │ round │ all u8 │ batch …
+//! 3 HAS        replica │ round │ bytes │ vector
+//! 4 OFFER      epoch │ batch …              5 TAKEN  adopts u8 │ vector
+//! 6 AWAIT      vector                       7 SEEN   vector
 //! 8 DELIVER    ticket │ see `delivery.rs`   9 DELIVERED  ticket │ reply
-//! 10 COMPARE   copy │ check │ digests       11 COMPARED  copy │ check │ same u8
-//! 16 CACHE     copy │ evicts u8 │ suspends u8 │ count × node │ count × ( key │ reads u8 )
+//! 10 COMPARE   replica │ check │ digests    11 COMPARED  replica │ check │ same u8
+//! 16 CACHE     replica │ evicts u8 │ suspends u8 │ count × node │ count × ( key │ reads u8 )
 //! ```
 //!
-//! `data/src/eventual/` draws contexts, batches and digests.
+//! `data/src/eventual/` describes version vectors, batches and digests.
 
 use crate::protocol::peer::delivery::Delivery;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -20,48 +20,51 @@ use quorate_data::eventual::reads::Reads;
 use quorate_data::eventual::{Digests, ReplicaId, VersionVector};
 use std::sync::Arc;
 
-/// A batch, as the backlog of a copy has it.
+/// An encoded batch, as stored in a replica's backlog.
 pub(crate) type Batch = Arc<Vec<u8>>;
 
-/// See the module. `copy` is the sender.
+/// A message about an eventual shard. `copy` is the sending replica.
 #[derive(Debug, PartialEq)]
 pub(crate) enum EventualMessage {
-    /// The sender wants all batches that it lacks, but those of the copies that it `hears` itself.
+    /// Requests all batches that the sender lacks, except from the replicas that it `hears`
+    /// directly.
     Subscribe {
         copy: ReplicaId,
         round: u64,
         hears: Vec<ReplicaId>,
         seen: VersionVector,
     },
-    /// The next ones; none to confirm a subscription. With `is_all`, no others are there at the moment.
+    /// The next batches, or none to confirm a subscription. `is_all` means that the sender
+    /// currently has no more.
     Batches {
         copy: ReplicaId,
         round: u64,
         is_all: bool,
         batches: Vec<Batch>,
     },
-    /// The sender has this on disk, and is done with so many bytes of a round.
+    /// The sender has `seen` on disk, and acknowledges this many bytes of the round.
     Has {
         copy: ReplicaId,
         round: u64,
         bytes: u64,
         seen: VersionVector,
     },
-    /// A former copy, which knows of this epoch, has batches that the receiver lacks; none to ask.
+    /// A former member, which knows `epoch`, offers batches that the receiver lacks. An empty offer
+    /// is a query.
     Offer {
         epoch: u64,
         batches: Vec<Batch>,
     },
-    /// The answer: what the sender has on disk, and whether it would adopt more.
+    /// The reply to `Offer`: what the sender has on disk, and whether it would adopt more.
     Taken {
         adopts: bool,
         seen: VersionVector,
     },
-    /// A gateway wants to hear when the receiver has this.
+    /// A gateway asks to be notified when the receiver has this version vector.
     Await(VersionVector),
-    /// The answers that follow may show this much.
+    /// The version vector that the following answers may expose.
     Seen(VersionVector),
-    /// A piece of a handover, for the primary.
+    /// A migration piece for the primary.
     Deliver {
         ticket: u64,
         delivery: Box<Delivery>,
@@ -70,7 +73,7 @@ pub(crate) enum EventualMessage {
         ticket: u64,
         reply: Vec<u8>,
     },
-    /// What the sender has of some keys.
+    /// The sender's digests of a key range.
     Compare {
         copy: ReplicaId,
         check: u64,
@@ -99,7 +102,7 @@ pub(crate) struct CacheReport {
 }
 
 impl EventualMessage {
-    /// Bytes of users' data that it carries, roughly.
+    /// Returns the approximate size of the user data in the message.
     pub(super) fn content_bytes(&self) -> usize {
         match self {
             Self::Batches { batches, .. } | Self::Offer { batches, .. } => {
@@ -242,7 +245,7 @@ fn copy(reader: &mut Reader<'_>) -> Option<ReplicaId> {
     reader.varint()?.try_into().ok()
 }
 
-/// All up to the end.
+/// Reads batches until the end of the input.
 fn batches(reader: &mut Reader<'_>) -> Option<Vec<Batch>> {
     let mut batches = Vec::new();
     while !reader.is_empty() {

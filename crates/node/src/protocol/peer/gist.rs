@@ -1,4 +1,4 @@
-//! What a message batch says, in a word for each message: the labels of the simulator's diagrams.
+//! Summarizes message batches for the labels of the simulator's diagrams.
 
 use super::eventual::EventualMessage;
 use super::message::{Body, PeerMessage};
@@ -11,44 +11,44 @@ use quorate_base::{ShardId, Term};
 pub struct Gist {
     /// The shard that it is about, if it names one.
     pub shard: Option<ShardId>,
-    /// What it says.
+    /// The kind of message.
     pub says: Says,
 }
 
-/// The messages by which a protocol can be followed. All others are left out.
+/// The kinds of messages that diagrams show. All others are omitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Says {
-    /// A leader is still there.
+    /// A leader's heartbeat.
     Heartbeat,
     /// A leader sends entries of its log.
     Entries,
-    /// A follower has the leader's log on disk so far, or lacks what comes before it.
+    /// A follower acknowledges entries (true), or lacks their predecessors (false).
     Appended(bool),
     /// Would the receiver vote for the sender?
     PreVote,
-    /// The answer.
+    /// Whether the pre-vote is granted.
     PreVoted(bool),
     /// The sender wants to lead in this term.
     Vote(Term),
-    /// The answer.
+    /// Whether the vote is granted.
     Voted(bool),
-    /// A voter hands its newer log to a candidate, as Paxos has it.
+    /// A voter sends its newer log to a candidate, as in Paxos.
     NewerLog,
     /// A leader asks the receiver to take over.
     TakeOver,
-    /// A piece of a shard's whole state.
+    /// A snapshot chunk.
     Snapshot,
     /// A client's command, for the leader.
     Request,
-    /// What became of a request?
+    /// A query for the outcome of a request.
     Outcome,
     /// The answer to a request.
     Answer,
-    /// Changes of a copy of an eventual shard.
+    /// Batches from a replica of an eventual shard.
     Changes,
 }
 
-/// See the module. What makes no sense says nothing.
+/// Summarizes the messages of a batch, skipping malformed ones.
 pub fn gists(message_batch: &[u8]) -> Vec<Gist> {
     let mut reader = Reader::new(message_batch);
     let gist = |(address, body)| {

@@ -3,11 +3,11 @@
 //! ```text
 //! 1 RAFT      bytes of the shard's log
 //! 2 REQUEST   ticket │ round │ what follows u8: the sum of 1, 2, 4 and 8 │ [1: session u64 │ number │ floor]
-//!             │ [2: the client, who is not told of his own changes] │ [4: authority]
+//!             │ [2: the client, if it tracks with NOLOOP] │ [4: authority]
 //!             │ [8: swaps known] │ proto u8 │ body
 //! 3 ANSWER    ticket │ reply
 //! 4 REFUSED   round │ ticket │ why u8: 0 the whole round, 1 the session is not known
-//! 5 CANCEL    ticket │ how u8: 0 nobody waits, 1 as if its time were over, 2 with an error
+//! 5 CANCEL    ticket │ how u8: 0 the client is gone, 1 as a timeout, 2 with an error
 //! 6 PUBLISH   sharded u8 │ channel │ payload
 //! 7 CHUNK     transfer u64 │ number │ applied │ term │ keys │ last u8 │ ( key │ value ) …
 //! 8 RECEIVED  transfer u64 │ number
@@ -24,16 +24,16 @@
 //! 25 SUBSCRIBERS? ticket │ worker │ kind u8 │ exact u8 │ name …: see `notify/subscribers.rs`
 //! 26 SUBSCRIBERS  ticket │ ( name │ number ) …
 //! 27 EVENTS    ( event │ key ) …: what happened to keys of the sender's shards
-//! 28 SIZES    worker │ ( space │ bytes ) …: what its shards of spaces with a size have
+//! 28 SIZES    worker │ ( space │ bytes ) …: its shards' sizes in spaces with a size limit
 //! 30 to 32 are not for workers: see `process_identity.rs`
-//! 33 TRACK    ticket │ worker: tell it what changes, for its clients; ticket 0: not any more
-//! 34 TRACKED  ticket │ by │ of: a worker of so many does     35 CHANGED  all u8 │ key …
+//! 33 TRACK    ticket │ worker: subscribes to invalidations; ticket 0 unsubscribes
+//! 34 TRACKED  ticket │ by │ of: worker `by` of `of` confirms     35 CHANGED  all u8 │ key …
 //! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `notify/listeners.rs`
-//! 37 MOMENT   time │ backed up │ verified: for every worker, see `archive.rs`
-//! 38 OWN      ( client │ key ) …: CHANGED, for others than these clients of the receiver
+//! 37 MARKER   time │ backed up │ verified: for every worker, see `archive.rs`
+//! 38 OWN      ( client │ key ) …: like CHANGED, but not for the client that wrote the key
 //! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `redis_sync.rs`. From level 14 on
 //!              optionally: │ incomplete │ count │ (address │ up u8 │ offset) …
-//! 40 COPIES    see `eventual.rs`
+//! 40 EVENTUAL  see `eventual.rs`
 //! 41 and 42 are not for workers: see `status/query.rs`
 //! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
 //! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `notify/tracking.rs`
@@ -54,7 +54,7 @@
 //! args        count │ count × argument
 //! ```
 //!
-//! A node drops messages that it does not know, and fields of ABOUT: later releases may say more.
+//! A node ignores unknown messages and unknown fields of ABOUT, so later releases can add more.
 //!
 //! Numbers without a type are varints; byte strings carry a varint length.
 
@@ -86,7 +86,7 @@ use quorate_resp::Proto;
 pub(super) const BUSY: u8 = 24;
 pub(super) const MOMENT: u8 = 37;
 
-/// A message between nodes about one shard, or a published one.
+/// A message between nodes.
 #[derive(Debug, PartialEq)]
 pub(crate) enum PeerMessage {
     Log(Vec<u8>),
@@ -133,7 +133,7 @@ pub(crate) enum PeerMessage {
         index: Index,
         members: Members,
     },
-    /// Who leads? The sender has a replica, or has none.
+    /// Asks for the shard's leader. `here` is true if the sender has a replica.
     Member {
         here: bool,
     },
@@ -143,9 +143,9 @@ pub(crate) enum PeerMessage {
     },
     /// The newest cluster map.
     Map(Vec<u8>),
-    /// How a shard is, for the leader of the meta group.
+    /// A shard's report for the meta group's leader.
     Report(Box<Report>),
-    /// What that leader wants done.
+    /// The planner's order for a shard's leader.
     Order(Order),
     /// The sender, which reaches these other nodes, wants to lead the shard.
     Claim {
@@ -153,46 +153,45 @@ pub(crate) enum PeerMessage {
     },
     /// A part of a message that is too long to be sent at once.
     Piece {
-        /// The sender's, which has one such message on its way here.
+        /// The sending worker, which has at most one long message in flight to this node.
         worker: WorkerId,
         /// How many bytes are still to follow.
         left: usize,
         bytes: Vec<u8>,
     },
-    /// Such a part, for this shard, has come.
+    /// Acknowledges a `Piece` for this shard.
     Taken {
         shard: Option<ShardId>,
     },
-    /// A long entry is on its way into the shard's log: what waits for it need not be given up.
+    /// A long entry is being replicated, so requests that wait for it should not time out.
     GoesOn,
-    /// The sender, which leads the shard, has something long before it, and may say nothing for a
-    /// while.
+    /// The sender, which leads the shard, is about to do long work and may be silent for a while.
     Busy,
     /// How many subscribers does the receiver have?
     Subscribers {
         ticket: u64,
-        /// Who gets the answer.
+        /// The worker that receives the answer.
         worker: WorkerId,
         asked: AskedSubscribers,
     },
-    /// What the sender's shards have of spaces with a size, for nodes below level 13.
+    /// The sender's shard sizes, summed by space, for nodes below level 13.
     Sizes {
         worker: WorkerId,
         sizes: Sizes,
     },
-    /// The same by shard. Older nodes drop it.
+    /// The sender's sizes by shard. Older nodes ignore it.
     ShardSizes {
         worker: WorkerId,
         sizes: ShardSizes,
     },
-    /// The answer.
+    /// The answer to `Subscribers`.
     Subscribed {
         ticket: u64,
         found: SubscriberCounts,
     },
-    /// What happened to keys, see `notify/events.rs`.
+    /// Keyspace events; see `notify/events.rs`.
     Events(Vec<(Vec<u8>, Vec<u8>)>),
-    /// For clients that keep values, see `notify/tracking.rs`.
+    /// Subscribes to invalidations; see `notify/tracking.rs`.
     Track {
         ticket: u64,
         worker: WorkerId,
@@ -206,14 +205,14 @@ pub(crate) enum PeerMessage {
         all: bool,
         keys: Vec<Vec<u8>>,
     },
-    /// Keys that clients of the receiver have changed who are not told of that.
+    /// Keys written by NOLOOP clients of the receiver, each with its writer.
     ChangedOwn(Vec<(ConnId, Vec<u8>)>),
-    /// A worker wants every worker of the receiver to say when it knows these definitions.
+    /// Asks every worker of the receiver to confirm once it has this version of the definitions.
     AwaitVersion {
         worker: WorkerId,
         version: Version,
     },
-    /// One of so many workers does.
+    /// The confirmation of worker `by` out of `of` workers.
     KnowsVersion {
         version: Version,
         by: WorkerId,
@@ -223,14 +222,15 @@ pub(crate) enum PeerMessage {
     SwapReady(SwapReady),
     /// For a worker whose clients track keys.
     UnnamedReads(UnnamedReads),
-    /// How it stands with the server that the cluster follows by the sender; its address is known.
+    /// The status of the Redis server that the cluster follows through the sender, without its
+    /// address.
     Source(Box<SourceFacts>),
-    /// Who listens to keyspace events at a worker of the sender.
+    /// The keyspace event subscribers of one of the sender's workers.
     Listening {
         worker: WorkerId,
         listening: Listening,
     },
-    /// An archiver has begun a moment.
+    /// An archiver has issued a marker.
     Moment(Moment),
     /// About an eventual shard.
     Copies(EventualMessage),
@@ -239,13 +239,13 @@ pub(crate) enum PeerMessage {
 /// A request on its way to the leader of its shard.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Request {
-    /// Where the gateway keeps it.
+    /// Identifies the request at its gateway.
     pub(crate) ticket: u64,
-    /// All that the gateway has in flight is of one round; what was refused is sent in the next.
+    /// A gateway's in-flight requests share a round. Rejected requests are resent in the next.
     pub(crate) round: u64,
-    /// The name of a write, and up to which number of its session everything was answered.
+    /// A write's request id, and the number up to which its session has been answered.
     pub(crate) name: Option<(RequestId, u64)>,
-    /// The client of the sender who asked, if he is not told of his own changes.
+    /// The requesting client, if it tracks with NOLOOP.
     pub(crate) author: Option<ConnId>,
     /// See [`PendingRequest`](crate::protocol::request::PendingRequest).
     pub(crate) authority: u64,
@@ -254,7 +254,7 @@ pub(crate) struct Request {
     pub(crate) body: Body,
 }
 
-/// What is requested.
+/// The operation of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Body {
     /// A command whose keys are all in the shard.
@@ -264,46 +264,46 @@ pub(crate) enum Body {
     Part { map: u64, args: Args },
     /// A transaction: what was watched, and the queued commands.
     Exec { watched: Vec<(Vec<u8>, bool, u64)>, commands: Vec<Args> },
-    /// What to remember of watched keys.
+    /// Returns the tokens of the keys to watch.
     Watch(Args),
-    /// A session of requests begins.
+    /// Opens a request session.
     Open(u64),
-    /// What became of a request.
+    /// Queries the outcome of a request.
     Outcome(RequestId),
     /// A change of the cluster map, for the meta group.
     Change(Box<Change>),
-    /// Why a shard is where it is; for the meta group, whose leader plans.
+    /// Asks the meta group's leader to explain a shard's placement.
     Explain(ShardId),
-    /// A piece of what another shard hands over.
+    /// A migration piece.
     Deliver(Box<Delivery>),
-    /// Read, and say which versions these keys have. This and what follows is of transactions over
-    /// several shards.
+    /// Reads, and returns the versions of `keys`. This and the following variants belong to
+    /// distributed transactions.
     Look { keys: Args, commands: Vec<Args> },
-    /// Lock the keys of a part, and keep what it changes.
+    /// Locks the keys of a part and stages its changes.
     Prepare { id: TransactionId, patient: bool, exec: bool, part: Part },
-    /// Execute the coordinator's part and commit; the others have answered this.
+    /// Executes the coordinator's part and commits, given the other shards' `replies`.
     Decide { patient: bool, part: Part, plan: Plan, replies: Replies },
-    /// Make a part true, or drop it.
+    /// Commits or aborts a prepared part.
     Settle { id: TransactionId, committed: bool },
-    /// What did the coordinator decide?
+    /// Queries the coordinator's decision.
     RequestState(RequestId),
 }
 
 /// Why a request was not executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The receiver does not lead: nothing of this round is executed from here on.
+    /// The receiver is not the leader, and rejects the rest of this round too.
     NotLeader,
     /// The session of this request is not known.
     NoSession,
 }
 
-/// How a request that waits is ended.
+/// How a blocked request is cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cancel {
-    /// Nobody waits for its answer.
+    /// Without a reply: the client is gone.
     Gone,
-    /// As if its time were over.
+    /// As if it had timed out.
     TimeOut,
     /// With the error of CLIENT UNBLOCK.
     Error,
@@ -315,7 +315,7 @@ pub(crate) struct Chunk {
     pub(crate) transfer: u64,
     /// From 0.
     pub(crate) number: u64,
-    /// What the whole snapshot contains.
+    /// The checkpoint of the snapshot.
     pub(crate) mark: Checkpoint,
     pub(crate) last: bool,
     /// Ascending.
@@ -597,7 +597,7 @@ impl PeerMessage {
         }
     }
 
-    /// Bytes of users' data that it carries, roughly.
+    /// Returns the approximate size of the user data in the message.
     pub(crate) fn content_bytes(&self) -> usize {
         match self {
             Self::Request(request) => request.body.content_bytes(),
@@ -608,7 +608,7 @@ impl PeerMessage {
         }
     }
 
-    /// The same as [`PeerMessage::decode`]; a long command is not copied.
+    /// Like [`PeerMessage::decode`], but reuses the buffer for a command's arguments.
     pub(crate) fn decode_long(bytes: Vec<u8>) -> Option<Self> {
         let mut places = Vec::new();
         let command = |reader: &mut Reader<'_>| {
@@ -636,7 +636,7 @@ impl PeerMessage {
         }
     }
 
-    /// `None` if no node of ours would send it.
+    /// Returns `None` if the message is malformed or unknown.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         let message = match reader.u8()? {
@@ -1065,7 +1065,7 @@ fn commands(reader: &mut Reader<'_>) -> Option<Vec<Args>> {
     (0..reader.varint()?).map(|_| args(reader, 1)).collect()
 }
 
-/// At least `least` arguments.
+/// Reads an argument list with at least `least` elements.
 fn args(reader: &mut Reader<'_>, least: usize) -> Option<Args> {
     let mut slices = Vec::new();
     for _ in 0..reader.varint()? {
@@ -1253,8 +1253,7 @@ mod tests {
             let bytes = message.encode();
             for len in 0..bytes.len() {
                 let cut = PeerMessage::decode(&bytes[..len]);
-                // A chunk may end behind any pair, as lists of names do, and a report before its last
-                // field.
+                // Chunks and lists may end after any element, and a report before its last field.
                 let shorter = match &cut {
                     Some(PeerMessage::Chunk(chunk)) => chunk.pairs.is_empty(),
                     Some(PeerMessage::Report(report)) => report.cut.is_none(),

@@ -1,9 +1,9 @@
-//! Where replicas are and are to be, as bytes.
+//! The wire format of memberships, shard reports and planner orders.
 //!
 //! ```text
 //! members  voters │ learners │ outgoing: each count │ count × node
 //! report   shard │ leader │ term │ epoch │ members │ near: count │ count × node │ bytes │ load │
-//!          cut, or nothing
+//!          split point, or nothing
 //! order    shard │ epoch │ action
 //! action   1 ADD node │ instead of, or 0   2 PROMOTE node   3 REPLACE old │ new
 //!          4 TRANSFER from │ to            5 REMOVE node
@@ -67,7 +67,7 @@ pub(super) fn report(reader: &mut Reader<'_>) -> Option<Report> {
     })
 }
 
-/// Actions that no order names are left out.
+/// Splits and merges are never sent as orders, and have no valid encoding.
 pub(super) fn put_order(out: &mut Vec<u8>, order: &Order) {
     put_varint(out, u64::from(order.shard));
     put_varint(out, order.epoch);
@@ -100,26 +100,26 @@ pub(super) fn order(reader: &mut Reader<'_>) -> Option<Order> {
     Some(Order { shard, epoch, action })
 }
 
-/// What a shard's leader tells of it.
+/// A leader's report on its shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub(crate) shard: ShardId,
     pub(crate) leader: NodeId,
     pub(crate) term: Term,
-    /// The index of the members.
+    /// The log index of the membership.
     pub(crate) epoch: Index,
     pub(crate) members: Members,
-    /// Members with nearly all that the leader has.
+    /// The members that are nearly caught up.
     pub(crate) near: Vec<NodeId>,
-    /// Bytes that its data would take in memory, at least 1; 0 if the leader cannot tell yet.
+    /// The in-memory size of the data, at least 1; 0 if not known yet.
     pub(crate) bytes: u64,
-    /// Commands a second, at least 1; 0 if the leader cannot tell yet.
+    /// Commands per second, at least 1; 0 if not known yet.
     pub(crate) load: u64,
-    /// Where it had better be cut, if it has too much of either and the leader can tell.
+    /// The best split point, if the shard is too large or too busy and one is known.
     pub(crate) cut: Option<u16>,
 }
 
-/// A step that a shard's leader is to do.
+/// A planner step for a shard's leader to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Order {
     pub(crate) shard: ShardId,

@@ -20,7 +20,7 @@ pub struct CertificateProof {
 }
 
 impl CertificateProof {
-    /// The message batch.
+    /// Encodes the proof as a message batch.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = vec![KIND];
         put_bytes(&mut body, &self.certificate);
@@ -30,7 +30,7 @@ impl CertificateProof {
         message_batch
     }
 
-    /// `None` for any other message batch.
+    /// Decodes a proof. Returns `None` for any other message batch.
     pub fn decode(message_batch: &[u8]) -> Option<Self> {
         let (Address::Worker(0), [KIND, body @ ..]) = next(&mut Reader::new(message_batch))? else {
             return None;

@@ -24,18 +24,18 @@ use quorate_log::ReplicaName;
 use std::collections::VecDeque;
 
 impl Worker {
-    /// A replica without state asks whoever leads.
+    /// Handles a replica's request for a snapshot.
     pub(crate) fn on_want(&mut self, shard: ShardId, peer: NodeId) {
         match self.shards.kind(shard) {
             SpaceKind::Strong if self.shards[shard].log.is_leader() => {
                 self.turn.mark(RarePath::StateWanted);
-                // It has lost what it got before.
+                // The peer has lost any snapshot that it installed earlier.
                 self.shards
                     .replica(shard)
                     .sending
                     .retain(|of, one| *of != peer || !one.is_installed());
                 self.begin_sending(shard, peer);
-                // The round of messages that this takes wakes the group.
+                // The barrier's round of messages wakes an idle group.
                 self.shards.read_barrier(shard);
             }
             SpaceKind::Strong => {}
@@ -47,9 +47,9 @@ impl Worker {
         }
     }
 
-    /// Begins to send the shard's state to `peer`, unless that is under way.
+    /// Starts sending a snapshot to `peer`, unless one is in progress.
     pub(crate) fn begin_sending(&mut self, shard: ShardId, peer: NodeId) {
-        // A new leader may depend on the follower to agree on anything.
+        // A new leader may need this follower before it can commit anything.
         let slot = &self.shards[shard];
         let may_send = match log_kind(&*slot.log) {
             SpaceKind::Strong => slot.log.is_leader(),
@@ -104,7 +104,7 @@ impl Worker {
                 }
                 Ok(None) => return,
                 Err(error) => {
-                    // Whoever leads next has another one.
+                    // The next leader sends its own table.
                     self.shards.replica(shard).sending.remove(&peer);
                     return self.abandon_table(shard, &error.0);
                 }
@@ -112,7 +112,7 @@ impl Worker {
         }
     }
 
-    /// Lets go of the tables that new copies have got, or do not go on with.
+    /// Releases the snapshots for new eventual replicas that are installed or stalled.
     pub(crate) fn end_snapshots(&mut self, shard: ShardId) {
         let (now, ahead) = (self.turn.now.mono, &self.maintenance.ahead);
         self.shards.replica(shard).sending.retain(|peer, one| {
@@ -122,7 +122,7 @@ impl Worker {
         });
     }
 
-    /// A follower has written a chunk.
+    /// Handles a follower's acknowledgement of a chunk.
     pub(crate) fn on_chunk_received(
         &mut self,
         peer: NodeId,
@@ -139,11 +139,11 @@ impl Worker {
         self.send_chunks(shard, peer);
     }
 
-    /// A leader sends a piece of its state.
+    /// Handles a received snapshot chunk.
     pub(crate) fn on_chunk(&mut self, from: NodeId, shard: ShardId, chunk: Chunk) {
         let slot = &mut self.shards[shard];
         let is_old = chunk.mark.applied <= slot.log.commit() && !slot.log.is_lost();
-        // A copy takes a table only when it begins.
+        // An eventual replica accepts a snapshot only when it joins.
         let old = match log_kind(&*slot.log) {
             SpaceKind::Strong => is_old,
             SpaceKind::Eventual => {
@@ -173,7 +173,8 @@ impl Worker {
     fn begin_install(&mut self, from: NodeId, shard: ShardId, chunk: &Chunk) {
         let before = std::mem::replace(&mut self.shards.replica(shard).phase, Phase::Rebuilding);
         let (writing, ready) = match before {
-            // The chunk of an earlier transfer that is being written comes first; it is dropped.
+            // A chunk of the earlier transfer that is being written must finish first; it is then
+            // discarded.
             Phase::Installing(install) => {
                 self.turn.mark(RarePath::SnapshotReplaced);
                 (install.writing, install.ready)
@@ -210,7 +211,7 @@ impl Worker {
         let Some(chunk) = install.chunks.pop_front() else { return };
         install.writing = Some((chunk.transfer, chunk.number, chunk.last));
         let mark = if chunk.last { chunk.mark } else { Checkpoint::default() };
-        // Each copy of an eventual shard knows only the requests that it has executed itself.
+        // An eventual replica records only the requests that it has executed itself.
         let forget = match log_kind(&*slot.log) {
             SpaceKind::Strong => mutation::active(Mutation::ForgetRequests),
             SpaceKind::Eventual => true,
@@ -221,7 +222,7 @@ impl Worker {
         self.turn.effects.push(Effect::Flush(Flush { shard, mark, clear, durable, ops }));
     }
 
-    /// A chunk is in the table. False if no snapshot is being written.
+    /// Handles a completed chunk write. Returns false if no snapshot is being installed.
     pub(crate) fn on_chunk_written(&mut self, shard: ShardId) -> bool {
         if !self.topology.in_cluster() {
             return false;
@@ -232,7 +233,7 @@ impl Worker {
         let Some((transfer, number, last)) = install.writing.take() else { return false };
         let from = install.from;
         if install.transfer != transfer {
-            // It was one of an earlier transfer.
+            // The chunk belongs to an earlier transfer.
             self.install_more(shard);
             return true;
         }
@@ -252,14 +253,15 @@ impl Worker {
         let keyspace = self.shards.db.remove(shard).expect("log and data stay together");
         let table = keyspace.into_table();
         let mut keyspace = Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table));
-        // A record that makes no sense came so from the leader, whose links are checked.
+        // Links are checksummed, so a malformed record was already corrupt on the leader.
         let loaded = keyspace.load_requests();
         let roster = keyspace.eventual().map(quorate_data::eventual::Eventual::roster);
         let copy = self.shards[shard].log.copy();
         let is_for_another = copy.is_some_and(|it| !roster.is_some_and(|roster| roster.has(it.id)));
         self.shards.db.insert(keyspace);
         if is_for_another {
-            // An earlier copy of this node has asked for it: the others may not wait for this one.
+            // An earlier replica on this node requested the snapshot, so the others may not be
+            // keeping a backlog for this one.
             return self.shards.replica(shard).phase = Phase::Serving;
         }
         let slot = &mut self.shards[shard];
@@ -286,8 +288,7 @@ impl Worker {
         }
     }
 
-    /// What is stored here of this shard is of no use: this replica has lost its state, and waits
-    /// for a leader's.
+    /// Gives up a corrupt table. The replica becomes lost, and waits for a snapshot.
     pub(crate) fn abandon_table(&mut self, shard: ShardId, why: &str) {
         self.turn.mark(RarePath::TableGivenUp);
         self.turn.effects.push(Effect::Damage(format!(
@@ -306,7 +307,7 @@ impl Worker {
         self.shards.mark_ready(shard);
     }
 
-    /// Compacts the log of a leader that sends snapshots, and does not need `unneeded` itself.
+    /// Compacts a leader's log up to `unneeded`, except for the entries that follow its snapshots.
     pub(crate) fn compact_behind_snapshots(&mut self, shard: ShardId, unneeded: Index) {
         let replicas = self.shards.iter().filter_map(|slot| slot.replica.as_ref());
         let senders = replicas.filter(|replica| !replica.sending.is_empty()).count();
@@ -317,8 +318,8 @@ impl Worker {
         slot.log.compact(upto);
     }
 
-    /// Goes on with a damaged replica: it hands over what it leads, says that it has lost its
-    /// state, and asks the leader for another one.
+    /// Advances the repair of a damaged replica: transfers its leadership, marks it as lost and
+    /// requests a snapshot.
     pub(crate) fn tick_damage(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let slot = &mut self.shards[shard];
@@ -328,12 +329,13 @@ impl Worker {
         {
             install.moved = now;
             if let Some((transfer, number @ 1.., _)) = install.writing {
-                // The store takes its time: the leader need not begin anew.
+                // The store is slow. Repeat the acknowledgement, so that the leader does not
+                // restart.
                 let (to, number) = (install.from, number - 1);
                 let message = PeerMessage::Received { transfer, number };
                 return self.links.post(to, Address::Shard(shard), &message);
             }
-            // The link broke, and the leader may think that this replica has all there is.
+            // The link broke, and the leader may believe that this replica is up to date.
             return self.ask_for_state(shard);
         }
         let Phase::Damaged { told, ask_at } = &mut replica.phase else { return };
@@ -344,7 +346,8 @@ impl Worker {
         }
         let leads = slot.log.is_leader();
         if !leads && !std::mem::replace(told, true) {
-            // At once: another damaged replica must not hand its leadership to this one.
+            // Do this immediately: another damaged replica must not transfer leadership to this
+            // one.
             slot.log.begin_install();
             return self.shards.mark_ready(shard);
         }
@@ -362,7 +365,8 @@ impl Worker {
         self.ask_for_state(shard);
     }
 
-    /// Asks whoever leads; that one may sleep, so that this replica does not know who it is.
+    /// Requests a snapshot from all nodes, because this replica may not know the leader of an idle
+    /// group.
     fn ask_for_state(&mut self, shard: ShardId) {
         match self.shards.kind(shard) {
             SpaceKind::Strong => {}
