@@ -323,7 +323,7 @@ mod tests {
         assert!(links.is_up(3) && !links.nodes.contains(&3));
         links.on_down(3, 2);
         links.link(vec![1, 2]);
-        assert!(!links.on_up(3, 3), "nobody is there");
+        assert!(!links.on_up(3, 3), "the node is unknown");
         links.link(vec![2]);
         assert_eq!(links.nodes, [1, 2], "a node that was removed still counts itself");
     }

@@ -152,39 +152,36 @@ impl std::fmt::Display for LinkError {
             Self::Malformed => {
                 write!(
                     f,
-                    "what came is not the protocol of nodes; is that address another service's?"
+                    "the peer does not speak the node protocol; does its address belong to \
+                     another service?"
                 )
             }
             Self::Checksum { sequence } => {
-                write!(f, "frame {sequence} was damaged on its way or belongs to another session")
+                write!(f, "frame {sequence} is corrupt or belongs to another session")
             }
             Self::Sequence { expected, found } => {
-                write!(f, "frame {found} came where {expected} belongs: some were lost or doubled")
+                write!(f, "expected frame {expected}, got {found}: frames were lost or duplicated")
             }
             Self::Cluster { ours, theirs } => write!(
                 f,
-                "the node there belongs to another cluster ({theirs:016x}, this one is \
-                 {ours:016x}): all nodes need the same \
-                 cluster name, node ids and spaces"
+                "the peer belongs to another cluster ({theirs:016x}, this one is {ours:016x}): \
+                 all nodes need the same cluster name, node ids and spaces"
             ),
             Self::Version { ours, theirs } => write!(
                 f,
-                "the node there speaks version {theirs} of the link protocol, this one {ours}: \
-                 run the same release on all nodes"
+                "the peer speaks version {theirs} of the link protocol and this node version \
+                 {ours}: run the same release on all nodes"
             ),
             Self::Node { expected: Some(expected), found } => write!(
                 f,
-                "node {found} is where node {expected} should be: check the addresses of the peers"
+                "expected node {expected}, but reached node {found}: check the peer addresses"
             ),
             Self::Node { expected: None, found } => {
                 write!(f, "node {found} should not connect here: does another node have that id?")
             }
-            Self::Silent { silent_ms } => write!(f, "nothing came for {silent_ms} ms"),
+            Self::Silent { silent_ms } => write!(f, "received nothing for {silent_ms} ms"),
             Self::TooLong { bytes } => {
-                write!(
-                    f,
-                    "a frame of {bytes} bytes is more than the {MESSAGE_BATCH_BYTES_MAX} possible"
-                )
+                write!(f, "a frame of {bytes} bytes exceeds the limit of {MESSAGE_BATCH_BYTES_MAX}")
             }
         }
     }
@@ -305,7 +302,7 @@ impl Link {
     /// Like [`Link::seal`], but appends the frame to `out`.
     pub fn seal_into(&mut self, now: Millis, message_batch: &[u8], out: &mut Vec<u8>) {
         assert!(self.is_up(), "message batches are sent over links that are up");
-        assert!(!message_batch.is_empty(), "an empty message batch says nothing");
+        assert!(!message_batch.is_empty(), "a message batch must not be empty");
         assert!(
             message_batch.len() <= MESSAGE_BATCH_BYTES_MAX,
             "a message batch of {} bytes",

@@ -106,32 +106,34 @@ impl std::fmt::Display for TurnedAway {
         match self {
             Self::Us(node) => write!(
                 f,
-                "this process is turned away: node {node} has met another one of this node since. \
-                 Its data directory is a copy, or was restored alone from a backup, and lacks what \
-                 the node agreed to. Stop this process. To try out a backup, run `quorate drill` on \
-                 the copies first; to replace a node that is lost, begin with an empty directory"
+                "this process is turned away: node {node} has since met another process of this \
+                 node. Its data directory is a copy, or was restored alone from a backup, and \
+                 lacks writes and votes that the node acknowledged. Stop this process. To test a \
+                 backup, run `quorate drill` on the copied directories first; to replace a lost \
+                 node, start with an empty directory"
             ),
             Self::Them(node) => write!(
                 f,
-                "node {node} is turned away: another process of it was met here since. Its data \
-                 directory is a copy, or was restored alone from a backup, and lacks what the node \
-                 agreed to. Stop that process; if it is the right one, give it an empty directory"
+                "node {node} is turned away: this node has since met another process with that \
+                 id. Its data directory is a copy, or was restored alone from a backup, and \
+                 lacks writes and votes that the node acknowledged. Stop that process; if it is \
+                 the right one, give it an empty directory"
             ),
             Self::Apart(node) => write!(
                 f,
-                "node {node} there belongs to a copy of this cluster, or this one does: both were \
-                 started from the same data directories. To have a copy run beside the original, run \
-                 `quorate drill` on its directories first"
+                "either this node or node {node} belongs to a copy of this cluster: both \
+                 clusters were started from the same data directories. To run a copy alongside \
+                 the original, run `quorate drill` on its directories first"
             ),
             Self::UsTwice { at } => write!(
                 f,
-                "another process of this node still answers at node {at}. Does a copy of its data \
-                 directory run somewhere?"
+                "another process of this node is still connected to node {at}. Is a copy of its \
+                 data directory running somewhere?"
             ),
             Self::ThemTwice { node, at } => write!(
                 f,
-                "another process of node {node} still answers at node {at}. Does a copy of its data \
-                 directory run somewhere?"
+                "another process of node {node} is still connected to node {at}. Is a copy of \
+                 its data directory running somewhere?"
             ),
         }
     }

@@ -679,12 +679,13 @@ impl Scheduler<'_> {
 
     fn explain_copies(&self, shard: ShardId) -> String {
         let mut text = format!(
-            "shard {shard} is eventual: each copy serves, and they are spread over regions and zones"
+            "shard {shard} is eventual: all replicas serve requests, and they are spread over \
+             regions and zones"
         );
         let Some(map) = self.topology.cluster_map() else { return text };
         for copy in map.copies.get(&shard).into_iter().flat_map(|copies| &copies.all) {
             let name = map.nodes.get(&copy.node).map_or("?", |member| &member.name);
-            text += &format!("\n  copy {} on {name}: {}", copy.name.id, copy.state.name());
+            text += &format!("\n  replica {} on {name}: {}", copy.name.id, copy.state.name());
         }
         text
     }

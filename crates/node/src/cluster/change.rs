@@ -44,8 +44,8 @@ pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
 pub const BEING_REPAIRED: &str = "TRYAGAIN the cluster map is being repaired";
 
 /// The reply to a change that needs a higher feature level.
-pub(crate) const NOT_YET: &str =
-    "ERR Not before all nodes are upgraded: quorate node list shows which release each has";
+pub(crate) const NOT_YET: &str = "ERR this is not available before all nodes are upgraded; `quorate node list` shows each \
+     node's release";
 
 /// A change to the cluster map. It takes effect when the meta group commits it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -411,7 +411,7 @@ impl Change {
     pub(crate) fn apply(&self, map: &mut Option<ClusterMap>, now: Millis) -> Result<i64, String> {
         if let Self::Found(first) = self {
             return match map {
-                Some(map) if map.id != first.id => Err("ERR there is a cluster already".into()),
+                Some(map) if map.id != first.id => Err("ERR the cluster already exists".into()),
                 Some(_) => Ok(0),
                 None => {
                     *map = Some((**first).clone());
@@ -447,7 +447,10 @@ impl Change {
             Self::AddToken { hash, lasts } => {
                 map.tokens.retain(|token| token.expires > now && token.hash != *hash);
                 if map.tokens.len() >= TOKENS_MAX {
-                    return Err(format!("ERR {TOKENS_MAX} tokens are valid already"));
+                    return Err(format!(
+                        "ERR a cluster has at most {TOKENS_MAX} valid join \
+                         tokens; reuse one, or wait until one expires"
+                    ));
                 }
                 let expires = now.saturating_add(*lasts);
                 map.tokens.push(Token { hash: hash.clone(), expires });
@@ -455,15 +458,17 @@ impl Change {
             Self::Drain { node, on } => {
                 let node = find(map, node)?;
                 if map.nodes[&node].weight == 0 {
-                    let text = "ERR the node is a gateway, which holds nothing: stop it, and then \
-                                `quorate node remove`";
+                    let text = "ERR the node is a gateway and has no data to drain: stop it, \
+                         then run `quorate node remove`";
                     return Err(text.into());
                 }
                 let stays = |(id, member): (&NodeId, &Member)| {
                     *id != node && member.weight > 0 && !member.draining
                 };
                 if *on && !map.nodes.iter().any(stays) {
-                    return Err("ERR no other node is left that could take what it holds".into());
+                    return Err(
+                        "ERR no other node can take this node's replicas; add a node first".into(),
+                    );
                 }
                 map.nodes.get_mut(&node).expect("it was just found").draining = *on;
             }
@@ -472,15 +477,15 @@ impl Change {
                 let member = &map.nodes[&node];
                 if member.weight > 0 && !member.draining {
                     return Err(format!(
-                        "ERR node '{}' is to hold data; drain it first: quorate node drain {}",
+                        "ERR node '{}' is a data node; drain it first: quorate node drain {}",
                         member.name,
                         shell_quote(&member.name)
                     ));
                 }
                 if let copies @ 1.. = map.copies_on(node) {
                     return Err(format!(
-                        "ERR node '{}' is being emptied, and has copies of {copies} shards left; try \
-                         again when it has none",
+                        "ERR node '{}' is draining and still has replicas of {copies} shards; \
+                         retry when it has none",
                         member.name
                     ));
                 }
@@ -498,7 +503,7 @@ impl Change {
             Self::Forget { node } => {
                 let node = find(map, node)?;
                 if map.nodes.len() == 1 {
-                    return Err("ERR it is the only node".into());
+                    return Err("ERR the only node of a cluster cannot be forgotten".into());
                 }
                 map.nodes.remove(&node);
                 map.copies.values_mut().for_each(|copies| copies.forget(node));
@@ -541,8 +546,8 @@ fn admit(
 ) -> Result<i64, String> {
     if !map.tokens.iter().any(|token| token.hash == hash && token.expires > now) {
         return Err(
-            "ERR the token is not valid, or not any more; quorate cluster token on a node \
-                    of the cluster prints a new one"
+            "ERR the token is not valid or has expired; run `quorate cluster token` on a node \
+             of the cluster to get a new one"
                 .into(),
         );
     }
@@ -553,8 +558,8 @@ fn admit(
         (Some((id, _)), other) if other.is_none_or(|other| other == *id) => *id,
         (_, Some(other)) => {
             return Err(format!(
-                "ERR node {other} has the name '{}'; choose another with --name, or, if that node \
-                 is gone for good, drain it first, then remove it: quorate node drain {}",
+                "ERR node {other} has the name '{}'; choose another with --name, or, if that \
+                 node is permanently gone, drain it first, then remove it: quorate node drain {}",
                 candidate.name,
                 shell_quote(&candidate.name)
             ));
@@ -600,7 +605,8 @@ fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), 
 fn check_level(map: &ClusterMap, candidate: &Candidate) -> Result<(), String> {
     if candidate.level < map.level {
         return Err(format!(
-            "ERR this cluster uses what release {} cannot do; install a newer one on this machine",
+            "ERR this cluster uses features that release {} does not support; install a newer \
+             release on this machine",
             candidate.version
         ));
     }
@@ -628,7 +634,7 @@ fn check(candidate: &Candidate) -> Result<(), String> {
         return Err("ERR a node needs a name that is not a number".into());
     }
     if candidate.peer_address.is_empty() {
-        return Err("ERR a node needs an address where others reach it".into());
+        return Err("ERR a node needs a peer address that other nodes can reach".into());
     }
     Ok(())
 }

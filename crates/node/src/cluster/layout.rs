@@ -105,15 +105,17 @@ impl NewConsistency {
     fn check(self, kind: SpaceKind, elections: Option<ElectionRule>) -> Result<(), String> {
         match kind {
             SpaceKind::Strong if self.allows_unsafe.is_some() => {
-                Err("ERR UNSAFE-COMMANDS is for eventual spaces: in a strong one all are safe"
+                Err("ERR UNSAFE-COMMANDS is for eventual spaces: in a strong space all commands \
+                     are safe"
                     .into())
             }
             SpaceKind::Strong if self.splits_transactions.is_some() => {
-                Err("ERR SPLIT-TRANSACTIONS is for eventual spaces: in a strong one all are atomic"
+                Err("ERR SPLIT-TRANSACTIONS is for eventual spaces: in a strong space all \
+                     transactions are atomic"
                     .into())
             }
             SpaceKind::Eventual if elections.is_some() => {
-                Err("ERR CONSENSUS is for strong spaces: an eventual one has no leaders".into())
+                Err("ERR CONSENSUS is for strong spaces: an eventual space has no leaders".into())
             }
             _ => Ok(()),
         }
@@ -220,7 +222,7 @@ impl ClusterMap {
         };
         let found = self.spaces.iter().enumerate().filter(around);
         let found = found.max_by_key(|(_, space)| space.prefix.len());
-        found.map(|(at, _)| at).expect("the empty prefix is around every other")
+        found.map(|(at, _)| at).expect("the empty prefix encloses every other")
     }
 
     fn check_at_rest(&self, space: &Space) -> Result<(), String> {
@@ -229,14 +231,14 @@ impl ClusterMap {
             return Ok(());
         }
         Err(format!(
-            "TRYAGAIN shards of space '{}' are handing keys over to each other; nothing was changed",
+            "TRYAGAIN shards of space '{}' are migrating keys; nothing was changed",
             space.name
         ))
     }
 
     fn find_space(&self, name: &str) -> Result<usize, String> {
         let found = self.spaces.iter().position(|space| space.name == name);
-        found.ok_or_else(|| format!("ERR no space '{name}'; `quorate space list` shows all"))
+        found.ok_or_else(|| format!("ERR no space '{name}'; `quorate space list` shows all spaces"))
     }
 
     /// Returns the nodes that may hold data restricted to these regions.
@@ -254,7 +256,7 @@ impl ClusterMap {
         if self.nodes_in(regions).next().is_some() {
             return Ok(());
         }
-        Err(format!("ERR no node that may hold data is in {}", regions.join(", ")))
+        Err(format!("ERR no data node is available in {}", regions.join(", ")))
     }
 
     pub(super) fn create_space(&mut self, new: &NewSpace) -> Result<i64, String> {
@@ -264,21 +266,21 @@ impl ClusterMap {
         if let Some(space) = self.spaces.iter().filter(is_taken).find(|space| space.leaving) {
             let name = &space.name;
             return Err(format!(
-                "TRYAGAIN space '{name}' is ending, and its name and prefix are free once its keys are \
-                 elsewhere; nothing was changed"
+                "TRYAGAIN space '{name}' is being dropped; its name and prefix are free once \
+                 its keys have migrated; nothing was changed"
             ));
         }
         if self.spaces.iter().any(|space| space.name == new.name) {
-            return Err(format!("ERR there is a space '{}' already", new.name));
+            return Err(format!("ERR space '{}' already exists", new.name));
         }
         if let Some(space) = self.spaces.iter().find(|space| space.prefix == new.prefix) {
-            return Err(format!("ERR space '{}' has this prefix already", space.name));
+            return Err(format!("ERR space '{}' already has this prefix", space.name));
         }
         if self.spaces.iter().filter(|space| space.database() == 0).count() >= SPACES_MAX {
             return Err(format!("ERR a cluster has at most {SPACES_MAX} spaces"));
         }
         if !(1..=SPACE_SHARDS_MAX).contains(&new.shards) {
-            return Err(format!("ERR a space begins with 1 to {SPACE_SHARDS_MAX} shards"));
+            return Err(format!("ERR a space must start with 1 to {SPACE_SHARDS_MAX} shards"));
         }
         let around = self.spaces[self.around(&new.prefix)].clone();
         self.check_at_rest(&around)?;
@@ -312,7 +314,7 @@ impl ClusterMap {
     /// Adds a space, assigning its id, its shard ids and their founders.
     fn add_space(&mut self, space: Space) -> Result<&Space, String> {
         let last = self.spaces.last().map_or(0, |space| space.id).max(self.last_space);
-        let id: SpaceId = last.checked_add(1).ok_or("ERR no more spaces can be made")?;
+        let id: SpaceId = last.checked_add(1).ok_or("ERR the cluster has run out of space ids")?;
         let first = self.next_shard();
         (self.last_space, self.last_shard) = (id, first + space.shards - 1);
         let nodes: Vec<NodeId> = self.nodes_in(&space.regions).collect();
@@ -333,7 +335,7 @@ impl ClusterMap {
             return Ok(0);
         }
         let default = self.spaces.iter().find(|space| space.prefix.is_empty());
-        let default = default.expect("there always is one").clone();
+        let default = default.expect("the default space always exists").clone();
         self.check_regions(&default.regions)?;
         let mut name = format!("database-{number}");
         while self.spaces.iter().any(|space| space.name == name) {
@@ -360,8 +362,8 @@ impl ClusterMap {
         let kind = self.spaces[at].kind;
         if altered.consistency.kind.is_some_and(|wanted| wanted != kind) {
             return Err(format!(
-                "ERR space '{0}' is {1} and stays so: its clients count on that. To change what its keys \
-                 promise, DROP it with KEEP and CREATE it anew",
+                "ERR space '{0}' is {1}, and its consistency cannot be altered because clients \
+                 rely on it; DROP it with KEEP and CREATE it again",
                 altered.name,
                 kind.name()
             ));
@@ -394,7 +396,7 @@ impl ClusterMap {
     /// Sets the size limit of the default space.
     pub(super) fn size_default(&mut self, size: NewSize) {
         let default = self.spaces.iter_mut().find(|space| space.prefix.is_empty());
-        let default = default.expect("there always is one");
+        let default = default.expect("the default space always exists");
         // As in Redis, a policy without a limit is allowed and has no effect.
         let SizeLimit { bytes, eviction } = default.size;
         default.size = SizeLimit {
@@ -418,10 +420,15 @@ impl ClusterMap {
         }
         let space = self.spaces[at].clone();
         if space.prefix.is_empty() {
-            return Err(format!("ERR space '{name}' has all keys that no other has: it stays"));
+            return Err(format!(
+                "ERR space '{name}' cannot be dropped: it holds all keys that \
+                 belong to no other space"
+            ));
         }
         if space.database() > 0 {
-            return Err(format!("ERR '{name}' is a database, which stays; FLUSHDB empties it"));
+            return Err(format!(
+                "ERR '{name}' is a database and cannot be dropped; FLUSHDB empties it"
+            ));
         }
         let around = self.spaces[self.around(&space.prefix)].clone();
         self.check_at_rest(&space)?;
@@ -464,7 +471,7 @@ impl ClusterMap {
     pub(super) fn merge(&mut self, left: ShardId, right: ShardId) -> Result<i64, String> {
         let space = self.space_at_rest(left)?;
         if self.space_at_rest(right)? != space {
-            return Err("ERR only shards of one space are merged".into());
+            return Err("ERR only shards of one space can be merged".into());
         }
         let mut places = self.spaces[space].places();
         let ((_, last), (first, end)) = (places.slots(left), places.slots(right));
@@ -481,7 +488,7 @@ impl ClusterMap {
         let at = self.spaces.iter().position(|space| space.places().has(shard));
         let at = at.ok_or_else(|| format!("ERR no space has shard {shard}"))?;
         if self.is_moving(shard) || self.spaces[at].leaving {
-            return Err(format!("TRYAGAIN shard {shard} is handing keys over, or gets some"));
+            return Err(format!("TRYAGAIN shard {shard} is migrating keys"));
         }
         Ok(at)
     }
@@ -519,7 +526,7 @@ impl ClusterMap {
         if self.founders.get(&shard) == Some(&node) {
             return self.copies.get(&shard).map_or(Ok(0), Copies::next_id).map(i64::from);
         }
-        Err(format!("ERR shard {shard} is not to be founded by node {node}"))
+        Err(format!("ERR node {node} is not the designated founder of shard {shard}"))
     }
 
     pub(super) fn founded(&mut self, shard: ShardId, node: NodeId) -> Result<i64, String> {
@@ -535,7 +542,7 @@ impl ClusterMap {
     /// replica already, which must never be mistaken for the new shard.
     pub(super) fn found_elsewhere(&mut self, shard: ShardId, node: NodeId) -> Result<i64, String> {
         if self.founders.remove(&shard).is_none() {
-            return Err(format!("ERR shard {shard} was founded"));
+            return Err(format!("ERR shard {shard} is already founded"));
         }
         let new = self.next_shard();
         self.last_shard = new;
@@ -572,7 +579,7 @@ fn check_name(name: &str) -> Result<(), String> {
     let is_sound = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || name.len() > TEXT_BYTES_MAX || !name.bytes().all(is_sound) {
         return Err(format!(
-            "ERR a space's name is 1 to {TEXT_BYTES_MAX} letters, digits, '-', '_' and '.'"
+            "ERR a space's name must be 1 to {TEXT_BYTES_MAX} letters, digits, '-', '_' or '.'"
         ));
     }
     Ok(())
@@ -580,7 +587,7 @@ fn check_name(name: &str) -> Result<(), String> {
 
 fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     if prefix.is_empty() || prefix.len() > TEXT_BYTES_MAX {
-        return Err(format!("ERR a space's prefix has 1 to {TEXT_BYTES_MAX} bytes"));
+        return Err(format!("ERR a space's prefix must be 1 to {TEXT_BYTES_MAX} bytes long"));
     }
     if prefix.starts_with(META_PREFIX) || META_PREFIX.starts_with(prefix) {
         return Err("ERR keys that begin with \\0quorate: are the cluster's own".into());
@@ -597,7 +604,7 @@ fn check_prefix(prefix: &[u8]) -> Result<(), String> {
 
 fn check_replicas(replicas: u8) -> Result<(), String> {
     if !(1..=REPLICAS_MAX).contains(&replicas) {
-        return Err(format!("ERR a space has 1 to {REPLICAS_MAX} replicas"));
+        return Err(format!("ERR a space must have 1 to {REPLICAS_MAX} replicas"));
     }
     Ok(())
 }

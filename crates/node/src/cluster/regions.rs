@@ -15,7 +15,7 @@ pub fn parse(text: &str) -> Result<Vec<String>, &'static str> {
     }
     let has_any = names.iter().any(|name| name.eq_ignore_ascii_case("any"));
     match (names.len(), has_any) {
-        (0, _) => Err("the list of regions is empty: name some, or say 'any' to allow all"),
+        (0, _) => Err("the list of regions is empty: name at least one, or use 'any' to allow all"),
         (1, true) => Ok(Vec::new()),
         (_, true) => Err("'any' allows all regions and cannot be combined with names"),
         (_, false) => Ok(names),

@@ -118,7 +118,8 @@ impl Copies {
     }
 
     pub(super) fn next_id(&self) -> Result<ReplicaId, String> {
-        let used_up = || format!("ERR a shard has at most {REPLICA_ID_MAX} copies in all its life");
+        let used_up =
+            || format!("ERR a shard can have at most {REPLICA_ID_MAX} replicas over its lifetime");
         self.last_id.checked_add(1).filter(|id| *id <= REPLICA_ID_MAX).ok_or_else(used_up)
     }
 
@@ -269,7 +270,7 @@ impl ClusterMap {
         change: ReplicaSetChange,
     ) -> Result<(), String> {
         let Some(copies) = self.copies.get_mut(&shard).filter(|it| it.epoch == epoch) else {
-            return Err(format!("TRYAGAIN shard {shard} has other copies by now"));
+            return Err(format!("TRYAGAIN the replica set of shard {shard} has changed"));
         };
         match change {
             ReplicaSetChange::Found(node) | ReplicaSetChange::Add(node)

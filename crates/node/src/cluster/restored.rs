@@ -34,7 +34,7 @@ impl MetaShard {
         let bytes = self.db.string(MAP_KEY).map_err(|error| error.to_string())?;
         let map = ClusterMap::decode(bytes.ok_or("the cluster had no map yet")?);
         map.filter(|map| map.level <= LEVEL).ok_or_else(|| {
-            "the cluster map was written by a newer release: restore it with that one".into()
+            "the cluster map was written by a newer release: restore it with that release".into()
         })
     }
 

@@ -85,7 +85,7 @@ fn a_map_survives_its_bytes_and_a_cut_one_is_refused() {
     assert_eq!(ClusterMap::decode(&bytes).as_ref(), Some(&map));
     for len in 0..bytes.len() {
         // A map truncated between two fields decodes, but lacks the later fields.
-        assert_ne!(ClusterMap::decode(&bytes[..len]).as_ref(), Some(&map), "cut at {len}");
+        assert_ne!(ClusterMap::decode(&bytes[..len]).as_ref(), Some(&map), "truncated at {len}");
     }
     let mut without_default = map.clone();
     without_default.spaces.remove(0);
@@ -131,7 +131,7 @@ fn a_node_is_drained_before_it_is_removed_and_the_last_one_stays() {
     assert!(state.as_ref().unwrap().nodes[&2].draining);
     apply(&mut state, &remove("b"), 5).unwrap();
     assert!(!state.as_ref().unwrap().nodes.contains_key(&2));
-    assert_eq!(apply(&mut state, &admit("b", 15), 5), Ok(3), "no id is given twice");
+    assert_eq!(apply(&mut state, &admit("b", 15), 5), Ok(3), "ids are never reused");
     let gone = Change::Introduce { node: 2, candidate: Box::new(candidate("z", 12)) };
     assert!(apply(&mut state, &gone, 5).unwrap_err().contains("removed"));
 }
@@ -198,13 +198,13 @@ fn at_rest(state: &mut Option<ClusterMap>) -> ClusterMap {
 fn a_space_gets_the_keys_with_its_prefix_and_gives_them_back() {
     let mut state = Some(ClusterMap { level: LEVEL, ..map() });
     for (change, error) in [
-        (new_space("carts", "x", 4), "there is a space"),
+        (new_space("carts", "x", 4), "already exists"),
         (new_space("x", "cart:", 4), "has this prefix"),
-        (new_space("x y", "x", 4), "a space's name is"),
-        (new_space("x", "", 4), "prefix has 1 to"),
+        (new_space("x y", "x", 4), "a space's name must be"),
+        (new_space("x", "", 4), "prefix must be 1 to"),
         (new_space("x", "\0quorate:", 4), "the cluster's own"),
-        (new_space("x", "x", 0), "begins with 1 to"),
-        (Change::DropSpace("default".into()), "it stays"),
+        (new_space("x", "x", 0), "must start with 1 to"),
+        (Change::DropSpace("default".into()), "cannot be dropped"),
         (Change::DropSpace("none".into()), "no space"),
     ] {
         assert!(apply(&mut state, &change, 5).unwrap_err().contains(error), "{change:?}");
@@ -215,8 +215,8 @@ fn a_space_gets_the_keys_with_its_prefix_and_gives_them_back() {
     let new = state.clone().unwrap();
     assert_eq!(ClusterMap::decode(&new.encode()), Some(new.clone()));
     assert_eq!((new.spaces[2].first, new.next_shard()), (9, 12), "the meta group has shard 8");
-    assert_eq!(new.spaces[2].durability, Durability::Relaxed, "as the space around it");
-    assert_eq!(new.places().place(key).shard, before, "until it is handed over");
+    assert_eq!(new.spaces[2].durability, Durability::Relaxed, "inherited from the parent");
+    assert_eq!(new.places().place(key).shard, before, "until it has migrated");
     assert_eq!(new.founders.len(), 3);
     let again = apply(&mut state, &Change::DropSpace("carts".into()), 5).unwrap_err();
     assert!(again.starts_with("TRYAGAIN"), "{again}");
@@ -227,7 +227,7 @@ fn a_space_gets_the_keys_with_its_prefix_and_gives_them_back() {
     assert!((9..12).contains(&leaving.places().place(key).shard));
     for (name, prefix) in [("old", "x:"), ("x", "cart:old:")] {
         let ending = apply(&mut state, &new_space(name, prefix, 1), 5).unwrap_err();
-        assert!(ending.starts_with("TRYAGAIN space 'old' is ending"), "{ending}");
+        assert!(ending.starts_with("TRYAGAIN space 'old' is being dropped"), "{ending}");
     }
     let gone = at_rest(&mut state);
     assert_eq!((gone.places().place(key).shard, gone.spaces.len()), (before, 2));
@@ -235,7 +235,7 @@ fn a_space_gets_the_keys_with_its_prefix_and_gives_them_back() {
     assert_eq!(
         apply(&mut state, &new_space("old", "cart:old:", 1), 5),
         Ok(3),
-        "no id is given twice"
+        "ids are never reused"
     );
     assert_eq!(state.unwrap().next_shard(), 13);
 }
@@ -285,7 +285,7 @@ fn a_space_elects_by_the_rule_of_paxos_once_all_nodes_know_it() {
     assert_eq!(ClusterMap::decode(&state.as_ref().unwrap().encode()), state);
     apply(&mut state, &new_space("old", "cart:old:", 1), 5).unwrap();
     let inner = state.clone().unwrap().spaces[2].elections;
-    assert_eq!(inner, ElectionRule::Paxos, "as the space around it");
+    assert_eq!(inner, ElectionRule::Paxos, "inherited from the enclosing space");
     apply(&mut state, &rule(Some(ElectionRule::Raft)), 5).unwrap();
     assert_eq!(known(&state).elections_of(carts), ElectionRule::Raft);
 }
@@ -359,7 +359,7 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
     for slot in 0..SLOTS {
         let theirs = |h: &&Migration| (h.part.first..=h.part.last).contains(&slot);
         let [migration] = made.moving.iter().filter(theirs).collect::<Vec<_>>()[..] else {
-            panic!("slot {slot} goes once: {:?}", made.moving);
+            panic!("slot {slot} must migrate exactly once: {:?}", made.moving);
         };
         let (from, to) = (cut.spaces[0].places(), made.spaces[2].places());
         assert_eq!((migration.from, migration.to), (from.shard_at(slot), to.shard_at(slot)));

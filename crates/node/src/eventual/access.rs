@@ -18,13 +18,13 @@ impl Shards {
     /// Returns the state of a shard that the caller knows to be eventual.
     #[inline]
     pub(crate) fn eventual_ref(&self, shard: ShardId) -> &EventualShard {
-        self.eventual(shard).expect("the shard is an eventual one")
+        self.eventual(shard).expect("the shard is eventual")
     }
 
     /// Like [`Self::eventual_ref`], but mutable.
     #[inline]
     pub(crate) fn eventual_mut(&mut self, shard: ShardId) -> &mut EventualShard {
-        self.replica(shard).eventual.as_mut().expect("the shard is an eventual one")
+        self.replica(shard).eventual.as_mut().expect("the shard is eventual")
     }
 
     /// Returns the local replica, if there is one with data.
@@ -39,7 +39,7 @@ impl Shards {
     /// Returns the CRDT state of the local replica.
     pub(super) fn merged(&self, shard: ShardId) -> &Eventual {
         let keyspace = self.db.get(shard).expect("log and data stay together");
-        keyspace.eventual().expect("the data of a copy knows that it is one")
+        keyspace.eventual().expect("an eventual replica has CRDT state")
     }
 
     /// Whether the local replica executes requests.

@@ -38,7 +38,7 @@ impl Token {
             context.encode(&mut bytes);
         }
         bytes.iter().fold("q".to_owned(), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("a string takes all");
+            write!(text, "{byte:02x}").expect("writing to a String cannot fail");
             text
         })
     }

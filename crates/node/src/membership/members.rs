@@ -401,7 +401,7 @@ impl Worker {
     /// Makes this node the first of a cluster. All its workers must be quiescent.
     pub(crate) fn on_convert(&mut self, cluster: Cluster) {
         let Some(map) = &cluster.map else { return };
-        assert!(!self.topology.in_cluster(), "only a node that stands alone is converted");
+        assert!(!self.topology.in_cluster(), "only a standalone node is converted");
         let places = map.places();
         let waiting = self.end_waits();
         let mut config = (*self.config).clone();
@@ -575,8 +575,8 @@ impl Membership<'_> {
             let id = map.named(node).or_else(|| node.parse().ok());
             return match id {
                 Some(id) if id == self.links.node || self.links.is_up(id) => Err(format!(
-                    "ERR node '{node}' is there; only one that is gone for good may be forgotten. \
-                     Drain it instead (quorate node drain {})",
+                    "ERR node '{node}' is reachable; only a node that is permanently gone can \
+                     be forgotten. Drain it instead (quorate node drain {})",
                     shell_quote(node)
                 )),
                 _ => Ok(()),
@@ -592,8 +592,9 @@ impl Membership<'_> {
         let copies = map.copies_on(id);
         if copies > 0 && id != self.links.node && !self.links.is_up(id) {
             return Err(format!(
-                "ERR node '{node}' is out of reach, and its copies of {copies} eventual shards may have \
-                 writes that no other node has; start it again, or give these up: quorate recover"
+                "ERR node '{node}' is unreachable, and its replicas of {copies} eventual shards \
+                 may have writes that no other node has; restart it, or give up those writes: \
+                 quorate recover"
             ));
         }
         let unknown = dynamic.moving.unknown_shards(map);
@@ -608,8 +609,8 @@ impl Membership<'_> {
         let shards = dynamic.moving.replicas_on(id) + usize::from(votes_in_meta);
         if shards > 0 && map.nodes.get(&id).is_some_and(|member| member.draining) {
             return Err(format!(
-                "ERR node '{node}' is being emptied, and has replicas of {shards} shards left; try \
-                 again when it has none"
+                "ERR node '{node}' is draining and still has replicas of {shards} shards; retry \
+                 when it has none"
             ));
         }
         if shards > 0 {

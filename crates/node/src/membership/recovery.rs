@@ -74,32 +74,40 @@ impl Worker {
         match self.topology.kind(shard) {
             SpaceKind::Strong => {}
             SpaceKind::Eventual => {
-                return Err("it is of an eventual space, and goes on with any copy; if none is left, forget their nodes".into());
+                return Err("the shard is eventual and works with any one replica; if none is \
+                     left, forget their nodes"
+                    .into());
             }
         }
         let members: Vec<NodeId> = self.shards.replica(shard).locations.all().collect();
         if !members.is_empty() && self.reaches_quorum(shard) {
-            return Err(format!("a majority of the replicas of shard {shard} is in reach"));
+            return Err(format!("a majority of the replicas of shard {shard} is reachable"));
         }
         if self.shards.hosts(shard) {
             if anew {
-                return Err("this node has a copy of it: it need not begin anew".into());
+                return Err(
+                    "this node has a replica of the shard, so it need not be recreated".into()
+                );
             }
             if !matches!(self.shards.replica(shard).phase, Phase::Serving) {
-                return Err("the copy here is not whole".into());
+                return Err("this node's replica is incomplete".into());
             }
             let slot = &mut self.shards[shard];
             if slot.log.is_leader() {
-                return Err("it is led here until it is seen that nobody follows; try again".into());
+                return Err(
+                    "this node has not stepped down as the shard's leader yet; try again".into()
+                );
             }
             if slot.log.force_sole_voter().is_none() {
-                return Err("the copy here is not whole, or not on disk yet; try again".into());
+                return Err(
+                    "this node's replica is incomplete or not on disk yet; try again".into()
+                );
             }
             self.shards.mark_ready(shard);
             return Ok(());
         }
         if !anew {
-            return Err("this node has no copy of it".into());
+            return Err("this node has no replica of the shard".into());
         }
         if map.nodes.get(&self.links.node).is_none_or(|own| own.weight == 0) {
             return Err("this node is a gateway, which holds no data".into());
@@ -115,7 +123,7 @@ impl Worker {
         }
         let replica = self.shards.replica(shard);
         if !matches!(replica.phase, Phase::Absent) || replica.dropping {
-            return Err("a replica is about to begin or to go here; try again".into());
+            return Err("a replica is being created or removed on this node; try again".into());
         }
         replica.locations = Locations::default();
         self.membership().found_shard(shard, None);

@@ -171,7 +171,7 @@ impl Worker {
                 self.request_elsewhere(to, request);
             } else if until <= now {
                 let reply = crate::protocol::replies::no_quorum(
-                    "no cluster map in time that names its shard",
+                    "the cluster map with its shard did not arrive in time",
                 );
                 self.turn.replies.push((request.0, reply));
             } else if let Some(dynamic) = &mut self.cluster.dynamic {

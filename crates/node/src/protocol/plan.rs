@@ -266,7 +266,7 @@ impl Division {
         let of = |(shard, number): &Source| &self.parts[shard].commands[*number as usize];
         match step {
             Step::Whole(source) => of(source).clone(),
-            Step::Given(_) => unreachable!("only what copies gave has it, which is never divided"),
+            Step::Given(_) => unreachable!("a step that ran on a read set is never split"),
             Step::Sum(sources) | Step::Same(sources) => {
                 let parts: Vec<_> = sources.iter().map(|source| of(source).slices()).collect();
                 let name = parts.iter().take(1).map(|part| part[0]);

@@ -11,7 +11,7 @@ pub(crate) const BEING_DELETED: &str =
 
 /// Replaces the reply to a request that was executed.
 pub(crate) const TOO_LONG: &str =
-    "ERR the reply is too long to pass between nodes; ask for less at once";
+    "ERR the reply is too long to pass between nodes; request less data at a time";
 
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
@@ -33,8 +33,8 @@ pub(crate) fn no_quorum(why: &str) -> Vec<u8> {
 /// `UNKNOWN`: the request may have been executed.
 pub(crate) fn unknown(ids: &RequestIds, shard: ShardId, id: RequestId) -> Vec<u8> {
     error(&format!(
-        "UNKNOWN {} the command may or may not have been executed; QUORATE OUTCOME <id> tells \
-         later",
+        "UNKNOWN {} the command may or may not have been executed; check with QUORATE OUTCOME \
+         <id>",
         ids.format(shard, id)
     ))
 }

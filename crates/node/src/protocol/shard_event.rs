@@ -88,30 +88,30 @@ impl ShardEventKind {
         match self {
             Self::LeadershipGained => "leadership gained",
             Self::LeadershipLost => "leadership lost",
-            Self::LeadershipHandedOver => "leadership is handed over to another node",
+            Self::LeadershipHandedOver => "transferring leadership to another node",
             Self::MajorityLost => {
-                "no majority of the replicas is in reach: requests that need one are refused"
+                "no majority of the replicas is reachable: requests that need one are rejected"
             }
-            Self::MajorityReached => "a majority of the replicas is in reach",
-            Self::SnapshotBegun => "another node is too far behind and gets a snapshot",
-            Self::SnapshotInstalled => "a snapshot of the leader replaced the replica's state",
-            Self::Rebuilt => "writes that were never committed are dropped from memory",
-            Self::ReplicaBegun => "a replica begins on this node",
-            Self::ReplicaRemoved => "the replica on this node is removed",
-            Self::MigrationBegun => "keys begin to move to another shard",
-            Self::MigrationDone => "keys have moved to another shard",
+            Self::MajorityReached => "a majority of the replicas is reachable",
+            Self::SnapshotBegun => "sending a snapshot to a node that is too far behind",
+            Self::SnapshotInstalled => "installed a snapshot from the leader",
+            Self::Rebuilt => "dropped uncommitted writes from memory",
+            Self::ReplicaBegun => "creating a replica on this node",
+            Self::ReplicaRemoved => "removing the replica on this node",
+            Self::MigrationBegun => "migrating keys to another shard",
+            Self::MigrationDone => "finished migrating keys to another shard",
             Self::CopiesLost => {
-                "no copy of an eventual shard is in reach: its requests are refused"
+                "no replica of an eventual shard is reachable: its requests are rejected"
             }
-            Self::ReplicaReached => "a copy of an eventual shard is in reach again",
+            Self::ReplicaReached => "a replica of an eventual shard is reachable again",
             Self::ReplicaRetired => {
-                "the copy of another node lacks too much and is retired: nothing more is kept for it"
+                "retiring a replica that is too far behind: no backlog is kept for it"
             }
-            Self::WritesAdopted => "writes that only a retired copy had are taken over",
-            Self::ReplicaDiffers => "a copy holds other data than the rest and is replaced",
+            Self::WritesAdopted => "adopted writes that only a retired replica had",
+            Self::ReplicaDiffers => "replacing a replica whose data differs from the others",
             Self::ClockAhead => "the clock of another node is far ahead: its writes win conflicts",
             Self::SessionsLost => {
-                "clients are disconnected: no copy in reach has all that they have seen"
+                "disconnected clients: no reachable replica has all writes that they have seen"
             }
         }
     }

@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(held.hold(5, (barrier, 7), answer(4)), None);
         assert_eq!(held.close_barrier(), Some(barrier));
         assert_eq!(held.close_barrier(), None);
-        assert!(held.join_barrier().0 > barrier, "what reads later is not covered");
+        assert!(held.join_barrier().0 > barrier, "a later read needs a new barrier");
 
         assert_eq!(held.release(6), [answer(2)]);
         held.pass(barrier);

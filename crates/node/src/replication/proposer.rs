@@ -43,8 +43,8 @@ impl Proposer<'_> {
         } else {
             self.shards[shard].log.propose(payload)
         };
-        let index = index.expect("commands execute only where they lead");
-        assert!(index == meant, "shard {shard}: what was to be entry {meant} became {index}");
+        let index = index.expect("commands execute only on the leader");
+        assert!(index == meant, "shard {shard}: expected entry {meant}, got {index}");
         self.shards.replica(shard).memory = index;
         self.shards.mark_ready(shard);
     }

@@ -260,7 +260,7 @@ mod tests {
         let may = |calm: &Calm, now| calm.may_merge(&map, 3, now, 10);
         calm.note(&map, 3, (1_000, 0), 0);
         calm.note(&map, 3, (0, 100), 0);
-        assert!(!may(&calm, 10_000), "it is not known what it has");
+        assert!(!may(&calm, 10_000), "its size is unknown");
         calm.note(&map, 3, (1_000, 100), 50);
         calm.note(&map, 3, (1, 1), 200);
         assert!(!may(&calm, 349) && may(&calm, 350));
@@ -314,7 +314,7 @@ mod tests {
             for (shard, load) in [(0, halves[0]), (2, halves[1])] {
                 assert!(!calm.is_lumped(&halved, shard, (25, 2 * load.max(501))));
                 calm.disturb(shard, 200);
-                assert!(!calm.is_lumped(&halved, shard, (25, load)), "it has other keys than then");
+                assert!(!calm.is_lumped(&halved, shard, (25, load)), "its keys have changed");
             }
         }
     }

@@ -42,14 +42,14 @@ impl Worker {
     /// Gives up the local replica because its backlog is unreadable.
     pub(super) fn lose_backlog(&mut self, shard: ShardId) {
         if self.shards.is_serving(shard) {
-            self.abandon_table(shard, "what it keeps for other copies cannot be read");
+            self.abandon_table(shard, "its backlog for other replicas cannot be read");
         }
         self.replicator().end_own_copy(shard);
     }
 
     /// Takes one step towards the state that the cluster map lists for this node.
     pub(super) fn tick_own_copy(&mut self, shard: ShardId) {
-        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
+        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         let (wanted, last_id) = (copies.at(self.links.node).copied(), copies.last_id);
         let has = self.shards[shard].log.copy();
         let is_dropping = self.shards.replica(shard).dropping;
@@ -180,8 +180,7 @@ impl Worker {
                     Some(last);
             }
             Leaving::Closed(index) => {
-                let copies =
-                    &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
+                let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
                 let stays = |it: &&Listed| it.state == EventualState::Serving;
                 let has_all = |other: &Listed| {
                     self.eventual_view().has_changes_upto(shard, other.name.id, index)
@@ -203,7 +202,7 @@ impl Worker {
 
     /// Logs the replica set in a batch, if the map's epoch is newer than the roster's.
     fn follow_roster(&mut self, shard: ShardId) {
-        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
+        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         if copies.epoch > self.shards.merged(shard).roster().epoch()
             && self.eventual_view().has_room_for_batches(shard)
         {
@@ -234,7 +233,7 @@ impl Worker {
         if active(Mutation::Copies(EventualBug::DropRetired)) {
             return self.drop_copy(shard);
         }
-        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
+        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         let first = copies.members().find(|it| it.state.writes() && self.links.is_up(it.node));
         let is_due = |own: &LocalReplica| {
             own.offered_at.is_none_or(|at| self.turn.now.mono >= at + AGAIN_MS)
@@ -262,7 +261,7 @@ impl Worker {
         if is_member || !has_offered || log.commit() < log.last_index() {
             return;
         }
-        let copies = &self.shards.eventual(shard).expect("the shard is an eventual one").copies;
+        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         let is_copy = |id: ReplicaId| copies.members().any(|it| it.name.id == id);
         // Tokens and sessions also name a retired replica's batches that change nothing.
         let offers_all = adopts && self.shards.listed(shard).is_some();

@@ -39,7 +39,7 @@ const SEAL_MS_MAX: Millis = 2_000;
 /// The interval between log lines about a stalled migration.
 const TELL_MS: Millis = 60_000;
 
-const NOT_NOW: &str = "TRYAGAIN the copies of this shard cannot take keys now";
+const NOT_NOW: &str = "TRYAGAIN the replicas of this shard cannot accept keys now";
 
 impl Worker {
     // --- source ------------------------------------------------------------------------------
@@ -170,8 +170,8 @@ impl Replicator<'_> {
         if now >= courier.tells_at {
             courier.tells_at = now + TELL_MS;
             self.turn.effects.push(Effect::Notice(format!(
-                "keys cannot move to shard {shard}, which is of an eventual space: the key \"{}\" is a stream. \
-                 Delete or rename it",
+                "keys cannot migrate to shard {shard}, which belongs to an eventual space: the \
+                 key \"{}\" is a stream. Delete or rename it",
                 stream[..stream.len().min(200)].escape_ascii()
             )));
         }
@@ -187,8 +187,7 @@ impl Replicator<'_> {
     }
 
     pub(super) fn give_up_deliveries(&mut self, shard: ShardId) {
-        let eventual =
-            self.shards.replica(shard).eventual.as_mut().expect("the shard is an eventual one");
+        let eventual = self.shards.replica(shard).eventual.as_mut().expect("the shard is eventual");
         let lost = eventual.courier.give_up(self.turn.now.mono, |node| self.links.session(node));
         lost.into_iter().for_each(|it| self.answer_bringer(shard, it, replies::error(NOT_NOW)));
     }

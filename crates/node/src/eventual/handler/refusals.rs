@@ -14,15 +14,18 @@ use quorate_data::command::{Keys, Merging, Split, flag};
 use quorate_data::{Error, Spec};
 
 /// The error for a request that would have to be atomic across shards.
-pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: in an eventual space the keys of a transaction, a \
-     script or this command must be of one shard. Give them the same {tag}, or use a strong space. With \
-     `--split-transactions allow` a space executes transactions without WATCH and scripts shard by shard";
+pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: \
+     in an eventual space the keys of a transaction, a script or this command must be in one \
+     shard. Give them the same {tag}, or use a strong space. With `--split-transactions allow` a \
+     space executes transactions shard by shard, unless they use WATCH or scripts";
 
-const FAR_APART: &str = "EVENTUAL The write was not executed: this copy has kept as much as it may for copies that are out of \
-     reach. Reads go on; `quorate status` tells which nodes are missing";
+const FAR_APART: &str = "EVENTUAL The write was not executed: this replica's backlog for \
+     unreachable replicas is full. Reads still work; `quorate status` shows which nodes are \
+     missing";
 
-const TURNED_AWAY: &str = "EVENTUAL The write was not executed: the cluster has turned this process away, so its writes \
-     would reach no other replica. Use another node; the log of this one says what to do";
+const TURNED_AWAY: &str = "EVENTUAL The write was not executed: the cluster has rejected this \
+     process, so its writes would reach no other replica. Use another node, and see this node's \
+     log for what to do";
 
 impl Worker {
     /// Rejects an unmergeable command just before it executes on an eventual replica. This catches
@@ -169,15 +172,17 @@ fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), S
     let (name, command) = (&space.name, || command.to_uppercase());
     match merging {
         Some(Merging::NeedsAgreement) if !space.allows_unsafe => Err(format!(
-            "EVENTUAL This {} needs copies that agree, and space '{name}' is eventual: clients at two copies \
-             could each be told that only they had succeeded, or get the same element. Use a strong space, or \
-             accept that with `quorate space alter {} --unsafe-commands allow` (on a node that stands alone: \
-             unsafe_commands = \"allow\" in its [[space]])",
+            "EVENTUAL This {} needs copies that agree, and space '{name}' is eventual: clients \
+             of two replicas could both succeed where only one should, or get the same element. \
+             Use a strong space, or accept the risk with `quorate space alter {} \
+             --unsafe-commands allow` (on a standalone node: unsafe_commands = \"allow\" in its \
+             [[space]])",
             command(),
             quorate_base::text::shell_quote(name)
         )),
         Some(Merging::Refused) => Err(format!(
-            "EVENTUAL This {} needs one order of all changes, and space '{name}' is eventual. Use a strong space",
+            "EVENTUAL This {} needs one order of all changes, and space '{name}' is eventual. \
+             Use a strong space",
             command()
         )),
         _ => Ok(()),

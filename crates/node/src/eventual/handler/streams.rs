@@ -122,7 +122,7 @@ impl Worker {
     fn merge(&mut self, shard: ShardId, batch: &[u8]) -> bool {
         let index = self.shards[shard].log.next_index();
         if let Err(error) = self.shards.db.shard(shard).replay(index, batch) {
-            self.abandon_table(shard, &format!("a batch of another copy: {error}"));
+            self.abandon_table(shard, &format!("a batch from another replica: {error}"));
             return false;
         }
         self.replicator().log_merged(shard, batch.to_vec());
@@ -285,7 +285,7 @@ impl Replicator<'_> {
 
     /// Logs a batch that is in memory already.
     pub(super) fn log_merged(&mut self, shard: ShardId, batch: Vec<u8>) {
-        let index = self.shards[shard].log.propose(batch).expect("only a copy with data merges");
+        let index = self.shards[shard].log.propose(batch).expect("only a replica with data merges");
         self.shards.replica(shard).memory = index;
     }
 

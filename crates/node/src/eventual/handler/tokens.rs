@@ -16,8 +16,8 @@ use quorate_data::eventual::VersionVector;
 use quorate_resp::{Proto, Reply};
 
 const NOT_YET: &str =
-    "TRYAGAIN the copies that serve this node do not have all that the token says yet";
-const NO_COPY: &str = "TRYAGAIN no copy answers of a shard that this connection has used";
+    "TRYAGAIN the copies that serve this node have not caught up with the token yet";
+const NO_COPY: &str = "TRYAGAIN a shard that this connection has used has no responding replica";
 
 impl Worker {
     /// `QUORATE SEEN`.

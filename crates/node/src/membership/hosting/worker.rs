@@ -180,7 +180,7 @@ impl Worker {
             }
             None => opening.open(restored),
         };
-        let log = log.expect("a log begins with nothing that could be wrong");
+        let log = log.expect("an empty log always opens");
         drop(self.shards.db.remove(shard));
         self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
         let slot = &mut self.shards[shard];

@@ -1268,7 +1268,7 @@ mod tests {
                     }
                     _ => false,
                 };
-                assert!(cut.is_none() || shorter, "{message:?} cut at {len}");
+                assert!(cut.is_none() || shorter, "{message:?} truncated at {len}");
             }
             assert_eq!(PeerMessage::decode_long(bytes.clone()).as_ref(), Some(&message));
             assert_eq!(PeerMessage::decode(&bytes), Some(message));

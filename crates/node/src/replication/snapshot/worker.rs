@@ -292,8 +292,8 @@ impl Worker {
     pub(crate) fn abandon_table(&mut self, shard: ShardId, why: &str) {
         self.turn.mark(RarePath::TableGivenUp);
         self.turn.effects.push(Effect::Damage(format!(
-            "the copy of shard {shard} is damaged: {why}. This node lost its part in that shard and gets \
-             it back from the other nodes. Look after the disk"
+            "the replica of shard {shard} is damaged: {why}. This node will restore it from the \
+             other nodes. Check the disk"
         )));
         self.shards[shard].damage = Damage::unserved(why.to_owned());
         self.proposer().drop_changes(shard);
