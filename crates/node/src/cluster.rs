@@ -71,7 +71,7 @@ pub(crate) const USERS_LEVEL: u32 = 6;
 pub(crate) const ENDS_SETTLED_LEVEL: u32 = 6;
 
 /// A shard's leader reports its split point.
-pub(crate) const CUT_LEVEL: u32 = 7;
+pub(crate) const SPLIT_POINT_LEVEL: u32 = 7;
 
 /// SCAN iterates over all spaces at once.
 pub(crate) const WALK_LEVEL: u32 = 8;

@@ -42,7 +42,7 @@ pub(crate) mod tokens;
 
 use crate::cluster::replica_sets::Copies;
 use cache::CacheRole;
-use delivery::Courier;
+use delivery::Deliveries;
 use nearest::Nearest;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
@@ -57,7 +57,7 @@ pub(crate) struct EventualShard {
     /// The last replica set seen in the cluster map, which omits shards that are over.
     pub(crate) copies: Copies,
     pub(crate) nearest: Nearest,
-    pub(crate) courier: Courier,
+    pub(crate) deliveries: Deliveries,
     /// The local replica, once it has data.
     pub(crate) own: Option<LocalReplica>,
     /// The epoch and time of the last change requested from the meta group.
@@ -83,7 +83,7 @@ pub(crate) struct LocalReplica {
     /// How many unstable changes fit in memory; set only once there are many.
     pub(crate) changes_max: Option<u64>,
     /// When stable changes were last compacted.
-    pub(crate) settled_at: Millis,
+    pub(crate) compacted_at: Millis,
     /// When it may ask the others for statements again.
     pub(crate) asks_at: Millis,
     pub(crate) leaving: Option<Leaving>,

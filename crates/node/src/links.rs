@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_without_a_link_or_before_it_broke_is_dropped() {
+    fn messages_are_dropped_when_the_link_is_down_or_breaks() {
         let (mut links, mut turn) = (links(), Turn::new(1));
         links.post(2, Address::Worker(0), &PeerMessage::Want);
         assert!(links.on_up(2, 5) && links.has_quorum());

@@ -27,7 +27,7 @@ pub(crate) use input::{Reports, state};
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::replica_sets::Listed;
-use crate::cluster::{CUT_LEVEL, Change, ClusterMap, META_VOTERS, SpaceKind};
+use crate::cluster::{Change, ClusterMap, META_VOTERS, SPLIT_POINT_LEVEL, SpaceKind};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::executor::Done;
@@ -188,7 +188,7 @@ impl Moving {
                 return;
             }
             let from = known.leader;
-            let was_asked = step.is_some_and(|order| order.asks_to_hand_over(from));
+            let was_asked = step.is_some_and(|order| order.moves_leader_from(from));
             if has_leader && from != report.leader && !was_asked && !self.gone.contains_key(&from) {
                 self.resigned.entry(from).or_default().begin(now);
             }
@@ -371,7 +371,7 @@ impl Worker {
             }
         };
         let changes = moving.plan_eventual(&map, &state, &limits(&map));
-        if let Some(order) = moving.resize_copies(&map, &limits(&map), (now, window)) {
+        if let Some(order) = moving.resize_eventual(&map, &limits(&map), (now, window)) {
             self.send_order(order, now);
         }
         changes.into_iter().for_each(|change| self.tell_meta(change));
@@ -538,7 +538,7 @@ impl Worker {
         match (self.explain_shard(shard), self.topology.kind(shard)) {
             (Ok(Some(explanation)), _) => reply.bulk(explanation.to_string().as_bytes()),
             (Ok(None), SpaceKind::Eventual) => {
-                reply.bulk(self.scheduler().explain_copies(shard).as_bytes());
+                reply.bulk(self.scheduler().explain_replica_set(shard).as_bytes());
             }
             (Ok(None), SpaceKind::Strong) if Some(shard) == self.shards.db.map().meta() => reply.error(
                 b"ERR The meta group is not placed like other shards: it has up to five voters, \
@@ -572,13 +572,13 @@ pub(crate) struct Scheduler<'a> {
 impl Scheduler<'_> {
     /// Returns the best split point of an oversized or overloaded shard. A young table has no size
     /// distribution yet, so that of the requests is used instead.
-    fn best_cut(&self, shard: ShardId, bytes: u64, load: u64) -> Option<u16> {
-        let map = self.topology.cluster_map().filter(|map| map.level >= CUT_LEVEL)?;
+    fn best_split_point(&self, shard: ShardId, bytes: u64, load: u64) -> Option<u16> {
+        let map = self.topology.cluster_map().filter(|map| map.level >= SPLIT_POINT_LEVEL)?;
         let limits = limits(map);
         let (is_big, is_hot) = (bytes > limits.split_bytes, load > limits.split_load);
         let by_bytes = || {
             let ((first, last), keyspace) = (map.slots(shard)?, self.shards.db.get(shard)?);
-            split_point::cut_by_bytes(first, last, |slot| {
+            split_point::split_point_by_bytes(first, last, |slot| {
                 keyspace.table_bytes_below(slot, last + 1)
             })
         };
@@ -593,7 +593,7 @@ impl Scheduler<'_> {
         let now = self.turn.now.mono;
         let Some((meta, meta_home)) = self.shards.meta_home() else { return };
         let Some(to) = self.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
-        let replica_set = self.copies_to_report(shard);
+        let replica_set = self.replica_set_to_report(shard);
         let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
             return;
         };
@@ -637,7 +637,7 @@ impl Scheduler<'_> {
         if known.is_some() {
             return;
         }
-        report.cut = self.best_cut(shard, bytes, load);
+        report.cut = self.best_split_point(shard, bytes, load);
         let slot = &mut self.shards[shard];
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         replica.reported = Some((to, now, report.clone()));
@@ -652,7 +652,7 @@ impl Scheduler<'_> {
 
     /// Returns the epoch and members of an eventual shard if this node reports it, which the first
     /// reachable replica does.
-    fn copies_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
+    fn replica_set_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
         let (copies, node) = (&self.shards.eventual(shard)?.copies, self.links.node);
         let in_reach = |other: &NodeId| *other == node || self.links.is_up(*other);
         let (serving, joining): (Vec<_>, Vec<_>) =
@@ -677,7 +677,7 @@ impl Scheduler<'_> {
         }
     }
 
-    fn explain_copies(&self, shard: ShardId) -> String {
+    fn explain_replica_set(&self, shard: ShardId) -> String {
         let mut text = format!(
             "shard {shard} is eventual: all replicas serve requests, and they are spread over \
              regions and zones"

@@ -523,10 +523,12 @@ impl Change {
             Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
             Self::Merge { left, right } => return map.merge(*left, *right),
             Self::HandedOver(id) => {
-                map.handed_over(*id);
-                map.forget_copies_of_ended();
+                map.complete_migration(*id);
+                map.forget_ended_replica_sets();
             }
-            Self::Copies { shard, epoch, change } => map.change_copies(*shard, *epoch, *change)?,
+            Self::Copies { shard, epoch, change } => {
+                map.change_replica_set(*shard, *epoch, *change)?
+            }
             Self::MayFound(shard, node) => return map.may_found(*shard, *node),
             Self::Founded(shard, node) => return map.founded(*shard, *node),
             Self::FoundElsewhere(shard, node) => return map.found_elsewhere(*shard, *node),

@@ -100,12 +100,12 @@ impl KnownMap {
     }
 
     /// Whether a shard is the source of an unfinished migration.
-    pub(crate) fn is_giving(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_migration_source(&self, shard: ShardId) -> bool {
         self.moving.get(&shard).is_some_and(|gives| *gives)
     }
 
     /// Whether this map records the migration as complete.
-    pub(crate) fn is_handed_over(&self, id: u64) -> bool {
+    pub(crate) fn is_migration_complete(&self, id: u64) -> bool {
         id <= self.last_migration && !self.migrations.contains(&id)
     }
 

@@ -197,20 +197,20 @@ impl ClusterMap {
         self.moving.iter().any(|migration| migration.from == shard || migration.to == shard)
     }
 
-    fn hand_over(&mut self, from: ShardId, to: ShardId, part: Part) {
+    fn add_migration(&mut self, from: ShardId, to: ShardId, part: Part) {
         self.last_migration += 1;
         self.moving.push(Migration { id: self.last_migration, from, to, part, done: false });
     }
 
     /// Adds a migration for each slot range in which a shard of `from` overlaps a shard of `to`.
-    fn hand_over_all(&mut self, prefix: &[u8], from: &SpaceShards, to: &SpaceShards) {
+    fn add_migrations(&mut self, prefix: &[u8], from: &SpaceShards, to: &SpaceShards) {
         // Between two boundaries, both source and target are constant.
         let cuts: BTreeSet<u16> =
             from.ranges().chain(to.ranges()).map(|(first, _)| first).collect();
         let ends = cuts.iter().skip(1).copied().chain([SLOTS]);
         for (&first, end) in cuts.iter().zip(ends) {
             let (old, new) = (from.shard_at(first), to.shard_at(first));
-            self.hand_over(old, new, Part { prefix: prefix.to_vec(), first, last: end - 1 });
+            self.add_migration(old, new, Part { prefix: prefix.to_vec(), first, last: end - 1 });
         }
     }
 
@@ -307,7 +307,7 @@ impl ClusterMap {
         };
         let space = self.add_space(space)?;
         let (places, id) = (space.places(), space.id);
-        self.hand_over_all(&new.prefix, &around.places(), &places);
+        self.add_migrations(&new.prefix, &around.places(), &places);
         Ok(i64::from(id))
     }
 
@@ -435,7 +435,7 @@ impl ClusterMap {
         self.check_at_rest(&around)?;
         self.spaces[at].leaving = true;
         self.spaces[at].discards = discards && space.kind == SpaceKind::Eventual;
-        self.hand_over_all(&space.prefix, &space.places(), &around.places());
+        self.add_migrations(&space.prefix, &space.places(), &around.places());
         Ok(0)
     }
 
@@ -463,7 +463,7 @@ impl ClusterMap {
         ranges.sort_unstable();
         self.spaces[space].ranges = ranges;
         let prefix = std::mem::take(&mut places.prefix);
-        self.hand_over(shard, new, Part { prefix, first: at, last });
+        self.add_migration(shard, new, Part { prefix, first: at, last });
         Ok(i64::from(new))
     }
 
@@ -480,7 +480,7 @@ impl ClusterMap {
         }
         self.spaces[space].ranges = places.ranges().filter(|(_, other)| *other != right).collect();
         let prefix = std::mem::take(&mut places.prefix);
-        self.hand_over(right, left, Part { prefix, first, last: end });
+        self.add_migration(right, left, Part { prefix, first, last: end });
         Ok(0)
     }
 
@@ -494,7 +494,7 @@ impl ClusterMap {
     }
 
     /// Records that a migration is complete.
-    pub(super) fn handed_over(&mut self, id: u64) {
+    pub(super) fn complete_migration(&mut self, id: u64) {
         let Some(at) = self.moving.iter().position(|migration| migration.id == id) else { return };
         let from = self.moving[at].from;
         let leaving = self.spaces.iter().find(|space| space.leaving && space.places().has(from));
@@ -513,7 +513,7 @@ impl ClusterMap {
     }
 
     /// Removes the replica sets of shards that are over.
-    pub(super) fn forget_copies_of_ended(&mut self) {
+    pub(super) fn forget_ended_replica_sets(&mut self) {
         if !self.copies.is_empty() {
             let in_use = self.shards_in_use();
             self.copies.retain(|shard, _| in_use.contains(shard));

@@ -263,7 +263,7 @@ fn id(reader: &mut Reader<'_>) -> Option<ReplicaId> {
 impl ClusterMap {
     /// Changes a shard's replica set, provided that it is still at `epoch`. A change that no longer
     /// applies is ignored.
-    pub(super) fn change_copies(
+    pub(super) fn change_replica_set(
         &mut self,
         shard: ShardId,
         epoch: u64,
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_copy_with_data_stays() {
+    fn the_last_replica_with_data_stays() {
         let mut copies = Copies::of_first(1);
         let ready = |id| Ready(ReplicaName { id, life: 5 });
         assert_eq!(

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_begins_anew_without_what_the_original_goes_by() {
+    fn a_restored_map_drops_the_identity_of_the_original() {
         let space = |id, name: &str, prefix: &[u8], regions: &[&str]| Space {
             id,
             name: name.into(),

@@ -79,7 +79,7 @@ fn a_space_of_a_kind_that_only_later_releases_know_is_refused() {
 }
 
 #[test]
-fn a_map_survives_its_bytes_and_a_cut_one_is_refused() {
+fn a_map_round_trips_and_a_truncated_one_is_rejected() {
     let map = map();
     let bytes = map.encode();
     assert_eq!(ClusterMap::decode(&bytes).as_ref(), Some(&map));
@@ -111,7 +111,7 @@ fn a_token_admits_nodes_until_it_expires_and_one_node_once() {
 }
 
 #[test]
-fn names_that_are_no_names_are_refused() {
+fn invalid_node_names_are_rejected() {
     for name in ["", "3", "a\nb", &"x".repeat(300)] {
         let mut state = Some(map());
         assert!(apply(&mut state, &admit(name, 12), 5).is_err(), "{name}");
@@ -241,7 +241,7 @@ fn a_space_gets_the_keys_with_its_prefix_and_gives_them_back() {
 }
 
 #[test]
-fn a_space_promises_something_else() {
+fn the_settings_of_a_space_can_be_altered() {
     let mut state = Some(ClusterMap { level: LEVEL, ..map() });
     let alter = |replicas, regions: Option<&[&str]>| {
         let regions = regions.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
@@ -302,7 +302,7 @@ fn a_shard_that_is_split_before_it_is_founded_can_be_founded_elsewhere() {
 }
 
 #[test]
-fn shards_are_cut_and_joined_one_after_the_other() {
+fn a_shard_is_in_one_split_or_merge_at_a_time() {
     let mut state = Some(ClusterMap { level: LEVEL, ..map() });
     let split = |shard, at| Change::Split { shard, at, founder: 1 };
     assert!(apply(&mut state, &split(1, 4_096), 5).is_err(), "nothing would be left");
@@ -340,13 +340,13 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
             assert_eq!(known.slots(shard), space.map(|space| space.places().slots(shard)));
             assert_eq!(known.is_in_use(shard), map.shards_in_use().contains(&shard));
             assert_eq!(known.is_moving(shard), map.moving.iter().any(|h| theirs(&h)));
-            assert_eq!(known.is_giving(shard), map.moving.iter().any(gives));
+            assert_eq!(known.is_migration_source(shard), map.moving.iter().any(gives));
         }
         let ended = |id: &u64| map.moving.iter().all(|h| h.id != *id || h.done);
         for id in 1..=map.last_migration {
-            assert_eq!(known.is_handed_over(id), ended(&id));
+            assert_eq!(known.is_migration_complete(id), ended(&id));
         }
-        assert!(!known.is_handed_over(map.last_migration + 1));
+        assert!(!known.is_migration_complete(map.last_migration + 1));
     };
     check(&state);
     apply(&mut state, &Change::Split { shard: 1, at: 5_000, founder: 1 }, 5).unwrap();

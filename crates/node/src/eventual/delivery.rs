@@ -14,7 +14,7 @@ const PIECE_MS_MAX: Millis = 30_000;
 
 /// The sender of a piece.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Bringer {
+pub(crate) enum PieceSender {
     /// A worker of this node.
     Here(Origin),
     /// Another node, over this link.
@@ -23,20 +23,20 @@ pub(crate) enum Bringer {
 
 /// The migration pieces of one eventual shard that await a reply.
 #[derive(Debug, Default)]
-pub(crate) struct Courier {
+pub(crate) struct Deliveries {
     last_ticket: u64,
     /// Pieces sent to another node, by ticket: origin, node, link and deadline.
     sent: BTreeMap<u64, (Origin, NodeId, u64, Millis)>,
     /// Replies held until all replicas have an entry, with their deadlines.
-    held: Vec<(Index, Bringer, Vec<u8>, Millis)>,
+    held: Vec<(Index, PieceSender, Vec<u8>, Millis)>,
     /// For each source shard, the current attempt and the epoch in which it began. A new space
     /// receives keys from many shards at once.
     pub(crate) attempts: BTreeMap<ShardId, (u64, u64)>,
     /// The earliest time for the next report of a stalled migration.
-    pub(crate) tells_at: Millis,
+    pub(crate) warns_at: Millis,
 }
 
-impl Courier {
+impl Deliveries {
     /// Records a piece sent to `node` and returns its ticket.
     pub(crate) fn send(&mut self, now: Millis, origin: Origin, node: NodeId, link: u64) -> u64 {
         self.last_ticket += 1;
@@ -50,14 +50,23 @@ impl Courier {
     }
 
     /// Holds a reply until all replicas have the entry at `index`.
-    pub(crate) fn hold(&mut self, now: Millis, index: Index, bringer: Bringer, reply: Vec<u8>) {
-        self.held.push((index, bringer, reply, now + PIECE_MS_MAX));
+    pub(crate) fn hold(
+        &mut self,
+        now: Millis,
+        index: Index,
+        piece_sender: PieceSender,
+        reply: Vec<u8>,
+    ) {
+        self.held.push((index, piece_sender, reply, now + PIECE_MS_MAX));
     }
 
     /// Removes and returns the replies whose entries all replicas have.
-    pub(crate) fn release(&mut self, all_have: impl Fn(Index) -> bool) -> Vec<(Bringer, Vec<u8>)> {
+    pub(crate) fn release(
+        &mut self,
+        all_have: impl Fn(Index) -> bool,
+    ) -> Vec<(PieceSender, Vec<u8>)> {
         let free = self.held.extract_if(.., |(index, ..)| all_have(*index));
-        free.map(|(_, bringer, reply, _)| (bringer, reply)).collect()
+        free.map(|(_, piece_sender, reply, _)| (piece_sender, reply)).collect()
     }
 
     /// Removes the pieces that timed out or lost their link, and returns their senders.
@@ -65,20 +74,20 @@ impl Courier {
         &mut self,
         now: Millis,
         link_of: impl Fn(NodeId) -> Option<u64>,
-    ) -> Vec<Bringer> {
+    ) -> Vec<PieceSender> {
         let late = self.held.extract_if(.., |(.., until)| *until <= now);
-        let mut lost: Vec<Bringer> = late.map(|(_, bringer, ..)| bringer).collect();
+        let mut lost: Vec<PieceSender> = late.map(|(_, piece_sender, ..)| piece_sender).collect();
         self.sent.retain(|_, (origin, node, link, until)| {
             let is_awaited = now < *until && link_of(*node) == Some(*link);
-            lost.extend((!is_awaited).then_some(Bringer::Here(*origin)));
+            lost.extend((!is_awaited).then_some(PieceSender::Here(*origin)));
             is_awaited
         });
         lost
     }
 
     /// Drops all held replies when the local replica is removed. Returns the waiting senders.
-    pub(crate) fn drop_held(&mut self) -> Vec<Bringer> {
+    pub(crate) fn drop_held(&mut self) -> Vec<PieceSender> {
         self.attempts.clear();
-        self.held.drain(..).map(|(_, bringer, ..)| bringer).collect()
+        self.held.drain(..).map(|(_, piece_sender, ..)| piece_sender).collect()
     }
 }

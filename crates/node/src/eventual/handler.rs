@@ -51,7 +51,7 @@ impl Worker {
         }
         for shard in self.shards.ids() {
             if self.shards.eventual(shard).is_some() {
-                self.replicator().begin_own_copy(shard);
+                self.replicator().start_local_replica(shard);
                 self.migrator().hurry(shard);
             }
         }
@@ -62,12 +62,12 @@ impl Worker {
         if self.shards.eventual(shard).is_none() {
             return;
         }
-        self.tick_own_copy(shard);
+        self.tick_local_replica(shard);
         if self.shards.local_replica(shard).is_some() {
             self.replicator().follow_peers(shard);
             self.merge_waiting(shard);
             self.replicator().make_statement(shard, true);
-            self.settle_changes(shard);
+            self.compact_changes(shard);
             self.watch_peers(shard);
             self.scrub(shard);
             self.replicator().tick_cache(shard);
@@ -128,7 +128,7 @@ impl Worker {
                 self.on_peer_delivery(from, shard, ticket, &delivery);
             }
             EventualMessage::Delivered { ticket, reply } => {
-                let origin = self.shards.eventual_mut(shard).courier.on_answer(ticket);
+                let origin = self.shards.eventual_mut(shard).deliveries.on_answer(ticket);
                 self.turn.replies.extend(origin.map(|origin| (origin, reply)));
             }
             EventualMessage::Cache(report) => self.on_cache_report(shard, *report),

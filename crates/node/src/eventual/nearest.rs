@@ -148,7 +148,7 @@ mod tests {
         VersionVector::decode(&mut Reader::new(&[1, 1, time, 0, 0, 0, 0, 0, 0, 0])).unwrap()
     }
 
-    fn at_first_copy() -> Nearest {
+    fn at_first_replica() -> Nearest {
         let mut nearest = Nearest::default();
         assert_eq!(nearest.steer(0, Some((1, 10)), GONE), Step::Go);
         nearest.on_seen(10, &upto(5));
@@ -156,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn another_copy_gets_requests_once_it_has_what_was_answered() {
-        let (mut nearest, other) = (at_first_copy(), Some((2, 20)));
+    fn another_replica_gets_requests_once_it_has_the_floor() {
+        let (mut nearest, other) = (at_first_replica(), Some((2, 20)));
         assert_eq!(nearest.steer(1, other, Old { is_busy: true, ..IDLE }), Step::Wait);
         nearest.on_seen(10, &upto(6));
         assert_eq!(nearest.steer(2, other, IDLE), Step::Ask(20));
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn only_answers_raise_the_floor_and_the_new_replica_is_asked_again() {
-        let (mut nearest, other) = (at_first_copy(), Some((2, 20)));
+        let (mut nearest, other) = (at_first_replica(), Some((2, 20)));
         assert_eq!(nearest.steer(0, other, GONE), Step::Ask(20));
         nearest.on_durable(10, &upto(6));
         assert_eq!(nearest.steer(1, other, GONE), Step::Wait);
@@ -181,8 +181,8 @@ mod tests {
     }
 
     #[test]
-    fn sessions_end_only_if_the_old_copy_cannot_resume() {
-        let (mut nearest, other) = (at_first_copy(), Some((2, 20)));
+    fn sessions_end_only_if_the_old_replica_cannot_continue() {
+        let (mut nearest, other) = (at_first_replica(), Some((2, 20)));
         assert_eq!(nearest.steer(0, other, IDLE), Step::Ask(20));
         assert_eq!(
             (nearest.steer(SWITCH_MS, other, IDLE), nearest.current),

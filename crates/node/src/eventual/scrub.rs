@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_copy_leaves_that_most_differ_from() {
+    fn the_replica_that_differs_from_the_majority_leaves() {
         for (verdicts, leaves) in [
             (&[Some(true), Some(true)][..], None),
             (&[Some(true), Some(false)], Some(3)),

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_third_copy_passes_on_only_what_does_not_come_from_its_author() {
+    fn a_third_replica_relays_only_batches_that_do_not_arrive_directly() {
         let mut streams = Streams::default();
         streams.follow([(2, 20, Some(1)), (3, 30, Some(2))].into_iter());
         assert_eq!(subscribe(&mut streams, 0), [(20, vec![]), (30, vec![])]);

@@ -166,7 +166,7 @@ impl Worker {
             self.hand_over(RarePath::TransferBeforeStop);
         }
         self.tick_databases();
-        self.send_homeless();
+        self.retry_unroutable();
         self.gather_anew();
         self.transaction_anew();
         if let Some(meta) = self.shards.meta_here() {
@@ -332,7 +332,7 @@ impl Worker {
                 self.migrator().hurry(shard);
             }
         }
-        self.send_homeless();
+        self.retry_unroutable();
         self.transaction_anew();
     }
 

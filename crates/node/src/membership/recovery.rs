@@ -55,19 +55,19 @@ impl Worker {
         in_use.filter_map(line).collect()
     }
 
-    /// Recovers a shard from the local replica, or as an empty shard if `anew`. Returns `None` if
+    /// Recovers a shard from the local replica, or as an empty shard if `empty`. Returns `None` if
     /// this worker is not the shard's home.
     pub(crate) fn recover_shard(
         &mut self,
         shard: ShardId,
-        anew: bool,
+        empty: bool,
     ) -> Option<Result<(), String>> {
         let slot = self.shards.get(shard)?;
         slot.replica.as_ref()?;
-        Some(self.recover(shard, anew))
+        Some(self.recover(shard, empty))
     }
 
-    fn recover(&mut self, shard: ShardId, anew: bool) -> Result<(), String> {
+    fn recover(&mut self, shard: ShardId, empty: bool) -> Result<(), String> {
         let Some(map) = self.topology.shared_map() else {
             return Err("the nodes of this cluster are fixed by --peers".into());
         };
@@ -84,7 +84,7 @@ impl Worker {
             return Err(format!("a majority of the replicas of shard {shard} is reachable"));
         }
         if self.shards.hosts(shard) {
-            if anew {
+            if empty {
                 return Err(
                     "this node has a replica of the shard, so it need not be recreated".into()
                 );
@@ -106,7 +106,7 @@ impl Worker {
             self.shards.mark_ready(shard);
             return Ok(());
         }
-        if !anew {
+        if !empty {
             return Err("this node has no replica of the shard".into());
         }
         if map.nodes.get(&self.links.node).is_none_or(|own| own.weight == 0) {

@@ -61,7 +61,7 @@ const ROUNDS_MAX: u32 = 8;
 const DROP_KEYS_MAX: usize = 500;
 
 /// The retry interval for reporting a completed migration to the meta group.
-const TELL_MS: Millis = 2_000;
+const REPEAT_MS: Millis = 2_000;
 
 /// The leader seals keys only after it has known of the migration for this long. By then the other
 /// nodes know of it too, and keep their pipelines in order (`distributed_txn/resharded.rs`).
@@ -78,7 +78,7 @@ pub(crate) const OPENED: u64 = 3;
 
 /// A migration attempt that this node drives. A new leader starts its own.
 #[derive(Debug)]
-pub(crate) struct Giving {
+pub(crate) struct OutgoingMigration {
     migration: Migration,
     attempt: u64,
     /// The target has accepted the attempt.
@@ -113,7 +113,7 @@ pub(crate) struct ParkedRequest {
 /// The in-memory migration state of a shard's leader.
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
-    pub(crate) giving: Option<Box<Giving>>,
+    pub(crate) outgoing: Option<Box<OutgoingMigration>>,
     pub(crate) parked: Vec<ParkedRequest>,
     /// The cursor for deleting migrated keys: migration id and place.
     tidying: (u64, u64),

@@ -161,7 +161,7 @@ impl Worker {
     }
 
     /// Retries or times out requests for unknown shards. Runs periodically and on each new map.
-    pub(crate) fn send_homeless(&mut self) {
+    pub(crate) fn retry_unroutable(&mut self) {
         let (now, known) = (self.turn.now.mono, self.shards.len());
         let Some(dynamic) = self.cluster.dynamic.as_mut().filter(|d| !d.homeless.is_empty()) else {
             return;
@@ -255,7 +255,7 @@ impl Migrator<'_> {
         let map = self.topology.shared_map();
         let ownership = self.shards.db.shard(shard).ownership().clone();
         let share = ownership.share(*id).cloned();
-        let is_over = map.as_ref().is_some_and(|map| map.is_handed_over(*id));
+        let is_over = map.as_ref().is_some_and(|map| map.is_migration_complete(*id));
         match share.as_ref().map(|share| share.role) {
             Some(Role::Opened) => {
                 return Ok(Some(OPENED + 4 * share.map_or(0, |share| share.keys)));
@@ -266,7 +266,7 @@ impl Migrator<'_> {
             _ => {}
         }
         let (items, opens) = match piece {
-            Piece::Begin => return self.begin_taking(shard, delivery).map(Some),
+            Piece::Begin => return self.begin_incoming(shard, delivery).map(Some),
             Piece::Keys(items) => (items, false),
             Piece::Open(items) => (items, true),
         };
@@ -296,7 +296,7 @@ impl Migrator<'_> {
     }
 
     /// Starts an attempt, first deleting the keys of earlier attempts incrementally.
-    fn begin_taking(
+    fn begin_incoming(
         &mut self,
         shard: ShardId,
         delivery: &Delivery,

@@ -55,7 +55,7 @@ fn link(a: &mut Directory, b: &mut Directory) -> Result<(), [TurnedAway; 2]> {
 }
 
 /// Delivers the company message of `from` to `to`.
-fn tell_company(from: &Directory, to: &mut Directory) {
+fn send_company(from: &Directory, to: &mut Directory) {
     let mut company = from.starts.company();
     let (_, message_batch) = company.find(|(node, _)| *node == to.node).unwrap();
     assert!(to.starts.take_company(from.node, &message_batch));
@@ -144,13 +144,13 @@ fn a_copy_of_a_running_node_stays_out_while_anybody_hears_the_original() {
     let [mut a, mut b, c] = cluster(&mut random);
     let mut copy = c.clone();
     copy.start(&mut random);
-    tell_company(&b, &mut a);
+    send_company(&b, &mut a);
     // Only this one is cut off from the original.
     a.starts.on_down(3);
     let twice = [TurnedAway::ThemTwice { node: 3, at: 2 }, TurnedAway::UsTwice { at: 2 }];
     assert_eq!(link(&mut a, &mut copy), Err(twice));
     b.starts.on_down(3);
-    tell_company(&b, &mut a);
+    send_company(&b, &mut a);
     assert_eq!(link(&mut a, &mut copy), Ok(()));
 }
 

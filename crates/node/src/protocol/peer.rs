@@ -108,7 +108,7 @@ pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, V
         let before = reader.rest();
         let (address, body) = next(&mut reader)?;
         let message = &before[..before.len() - reader.rest().len()];
-        if body.first() == Some(&message::MOMENT) {
+        if body.first() == Some(&message::MARKER) {
             // Every worker must see the marker before any later message.
             for worker in 0..workers {
                 add(&mut parts, worker, message, share);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_batch_is_cut_into_the_parts_of_the_workers_in_order() {
+    fn a_message_batch_is_split_by_worker_in_order() {
         let mut message_batch = Vec::new();
         put(&mut message_batch, Address::Shard(0), b"a");
         put(&mut message_batch, Address::Worker(1), b"b");

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_answered_by_who_does_not_lead_any_more() {
+    fn a_deposed_leader_releases_no_replies() {
         let mut held = Held::default();
         let (barrier, _) = held.join_barrier();
         held.hold(1, (barrier, 0), answer(1));

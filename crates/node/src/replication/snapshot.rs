@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_for_long_for_who_falls_back_or_stands_still() {
+    fn entries_are_released_if_the_follower_falls_behind_or_stalls() {
         let mut falls_back = tail();
         let mut last = 1_000;
         while falls_back.is_needed(100 + last / 100, last, last) {

@@ -48,7 +48,7 @@ impl Moving {
 
     /// Returns an order to split an oversized eventual shard or to merge two small ones. Load never
     /// causes a split, because every replica applies every write anyway.
-    pub(super) fn resize_copies(
+    pub(super) fn resize_eventual(
         &self,
         map: &KnownMap,
         limits: &Limits,

@@ -106,7 +106,7 @@ fn shard(
         lumped: moving.calm.is_lumped(map, shard, (report.bytes, report.load)),
         may_merge: moving.calm.may_merge(map, shard, now, load_window),
         under_way: moving.steps.get(&shard).map(|(order, _)| order.action),
-        migrating: map.is_giving(shard),
+        migrating: map.is_migration_source(shard),
         awaited: space.preparing,
     })
 }

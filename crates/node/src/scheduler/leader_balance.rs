@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_node_in_reach_is_the_heir_of_its_share() {
+    fn each_reachable_node_is_the_heir_of_its_share() {
         const SHARDS: ShardId = 120;
         let nodes = [1, 2, 3, 4, 5];
         for gone in [&[][..], &[1], &[5], &[2, 3], &[1, 4, 5]] {

@@ -11,7 +11,7 @@ use quorate_base::ShardId;
 use quorate_base::slot::slot_of;
 use quorate_data::Spec;
 /// One in this many commands is sampled. It is prime because workloads are periodic.
-pub(crate) const COMMANDS_PER_LOOK: u64 = 61;
+pub(crate) const COMMANDS_PER_SAMPLE: u64 = 61;
 
 /// The range of sample sizes: fewer would be a guess, and more would not help.
 const SLOTS_MIN: usize = 32;
@@ -59,7 +59,11 @@ impl Requests {
 
 /// Returns the split point of `first..=last`, given the bytes `below` each slot. Returns `None` if
 /// there is no data or only one slot.
-pub(crate) fn cut_by_bytes(first: u16, last: u16, below: impl Fn(u16) -> u64) -> Option<u16> {
+pub(crate) fn split_point_by_bytes(
+    first: u16,
+    last: u16,
+    below: impl Fn(u16) -> u64,
+) -> Option<u16> {
     let all = below(last + 1);
     let (mut low, mut high) = (first, last);
     // Find the last split point with less than half of the bytes below it.
@@ -80,7 +84,7 @@ impl Shards {
     #[inline]
     pub(crate) fn sample_keys(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
         let slot = &mut self[shard];
-        if slot.commands.is_multiple_of(COMMANDS_PER_LOOK)
+        if slot.commands.is_multiple_of(COMMANDS_PER_SAMPLE)
             && let Some(replica) = &mut slot.replica
             && let Some(key) = keys_of(spec, args).first()
         {
@@ -137,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_halves_the_bytes() {
+    fn the_split_point_halves_the_bytes() {
         for (sizes, cut) in [
             (&[1, 1, 1, 1][..], Some(12)),
             (&[0, 0, 5, 5], Some(13)),
@@ -150,7 +154,7 @@ mod tests {
             (&[7], None),
         ] {
             let below = |slot: u16| sizes[..usize::from(slot - 10)].iter().sum();
-            assert_eq!(cut_by_bytes(10, 9 + sizes.len() as u16, below), cut, "{sizes:?}");
+            assert_eq!(split_point_by_bytes(10, 9 + sizes.len() as u16, below), cut, "{sizes:?}");
         }
     }
 }

@@ -50,8 +50,7 @@ impl EventualView<'_> {
     pub(crate) fn reports_size(&self, shard: ShardId) -> bool {
         let evictor = self.shards.local_replica(shard).and_then(|own| own.cache.evictor);
         self.is_evictor(shard)
-            || evictor
-                .is_some_and(|node| !self.links.is_up(node) && self.has_room_for_batches(shard))
+            || evictor.is_some_and(|node| !self.links.is_up(node) && self.can_log_batches(shard))
     }
 
     /// Evictions reach other replicas only after a sync. An evictor with a stalled disk stops claiming the

@@ -44,11 +44,11 @@ impl Worker {
         if self.shards.is_serving(shard) {
             self.abandon_table(shard, "its backlog for other replicas cannot be read");
         }
-        self.replicator().end_own_copy(shard);
+        self.replicator().end_local_replica(shard);
     }
 
     /// Takes one step towards the state that the cluster map lists for this node.
-    pub(super) fn tick_own_copy(&mut self, shard: ShardId) {
+    pub(super) fn tick_local_replica(&mut self, shard: ShardId) {
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         let (wanted, last_id) = (copies.at(self.links.node).copied(), copies.last_id);
         let has = self.shards[shard].log.copy();
@@ -91,7 +91,7 @@ impl Worker {
                 Some(wanted) => {
                     self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id));
                 }
-                None => self.drop_copy(shard),
+                None => self.drop_local_replica(shard),
             },
         }
     }
@@ -108,7 +108,7 @@ impl Worker {
         true
     }
 
-    fn drop_copy(&mut self, shard: ShardId) {
+    fn drop_local_replica(&mut self, shard: ShardId) {
         if !matches!(&self.shards.replica(shard).phase, Phase::Installing(it) if it.is_writing()) {
             self.turn.tell(shard, ShardEventKind::ReplicaRemoved, None);
             self.leave(shard);
@@ -120,7 +120,7 @@ impl Worker {
     fn join(&mut self, shard: ShardId) {
         let Some(own) = self.shards.local_replica(shard) else {
             if self.shards.is_serving(shard) {
-                self.replicator().ask_copy_for_table(shard);
+                self.replicator().request_replica_snapshot(shard);
             }
             return;
         };
@@ -204,7 +204,7 @@ impl Worker {
     fn follow_roster(&mut self, shard: ShardId) {
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         if copies.epoch > self.shards.merged(shard).roster().epoch()
-            && self.eventual_view().has_room_for_batches(shard)
+            && self.eventual_view().can_log_batches(shard)
         {
             let (epoch, ids) =
                 (copies.epoch, Vec::from_iter(copies.members().map(|it| it.name.id)));
@@ -231,7 +231,7 @@ impl Worker {
     /// Starts an offer by asking the first reachable replica for its version vector.
     fn offer_writes(&mut self, shard: ShardId) {
         if active(Mutation::Copies(EventualBug::DropRetired)) {
-            return self.drop_copy(shard);
+            return self.drop_local_replica(shard);
         }
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         let first = copies.members().find(|it| it.state.writes() && self.links.is_up(it.node));
@@ -271,11 +271,11 @@ impl Worker {
             copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Joining);
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
         match keyspace.backlog_between((0, log.commit()), BATCHES_BYTES, lacks) {
-            Ok(stretch) if stretch.batches.is_empty() => self.drop_copy(shard),
+            Ok(stretch) if stretch.batches.is_empty() => self.drop_local_replica(shard),
             Ok(stretch) if adopts => self.replicator().post_offer(from, shard, stretch.batches),
             // Nothing is adopted until the successor has joined, which waits for this replica to go. One that
             // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
-            Ok(_) if has_successor => self.drop_copy(shard),
+            Ok(_) if has_successor => self.drop_local_replica(shard),
             Ok(_) => {}
             Err(_) => self.lose_backlog(shard),
         }
@@ -321,7 +321,7 @@ impl Worker {
 
 impl Replicator<'_> {
     /// Creates the [`LocalReplica`] once this node has the data of an eventual shard.
-    pub(crate) fn begin_own_copy(&mut self, shard: ShardId) {
+    pub(crate) fn start_local_replica(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
         let (Some(name), true) = (log.copy(), log.accepts()) else { return };
         let (index, is_whole) = (log.last_index(), self.shards.is_serving(shard));
@@ -333,7 +333,7 @@ impl Replicator<'_> {
     }
 
     /// Drops the [`LocalReplica`], because the replica is removed or its data is unusable.
-    pub(crate) fn end_own_copy(&mut self, shard: ShardId) {
+    pub(crate) fn end_local_replica(&mut self, shard: ShardId) {
         if self.shards.eventual(shard).is_some() {
             self.shards.eventual_mut(shard).own = None;
             self.fail_held_deliveries(shard);
@@ -352,7 +352,7 @@ impl Replicator<'_> {
     }
 
     /// Requests a snapshot from the nearest replica.
-    pub(crate) fn ask_copy_for_table(&mut self, shard: ShardId) {
+    pub(crate) fn request_replica_snapshot(&mut self, shard: ShardId) {
         if let Some((_, node)) = self.eventual_view().best_replica(shard) {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
         }
@@ -410,6 +410,6 @@ impl EventualView<'_> {
 
     fn may_adopt(&self, shard: ShardId) -> bool {
         let is_sealed = self.shards.db.get(shard).is_some_and(|it| it.ownership().is_sealed());
-        self.shards.is_primary(shard) && self.has_room_for_batches(shard) && !is_sealed
+        self.shards.is_primary(shard) && self.can_log_batches(shard) && !is_sealed
     }
 }

@@ -16,7 +16,7 @@
 //! has merged the seal but not its removal blocks these keys, until it hears from the others.
 
 use crate::cluster::replica_sets::Copies;
-use crate::eventual::delivery::Bringer;
+use crate::eventual::delivery::PieceSender;
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::protocol::event::Effect;
 use crate::protocol::peer::delivery::{Delivery, Piece};
@@ -37,7 +37,7 @@ use quorate_data::place::Migration;
 const SEAL_MS_MAX: Millis = 2_000;
 
 /// The interval between log lines about a stalled migration.
-const TELL_MS: Millis = 60_000;
+const REPEAT_MS: Millis = 60_000;
 
 const NOT_NOW: &str = "TRYAGAIN the replicas of this shard cannot accept keys now";
 
@@ -70,17 +70,17 @@ impl Worker {
     ) {
         let (now, eventual) = (self.turn.now.mono, self.shards.eventual_mut(shard));
         let Some(node) = eventual.copies.members().next().map(|primary| primary.node) else {
-            return self.replicator().answer_bringer(
+            return self.replicator().answer_piece_sender(
                 shard,
-                Bringer::Here(origin),
+                PieceSender::Here(origin),
                 replies::error(NOT_NOW),
             );
         };
         if let Some(link) = self.links.session(node) {
-            let ticket = self.shards.eventual_mut(shard).courier.send(now, origin, node, link);
+            let ticket = self.shards.eventual_mut(shard).deliveries.send(now, origin, node, link);
             self.links.post_to_replica(node, shard, EventualMessage::Deliver { ticket, delivery });
         } else {
-            self.take_as_primary(shard, Bringer::Here(origin), &delivery);
+            self.take_as_primary(shard, PieceSender::Here(origin), &delivery);
         }
     }
 
@@ -92,25 +92,33 @@ impl Worker {
         delivery: &Delivery,
     ) {
         if let Some(link) = self.links.session(node) {
-            self.take_as_primary(shard, Bringer::Peer { node, link, ticket }, delivery);
+            self.take_as_primary(shard, PieceSender::Peer { node, link, ticket }, delivery);
         }
     }
 
-    fn take_as_primary(&mut self, shard: ShardId, bringer: Bringer, delivery: &Delivery) {
+    fn take_as_primary(&mut self, shard: ShardId, piece_sender: PieceSender, delivery: &Delivery) {
         if !self.shards.is_primary(shard)
             || self.stopping
             || !self.replicator().admits(shard, delivery)
         {
-            return self.replicator().answer_bringer(shard, bringer, replies::error(NOT_NOW));
+            return self.replicator().answer_piece_sender(
+                shard,
+                piece_sender,
+                replies::error(NOT_NOW),
+            );
         }
         self.bound_turn();
         let reply = self.migrator().take_delivery(shard, delivery).reply;
         if self.check_damage(shard) {
-            return self.replicator().answer_bringer(shard, bringer, replies::error(NOT_NOW));
+            return self.replicator().answer_piece_sender(
+                shard,
+                piece_sender,
+                replies::error(NOT_NOW),
+            );
         }
         self.replicator().make_batch(shard, Keyspace::ask_copies);
         let (now, index) = (self.turn.now.mono, self.shards[shard].log.last_index());
-        self.shards.eventual_mut(shard).courier.hold(now, index, bringer, reply);
+        self.shards.eventual_mut(shard).deliveries.hold(now, index, piece_sender, reply);
     }
 }
 
@@ -126,7 +134,7 @@ impl EventualView<'_> {
     }
 
     /// Whether all eventual replicas of source and target are reachable, and none is retired.
-    pub(crate) fn are_copies_ready(&self, migration: &Migration) -> bool {
+    pub(crate) fn are_replicas_ready(&self, migration: &Migration) -> bool {
         let Some(map) = self.topology.cluster_map() else { return true };
         let is_here = |node| node == self.links.node || self.links.is_up(node);
         let are_here = |copies: &Copies| {
@@ -158,17 +166,17 @@ impl Replicator<'_> {
         let (now, is_at_rest) = (self.turn.now.mono, self.eventual_view().is_at_rest(shard));
         let share = self.shards.db.shard(shard).ownership().share(delivery.id);
         let is_opened = share.is_some_and(|share| share.role == Role::Opened);
-        let courier = &mut self.shards.eventual_mut(shard).courier;
+        let deliveries = &mut self.shards.eventual_mut(shard).deliveries;
         let (Piece::Keys(items) | Piece::Open(items)) = &delivery.piece else {
-            courier.attempts.remove(&delivery.from);
-            courier.attempts.extend(is_at_rest.then_some((delivery.from, attempt)));
+            deliveries.attempts.remove(&delivery.from);
+            deliveries.attempts.extend(is_at_rest.then_some((delivery.from, attempt)));
             return true;
         };
         let Some(stream) = first_stream(items) else {
-            return courier.attempts.get(&delivery.from) == Some(&attempt) || is_opened;
+            return deliveries.attempts.get(&delivery.from) == Some(&attempt) || is_opened;
         };
-        if now >= courier.tells_at {
-            courier.tells_at = now + TELL_MS;
+        if now >= deliveries.warns_at {
+            deliveries.warns_at = now + REPEAT_MS;
             self.turn.effects.push(Effect::Notice(format!(
                 "keys cannot migrate to shard {shard}, which belongs to an eventual space: the \
                  key \"{}\" is a stream. Delete or rename it",
@@ -180,34 +188,37 @@ impl Replicator<'_> {
 
     /// Acknowledges the pieces that all replicas have.
     pub(super) fn release_deliveries(&mut self, shard: ShardId) {
-        let mut courier = std::mem::take(&mut self.shards.eventual_mut(shard).courier);
-        let free = courier.release(|index| self.eventual_view().is_agreed(shard, index));
-        self.shards.eventual_mut(shard).courier = courier;
-        free.into_iter().for_each(|(bringer, reply)| self.answer_bringer(shard, bringer, reply));
+        let mut deliveries = std::mem::take(&mut self.shards.eventual_mut(shard).deliveries);
+        let free = deliveries.release(|index| self.eventual_view().is_agreed(shard, index));
+        self.shards.eventual_mut(shard).deliveries = deliveries;
+        free.into_iter()
+            .for_each(|(piece_sender, reply)| self.answer_piece_sender(shard, piece_sender, reply));
     }
 
     pub(super) fn give_up_deliveries(&mut self, shard: ShardId) {
         let eventual = self.shards.replica(shard).eventual.as_mut().expect("the shard is eventual");
-        let lost = eventual.courier.give_up(self.turn.now.mono, |node| self.links.session(node));
-        lost.into_iter().for_each(|it| self.answer_bringer(shard, it, replies::error(NOT_NOW)));
+        let lost = eventual.deliveries.give_up(self.turn.now.mono, |node| self.links.session(node));
+        lost.into_iter()
+            .for_each(|it| self.answer_piece_sender(shard, it, replies::error(NOT_NOW)));
     }
 
     pub(super) fn fail_held_deliveries(&mut self, shard: ShardId) {
-        let lost = self.shards.eventual_mut(shard).courier.drop_held();
-        lost.into_iter().for_each(|it| self.answer_bringer(shard, it, replies::error(NOT_NOW)));
+        let lost = self.shards.eventual_mut(shard).deliveries.drop_held();
+        lost.into_iter()
+            .for_each(|it| self.answer_piece_sender(shard, it, replies::error(NOT_NOW)));
     }
 
-    fn answer_bringer(&mut self, shard: ShardId, bringer: Bringer, reply: Vec<u8>) {
-        match bringer {
-            Bringer::Here(origin) => self.turn.replies.push((origin, reply)),
-            Bringer::Peer { node, link, ticket } if self.links.session(node) == Some(link) => {
+    fn answer_piece_sender(&mut self, shard: ShardId, piece_sender: PieceSender, reply: Vec<u8>) {
+        match piece_sender {
+            PieceSender::Here(origin) => self.turn.replies.push((origin, reply)),
+            PieceSender::Peer { node, link, ticket } if self.links.session(node) == Some(link) => {
                 self.links.post_to_replica(
                     node,
                     shard,
                     EventualMessage::Delivered { ticket, reply },
                 );
             }
-            Bringer::Peer { .. } => {}
+            PieceSender::Peer { .. } => {}
         }
     }
 }

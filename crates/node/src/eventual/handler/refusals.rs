@@ -19,7 +19,7 @@ pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to 
      shard. Give them the same {tag}, or use a strong space. With `--split-transactions allow` a \
      space executes transactions shard by shard, unless they use WATCH or scripts";
 
-const FAR_APART: &str = "EVENTUAL The write was not executed: this replica's backlog for \
+const BACKLOG_FULL: &str = "EVENTUAL The write was not executed: this replica's backlog for \
      unreachable replicas is full. Reads still work; `quorate status` shows which nodes are \
      missing";
 
@@ -66,7 +66,7 @@ impl Worker {
             _ if self.shards.merged(shard).backlog().bytes()
                 > 2 * self.eventual_view().backlog_bytes_max(shard) =>
             {
-                self.commands.changes_data(body).then_some(FAR_APART)
+                self.commands.changes_data(body).then_some(BACKLOG_FULL)
             }
             _ => None,
         }
@@ -148,9 +148,9 @@ impl SpaceRules<'_> {
 
     fn check_together(&self, keys: &[Vec<u8>]) -> Result<(), String> {
         let shard_of = |key: &Vec<u8>| self.config.map.place(key).shard;
-        let are_apart = keys.iter().any(|key| shard_of(key) != shard_of(&keys[0]));
+        let spans_shards = keys.iter().any(|key| shard_of(key) != shard_of(&keys[0]));
         let is_eventual = keys.iter().any(|key| self.eventual_space_of(key).is_some());
-        if are_apart && is_eventual { Err(ACROSS_SHARDS.into()) } else { Ok(()) }
+        if spans_shards && is_eventual { Err(ACROSS_SHARDS.into()) } else { Ok(()) }
     }
 
     /// Whether all keys are in eventual spaces that execute transactions shard by shard.

@@ -17,7 +17,7 @@ impl Worker {
         };
         if !is_due(self)
             || !self.shards.is_primary(shard)
-            || !self.eventual_view().has_room_for_batches(shard)
+            || !self.eventual_view().can_log_batches(shard)
         {
             return;
         }

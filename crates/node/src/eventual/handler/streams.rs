@@ -17,10 +17,10 @@ const MERGE_BYTES_MAX: usize = 256 << 10;
 
 /// Stable changes compacted at a time.
 /// At the bound: the rest waits until clients are served.
-const SETTLE_CHANGES_MAX: usize = 4_096;
+const COMPACT_CHANGES_MAX: usize = 4_096;
 
 /// The compaction interval while batches keep arriving. Each run scans all metadata of a key.
-const SETTLE_MS: Millis = 20;
+const COMPACT_MS: Millis = 20;
 
 /// The minimum interval between a replica's requests for statements.
 const ASK_MS: Millis = 1_000;
@@ -56,7 +56,7 @@ impl Worker {
 
     /// Merges the received batches whose causal dependencies are met.
     pub(super) fn merge_waiting(&mut self, shard: ShardId) {
-        if !self.eventual_view().has_room_for_batches(shard) {
+        if !self.eventual_view().can_log_batches(shard) {
             return;
         }
         self.bound_turn();
@@ -139,9 +139,9 @@ impl Worker {
         if self
             .shards
             .local_replica(shard)
-            .is_some_and(|own| self.turn.now.mono >= own.settled_at + SETTLE_MS)
+            .is_some_and(|own| self.turn.now.mono >= own.compacted_at + COMPACT_MS)
         {
-            self.settle_changes(shard);
+            self.compact_changes(shard);
         }
         self.shards.mark_ready(shard);
     }
@@ -149,15 +149,15 @@ impl Worker {
     // --- stable changes ----------------------------------------------------------------------
 
     /// Compacts a bounded number of stable changes.
-    pub(super) fn settle_changes(&mut self, shard: ShardId) {
+    pub(super) fn compact_changes(&mut self, shard: ShardId) {
         if !self.shards.is_serving(shard) {
             return;
         }
         self.proposer().propose_one(shard);
         let now = self.turn.now.mono;
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        own.settled_at = now;
-        if self.shards.db.shard(shard).compact_stable(SETTLE_CHANGES_MAX) {
+        own.compacted_at = now;
+        if self.shards.db.shard(shard).compact_stable(COMPACT_CHANGES_MAX) {
             self.migrator().hurry(shard);
         }
         // Compaction reads the table, and may correct a sum that clients track.
@@ -294,7 +294,7 @@ impl Replicator<'_> {
     /// theirs.
     pub(super) fn make_statement(&mut self, shard: ShardId, is_time: bool) {
         if !self.eventual_view().may_make_batches(shard)
-            || !self.eventual_view().has_room_for_batches(shard)
+            || !self.eventual_view().can_log_batches(shard)
         {
             return;
         }
@@ -323,7 +323,7 @@ impl Replicator<'_> {
 
 impl EventualView<'_> {
     /// Whether the replica's log can accept background writes.
-    pub(super) fn has_room_for_batches(&self, shard: ShardId) -> bool {
+    pub(super) fn can_log_batches(&self, shard: ShardId) -> bool {
         let is_held_up = self.stopping || self.disk.is_full || self.disk.throttled;
         self.shards.may_execute(shard) && !is_held_up && !self.journal.is_behind()
     }

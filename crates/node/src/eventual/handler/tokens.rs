@@ -17,7 +17,7 @@ use quorate_resp::{Proto, Reply};
 
 const NOT_YET: &str =
     "TRYAGAIN the copies that serve this node have not caught up with the token yet";
-const NO_COPY: &str = "TRYAGAIN a shard that this connection has used has no responding replica";
+const NO_REPLICA: &str = "TRYAGAIN a shard that this connection has used has no responding replica";
 
 impl Worker {
     /// `QUORATE SEEN`.
@@ -88,7 +88,7 @@ impl Worker {
         let Some(wait) = self.cluster.tokens.running.remove(&number) else { return };
         let reply = match wait.made {
             made if wait.wanted.0.is_empty() => done(made),
-            Some(_) => replies::error(NO_COPY),
+            Some(_) => replies::error(NO_REPLICA),
             None => replies::error(NOT_YET),
         };
         self.on_reply(wait.conn, wait.slot, reply);

@@ -88,7 +88,7 @@ impl Worker {
                 for gone in before.into_iter().filter(|peer| *peer != node && !now.contains(peer)) {
                     self.links.post(gone, Address::Shard(shard), &PeerMessage::Removed { index });
                 }
-                self.membership().tell_new_members(shard);
+                self.membership().invite_new_members(shard);
                 self.scheduler().report(shard);
             }
             self.check_reachability(shard);
@@ -139,7 +139,7 @@ impl Worker {
         let Some(replica) = slot.replica.as_ref() else { return };
         match replica.kind() {
             SpaceKind::Strong if slot.log.is_leader() => {
-                return self.membership().tell_new_members(shard);
+                return self.membership().invite_new_members(shard);
             }
             SpaceKind::Strong => {}
             SpaceKind::Eventual => return self.tick_eventual(shard),
@@ -169,7 +169,7 @@ impl Worker {
         let (voters, founds, copy) = (voters.clone(), *founds, *copy);
         let (node, seed) = (self.links.node, self.turn.prng.next_u64());
         let restored = Restored { lost: !founds, ..Restored::default() };
-        let (engine, durability) = (Engine::Raft, self.membership().promise_of(shard));
+        let (engine, durability) = (Engine::Raft, self.membership().durability_of(shard));
         let map = self.topology.cluster_map();
         let elections = map.map_or(ElectionRule::Raft, |map| map.elections_of(shard));
         let opening =
@@ -208,7 +208,7 @@ impl Worker {
         let replica = self.shards.replica(shard);
         if matches!(replica.phase, Phase::Founding) {
             replica.phase = Phase::Serving;
-            self.replicator().begin_own_copy(shard);
+            self.replicator().start_local_replica(shard);
             self.pump_requests(shard);
         }
     }
@@ -244,7 +244,7 @@ impl Worker {
         replica.held.forget();
         replica.sending.clear();
         self.proposer().drop_changes(shard);
-        self.replicator().end_own_copy(shard);
+        self.replicator().end_local_replica(shard);
         self.maintainer().drop_cut(shard);
         self.stop_serving(shard);
         self.resume_leaving(shard);
@@ -340,7 +340,7 @@ impl Membership<'_> {
     }
 
     /// On the leader: asks members that have acknowledged nothing to create their replicas.
-    fn tell_new_members(&mut self, shard: ShardId) {
+    fn invite_new_members(&mut self, shard: ShardId) {
         let slot = &self.shards[shard];
         let new = slot.log.followers().into_iter().filter(|follower| follower.matched == 0);
         let new: Vec<NodeId> = new.map(|follower| follower.node).collect();
@@ -402,7 +402,7 @@ impl Membership<'_> {
 
     /// Returns a shard's durability from the map, which may be newer than the worker's
     /// configuration.
-    fn promise_of(&self, shard: ShardId) -> Durability {
+    fn durability_of(&self, shard: ShardId) -> Durability {
         let map = self.topology.cluster_map();
         let space = map.and_then(|map| map.space_of(shard));
         space.map_or_else(Default::default, |space| space.durability)

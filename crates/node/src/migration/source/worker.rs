@@ -6,7 +6,9 @@ use crate::cluster::{Change, PIECES_LEVEL, SpaceKind};
 use crate::maintenance::read_ahead::Reader;
 use crate::membership::members::LOOK_MS;
 use crate::migration::Migrator;
-use crate::migration::source::{DROP_KEYS_MAX, Giving, NOTICE_MS, REST_MS, ROUNDS_MAX, TELL_MS};
+use crate::migration::source::{
+    DROP_KEYS_MAX, NOTICE_MS, OutgoingMigration, REPEAT_MS, REST_MS, ROUNDS_MAX,
+};
 use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::message::{Message, Requested};
 use crate::protocol::peer::delivery::{Delivery, Piece};
@@ -63,8 +65,8 @@ impl Worker {
         let replica = slot.replica.as_ref().filter(|_| self.shards.is_primary(shard))?;
         let ownership = self.shards.db.get(shard)?.ownership();
         let (members, followers) = (slot.log.members(), slot.log.followers());
-        let giving = &replica.moves.giving;
-        Some(format!("{giving:?}, {ownership:?}, {members:?}, {followers:?}"))
+        let outgoing = &replica.moves.outgoing;
+        Some(format!("{outgoing:?}, {ownership:?}, {members:?}, {followers:?}"))
     }
 
     /// Advances a shard's outgoing migrations, if this node leads it.
@@ -81,19 +83,19 @@ impl Worker {
         if !ownership.is_plain() {
             self.conclude_migrations(shard);
         }
-        let giving = self.shards.replica(shard).moves.giving.as_ref();
-        if let Some(id) = giving.filter(|g| g.sealed.is_none()).map(|g| g.migration.id)
+        let outgoing = self.shards.replica(shard).moves.outgoing.as_ref();
+        if let Some(id) = outgoing.filter(|g| g.sealed.is_none()).map(|g| g.migration.id)
             && self.shards.db.map().moving().iter().all(|migration| migration.id != id)
             && self.shards.db.shard(shard).ownership().share(id).is_none()
         {
             // The target was never founded and has been replaced.
             self.migrator().end_attempt(shard);
         }
-        if self.shards.replica(shard).moves.giving.is_none() {
+        if self.shards.replica(shard).moves.outgoing.is_none() {
             let Some(migration) = self.migrator().next_migration(shard) else { return };
             let is_sealed = self.shards.db.shard(shard).ownership().is_sealed();
             let rests = self.turn.now.mono < self.shards.replica(shard).moves.rests_until;
-            if rests || !is_sealed && !self.eventual_view().are_copies_ready(&migration) {
+            if rests || !is_sealed && !self.eventual_view().are_replicas_ready(&migration) {
                 return;
             }
             let last = self.topology.cluster_map().map_or(0, |map| map.last_migration);
@@ -104,7 +106,7 @@ impl Worker {
             self.turn.mark(RarePath::MigrationBegun);
             self.turn.tell(shard, ShardEventKind::MigrationBegun, None);
             let attempt = self.turn.prng.next_u64() | 1;
-            let giving = Giving {
+            let outgoing = OutgoingMigration {
                 migration,
                 attempt,
                 begun: false,
@@ -118,40 +120,40 @@ impl Worker {
                 sealed: None,
                 sealed_at: 0,
             };
-            self.shards.replica(shard).moves.giving = Some(Box::new(giving));
+            self.shards.replica(shard).moves.outgoing = Some(Box::new(outgoing));
         }
-        self.give(shard);
+        self.send_next_piece(shard);
     }
 
     /// Sends the next piece, unless one is in flight.
-    fn give(&mut self, shard: ShardId) {
+    fn send_next_piece(&mut self, shard: ShardId) {
         let (now, throttled) = (self.turn.now.mono, self.disk.throttled);
-        let Some(giving) = &self.shards.replica(shard).moves.giving else { return };
-        let (id, sealed, since) = (giving.migration.id, giving.sealed, giving.sealed_at);
+        let Some(outgoing) = &self.shards.replica(shard).moves.outgoing else { return };
+        let (id, sealed, since) = (outgoing.migration.id, outgoing.sealed, outgoing.sealed_at);
         let is_pending = sealed.is_some_and(|index| !self.eventual_view().is_agreed(shard, index));
         if is_pending && NodeGuard::SealCommitted.is_on() {
             return self.lift_late_seal(shard, id, since);
         }
-        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-        if giving.waits {
+        let Some(outgoing) = &mut self.shards.replica(shard).moves.outgoing else { return };
+        if outgoing.waits {
             return;
         }
-        if throttled && giving.sealed.is_none() {
+        if throttled && outgoing.sealed.is_none() {
             // Do not add to the flush backlog.
             return;
         }
-        if !giving.begun {
+        if !outgoing.begun {
             return self.send_piece(shard, Piece::Begin);
         }
-        if !giving.ready && giving.from == Some(giving.migration.part.places().start) {
+        if !outgoing.ready && outgoing.from == Some(outgoing.migration.part.places().start) {
             // Wait for the target's replicas: keys copied earlier would need a snapshot for each.
-            if now >= giving.asked + LOOK_MS {
-                giving.asked = now;
+            if now >= outgoing.asked + LOOK_MS {
+                outgoing.asked = now;
                 self.send_piece(shard, Piece::Keys(Vec::new()));
             }
             return;
         }
-        if let Some(place) = giving.from.filter(|_| giving.sealed.is_none())
+        if let Some(place) = outgoing.from.filter(|_| outgoing.sealed.is_none())
             && self.shards.db.get(shard).is_some_and(|keyspace| !keyspace.resident())
             && self
                 .maintainer()
@@ -175,8 +177,8 @@ impl Worker {
     /// left.
     fn gather_piece(&mut self, shard: ShardId) -> Result<Option<Piece>, quorate_data::Error> {
         let moves = &mut self.shards.replica(shard).moves;
-        let Some(mut giving) = moves.giving.take() else { return Ok(None) };
-        let is_ready = giving.ready && self.turn.now.mono >= moves.notice.1;
+        let Some(mut outgoing) = moves.outgoing.take() else { return Ok(None) };
+        let is_ready = outgoing.ready && self.turn.now.mono >= moves.notice.1;
         let trail = self.shards.db.shard(shard).interest().trail();
         if trail.is_none_or(|trail| trail.cleared) {
             // The shard was cleared, so the keys sent so far are stale. Restart.
@@ -184,13 +186,13 @@ impl Worker {
             self.migrator().hurry(shard);
             return Ok(None);
         }
-        let part = &giving.migration.part;
-        let factor = giving.pace.next(self.turn.now.mono, giving.from, &part.places());
+        let part = &outgoing.migration.part;
+        let factor = outgoing.pace.next(self.turn.now.mono, outgoing.from, &part.places());
         let limits =
             Limits { bytes: factor * self.config.piece_bytes, loads: self.config.load_pairs };
         let mut items = Vec::new();
         let is_last =
-            self.shards.db.migrate_piece(shard, part, &mut giving.from, limits, &mut items)?;
+            self.shards.db.migrate_piece(shard, part, &mut outgoing.from, limits, &mut items)?;
         if self.topology.cluster_map().is_some_and(|map| map.discards(shard)) {
             // Written by replicas that had not heard of the drop.
             items.clear();
@@ -198,39 +200,39 @@ impl Worker {
         if items.is_empty() && !is_last && self.shards.db.shard(shard).has_wanted() {
             // Resume once the next keys are loaded.
             self.maintenance.hurry();
-            self.shards.replica(shard).moves.giving = Some(giving);
+            self.shards.replica(shard).moves.outgoing = Some(outgoing);
             return Ok(None);
         }
         let Some(trail) = self.shards.db.shard(shard).interest().trail() else { return Ok(None) };
-        let is_copied = giving.from.is_none() && !trail.is_copying();
+        let is_copied = outgoing.from.is_none() && !trail.is_copying();
         let left = trail.left();
         if trail.is_unfinished() {
             self.turn.mark(RarePath::MigrationInPieces);
         }
         if !is_ready {
             // Rounds do not count until sealing is possible.
-            (giving.least, giving.rounds) = (usize::MAX, 0);
-        } else if is_copied && left < giving.least {
-            giving.least = left;
+            (outgoing.least, outgoing.rounds) = (usize::MAX, 0);
+        } else if is_copied && left < outgoing.least {
+            outgoing.least = left;
         } else if is_copied {
-            giving.rounds += 1;
+            outgoing.rounds += 1;
         }
-        let enough = is_last || is_copied && giving.rounds > ROUNDS_MAX;
-        let places = giving.migration.part.places();
+        let enough = is_last || is_copied && outgoing.rounds > ROUNDS_MAX;
+        let places = outgoing.migration.part.places();
         let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
         // A transaction that is prepared here must be resolved here.
         let locked = locked && !active(Mutation::SealLocked);
         let may_seal =
-            is_ready && !locked && self.eventual_view().are_copies_ready(&giving.migration);
-        let (sealed, seals) = (giving.sealed.is_some(), enough && may_seal);
-        let (attempt, now) = (giving.attempt, self.turn.now.mono);
+            is_ready && !locked && self.eventual_view().are_replicas_ready(&outgoing.migration);
+        let (sealed, seals) = (outgoing.sealed.is_some(), enough && may_seal);
+        let (attempt, now) = (outgoing.attempt, self.turn.now.mono);
         // Until it may seal, the source polls the target's readiness.
         let idle =
-            items.is_empty() && is_last && !sealed && (seals || now < giving.asked + LOOK_MS);
+            items.is_empty() && is_last && !sealed && (seals || now < outgoing.asked + LOOK_MS);
         if !idle {
-            giving.asked = now;
+            outgoing.asked = now;
         }
-        self.shards.replica(shard).moves.giving = Some(giving);
+        self.shards.replica(shard).moves.outgoing = Some(outgoing);
         if seals && !sealed {
             self.seal(shard, attempt);
         }
@@ -246,10 +248,10 @@ impl Worker {
     fn seal(&mut self, shard: ShardId, attempt: u64) {
         self.turn.mark(RarePath::MigrationSealed);
         let index = self.migrator().log_index(shard);
-        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-        (giving.sealed, giving.sealed_at) = (Some(index), self.turn.now.mono);
-        let (id, other) = (giving.migration.id, giving.migration.to);
-        let part = giving.migration.part.clone();
+        let Some(outgoing) = &mut self.shards.replica(shard).moves.outgoing else { return };
+        (outgoing.sealed, outgoing.sealed_at) = (Some(index), self.turn.now.mono);
+        let (id, other) = (outgoing.migration.id, outgoing.migration.to);
+        let part = outgoing.migration.part.clone();
         if let Some(trail) = self.shards.db.shard(shard).interest().trail() {
             trail.finish();
         }
@@ -287,10 +289,10 @@ impl Worker {
     fn send_piece(&mut self, shard: ShardId, piece: Piece) {
         let voters = self.migrator().safety(shard);
         let time = self.shards.db.shard(shard).now().max(self.turn.now.wall);
-        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-        giving.waits = true;
-        let Migration { id, to, ref part, .. } = giving.migration;
-        let (attempt, part) = (giving.attempt, part.clone());
+        let Some(outgoing) = &mut self.shards.replica(shard).moves.outgoing else { return };
+        outgoing.waits = true;
+        let Migration { id, to, ref part, .. } = outgoing.migration;
+        let (attempt, part) = (outgoing.attempt, part.clone());
         let delivery = Delivery { id, from: shard, part, attempt, time, voters, piece };
         self.send_internal_request(
             to,
@@ -304,16 +306,16 @@ impl Worker {
         let answer = answer.and_then(|number| number.trim_end().parse::<u64>().ok());
         // Nothing can be logged during a leadership transfer, and this node may remain the leader.
         let answer = answer.filter(|_| self.shards.is_primary(shard));
-        let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-        if giving.attempt != attempt && NodeGuard::AnswerOfAttempt.is_on() {
+        let Some(outgoing) = &mut self.shards.replica(shard).moves.outgoing else { return };
+        if outgoing.attempt != attempt && NodeGuard::AnswerOfAttempt.is_on() {
             return;
         }
-        giving.waits = false;
-        let (begun, migration) = (giving.begun, giving.migration.clone());
+        outgoing.waits = false;
+        let (begun, migration) = (outgoing.begun, outgoing.migration.clone());
         match answer.map(|answer| (answer % 4, answer / 4)) {
             Some((AGAIN, _)) if !begun => return self.migrator().hurry(shard),
-            Some((OPENED, keys)) => return self.hand_on(shard, &migration, keys),
-            Some((taken @ (TAKEN | READY), _)) => giving.ready = taken == READY,
+            Some((OPENED, keys)) => return self.finish_outgoing(shard, &migration, keys),
+            Some((taken @ (TAKEN | READY), _)) => outgoing.ready = taken == READY,
             // Another attempt has begun, or the outcome of this piece is unknown.
             _ => {
                 self.turn.mark(RarePath::MigrationAgain);
@@ -327,9 +329,9 @@ impl Worker {
             }
         }
         if !begun {
-            let Some(giving) = &mut self.shards.replica(shard).moves.giving else { return };
-            giving.begun = true;
-            giving.from = Some(migration.part.places().start);
+            let Some(outgoing) = &mut self.shards.replica(shard).moves.outgoing else { return };
+            outgoing.begun = true;
+            outgoing.from = Some(migration.part.places().start);
             let all_know = self.topology.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
             // Each eventual replica would log the whole string for every piece of it.
             let takes_pieces = match self.topology.kind(migration.to) {
@@ -348,13 +350,13 @@ impl Worker {
     }
 
     /// Records that the target now serves the keys, and redirects the parked requests.
-    fn hand_on(&mut self, shard: ShardId, migration: &Migration, keys: u64) {
+    fn finish_outgoing(&mut self, shard: ShardId, migration: &Migration, keys: u64) {
         self.turn.mark(RarePath::MigrationDone);
         self.turn.tell(shard, ShardEventKind::MigrationDone, None);
         let (id, other, part) = (migration.id, migration.to, migration.part.clone());
         self.migrator().note_share(shard, Share { id, other, part, role: Role::Given, keys });
         let moves = &mut self.shards.replica(shard).moves;
-        moves.giving = None;
+        moves.outgoing = None;
         let parked = std::mem::take(&mut moves.parked);
         self.shards.db.shard(shard).interest().end_trail();
         for ParkedRequest { asked, .. } in parked {
@@ -368,7 +370,7 @@ impl Worker {
     fn conclude_migrations(&mut self, shard: ShardId) {
         let Some(map) = self.topology.shared_map() else { return };
         for share in self.shards.db.shard(shard).ownership().shares.clone() {
-            let known = map.is_handed_over(share.id);
+            let known = map.is_migration_complete(share.id);
             match share.role {
                 // Shards that have prepared a transaction may still ask this one for the decision.
                 Role::Given
@@ -378,7 +380,7 @@ impl Worker {
                 Role::Given if !known => {
                     let (now, told) =
                         (self.turn.now.mono, &mut self.shards.replica(shard).moves.told);
-                    if told.0 != share.id || now >= told.1 + TELL_MS {
+                    if told.0 != share.id || now >= told.1 + REPEAT_MS {
                         *told = (share.id, now);
                         self.tell_meta(Change::HandedOver(share.id));
                     }
@@ -429,8 +431,9 @@ impl Worker {
 
     /// Checks whether a seal has been committed, after the shard's log has been drained.
     pub(crate) fn check_seal(&mut self, shard: ShardId) {
-        let giving = self.shards.replica(shard).moves.giving.as_ref();
-        let sealed = giving.filter(|giving| !giving.waits).and_then(|giving| giving.sealed);
+        let outgoing = self.shards.replica(shard).moves.outgoing.as_ref();
+        let sealed =
+            outgoing.filter(|outgoing| !outgoing.waits).and_then(|outgoing| outgoing.sealed);
         if sealed.is_some_and(|index| self.eventual_view().is_agreed(shard, index)) {
             self.migrator().hurry(shard);
         }
@@ -446,7 +449,7 @@ impl Migrator<'_> {
 
     /// Abandons the current attempt. Its seal, if any, stays in place.
     pub(crate) fn end_attempt(&mut self, shard: ShardId) {
-        self.shards.replica(shard).moves.giving = None;
+        self.shards.replica(shard).moves.outgoing = None;
         self.shards.db.shard(shard).interest().end_trail();
     }
 

@@ -84,7 +84,7 @@ use quorate_log::Members;
 use quorate_resp::Proto;
 
 pub(super) const BUSY: u8 = 24;
-pub(super) const MOMENT: u8 = 37;
+pub(super) const MARKER: u8 = 37;
 
 /// A message between nodes.
 #[derive(Debug, PartialEq)]
@@ -469,7 +469,7 @@ impl PeerMessage {
                 out.extend_from_slice(bytes);
             }
             Self::Moment(moment) => {
-                out.push(MOMENT);
+                out.push(MARKER);
                 for time in [moment.time, moment.backed_up, moment.verified] {
                     put_varint(out, time);
                 }
@@ -709,7 +709,7 @@ impl PeerMessage {
             23 => Self::GoesOn,
             40 => Self::Copies(EventualMessage::decode(&mut reader)?),
             BUSY => Self::Busy,
-            MOMENT => Self::Moment(Moment {
+            MARKER => Self::Moment(Moment {
                 time: reader.varint()?,
                 backed_up: reader.varint()?,
                 verified: reader.varint()?,
@@ -1104,7 +1104,7 @@ mod tests {
     use quorate_placement::Action;
 
     #[test]
-    fn messages_round_trip_and_a_cut_one_is_refused() {
+    fn messages_round_trip_and_a_truncated_one_is_rejected() {
         let id = RequestId { session: 1 << 60, number: 300 };
         let args = Args::new(&[b"SET", b"k", b""]);
         let request = |body| {

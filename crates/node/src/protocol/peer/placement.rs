@@ -128,7 +128,7 @@ pub struct Order {
 }
 
 impl Order {
-    pub(crate) fn asks_to_hand_over(&self, leader: NodeId) -> bool {
+    pub(crate) fn moves_leader_from(&self, leader: NodeId) -> bool {
         match self.action {
             Action::Transfer { from, .. } => from == leader,
             Action::Replace { old, .. } => old == leader,

@@ -273,7 +273,7 @@ impl Worker {
         if let Err(error) = loaded {
             self.abandon_table(shard, &error.0);
         }
-        self.replicator().begin_own_copy(shard);
+        self.replicator().start_local_replica(shard);
         self.replicator().follow_peers(shard);
         self.drain(shard);
     }
@@ -370,7 +370,7 @@ impl Worker {
     fn ask_for_state(&mut self, shard: ShardId) {
         match self.shards.kind(shard) {
             SpaceKind::Strong => {}
-            SpaceKind::Eventual => return self.replicator().ask_copy_for_table(shard),
+            SpaceKind::Eventual => return self.replicator().request_replica_snapshot(shard),
         }
         for node in self.links.nodes.clone() {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
