@@ -505,3 +505,11 @@ fn a_replica_that_waits_to_roll_back_can_be_asked_to_flush() {
     let options = Options { faults_us: 10 * SECOND, ..Options::default() };
     assert_sound(&run_seed(205_174_509_304, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn the_equivalence_load_awaits_the_events_of_its_own_writes_and_is_deterministic() {
+    let (load, faults_us) = (Some("equivalence"), 10 * SECOND);
+    let options = Options { grows: true, load, faults_us, ..Options::default() };
+    assert_sound(&twice(1_002_081_538_291, &options));
+}

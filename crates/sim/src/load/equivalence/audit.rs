@@ -126,7 +126,9 @@ impl Stream {
         self.cluster.sleep(500 * MILLISECOND).await;
         self.reference.advance_to(self.cluster.now());
         self.check_messages(began).await?;
-        self.overwrite(database, key.into()).await
+        self.overwrite(database, key.into()).await?;
+        // The next command may unsubscribe a client that still awaits the events of this write.
+        self.check_messages(began).await
     }
 
     /// Sets a size limit for a while. Keys may disappear, if the policy allows it, but not change.
