@@ -17,7 +17,7 @@ use quorate_client::os::random;
 use quorate_client::terminal::{age, bytes, count};
 use quorate_resp::{Value, write_request};
 use std::collections::VecDeque;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -92,8 +92,8 @@ impl Plan<'_> {
     }
 
     fn clear_line(&self) {
-        if matches!(self.caller, Caller::Command(_)) && std::io::stderr().is_terminal() {
-            eprint!("\r\x1b[K");
+        if matches!(self.caller, Caller::Command(_)) {
+            quorate_client::progress::clear();
         }
     }
 }
@@ -246,7 +246,7 @@ impl Archiving<'_> {
             }
             match self.plan.caller {
                 Caller::Command(_) => self.show(),
-                Caller::Node(host) => host.check_room()?,
+                Caller::Node(host) => host.check_free_space()?,
             }
             if self.session.is_none() && !self.reconnect()? {
                 std::thread::sleep(RECONNECT);
@@ -552,8 +552,7 @@ impl Archiving<'_> {
         }
         let line = progress_line(&self.archiver.progress(), self.begun.elapsed());
         if is_terminal {
-            eprint!("\r\x1b[K{line}");
-            let _ = std::io::stderr().flush();
+            quorate_client::progress::draw(&line);
         } else {
             eprintln!("{line}");
         }

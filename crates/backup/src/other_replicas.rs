@@ -8,7 +8,7 @@ use quorate_base::ids::NodeId;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_data::eventual::VersionVector;
-use quorate_node::cluster::replica_sets::Copies;
+use quorate_node::cluster::replica_sets::ReplicaSet;
 use quorate_node::cluster::{ClusterMap, Member};
 use quorate_resp::{Value, write_request};
 use std::collections::BTreeMap;
@@ -132,7 +132,7 @@ pub(crate) fn unreachable_nodes(at: &At) -> Result<Vec<String>, String> {
     Ok(silent.map(|(_, member)| member.name.clone()).collect())
 }
 
-fn is_one_of_several(copies: &Copies, node: NodeId) -> bool {
+fn is_one_of_several(copies: &ReplicaSet, node: NodeId) -> bool {
     copies.all.len() > 1 && copies.at(node).is_some()
 }
 

@@ -10,5 +10,5 @@ mod source;
 mod tables;
 pub mod time;
 
-pub use source::{Moment, Source};
+pub use source::{RestorePoint, Source};
 pub use tables::Tables;

@@ -47,7 +47,7 @@ pub enum Mutation {
     /// and terms than a simulator run has.
     Unguarded(ElectionGuard),
     /// A bug in the replicas of an eventual space.
-    Copies(EventualBug),
+    Eventual(EventualBug),
     /// A guard of the node is missing. Random runs rarely need these, so each has a scenario in
     /// `node/src/testing/guards/`.
     Without(NodeGuard),

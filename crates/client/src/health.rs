@@ -40,7 +40,7 @@ pub enum Health {
 
 /// A problem and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(into = "Told")]
+#[serde(into = "ProblemJson")]
 pub struct Problem {
     /// The severity.
     pub health: Health,

@@ -8,5 +8,5 @@ pub trait Host {
     fn connect(&self) -> Result<TcpStream, String>;
 
     /// Fails if the node's disk has too little free space.
-    fn check_room(&self) -> Result<(), String>;
+    fn check_free_space(&self) -> Result<(), String>;
 }

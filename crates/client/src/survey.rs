@@ -5,7 +5,7 @@ pub mod testing;
 
 use crate::args::At;
 use crate::connection::{self, Silence};
-use crate::survey::eventual::Told;
+use crate::survey::eventual::ReplicaReport;
 use quorate_base::{ShardId, SpaceId};
 use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::status::{
@@ -226,7 +226,7 @@ impl Led<'_> {
             return self.shard.lag.iter().map(|lag| lag.entries).max().unwrap_or(0);
         }
         let copies = survey.copies().filter(|told| told.shard.shard == self.shard.shard);
-        copies.flat_map(Told::others).map(|other| other.lag_changes).max().unwrap_or(0)
+        copies.flat_map(ReplicaReport::others).map(|other| other.lag_changes).max().unwrap_or(0)
     }
 }
 

@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 
 const WRITES: usize = 400_000;
 
-fn copy(me: u16) -> Harness {
+fn replica(me: u16) -> Harness {
     let mut harness = Harness::new(1);
     harness.db.shard(0).become_eventual(me);
     harness.db.shard(0).upgrade_batch_format();
     harness
 }
 
-fn merge(copy: &mut Harness, batch: &[u8]) {
-    let index = copy.index;
-    copy.db.shard(0).replay(index, batch).expect("it is the next one");
-    copy.index += 1;
+fn merge(replica: &mut Harness, batch: &[u8]) {
+    let index = replica.index;
+    replica.db.shard(0).replay(index, batch).expect("it is the next one");
+    replica.index += 1;
 }
 
 /// The mean time of a call.
@@ -50,7 +50,7 @@ fn memory() {
         ("a field of 12 bytes with 32", "HSET hash field:# value-of-32-bytes-0123456789abcd"),
         ("a member of 13 bytes", "SADD set member:#"),
     ] {
-        let mut unsettled = copy(0);
+        let mut unsettled = replica(0);
         unsettled.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1], &[]));
         let [plain, unsettled] = [Harness::new(1), unsettled].map(|mut harness| {
             let (before, mut logged) = (resident_bytes(), 0);
@@ -88,7 +88,7 @@ fn time() {
             plain.run_args(line(n));
         }
         let strong = start.elapsed();
-        let (mut one, mut other) = (copy(0), copy(1));
+        let (mut one, mut other) = (replica(0), replica(1));
         one.change(0, |keyspace| keyspace.follow_roster(1, &[0, 1], &[]));
         merge(&mut other, &std::mem::take(&mut one.batches[0]));
         let (mut own, mut merging, mut settling) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);

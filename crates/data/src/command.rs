@@ -279,8 +279,8 @@ impl<R> Spec<R> {
     }
 
     /// Allows the command on a full disk, because it frees space.
-    pub const fn makes_room(self) -> Self {
-        self.with(flag::MAKES_ROOM)
+    pub const fn frees_space(self) -> Self {
+        self.with(flag::FREES_SPACE)
     }
 
     /// Marks the reply as nondeterministic.
@@ -441,7 +441,7 @@ mod tests {
             let reads_for_group = spec.name == "xreadgroup";
             assert_eq!(writes || reads_for_group, spec.is(flag::WRITE), "{}", spec.name);
             let takes_none = spec.is(flag::WRITE) && !spec.is(flag::DENYOOM);
-            assert!(takes_none || !spec.is(flag::MAKES_ROOM), "{}", spec.name);
+            assert!(takes_none || !spec.is(flag::FREES_SPACE), "{}", spec.name);
         }
     }
 

@@ -33,10 +33,10 @@ const UNESCAPED_EVENTUAL: &str = "ERR This key is stored in an older format, whi
 
 /// Bytes in the read set of one command.
 /// At the bound: an error that suggests `{tags}`.
-pub const COPIED_BYTES_MAX: usize = 32 << 20;
+pub const READ_SET_BYTES_MAX: usize = 32 << 20;
 
 /// The error for a read set that exceeds its bound.
-pub const TOO_MUCH: &str = "ERR The keys of this command lie in several shards and hold more \
+pub const READ_SET_TOO_LARGE: &str = "ERR The keys of this command lie in several shards and hold more \
      than 32 MiB in total; nothing was changed. Use a common {tag} to keep its keys in one shard";
 
 /// Shards by id, and the map from keys to them.
@@ -277,8 +277,8 @@ impl Db {
             if referred.insert(key.to_vec()) {
                 *bytes += key.len();
             }
-            if *bytes > COPIED_BYTES_MAX {
-                return Err(Error::text(TOO_MUCH));
+            if *bytes > READ_SET_BYTES_MAX {
+                return Err(Error::text(READ_SET_TOO_LARGE));
             }
             if self.shards[self.map.place(key).shard as usize].is_none() {
                 return Ok(None);
@@ -365,7 +365,7 @@ impl Db {
         by: impl FnOnce() -> Amount,
     ) -> Result<(), Error> {
         let (place, keyspace) = self.at(key);
-        if keyspace.recorder.copy().is_some() {
+        if keyspace.recorder.replica().is_some() {
             keyspace.note_sum(place, key, &by())?;
         }
         Ok(())
@@ -427,7 +427,7 @@ impl Db {
 
     /// Whether `key` is in an eventual shard.
     pub(crate) fn is_merged(&self, key: &[u8]) -> bool {
-        self.get(self.locate(key).shard).is_some_and(|shard| shard.recorder.copy().is_some())
+        self.get(self.locate(key).shard).is_some_and(|shard| shard.recorder.replica().is_some())
     }
 
     /// Whether a rename can move the value without copying it. It cannot across shards, or in an

@@ -212,7 +212,7 @@ impl Eventual {
     }
 
     /// Returns the number of keys with uncompacted CRDT state.
-    pub fn unsettled_keys(&self) -> usize {
+    pub fn uncompacted_keys(&self) -> usize {
         self.histories.len()
     }
 
@@ -227,13 +227,13 @@ impl Eventual {
     }
 
     fn arrival(&self, batch: &Batch<'_>) -> Arrival {
-        let author = batch.dot.copy;
+        let author = batch.dot.replica;
         if self.seen.has(batch.dot) {
             Arrival::Known
         } else if batch.context().time_of(author) < self.seen.time_of(author) {
             Arrival::Forked(author)
         } else if self.seen.covers(batch.context())
-            || active(Mutation::Copies(EventualBug::IgnoreCausalOrder))
+            || active(Mutation::Eventual(EventualBug::IgnoreCausalOrder))
                 && batch.context().time_of(author) == self.seen.time_of(author)
         {
             Arrival::Next
@@ -255,8 +255,8 @@ impl Eventual {
             match operation {
                 Operation::Conflict(_) => {}
                 Operation::Local(_) => return false,
-                Operation::Roster { epoch: new, copies, retired } => {
-                    self.roster.follow(*new, copies, retired);
+                Operation::Roster { epoch: new, replicas, retired } => {
+                    self.roster.follow(*new, replicas, retired);
                     self.retained_until = None;
                     (epoch, duty) = (epoch.max(*new), Duty::Now);
                 }
@@ -270,7 +270,8 @@ impl Eventual {
             self.timestamps.clear();
         }
         self.roster.hear(batch, epoch);
-        self.duty = if Some(batch.dot.copy) == self.me { Duty::None } else { self.duty.max(duty) };
+        self.duty =
+            if Some(batch.dot.replica) == self.me { Duty::None } else { self.duty.max(duty) };
         self.backlog.push(index, batch, changes, shared);
     }
 
@@ -347,7 +348,7 @@ impl Keyspace {
     }
 
     /// Records a request that all other replicas make a statement.
-    pub fn ask_copies(&mut self) {
+    pub fn request_statements(&mut self) {
         self.recorder.ask();
     }
 
@@ -369,8 +370,8 @@ impl Keyspace {
     }
 
     /// Records the members and retired replicas of a new epoch.
-    pub fn follow_roster(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
-        self.recorder.roster(epoch, copies, retired);
+    pub fn follow_roster(&mut self, epoch: u64, replicas: &[ReplicaId], retired: &[ReplicaId]) {
+        self.recorder.roster(epoch, replicas, retired);
     }
 
     /// Whether this replica is the primary, which removes expired keys, migrates keys and adopts
@@ -385,7 +386,7 @@ impl Keyspace {
         let mut eventual = self.eventual.take().unwrap_or_default();
         let result = match eventual.arrival(&batch) {
             Arrival::Next => self.merge_next(index, &mut eventual, &batch),
-            Arrival::Known if active(Mutation::Copies(EventualBug::MergeTwice)) => {
+            Arrival::Known if active(Mutation::Eventual(EventualBug::MergeTwice)) => {
                 self.merge_next(index, &mut eventual, &batch)
             }
             Arrival::Early => Err(ReplayError::Unfit(0, "depends on a missing batch")),
@@ -415,7 +416,7 @@ impl Keyspace {
         batch: &Batch<'_>,
     ) -> Result<(), ReplayError> {
         // A remote clock must not move the local time.
-        let now = if Some(batch.dot.copy) == eventual.me { batch.now } else { self.now() };
+        let now = if Some(batch.dot.replica) == eventual.me { batch.now } else { self.now() };
         self.recorder.begin(index, now);
         let result = self.unrecorded(|keyspace| keyspace.merge(eventual, batch));
         result.map_err(|hindrance| match hindrance {
@@ -491,8 +492,8 @@ impl Keyspace {
 
     /// Whether the stored roster lists this replica. Only then may it start from the table: every
     /// receiver of later batches will wait for it.
-    pub fn table_knows_replica(&self, copy: ReplicaId) -> Result<bool, TableError> {
-        Ok(self.stored_eventual()?.is_some_and(|stored| stored.roster.has(copy)))
+    pub fn table_knows_replica(&self, replica: ReplicaId) -> Result<bool, TableError> {
+        Ok(self.stored_eventual()?.is_some_and(|stored| stored.roster.has(replica)))
     }
 
     fn stored_eventual(&self) -> Result<Option<Eventual>, TableError> {

@@ -116,7 +116,7 @@ pub struct Keyspace {
     pub(crate) ownership: SlotOwnership,
     /// `ownership` has changed since the last flush.
     pub(crate) ownership_changed: bool,
-    pub(crate) kept: Metadata,
+    pub(crate) metadata: Metadata,
     /// The CRDT state, if the space is eventual.
     pub(crate) eventual: Option<Box<Eventual>>,
     /// The undo log of the running script.
@@ -228,7 +228,7 @@ impl Keyspace {
             requests: Requests::default(),
             ownership: SlotOwnership::default(),
             ownership_changed: false,
-            kept: Metadata::default(),
+            metadata: Metadata::default(),
             eventual: None,
             undo: None,
             transactions: ShardTransactions::default(),
@@ -350,7 +350,7 @@ impl Keyspace {
     /// Loads executed requests, prepared transactions, migration state, metadata and CRDT state
     /// from the table. Call it once, before any replay.
     pub fn load_requests(&mut self) -> Result<(), TableError> {
-        self.load_kept()?;
+        self.load_metadata()?;
         if let Some(record) = self.table.get(REQUESTS_KEY)? {
             self.requests = Requests::decode(&record)
                 .ok_or_else(|| self.fail("the record of executed requests"))?;
@@ -661,7 +661,7 @@ impl Keyspace {
         dead: u64,
         accessed: u32,
     ) {
-        self.settle_whole(place, key);
+        self.capture_whole(place, key);
         let version = self.bump(key);
         self.keys += u64::from(created);
         if dead != 0 {
@@ -717,7 +717,7 @@ impl Keyspace {
             value.extend_from_slice(data);
             return self.set_string(place, key, &value, Expiry::Never, true);
         }
-        if self.recorder.copy().is_some() {
+        if self.recorder.replica().is_some() {
             // Other replicas may hold a different string, so log the whole value.
             let entry = self.index.get(place, key);
             let mut value = entry.and_then(Entry::value).unwrap_or_default().to_vec();
@@ -732,10 +732,10 @@ impl Keyspace {
 
     pub(crate) fn place_patch(&mut self, place: u64, key: &[u8], offset: usize, data: &[u8]) {
         let version = self.bump_within(key);
-        if let Some(trail) = self.interest.trail().filter(|trail| trail.follows(key)) {
+        if let Some(tracker) = self.interest.tracker().filter(|tracker| tracker.follows(key)) {
             let value = self.index.get(place, key).and_then(Entry::value);
             let end = value.map_or(0, <[u8]>::len);
-            trail.note_bytes(key, offset.min(end), offset + data.len());
+            tracker.note_bytes(key, offset.min(end), offset + data.len());
         }
         if let Some(undo) = &mut self.undo {
             let entry = self.index.get(place, key).expect("the caller loaded the key");
@@ -801,7 +801,7 @@ impl Keyspace {
         because_expired: bool,
         dead: u64,
     ) -> Option<Entry> {
-        self.settle_whole(place, key);
+        self.capture_whole(place, key);
         let version = if because_expired {
             self.interest.expired(key);
             self.recorder.bump()
@@ -841,7 +841,7 @@ impl Keyspace {
         };
         // In an eventual shard a rollback also restores an expired key, since other replicas may
         // keep it.
-        let notes_expired = !because_expired || self.recorder.copy().is_some();
+        let notes_expired = !because_expired || self.recorder.replica().is_some();
         if let Some(undo) = &mut self.undo
             && let Some(old) =
                 old.take_if(|old| notes_expired && (undo.exact || !old.is_left_empty()))
@@ -922,8 +922,8 @@ impl Keyspace {
         (to_place, to): (u64, &[u8]),
     ) {
         self.note(|| Note::Renamed { from: from.into(), to: to.into() });
-        self.settle_whole(from_place, from);
-        self.settle_whole(to_place, to);
+        self.capture_whole(from_place, from);
+        self.capture_whole(to_place, to);
         self.interest.note(from);
         let version = self.bump(to);
         let dirty = self.cycle.dirty();
@@ -1073,11 +1073,11 @@ impl Keyspace {
 
     /// Like [`Keyspace::capture`], including all elements.
     #[inline]
-    pub(crate) fn settle_whole(&mut self, place: u64, key: &[u8]) {
+    pub(crate) fn capture_whole(&mut self, place: u64, key: &[u8]) {
         if let Some(flush_builder) = &mut self.flush_builder
             && let Some(entry) = self.index.get_mut(place, key)
         {
-            flush_builder.settle_whole(self.cycle, place, entry);
+            flush_builder.capture_whole(self.cycle, place, entry);
         }
     }
 

@@ -484,7 +484,11 @@ impl SpaceShards {
     }
 
     /// A space of these shards, each with its first slot; ascending from slot 0.
-    pub fn cut(id: SpaceId, prefix: impl Into<Vec<u8>>, ranges: Vec<(u16, ShardId)>) -> Self {
+    pub fn from_ranges(
+        id: SpaceId,
+        prefix: impl Into<Vec<u8>>,
+        ranges: Vec<(u16, ShardId)>,
+    ) -> Self {
         assert!(ranges.first().is_some_and(|(slot, _)| *slot == 0), "a range begins with slot 0");
         let prefix = prefix.into();
         Self { id, prefix, first: 0, equal: ranges.len() as u32, ranges }
@@ -600,24 +604,24 @@ mod tests {
     fn places_and_slots_agree_on_the_shard() {
         for shards in [1, 3, 7, 16, 1000] {
             let equal = SpaceShards::equal(0, "", 5, shards);
-            let cut = SpaceShards::cut(0, "", equal.ranges().collect());
+            let from_ranges = SpaceShards::from_ranges(0, "", equal.ranges().collect());
             for slot in 0..SLOTS {
-                for space in [&equal, &cut] {
+                for space in [&equal, &from_ranges] {
                     let places = space.places(space.shard_at(slot));
                     assert!(places.contains(&(u64::from(slot) << HASH_BITS)), "{slot} of {shards}");
                     assert_eq!(space.shard_at(slot), equal.shard_at(slot));
                 }
             }
             assert_eq!(equal.places(5 + shards - 1).end, 1 << 63);
-            assert_eq!(cut.places(5 + shards - 1).end, 1 << 63);
+            assert_eq!(from_ranges.places(5 + shards - 1).end, 1 << 63);
         }
     }
 
     #[test]
     fn each_shard_is_found_with_its_space_and_slots() {
-        let cut = SpaceShards::cut(3, "c:", vec![(0, 30), (7, 21), (900, 25)]);
+        let from_ranges = SpaceShards::from_ranges(3, "c:", vec![(0, 30), (7, 21), (900, 25)]);
         let equal = SpaceShards::equal;
-        let map = SpaceMap::new(vec![equal(0, "", 0, 16), cut, equal(1, "a:", 16, 4)], 9);
+        let map = SpaceMap::new(vec![equal(0, "", 0, 16), from_ranges, equal(1, "a:", 16, 4)], 9);
         for shard in 0..40 {
             let space = map.spaces().iter().find(|space| space.has(shard));
             assert_eq!(map.space_of_shard(shard), space);

@@ -479,7 +479,7 @@ impl<W> MembershipDriver<W> {
             // The meta group may still have the original cluster's map, whatever is on this node's
             // disk.
             if !std::mem::replace(&mut self.introducing, true) {
-                self.ask(now, Change::BecomeEventual { id, name }, Then::NewIdentity, notices);
+                self.ask(now, Change::BecomeDrill { id, name }, Then::NewIdentity, notices);
             }
             return;
         }

@@ -39,7 +39,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::place::{Migration, SpaceMap};
 use quorate_log::ElectionRule;
-use replica_sets::Copies;
+use replica_sets::ReplicaSet;
 pub use restored::MetaShard;
 use std::collections::BTreeMap;
 
@@ -192,7 +192,7 @@ pub struct ClusterMap {
     /// The shards that are not founded yet, each with the node that will found it.
     pub founders: BTreeMap<ShardId, NodeId>,
     /// The replica set of each eventual shard in use.
-    pub copies: BTreeMap<ShardId, Copies>,
+    pub copies: BTreeMap<ShardId, ReplicaSet>,
     /// The size above which a shard is split. 0 disables this, as in clusters that predate
     /// [`SHARD_BYTES_MAX`].
     pub shard_bytes_max: u64,
@@ -332,7 +332,7 @@ impl ClusterMap {
     /// Turns this into the map of a drill: a separate cluster that runs on copied data directories.
     /// Clears addresses and tokens, so that the drill neither contacts the original nodes nor
     /// admits nodes meant for them.
-    pub fn become_eventual(&mut self, id: u64, name: &str) {
+    pub fn become_drill(&mut self, id: u64, name: &str) {
         if self.id == id {
             return;
         }
@@ -369,7 +369,7 @@ impl ClusterMap {
     pub fn with_first_replicas(mut self, node: NodeId) -> Self {
         for space in self.spaces.iter().filter(|space| space.kind == SpaceKind::Eventual) {
             self.copies
-                .extend(space.places().shards().map(|shard| (shard, Copies::of_first(node))));
+                .extend(space.places().shards().map(|shard| (shard, ReplicaSet::of_first(node))));
         }
         self
     }

@@ -40,7 +40,7 @@ pub(crate) mod scrub;
 pub(crate) mod streams;
 pub(crate) mod tokens;
 
-use crate::cluster::replica_sets::Copies;
+use crate::cluster::replica_sets::ReplicaSet;
 use cache::CacheRole;
 use delivery::Deliveries;
 use nearest::Nearest;
@@ -55,7 +55,7 @@ use streams::Streams;
 #[derive(Debug, Default)]
 pub(crate) struct EventualShard {
     /// The last replica set seen in the cluster map, which omits shards that are over.
-    pub(crate) copies: Copies,
+    pub(crate) copies: ReplicaSet,
     pub(crate) nearest: Nearest,
     pub(crate) deliveries: Deliveries,
     /// The local replica, once it has data.

@@ -139,13 +139,13 @@ impl Links {
     }
 
     /// Returns the reachable peers.
-    pub(crate) fn in_reach(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn reachable(&self) -> impl Iterator<Item = NodeId> {
         self.links.iter().filter(|(_, link)| link.session != 0).map(|(node, _)| *node)
     }
 
     /// Whether this node reaches a majority, itself included.
     pub(crate) fn has_quorum(&self) -> bool {
-        self.in_reach().count() + 1 > self.nodes.len() / 2
+        self.reachable().count() + 1 > self.nodes.len() / 2
     }
 
     // --- peer information --------------------------------------------------------------------

@@ -109,7 +109,7 @@ impl Maintenance {
     }
 
     /// Makes all tasks due, after a change of settings.
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn reschedule_all(&mut self) {
         (self.next, self.hurry) = (0, true);
     }
 
@@ -319,7 +319,7 @@ impl Worker {
             if self.topology.in_cluster() {
                 self.shards.mark_ready(shard);
             } else {
-                self.persist_alone(shard);
+                self.persist_standalone(shard);
                 self.journal.submit(&mut self.turn);
             }
         }
@@ -448,7 +448,7 @@ impl Maintainer<'_> {
         }
         self.maintenance.flushes += 1;
         let (index, term) = slot.applied();
-        keyspace.begin_cut(index, term);
+        keyspace.begin_flush(index, term);
         self.maintenance.cutting.push_back(shard);
     }
 
@@ -465,10 +465,10 @@ impl Maintainer<'_> {
     }
 
     /// Takes over a flush that another worker's job began, when the shard is returned.
-    pub(crate) fn take_over_cut(&mut self, shard: ShardId) {
+    pub(crate) fn take_over_flush(&mut self, shard: ShardId) {
         let is_cut = self.shards.get(shard).is_some_and(|slot| slot.is_cut);
         if is_cut
-            && self.shards.db.shard(shard).is_cutting()
+            && self.shards.db.shard(shard).is_building_flush()
             && !self.maintenance.cutting.contains(&shard)
         {
             self.resume_flush(shard);
@@ -484,7 +484,7 @@ impl Maintainer<'_> {
             // It is lent; the others go first.
             return self.maintenance.cutting.rotate_left(1);
         };
-        if let Some(flush) = self.shards.db.shard(shard).cut_some(limit as usize) {
+        if let Some(flush) = self.shards.db.shard(shard).build_flush(limit as usize) {
             slot.flush = Some(flush);
             self.maintenance.cutting.pop_front();
             self.release_flush(shard);
@@ -507,20 +507,20 @@ impl Maintainer<'_> {
             let commit = self.shards.commits[shard as usize];
             let flush = self.shards.get(shard).and_then(|slot| slot.flush.as_ref());
             if flush.is_some_and(|flush| flush.mark.applied > commit) {
-                self.drop_cut(shard);
+                self.abort_flush(shard);
             }
         }
         self.flush_more();
     }
 
     /// Abandons a shard's flush if it has not been submitted yet.
-    pub(crate) fn drop_cut(&mut self, shard: ShardId) {
+    pub(crate) fn abort_flush(&mut self, shard: ShardId) {
         let slot = &mut self.shards[shard];
         let cut = slot.flush.take().is_some();
-        if cut || self.shards.db.shard(shard).is_cutting() {
+        if cut || self.shards.db.shard(shard).is_building_flush() {
             self.maintenance.cutting.retain(|other| *other != shard);
             self.maintenance.flushes -= 1;
-            self.shards.db.shard(shard).drop_cut();
+            self.shards.db.shard(shard).abort_flush();
             if std::mem::take(&mut self.shards[shard].is_cut) {
                 // The RDB writer is waiting for this table.
                 let why = format!("the flush of shard {shard} was abandoned");
@@ -568,7 +568,7 @@ impl Maintainer<'_> {
                 continue;
             }
             // A migrating shard needs its keys again for the next piece.
-            let moves = keyspace.interest().trail().is_some() || !keyspace.ownership().is_plain();
+            let moves = keyspace.interest().tracker().is_some() || !keyspace.ownership().is_plain();
             by_use.push((moves, slot.uses, slot.id));
             slot.uses /= 2;
         }

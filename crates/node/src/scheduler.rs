@@ -323,7 +323,7 @@ impl Worker {
     pub(crate) fn plan_moves(&mut self, meta: ShardId) {
         let now = self.turn.now.mono;
         let leads = self.shards.is_primary(meta);
-        let linked: Vec<NodeId> = self.links.in_reach().collect();
+        let linked: Vec<NodeId> = self.links.reachable().collect();
         let node = self.links.node;
         let disks_free = self.links.disks_free(self.disk.free_bytes);
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
@@ -374,7 +374,7 @@ impl Worker {
         if let Some(order) = moving.resize_eventual(&map, &limits(&map), (now, window)) {
             self.send_order(order, now);
         }
-        changes.into_iter().for_each(|change| self.tell_meta(change));
+        changes.into_iter().for_each(|change| self.submit_change(change));
         for m in moves {
             if matches!(m.action, Action::Split { .. } | Action::Merge { .. }) {
                 self.turn.effects.push(Effect::Notice(m.to_string()));
@@ -397,11 +397,11 @@ impl Worker {
         match order.action {
             Action::Split { at } => {
                 moving.calm.on_split(shard, at, now);
-                return self.tell_meta(Change::Split { shard, at, founder: leader });
+                return self.submit_change(Change::Split { shard, at, founder: leader });
             }
             Action::Merge { with } => {
                 moving.calm.disturb(shard, now);
-                return self.tell_meta(Change::Merge { left: shard, right: with });
+                return self.submit_change(Change::Merge { left: shard, right: with });
             }
             _ => {}
         }
@@ -654,13 +654,13 @@ impl Scheduler<'_> {
     /// reachable replica does.
     fn replica_set_to_report(&self, shard: ShardId) -> Option<(u64, Members)> {
         let (copies, node) = (&self.shards.eventual(shard)?.copies, self.links.node);
-        let in_reach = |other: &NodeId| *other == node || self.links.is_up(*other);
+        let reachable = |other: &NodeId| *other == node || self.links.is_up(*other);
         let (serving, joining): (Vec<_>, Vec<_>) =
             copies.members().partition(|copy| copy.state.writes());
         let nodes = |all: Vec<&Listed>| Vec::from_iter(all.iter().map(|copy| copy.node));
         let (voters, learners) = (nodes(serving), nodes(joining));
         let is_first =
-            voters.iter().copied().find(in_reach) == Some(node) && self.shards.hosts(shard);
+            voters.iter().copied().find(reachable) == Some(node) && self.shards.hosts(shard);
         is_first.then_some((copies.epoch, Members { voters, learners, outgoing: Vec::new() }))
     }
 

@@ -24,7 +24,7 @@ use crate::protocol::ids::{ConnId, Time, WorkerId, home};
 use crate::protocol::message::Message;
 use crate::protocol::redis_sync::{CutTable, SyncTask};
 use crate::protocol::shard_event::ShardEvent;
-use crate::status::Outside;
+use crate::status::RuntimeFacts;
 use crate::worker::{ShardStart, Worker};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, Prng, ShardId};
@@ -66,7 +66,7 @@ pub struct Node {
     /// What the workers sent to other nodes and nobody has taken yet.
     pub message_batches: VecDeque<(NodeId, Vec<u8>)>,
     /// What the outside knows of the node.
-    pub outside: Outside,
+    pub runtime: RuntimeFacts,
     /// Round trips that the workers told of: the node and the stamp of the message.
     pub round_trips: Vec<(NodeId, u64)>,
     /// A worker wanted the node to stop.
@@ -186,7 +186,7 @@ impl Node {
             manual_sync: false,
             shuffle: None,
             message_batches: VecDeque::new(),
-            outside: Outside::default(),
+            runtime: RuntimeFacts::default(),
             round_trips: Vec::new(),
             shutdown_wanted: false,
             logged: Vec::new(),
@@ -497,8 +497,8 @@ impl Node {
             Effect::Shutdown => self.shutdown_wanted = true,
             Effect::Message { to, message } => self.mail.push_back((worker, to, message)),
             Effect::Observe { job } => {
-                let outside = Box::new(self.outside.clone());
-                self.turn(worker, vec![Event::Observed { job, outside }]);
+                let runtime = Box::new(self.runtime.clone());
+                self.turn(worker, vec![Event::Observed { job, runtime }]);
             }
             Effect::RoundTrip { node, stamp } => self.round_trips.push((node, stamp)),
             Effect::Peer { to, bytes } => self.message_batches.push_back((to, bytes)),

@@ -20,7 +20,7 @@ mod walk;
 use crate::cli::RestoreArgs;
 use quorate_archive::About;
 use quorate_backup::Place;
-use quorate_backup::restore::{Moment, Source, Tables, time};
+use quorate_backup::restore::{RestorePoint, Source, Tables, time};
 use quorate_base::Millis;
 use quorate_base::text::{printable, printable_lines, shell_quote};
 use quorate_client::progress::ProgressLine;
@@ -95,13 +95,13 @@ pub(crate) fn try_last(place: &Place) -> Result<String, String> {
     Ok(found?.join("\n"))
 }
 
-fn try_out(moment: &Moment) -> Result<String, String> {
+fn try_out(moment: &RestorePoint) -> Result<String, String> {
     let keys = count(trial::try_out(moment)? as usize, "key");
     Ok(format!("a node restored from the backup serves {keys}: {}", describe(moment, now())))
 }
 
 /// Describes a restore point's origin, time and age.
-fn describe(moment: &Moment, now: Millis) -> String {
+fn describe(moment: &RestorePoint, now: Millis) -> String {
     let cut = moment.cut();
     let name = match &*cut.about.name {
         "" => "the node".to_owned(),
@@ -115,7 +115,7 @@ type Watch<'a> = dyn FnMut(u64) -> Result<(), String> + 'a;
 
 /// Builds a data directory, and returns its description and key count.
 fn restore_to(
-    moment: &Moment,
+    moment: &RestorePoint,
     restoring: Restoring,
     watch: &mut Watch<'_>,
 ) -> Result<(Restored, u64), String> {

@@ -80,7 +80,7 @@ impl Copy {
         self.identity.save(&self.path.join("node.json")).map_err(failed)?;
         let (node, cluster) = match (&mut self.belongs, &self.identity.cluster) {
             (Some(belongs), _) => {
-                belongs.map.become_eventual(id, name);
+                belongs.map.become_drill(id, name);
                 belongs.write(&self.path).map_err(failed)?;
                 let called = belongs.map.nodes.get(&belongs.node).map_or("", |own| &own.name);
                 (format!("{} '{called}'", belongs.node), belongs.map.name.clone())

@@ -348,8 +348,8 @@ impl Shared {
             Effect::CutByBackup => self.ask_redis_sync(redis_sync::Request::CutByBackup),
             Effect::Replicate { conn, names } => self.lend(conn, names),
             Effect::Observe { job } => {
-                let outside = Box::new(self.outlets.observed.facts());
-                self.step(Event::Observed { job, outside });
+                let runtime = Box::new(self.outlets.observed.facts());
+                self.step(Event::Observed { job, runtime });
             }
             Effect::RoundTrip { node, stamp } => {
                 let us = self.clock.now().mono_us.saturating_sub(stamp);

@@ -5,7 +5,7 @@
 use crate::peers::Places;
 use quorate_base::ids::NodeId;
 use quorate_node::Histogram;
-use quorate_node::status::{CertificateStatus, JournalFacts, LinkFacts, Outside};
+use quorate_node::status::{CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -127,7 +127,7 @@ impl Observed {
     }
 
     /// Returns a snapshot of all statistics.
-    pub(crate) fn facts(&self) -> Outside {
+    pub(crate) fn facts(&self) -> RuntimeFacts {
         let journal = {
             let mut seen = locked(&self.journal);
             seen.age(Instant::now());
@@ -138,7 +138,7 @@ impl Observed {
                 recent_sync_latency: seen.syncs.since(&seen.older),
             }
         };
-        Outside {
+        RuntimeFacts {
             links: locked(&self.links).values().cloned().collect(),
             journal,
             certificates: locked(&self.certificates).clone(),

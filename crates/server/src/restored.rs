@@ -167,7 +167,7 @@ impl Restoring {
             return Err(unusable(format!("it lacks shard {shard}")));
         }
         let own = Config::default().member(directory, None, None).map_err(ServeError::Config)?;
-        let node = map.begin_anew(random().map_err(ServeError::Thread)?, own);
+        let node = map.become_restored(random().map_err(ServeError::Thread)?, own);
         if !self.keeps_size_limits {
             map.spaces.iter_mut().for_each(|space| space.size.bytes = 0);
         }

@@ -31,7 +31,7 @@ impl ShardEvents {
         // shard's first replica is in the map before it opens.
         let undone = match event.kind {
             ShardEventKind::MajorityReached => Some(ShardEventKind::MajorityLost),
-            ShardEventKind::ReplicaReached => Some(ShardEventKind::CopiesLost),
+            ShardEventKind::ReplicaReached => Some(ShardEventKind::ReplicasLost),
             _ => None,
         };
         if let Some(lost) = undone.and_then(|kind| gathered.get_mut(&(kind, None)))
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_briefly_unreachable_replica_is_not_logged() {
         let events = ShardEvents::default();
-        for kind in [ShardEventKind::CopiesLost, ShardEventKind::ReplicaReached] {
+        for kind in [ShardEventKind::ReplicasLost, ShardEventKind::ReplicaReached] {
             events.note(ShardEvent { shard: 3, kind, peer: None });
         }
         assert!(events.0.lock().unwrap().values().all(BTreeSet::is_empty));

@@ -14,7 +14,7 @@ use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Start, StartError};
 use quorate_node::cluster::{Change, ClusterMap};
 use quorate_node::process_identity::Starts;
-use quorate_node::status::Outside;
+use quorate_node::status::RuntimeFacts;
 use quorate_node::{Config, ConnId, JobId, Message, WasRead, Worker, WorkerId};
 use quorate_storage::journal::memory::Fate;
 use quorate_storage::journal::{Journal, JournalError, MemoryDisk, Options, Recovered};
@@ -33,7 +33,7 @@ pub(crate) enum Input {
     Ended(ConnId),
     Disconnected(ConnId),
     /// The runtime's part of the node's status.
-    Observed(JobId, Box<Outside>),
+    Observed(JobId, Box<RuntimeFacts>),
     /// The runtime's reply to a client.
     Controlled {
         conn: ConnId,

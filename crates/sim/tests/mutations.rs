@@ -30,7 +30,7 @@ fn circumstances(mutation: Mutation) -> (Vec<Kind>, Option<&'static str>, u64) {
         Mutation::RotateByMajority => (vec![Kind::Partition], Some("counters"), 12),
         Mutation::Unguarded(_) => unreachable!("the tests of crates/log find these"),
         Mutation::Without(_) => unreachable!("the tests of crates/node find these"),
-        Mutation::Copies(_) => unreachable!("these have their own test"),
+        Mutation::Eventual(_) => unreachable!("these have their own test"),
     }
 }
 
@@ -106,7 +106,7 @@ fn deliberate_bugs_of_eventual_spaces_are_found() {
             18,
         ),
     ];
-    assert_found(bugs.map(|(bug, options, from)| (Mutation::Copies(bug), options, from)));
+    assert_found(bugs.map(|(bug, options, from)| (Mutation::Eventual(bug), options, from)));
 }
 
 /// Asserts that each bug fails some seed, from the given one on, that passes without it.

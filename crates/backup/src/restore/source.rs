@@ -28,7 +28,7 @@ pub struct Source {
 }
 
 /// A restorable point in time.
-pub struct Moment {
+pub struct RestorePoint {
     repository: Repository,
     plan: Plan,
 }
@@ -97,7 +97,7 @@ impl Source {
     }
 
     /// Selects the last cut at or before `time`, by default the latest.
-    pub fn at(self, time: Option<Millis>) -> Result<Moment, String> {
+    pub fn at(self, time: Option<Millis>) -> Result<RestorePoint, String> {
         let Self { repository, url, series } = self;
         let usable = || series.iter().filter_map(|series| Some((series.restorable()?, series)));
         let clusters: BTreeSet<u64> = usable().map(|(_, series)| series.cluster()).collect();
@@ -123,7 +123,7 @@ impl Source {
                 None => format!("{url} has nothing that can be restored yet"),
             });
         };
-        Moment::of(&repository, series, time).map_err(|error| {
+        RestorePoint::of(&repository, series, time).map_err(|error| {
             if error.is_damage() && usable().count() > 1 {
                 format!("{error}; choose another series with --series: --list shows them")
             } else {
@@ -133,12 +133,12 @@ impl Source {
     }
 
     /// Selects the latest cut of each cluster.
-    pub fn last(&self) -> Result<Vec<Moment>, String> {
+    pub fn last(&self) -> Result<Vec<RestorePoint>, String> {
         let usable = self.series.iter().filter(|series| series.restorable().is_some());
         // Series are sorted, so the map keeps the newest of each cluster.
         let series: BTreeMap<u64, &Series> =
             usable.map(|series| (series.cluster(), series)).collect();
-        let moment = |series| Moment::of(&self.repository, series, None);
+        let moment = |series| RestorePoint::of(&self.repository, series, None);
         series
             .into_values()
             .map(moment)
@@ -147,7 +147,7 @@ impl Source {
     }
 }
 
-impl Moment {
+impl RestorePoint {
     /// Selects the last cut of `series` at or before `time`, by default the latest.
     fn of(
         repository: &Repository,
@@ -204,7 +204,7 @@ fn show_range((first, last): (Millis, Millis)) -> String {
 /// The result of fetching one object.
 type Part = Result<Vec<Record>, String>;
 
-/// See [`Moment::records`].
+/// See [`RestorePoint::records`].
 pub struct Records<'a> {
     repository: &'a Repository,
     places: Box<dyn Iterator<Item = &'a Place> + 'a>,

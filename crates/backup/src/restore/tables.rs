@@ -161,7 +161,10 @@ impl<'a> Tables<'a> {
         let mut flushes = Vec::new();
         for own in self.shards.values_mut() {
             if let Some(mut keyspace) = own.keyspace.take() {
-                flushes.push((keyspace.cut(generation::index(own.applied), own.term), own.bytes));
+                flushes.push((
+                    keyspace.flush_now(generation::index(own.applied), own.term),
+                    own.bytes,
+                ));
                 own.bytes = 0;
             }
         }

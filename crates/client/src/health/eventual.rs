@@ -3,7 +3,7 @@
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
 use crate::survey::Survey;
-use crate::survey::eventual::{Lack, Told};
+use crate::survey::eventual::{Lack, ReplicaReport};
 use crate::terminal::{age, bytes, count};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
@@ -45,7 +45,7 @@ pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
 
 /// Reports replicas that reject writes because their backlog is full.
 fn full(survey: &Survey) -> Vec<Problem> {
-    let is_full = |told: &Told<'_>| told.copy.refuses_writes();
+    let is_full = |told: &ReplicaReport<'_>| told.copy.refuses_writes();
     let problem = |(node, shards)| {
         let what = format!(
             "node {node} refuses writes to {}: its replication backlog is full",
@@ -117,7 +117,7 @@ fn behind(survey: &Survey) -> Vec<Problem> {
 
 /// Returns the advice for a lagging node.
 fn lag_advice(survey: &Survey, node: NodeId) -> String {
-    let waits = |told: &Told<'_>| {
+    let waits = |told: &ReplicaReport<'_>| {
         told.others().any(|other| other.node == node && other.lag_changes > 0 && !other.linked)
     };
     match survey.copies().filter(waits).map(|told| told.copy).max_by_key(|it| it.backlog_bytes) {

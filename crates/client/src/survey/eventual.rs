@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// An eventual replica as its node reports it.
 #[derive(Clone, Copy, Debug)]
-pub struct Told<'a> {
+pub struct ReplicaReport<'a> {
     /// The node that hosts the replica.
     pub node: NodeId,
     /// The shard as that node reports it.
@@ -56,11 +56,11 @@ impl Survey {
     }
 
     /// Returns the eventual replicas of all nodes that answered.
-    pub fn copies(&self) -> impl Iterator<Item = Told<'_>> {
+    pub fn copies(&self) -> impl Iterator<Item = ReplicaReport<'_>> {
         self.answers().flat_map(|facts| {
             let shards = facts.shards.iter();
             shards.filter_map(|shard| {
-                Some(Told { node: facts.node, shard, copy: shard.copy.as_ref()? })
+                Some(ReplicaReport { node: facts.node, shard, copy: shard.copy.as_ref()? })
             })
         })
     }
@@ -92,7 +92,7 @@ impl Survey {
     }
 }
 
-impl<'a> Told<'a> {
+impl<'a> ReplicaReport<'a> {
     /// Returns the shard's other serving replicas.
     pub fn others(self) -> impl Iterator<Item = &'a PeerReplicaStatus> {
         self.copy.others.iter().filter(|other| other.serves())

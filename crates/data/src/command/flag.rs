@@ -39,7 +39,7 @@ pub const INTERNAL: u32 = 1 << 17;
 /// Its first argument names a subcommand.
 pub const CONTAINER: u32 = 1 << 18;
 /// Allowed on a full disk, because it frees space.
-pub const MAKES_ROOM: u32 = 1 << 19;
+pub const FREES_SPACE: u32 = 1 << 19;
 /// Replicated by Redis, so client pauses and read-only scripts treat it as a write and a failover
 /// loses no message.
 pub const COUNTS_AS_WRITE: u32 = 1 << 20;

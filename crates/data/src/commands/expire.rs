@@ -17,7 +17,7 @@ const EXPIRE: Spec = Spec::write("expire", -3, Keys::FIRST, expire)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
-    .makes_room()
+    .frees_space()
     .doc("key seconds [NX|XX|GT|LT]", "Sets the TTL of a key in seconds.");
 
 fn expire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -28,7 +28,7 @@ const PEXPIRE: Spec = Spec::write("pexpire", -3, Keys::FIRST, pexpire)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
-    .makes_room()
+    .frees_space()
     .doc("key milliseconds [NX|XX|GT|LT]", "Sets the TTL of a key in milliseconds.");
 
 fn pexpire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -39,7 +39,7 @@ const EXPIREAT: Spec = Spec::write("expireat", -3, Keys::FIRST, expireat)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
-    .makes_room()
+    .frees_space()
     .doc("key unix-seconds [NX|XX|GT|LT]", "Sets the expiry of a key as a Unix time in seconds.");
 
 fn expireat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -50,7 +50,7 @@ const PEXPIREAT: Spec = Spec::write("pexpireat", -3, Keys::FIRST, pexpireat)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
-    .makes_room()
+    .frees_space()
     .doc(
         "key unix-milliseconds [NX|XX|GT|LT]",
         "Sets the expiry of a key as a Unix time in milliseconds.",

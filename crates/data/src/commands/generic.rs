@@ -28,7 +28,7 @@ const NO_SUCH_DB: Error = Error::text("ERR DB index is out of range");
 const DEL: Spec = Spec::write("del", -2, Keys::EVERY, del)
     .merges()
     .uses(KeyUse::REMOVE)
-    .makes_room()
+    .frees_space()
     .split(Split::Sum)
     .foreseen(Keyspace::foresee_deletion)
     .doc("key...", "Deletes keys.");
@@ -37,7 +37,7 @@ const UNLINK: Spec = Spec::write("unlink", -2, Keys::EVERY, del)
     .merges()
     .fast()
     .uses(KeyUse::REMOVE)
-    .makes_room()
+    .frees_space()
     .split(Split::Sum)
     .foreseen(Keyspace::foresee_deletion)
     .doc("key...", "Deletes keys, and frees their memory later.");
@@ -362,7 +362,7 @@ const FLUSHDB: Spec = Spec::write("flushdb", -1, Keys::All, |ctx, args| {
     flush(ctx, args, Some(database::of_command(args)))
 })
 .merges()
-.makes_room()
+.frees_space()
 .split(Split::Same)
 .categories(&["dangerous"])
 .doc("[ASYNC|SYNC]", "Deletes all keys of this database.");
@@ -370,7 +370,7 @@ const FLUSHDB: Spec = Spec::write("flushdb", -1, Keys::All, |ctx, args| {
 const FLUSHALL: Spec =
     Spec::write("flushall", -1, Keys::Everywhere, |ctx, args| flush(ctx, args, None))
         .merges()
-        .makes_room()
+        .frees_space()
         .split(Split::Same)
         .categories(&["dangerous"])
         .doc("[ASYNC|SYNC]", "Deletes all keys of all databases.");

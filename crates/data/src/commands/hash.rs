@@ -194,7 +194,7 @@ const HDEL: Spec = Spec::write("hdel", -3, Keys::FIRST, hdel)
     .merges()
     .fast()
     .uses(KeyUse::DELETE)
-    .makes_room()
+    .frees_space()
     .doc("key field...", "Deletes fields of a hash.");
 
 fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

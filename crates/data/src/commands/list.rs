@@ -154,7 +154,7 @@ const LPOP: Spec = Spec::write("lpop", -2, Keys::FIRST, lpop)
     .needs_agreement()
     .fast()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .doc("key [count]", "Removes and returns the first elements of a list.");
 
 fn lpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -165,7 +165,7 @@ const RPOP: Spec = Spec::write("rpop", -2, Keys::FIRST, rpop)
     .needs_agreement()
     .fast()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .doc("key [count]", "Removes and returns the last elements of a list.");
 
 fn rpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -316,7 +316,7 @@ fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const LTRIM: Spec = Spec::write("ltrim", 4, Keys::FIRST, ltrim)
     .merges()
     .uses(KeyUse::DELETE)
-    .makes_room()
+    .frees_space()
     .doc("key start stop", "Trims a list to a range.");
 
 fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -404,7 +404,7 @@ fn beside(list: &Coll, pivot: &[u8], after: bool) -> Option<Sub> {
 const LREM: Spec = Spec::write("lrem", 4, Keys::FIRST, lrem)
     .merges()
     .uses(KeyUse::DELETE)
-    .makes_room()
+    .frees_space()
     .doc("key count element", "Removes occurrences of an element.");
 
 fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

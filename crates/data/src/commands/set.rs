@@ -130,7 +130,7 @@ const SREM: Spec = Spec::write("srem", -3, Keys::FIRST, srem)
     .merges()
     .fast()
     .uses(KeyUse::DELETE)
-    .makes_room()
+    .frees_space()
     .doc("key member...", "Removes members of a set.");
 
 fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -196,7 +196,7 @@ const SPOP: Spec = Spec::write("spop", -2, Keys::FIRST, spop)
     .needs_agreement()
     .fast()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .nondeterministic()
     .doc("key [count]", "Removes and returns random members of a set.");
 

@@ -282,7 +282,7 @@ const GETDEL: Spec = Spec::write("getdel", 2, Keys::FIRST, getdel)
     .needs_agreement()
     .fast()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .doc("key", "Returns a string and deletes it.");
 
 fn getdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

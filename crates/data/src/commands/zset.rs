@@ -246,7 +246,7 @@ const ZREM: Spec = Spec::write("zrem", -3, Keys::FIRST, zrem)
     .merges()
     .fast()
     .uses(KeyUse::DELETE)
-    .makes_room()
+    .frees_space()
     .doc("key member...", "Removes members of a sorted set.");
 
 fn zrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -99,10 +99,10 @@ impl Db {
     ) -> Result<bool, Error> {
         let bytes_max = limits.bytes;
         let mut far = Vec::new();
-        let Some(trail) = self.shard(shard).interest().trail() else { return Ok(false) };
-        let mut later = std::mem::take(&mut trail.changed);
+        let Some(tracker) = self.shard(shard).interest().tracker() else { return Ok(false) };
+        let mut later = std::mem::take(&mut tracker.changed);
         // Reserve half of the piece for uncopied keys, so that writes cannot starve the copy.
-        let is_copying = from.is_some() || trail.is_unfinished();
+        let is_copying = from.is_some() || tracker.is_unfinished();
         let changes_max = if is_copying { bytes_max / 2 } else { bytes_max };
         while items.len() < changes_max
             && let Some(key) = later.pop_first()
@@ -123,12 +123,12 @@ impl Db {
             *from = self.migrate_some(shard, part, place, limits, items)?;
             self.migrate_more(shard, limits, items)?;
         }
-        let Some(trail) = self.shard(shard).interest().trail() else { return Ok(false) };
+        let Some(tracker) = self.shard(shard).interest().tracker() else { return Ok(false) };
         if from.is_none() {
-            trail.note_all_copied();
+            tracker.note_all_copied();
         }
-        let is_all = from.is_none() && later.is_empty() && !trail.is_unfinished();
-        trail.changed.append(&mut later);
+        let is_all = from.is_none() && later.is_empty() && !tracker.is_unfinished();
+        tracker.changed.append(&mut later);
         Ok(is_all)
     }
 
@@ -156,8 +156,8 @@ impl Db {
         // tracked.
         for (nth, keys) in names.chunk_by(|a, b| group(a.0) == group(b.0)).enumerate() {
             let start = keys[0].0;
-            let trail = self.shard(shard).interest().trail();
-            let is_full = items.len() >= limits.bytes || trail.is_some_and(|t| t.is_unfinished());
+            let tracker = self.shard(shard).interest().tracker();
+            let is_full = items.len() >= limits.bytes || tracker.is_some_and(|t| t.is_unfinished());
             let mut goes = !is_full || nth == 0;
             for (_, name) in keys {
                 goes = goes && self.shard(shard).want(name, limits.loads)?;
@@ -181,13 +181,13 @@ impl Db {
         bytes_max: usize,
         items: &mut Vec<u8>,
     ) -> Result<bool, Error> {
-        let big = self.big_value(shard, key, |trail, entry| {
-            trail.takes(key, entry).then(|| {
+        let big = self.big_value(shard, key, |tracker, entry| {
+            tracker.takes(key, entry).then(|| {
                 let before = items.len();
                 put_bytes(items, key);
                 items.push(PART);
                 let head = items.len();
-                let is_all = trail.put_changes(key, entry, bytes_max, items);
+                let is_all = tracker.put_changes(key, entry, bytes_max, items);
                 if items.len() == head {
                     items.truncate(before);
                 }
@@ -210,13 +210,13 @@ impl Db {
         let bytes_max = limits.bytes;
         while items.len() < bytes_max
             && let Some(key) =
-                self.shard(shard).interest().trail().and_then(ChangeTracker::next_unfinished)
+                self.shard(shard).interest().tracker().and_then(ChangeTracker::next_unfinished)
             && self.shard(shard).want(&key, limits.loads)?
         {
-            let found = self.big_value(shard, &key, |trail, entry| {
+            let found = self.big_value(shard, &key, |tracker, entry| {
                 put_bytes(items, &key);
                 items.push(PART);
-                trail.put_more(&key, entry, bytes_max, items);
+                tracker.put_more(&key, entry, bytes_max, items);
             })?;
             if found.is_none() {
                 self.migrate_key(shard, &key, items)?;
@@ -237,11 +237,11 @@ impl Db {
         keyspace.load(place, key)?;
         let now = keyspace.expired_until();
         let entry = keyspace.index.get(place, key).filter(|entry| entry.is_live(now));
-        let Some(trail) = keyspace.interest.trail() else { return Ok(None) };
+        let Some(tracker) = keyspace.interest.tracker() else { return Ok(None) };
         if entry.is_none() {
-            trail.forget(key);
+            tracker.forget(key);
         }
-        Ok(entry.map(|entry| f(trail, entry)))
+        Ok(entry.map(|entry| f(tracker, entry)))
     }
 
     /// Appends one key of `shard` as it is now.
@@ -491,7 +491,7 @@ mod tests {
     /// Leaves a shard in its table only.
     fn unload(h: &mut Harness) {
         let keyspace = h.db.shard(0);
-        let flush = keyspace.cut(h.index - 1, 1);
+        let flush = keyspace.flush_now(h.index - 1, 1);
         h.tables[0].apply(&flush);
         keyspace.flushed(flush.mark);
         keyspace.unload();
@@ -509,14 +509,14 @@ mod tests {
             let loads = if prng.below(2) == 0 { usize::MAX } else { prng.below(40) as usize };
             let ahead = prng.below(2) * 500;
             let part = Part { prefix: Vec::new(), first: 0, last: 16_383 };
-            source.db.shard(0).interest().begin_trail(bytes_max);
+            source.db.shard(0).interest().begin_change_tracking(bytes_max);
             let (mut from, mut index) = (Some(0), 0);
             loop {
                 index += 1;
                 assert!(index < 20_000, "seed {seed} does not end");
                 match index {
                     0..200 => (0..prng.below(5)).for_each(|_| change(&mut source, &mut prng)),
-                    200 => source.db.shard(0).interest().trail().unwrap().finish(),
+                    200 => source.db.shard(0).interest().tracker().unwrap().finish(),
                     _ => {}
                 }
                 source.expire_due(0, 10);

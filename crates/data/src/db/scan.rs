@@ -312,7 +312,7 @@ mod tests {
 
     fn flush_and_unload(db: &mut Db, tables: &[MemoryTable], applied: u64) {
         for (keyspace, table) in db.iter_mut().zip(tables) {
-            let flush = keyspace.cut(applied, 1);
+            let flush = keyspace.flush_now(applied, 1);
             table.apply(&flush);
             keyspace.flushed(flush.mark);
             keyspace.unload();

@@ -30,14 +30,14 @@ impl Keyspace {
         let old = Batch::parse(payload).map_err(ReplayError::Malformed)?;
         let eventual = self.eventual().expect(IS_EVENTUAL);
         // A current member sends its own batches.
-        if eventual.seen.has(old.dot) || eventual.roster.has(old.dot.copy) {
+        if eventual.seen.has(old.dot) || eventual.roster.has(old.dot.replica) {
             return Ok(None);
         }
         // The author may have been the primary, and adopted a batch that a later primary has
         // adopted too.
         let is_done = old.operations().any(|operation| match operation {
             Operation::Adopted(first) => {
-                eventual.seen.has(first) || eventual.roster.has(first.copy)
+                eventual.seen.has(first) || eventual.roster.has(first.replica)
             }
             _ => false,
         });

@@ -93,8 +93,8 @@ impl Backlog {
     pub fn is_covered(&self, me: ReplicaId, index: Index, seen: &VersionVector) -> bool {
         let last = self.batches.range(..self.position_after(index)).rev();
         // A replica that has a batch also has its causal past.
-        let mut decisive = last.filter(|entry| entry.dot.copy == me || entry.changes > 0);
-        let first = decisive.find(|entry| entry.dot.copy == me || !seen.has(entry.dot));
+        let mut decisive = last.filter(|entry| entry.dot.replica == me || entry.changes > 0);
+        let first = decisive.find(|entry| entry.dot.replica == me || !seen.has(entry.dot));
         first.is_none_or(|entry| seen.has(entry.dot))
     }
 
@@ -166,7 +166,7 @@ impl Backlog {
         let removed = self.removed.drain(..).filter(|_| !clear);
         ops.extend(removed.map(|index| TableOp::Delete(key_of(index))));
         let first = if clear { 0 } else { self.position_after(self.stored) };
-        if active(Mutation::Copies(EventualBug::FlushWithoutBacklog)) {
+        if active(Mutation::Eventual(EventualBug::FlushWithoutBacklog)) {
             return;
         }
         for entry in self.batches.range(first..) {

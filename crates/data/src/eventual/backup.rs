@@ -114,7 +114,7 @@ impl Keyspace {
         now: Millis,
         batch: &[u8],
     ) -> Result<bool, ReplayError> {
-        let first = self.eventual().and_then(|eventual| eventual.roster.copies().next());
+        let first = self.eventual().and_then(|eventual| eventual.roster.replicas().next());
         let Some(first) = first else { return Ok(false) };
         self.become_eventual(first);
         Ok(self.adopt_batch(index, now.max(self.now()), batch)?.is_some())

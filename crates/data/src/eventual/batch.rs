@@ -120,7 +120,7 @@ impl<'a> Batch<'a> {
             origin = Dot::decode(&mut ahead)?;
         }
         // A dot must follow its author's earlier dots.
-        (context.time_of(dot.copy) < dot.time).then(|| Self {
+        (context.time_of(dot.replica) < dot.time).then(|| Self {
             header,
             context,
             origin,
@@ -217,7 +217,7 @@ pub(super) enum Operation<'a> {
     /// Deletes every key.
     Clear,
     /// Announces the membership of an epoch.
-    Roster { epoch: u64, copies: Vec<ReplicaId>, retired: Vec<ReplicaId> },
+    Roster { epoch: u64, replicas: Vec<ReplicaId>, retired: Vec<ReplicaId> },
     /// Asks every replica for a statement.
     Ask,
     /// The following operations are adopted from this batch of a former replica.
@@ -405,12 +405,12 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
         op::CONFLICT => Operation::Conflict(Box::new(Conflict::decode(reader)?)),
         op::CLEAR => Operation::Clear,
         op::ROSTER => {
-            let (epoch, copies, mut retired) = (reader.varint()?, read_ids(reader)?, Vec::new());
+            let (epoch, replicas, mut retired) = (reader.varint()?, read_ids(reader)?, Vec::new());
             if reader.rest().first() == Some(&op::RETIRED) {
                 reader.u8()?;
                 retired = read_ids(reader)?;
             }
-            Operation::Roster { epoch, copies, retired }
+            Operation::Roster { epoch, replicas, retired }
         }
         op::ASK => Operation::Ask,
         op::ADOPTED => Operation::Adopted(Dot::decode(reader)?),

@@ -96,7 +96,7 @@ impl Conflict {
     fn repeats(&self, earlier: &Self) -> bool {
         let is_same_write = self.loser == earlier.loser || self.winner == earlier.winner;
         is_same_write
-            && self.loser.copy == earlier.loser.copy
+            && self.loser.replica == earlier.loser.replica
             && (&self.key, &self.field) == (&earlier.key, &earlier.field)
     }
 }

@@ -26,18 +26,19 @@ pub struct Dot {
     /// A hybrid logical clock (Kulkarni et al., 2014): 48 bits of milliseconds, 16 bits of count.
     pub time: u64,
     /// The author.
-    pub copy: ReplicaId,
+    pub replica: ReplicaId,
 }
 
 impl Dot {
     /// Stands for any stable dot.
-    pub(super) const STABLE: Self = Self { time: 0, copy: 0 };
+    pub(super) const STABLE: Self = Self { time: 0, replica: 0 };
 
     /// Returns the next dot of a replica, given its wall clock and version vector.
-    pub(super) fn next(copy: ReplicaId, now: Millis, seen: &VersionVector) -> Self {
-        let counts = |last: &&Self| last.copy == copy || last.ms() <= now + CLOCK_AHEAD_MS_MAX;
+    pub(super) fn next(replica: ReplicaId, now: Millis, seen: &VersionVector) -> Self {
+        let counts =
+            |last: &&Self| last.replica == replica || last.ms() <= now + CLOCK_AHEAD_MS_MAX;
         let last = seen.0.iter().filter(counts).map(|last| last.time).max().unwrap_or(0);
-        Self { time: (now << COUNT_BITS).max(last + 1), copy }
+        Self { time: (now << COUNT_BITS).max(last + 1), replica }
     }
 
     /// Returns the approximate creation time in Unix milliseconds.
@@ -46,15 +47,16 @@ impl Dot {
     }
 
     pub(super) fn encode(self, out: &mut Vec<u8>) {
-        put_varint(out, u64::from(self.copy));
+        put_varint(out, u64::from(self.replica));
         out.extend_from_slice(&self.time.to_le_bytes());
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let copy =
-            ReplicaId::try_from(reader.varint()?).ok().filter(|copy| *copy <= REPLICA_ID_MAX)?;
+        let replica = ReplicaId::try_from(reader.varint()?)
+            .ok()
+            .filter(|replica| *replica <= REPLICA_ID_MAX)?;
         let time = reader.u64().filter(|time| *time <= TIME_MAX)?;
-        Some(Self { time, copy })
+        Some(Self { time, replica })
     }
 }
 
@@ -63,15 +65,15 @@ impl Dot {
 pub struct VersionVector(SmallVec<[Dot; 3]>);
 
 impl VersionVector {
-    /// Returns the time of the last batch by `copy`, or 0.
-    pub fn time_of(&self, copy: ReplicaId) -> u64 {
-        self.0.iter().find(|last| last.copy == copy).map_or(0, |last| last.time)
+    /// Returns the time of the last batch by `replica`, or 0.
+    pub fn time_of(&self, replica: ReplicaId) -> u64 {
+        self.0.iter().find(|last| last.replica == replica).map_or(0, |last| last.time)
     }
 
     /// Whether the set contains this batch.
     #[inline]
     pub fn has(&self, dot: Dot) -> bool {
-        dot.time <= self.time_of(dot.copy)
+        dot.time <= self.time_of(dot.replica)
     }
 
     /// Whether this is a superset of `other`.
@@ -86,19 +88,19 @@ impl VersionVector {
 
     /// Adds a batch and its author's earlier ones.
     pub(super) fn add(&mut self, dot: Dot) {
-        match self.0.iter_mut().find(|last| last.copy == dot.copy) {
+        match self.0.iter_mut().find(|last| last.replica == dot.replica) {
             Some(last) => last.time = last.time.max(dot.time),
             None => self.0.push(dot),
         }
     }
 
     pub(super) fn intersect(&mut self, other: &Self) {
-        self.0.iter_mut().for_each(|last| last.time = last.time.min(other.time_of(last.copy)));
+        self.0.iter_mut().for_each(|last| last.time = last.time.min(other.time_of(last.replica)));
     }
 
     /// Keeps only the entries of some replicas.
     pub fn retain(&mut self, keeps: impl Fn(ReplicaId) -> bool) {
-        self.0.retain(|last| keeps(last.copy));
+        self.0.retain(|last| keeps(last.replica));
     }
 
     /// Appends the encoded vector.

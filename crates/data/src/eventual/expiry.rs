@@ -18,7 +18,7 @@ impl Keyspace {
         match self.eventual() {
             None => Millis::MAX,
             Some(_) if !self.is_primary() => 0,
-            Some(_) if active(Mutation::Copies(EventualBug::ExpireAlone)) => Millis::MAX,
+            Some(_) if active(Mutation::Eventual(EventualBug::ExpireAlone)) => Millis::MAX,
             Some(eventual) => eventual.roster.clocks(eventual.me),
         }
     }

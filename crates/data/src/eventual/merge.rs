@@ -33,7 +33,7 @@ impl Keyspace {
                     adopted = Some(*dot).filter(|_| batch.format == Format::V2);
                 }
                 Operation::Conflict(conflict) => conflicts.note(Conflict::clone(conflict)),
-                Operation::Local(_) if Some(batch.dot.copy) != *me => {}
+                Operation::Local(_) if Some(batch.dot.replica) != *me => {}
                 Operation::Local(effect) | Operation::Ownership(effect) => {
                     self.replay_effect(effect)?;
                 }

@@ -66,7 +66,7 @@ pub(super) fn rebase(
 /// The part of a record that the author of `old` had not seen.
 fn unseen(mut record: Record, eventual: &Eventual, old: &Batch<'_>) -> Record {
     record.drop_seen(old);
-    if !eventual.roster.has_timestamps_for(old.dot.copy) {
+    if !eventual.roster.has_timestamps_for(old.dot.replica) {
         // Any value may be unseen. This entry protects none, but lists those that are replaced.
         record.add(WriteKind::Increment, Dot::STABLE);
     }

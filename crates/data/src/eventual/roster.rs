@@ -35,7 +35,7 @@ pub struct Roster {
     /// 0 before the first epoch.
     epoch: u64,
     /// Sorted by id.
-    pub(super) copies: Vec<KnownReplica>,
+    pub(super) replicas: Vec<KnownReplica>,
     retired: Vec<Retired>,
 }
 
@@ -67,18 +67,18 @@ impl Roster {
     }
 
     /// Returns the members' ids in ascending order.
-    pub fn copies(&self) -> impl Iterator<Item = ReplicaId> {
-        self.copies.iter().map(|copy| copy.id)
+    pub fn replicas(&self) -> impl Iterator<Item = ReplicaId> {
+        self.replicas.iter().map(|replica| replica.id)
     }
 
     /// Whether the replica is a member.
-    pub fn has(&self, copy: ReplicaId) -> bool {
-        self.stated(copy).is_some()
+    pub fn has(&self, replica: ReplicaId) -> bool {
+        self.stated(replica).is_some()
     }
 
     /// Returns a member's last reported version vector.
-    pub fn stated(&self, copy: ReplicaId) -> Option<&VersionVector> {
-        self.copies.iter().find(|known| known.id == copy).map(|known| &known.seen)
+    pub fn stated(&self, replica: ReplicaId) -> Option<&VersionVector> {
+        self.replicas.iter().find(|known| known.id == replica).map(|known| &known.seen)
     }
 
     /// The epoch of the latest retirement, if any replica is retired.
@@ -92,7 +92,7 @@ impl Roster {
     }
 
     /// Switches to the membership of `epoch`, if it is newer.
-    pub(super) fn follow(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
+    pub(super) fn follow(&mut self, epoch: u64, replicas: &[ReplicaId], retired: &[ReplicaId]) {
         if epoch <= self.epoch {
             return;
         }
@@ -103,17 +103,18 @@ impl Roster {
                 self.retired.push(Retired { id, since: epoch, has_timestamps: self.has(id) });
             }
         }
-        self.copies.retain(|known| copies.contains(&known.id));
-        for &id in copies {
-            if let Err(at) = self.copies.binary_search_by_key(&id, |known| known.id) {
-                self.copies.insert(at, KnownReplica { id, ..KnownReplica::default() });
+        self.replicas.retain(|known| replicas.contains(&known.id));
+        for &id in replicas {
+            if let Err(at) = self.replicas.binary_search_by_key(&id, |known| known.id) {
+                self.replicas.insert(at, KnownReplica { id, ..KnownReplica::default() });
             }
         }
     }
 
     /// Updates the author's state from a batch that ends in `epoch`.
     pub(super) fn hear(&mut self, batch: &Batch<'_>, epoch: u64) {
-        let Some(author) = self.copies.iter_mut().find(|copy| copy.id == batch.dot.copy) else {
+        let Some(author) = self.replicas.iter_mut().find(|replica| replica.id == batch.dot.replica)
+        else {
             return;
         };
         author.seen.clone_from(batch.context());
@@ -127,38 +128,38 @@ impl Roster {
         if !self.all_know_epoch(me) {
             return VersionVector::default();
         }
-        let left_out = usize::from(active(Mutation::Copies(EventualBug::SettleWithoutOne)));
+        let left_out = usize::from(active(Mutation::Eventual(EventualBug::SettleWithoutOne)));
         let mut stable = seen.clone();
-        self.others(me).skip(left_out).for_each(|copy| stable.intersect(&copy.seen));
+        self.others(me).skip(left_out).for_each(|replica| stable.intersect(&replica.seen));
         stable
     }
 
     /// The time that the clocks of all others have passed.
     pub(super) fn clocks(&self, me: Option<ReplicaId>) -> Millis {
-        self.others(me).map(|copy| copy.now).min().unwrap_or(Millis::MAX)
+        self.others(me).map(|replica| replica.now).min().unwrap_or(Millis::MAX)
     }
 
     pub(super) fn is_primary(&self, me: Option<ReplicaId>) -> bool {
-        self.copies.first().is_some_and(|first| Some(first.id) == me) && self.all_know_epoch(me)
+        self.replicas.first().is_some_and(|first| Some(first.id) == me) && self.all_know_epoch(me)
     }
 
     pub(super) fn all_know_epoch(&self, me: Option<ReplicaId>) -> bool {
-        self.others(me).all(|copy| copy.epoch == self.epoch)
-            || active(Mutation::Copies(EventualBug::SettleInOldEpoch))
+        self.others(me).all(|replica| replica.epoch == self.epoch)
+            || active(Mutation::Eventual(EventualBug::SettleInOldEpoch))
     }
 
     fn others(&self, me: Option<ReplicaId>) -> impl Iterator<Item = &KnownReplica> {
-        self.copies.iter().filter(move |copy| Some(copy.id) != me)
+        self.replicas.iter().filter(move |replica| Some(replica.id) != me)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.epoch);
-        put_varint(out, self.copies.len() as u64);
-        for copy in &self.copies {
-            put_varint(out, u64::from(copy.id));
-            put_varint(out, copy.epoch);
-            copy.seen.encode(out);
-            out.extend_from_slice(&copy.now.to_le_bytes());
+        put_varint(out, self.replicas.len() as u64);
+        for replica in &self.replicas {
+            put_varint(out, u64::from(replica.id));
+            put_varint(out, replica.epoch);
+            replica.seen.encode(out);
+            out.extend_from_slice(&replica.now.to_le_bytes());
         }
     }
 
@@ -167,7 +168,7 @@ impl Roster {
         for _ in 0..reader.varint()? {
             let (id, epoch) = (reader.varint()?.try_into().ok()?, reader.varint()?);
             let (seen, now) = (VersionVector::decode(reader)?, reader.u64()?);
-            roster.copies.push(KnownReplica { id, epoch, seen, now });
+            roster.replicas.push(KnownReplica { id, epoch, seen, now });
         }
         Some(roster)
     }

@@ -76,9 +76,9 @@ fn the_model_finds_mistakes() {
 }
 
 /// Delivers each replica's batch to the other.
-fn exchange(copies: &mut [Replica; 2], batches: [Option<Vec<u8>>; 2]) {
+fn exchange(replicas: &mut [Replica; 2], batches: [Option<Vec<u8>>; 2]) {
     let [first, second] = batches;
-    let [a, b] = copies;
+    let [a, b] = replicas;
     assert!(
         second.is_none_or(|batch| a.receive(&batch)) && first.is_none_or(|batch| b.receive(&batch))
     );
@@ -86,16 +86,16 @@ fn exchange(copies: &mut [Replica; 2], batches: [Option<Vec<u8>>; 2]) {
 
 /// Applies `before` on two replicas, then runs one line on each concurrently and merges.
 fn concurrently(before: &str, lines: [&str; 2]) -> [Replica; 2] {
-    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
+    let mut replicas = [0, 1].map(|me| Replica::new(me, 2));
     let before: Vec<&str> = before.split(';').filter(|line| !line.is_empty()).collect();
-    let batch = copies[0].execute(&before, false);
-    exchange(&mut copies, [batch, None]);
+    let batch = replicas[0].execute(&before, false);
+    exchange(&mut replicas, [batch, None]);
     // The second replica's clock is ahead, so its write is later.
-    copies[1].harness.now += 5;
-    let [a, b] = &mut copies;
+    replicas[1].harness.now += 5;
+    let [a, b] = &mut replicas;
     let batches = [a.execute(&[lines[0]], false), b.execute(&[lines[1]], false)];
-    exchange(&mut copies, batches);
-    copies
+    exchange(&mut replicas, batches);
+    replicas
 }
 
 #[test]
@@ -104,46 +104,46 @@ fn strings_that_change_in_part_are_taken_whole() {
         (["SETBIT k 1 1", "SETBIT k 2 1"], "BITCOUNT k", ":1|"),
         (["APPEND k 1", "APPEND k 2"], "GET k", "$1|2|"),
     ] {
-        for copy in &mut concurrently("DEL k", lines) {
-            copy.harness.check(look, reply);
+        for replica in &mut concurrently("DEL k", lines) {
+            replica.harness.check(look, reply);
         }
     }
 }
 
 #[test]
 fn a_rolled_back_script_overwrites_nothing() {
-    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
-    let batch = copies[0].execute(&["SET k 5"], false);
-    exchange(&mut copies, [batch, None]);
-    let later = copies[1].execute(&["SET k 9"], false);
-    copies[0].harness.now += 5;
-    assert_eq!(copies[0].execute(&["SET k 7", "HSET h f v"], true), None);
-    exchange(&mut copies, [None, later]);
-    for copy in &mut copies {
-        copy.harness.check("GET k", "$1|9|");
-        copy.harness.check("DBSIZE", ":1|");
+    let mut replicas = [0, 1].map(|me| Replica::new(me, 2));
+    let batch = replicas[0].execute(&["SET k 5"], false);
+    exchange(&mut replicas, [batch, None]);
+    let later = replicas[1].execute(&["SET k 9"], false);
+    replicas[0].harness.now += 5;
+    assert_eq!(replicas[0].execute(&["SET k 7", "HSET h f v"], true), None);
+    exchange(&mut replicas, [None, later]);
+    for replica in &mut replicas {
+        replica.harness.check("GET k", "$1|9|");
+        replica.harness.check("DBSIZE", ":1|");
     }
 }
 
 #[test]
 fn an_expired_key_returns_if_another_replica_extended_its_ttl() {
-    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
-    let batch = copies[0].execute(&["SET k v PX 10"], false);
-    exchange(&mut copies, [batch, None]);
-    copies[0].harness.now += 20;
-    copies[0].harness.check("GET k", "$-1|");
-    copies[0].harness.expire_due(0, 100);
-    assert_eq!(copies[0].harness.db.shard(0).next_expiry(), None);
-    let batch = copies[1].execute(&["PEXPIRE k 100"], false);
-    exchange(&mut copies, [None, batch]);
-    copies[0].harness.check("GET k", "$1|v|");
-    copies.iter_mut().for_each(|copy| copy.harness.now += 200);
-    let batches = [0, 1].map(|me| Some(copies[me].acknowledge()));
-    exchange(&mut copies, batches);
+    let mut replicas = [0, 1].map(|me| Replica::new(me, 2));
+    let batch = replicas[0].execute(&["SET k v PX 10"], false);
+    exchange(&mut replicas, [batch, None]);
+    replicas[0].harness.now += 20;
+    replicas[0].harness.check("GET k", "$-1|");
+    replicas[0].harness.expire_due(0, 100);
+    assert_eq!(replicas[0].harness.db.shard(0).next_expiry(), None);
+    let batch = replicas[1].execute(&["PEXPIRE k 100"], false);
+    exchange(&mut replicas, [None, batch]);
+    replicas[0].harness.check("GET k", "$1|v|");
+    replicas.iter_mut().for_each(|replica| replica.harness.now += 200);
+    let batches = [0, 1].map(|me| Some(replicas[me].acknowledge()));
+    exchange(&mut replicas, batches);
     // No replica can extend the TTL now, so the primary removes the key.
-    for (copy, left) in copies.iter_mut().zip([":0|", ":1|"]) {
-        copy.harness.expire_due(0, 100);
-        copy.harness.check("DBSIZE", left);
+    for (replica, left) in replicas.iter_mut().zip([":0|", ":1|"]) {
+        replica.harness.expire_due(0, 100);
+        replica.harness.check("DBSIZE", left);
     }
 }
 
@@ -166,27 +166,27 @@ fn other_spaces_record_no_more_than_before() {
 
 #[test]
 fn batches_are_merged_once_and_after_what_their_authors_had_seen() {
-    let mut copies = [0, 1, 2].map(|me| Replica::new(me, 3));
-    let first = copies[0].execute(&["INCR k"], false).expect("something changed");
-    assert!(copies[1].receive(&first) && !copies[1].receive(&first));
-    let second = copies[1].execute(&["INCR k"], false).expect("something changed");
-    let keyspace = copies[2].harness.db.shard(0);
+    let mut replicas = [0, 1, 2].map(|me| Replica::new(me, 3));
+    let first = replicas[0].execute(&["INCR k"], false).expect("something changed");
+    assert!(replicas[1].receive(&first) && !replicas[1].receive(&first));
+    let second = replicas[1].execute(&["INCR k"], false).expect("something changed");
+    let keyspace = replicas[2].harness.db.shard(0);
     assert_eq!(keyspace.arrival(&second), Ok(Arrival::Early));
     assert!(keyspace.replay(1, &second).is_err());
-    assert!(copies[2].receive(&first) && copies[2].receive(&second));
-    copies[2].harness.check("GET k", "$1|2|");
+    assert!(replicas[2].receive(&first) && replicas[2].receive(&second));
+    replicas[2].harness.check("GET k", "$1|2|");
     // As if the first replica had started from old files.
     let mut forgetful = Replica::new(0, 3);
     forgetful.harness.now += 5;
-    assert_eq!(copies[1].keyspace().arrival(&forgetful.acknowledge()), Ok(Arrival::Forked(0)));
+    assert_eq!(replicas[1].keyspace().arrival(&forgetful.acknowledge()), Ok(Arrival::Forked(0)));
 }
 
 #[test]
 fn malformed_batches_are_rejected() {
-    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
-    let batch = copies[0].execute(&["HINCRBY h f 1", "ZINCRBY z 1 m", "SET s v PX 9"], false);
+    let mut replicas = [0, 1].map(|me| Replica::new(me, 2));
+    let batch = replicas[0].execute(&["HINCRBY h f 1", "ZINCRBY z 1 m", "SET s v PX 9"], false);
     let batch = batch.expect("something changed");
-    let keyspace = copies[1].harness.db.shard(0);
+    let keyspace = replicas[1].harness.db.shard(0);
     for len in 0..batch.len() {
         // A prefix that ends between operations is a valid batch.
         if let Ok(arrival) = keyspace.arrival(&batch[..len]) {
@@ -197,8 +197,8 @@ fn malformed_batches_are_rejected() {
         let mut other = batch.clone();
         other[at] ^= 0x55;
         if keyspace.arrival(&other) == Ok(Arrival::Next) {
-            let mut copy = Replica::new(1, 2);
-            assert!(copy.receive(&other), "byte {at} is another one");
+            let mut replica = Replica::new(1, 2);
+            assert!(replica.receive(&other), "byte {at} is another one");
         }
     }
 }

@@ -76,7 +76,7 @@ impl Record {
     }
 
     pub(super) fn add(&mut self, kind: WriteKind, dot: Dot) {
-        match self.writes.iter_mut().find(|(of, last)| *of == kind && last.copy == dot.copy) {
+        match self.writes.iter_mut().find(|(of, last)| *of == kind && last.replica == dot.replica) {
             Some((_, last)) => *last = dot.max(*last),
             None => self.writes.push((kind, dot)),
         }
@@ -102,7 +102,7 @@ impl Record {
         // The TTLs of other replicas count again if the retired one withdraws its own.
         let keeps_others = is_adopted && !matches!(operation, Operation::Delete { .. });
         let replaces =
-            |other: Dot| batch.saw_origin(other) && (!keeps_others || other.copy == dot.copy);
+            |other: Dot| batch.saw_origin(other) && (!keeps_others || other.replica == dot.replica);
         self.lifetime.apply_as(operation, batch, dot, replaces);
         match operation {
             Operation::Delete { .. } | Operation::Clear | Operation::Open { emptied: true, .. } => {

@@ -79,7 +79,7 @@ impl<'a> CollMut<'a> {
         key: &[u8],
         kind: Kind,
     ) -> Self {
-        if keyspace.recorder.copy().is_none() {
+        if keyspace.recorder.replica().is_none() {
             keyspace.purge(place, key);
             return Self::open(keyspace, place, key, kind);
         }
@@ -122,8 +122,8 @@ impl<'a> CollMut<'a> {
     pub fn fill(&mut self, mut elements: Sorted) {
         assert!(!self.existed && self.is_empty(), "a collection with elements was filled");
         self.begin();
-        if let Some(copy) = self.copy() {
-            elements = merge::own(self.kind, elements, copy);
+        if let Some(replica) = self.replica() {
+            elements = merge::own(self.kind, elements, replica);
         }
         self.keyspace.recorder.put_all(&elements);
         // The elements may carry another shard's dirty flags.
@@ -150,7 +150,7 @@ impl<'a> CollMut<'a> {
     /// In an eventual space, logs that an existing element was added again, so that it survives a
     /// concurrent removal.
     pub(crate) fn repeat(&mut self, sub: &[u8]) {
-        if self.copy().is_some() {
+        if self.replica().is_some() {
             self.begin();
             let val = self.coll.as_deref().expect(OPEN).get(sub).expect("the element is there");
             self.keyspace.recorder.put(sub, val);
@@ -159,7 +159,7 @@ impl<'a> CollMut<'a> {
 
     /// In an eventual space, records the next put of `sub` as an increment.
     pub(crate) fn note_sum(&mut self, sub: &[u8], by: impl FnOnce() -> Amount) {
-        if self.copy().is_some() {
+        if self.replica().is_some() {
             self.begin();
             let before = self.coll.as_deref().expect(OPEN).get(sub);
             self.keyspace.recorder.added(&by(), before);
@@ -173,8 +173,8 @@ impl<'a> CollMut<'a> {
 
     /// Returns the replica id, if the shard is eventual.
     #[inline]
-    pub(crate) fn copy(&self) -> Option<ReplicaId> {
-        self.keyspace.recorder.copy()
+    pub(crate) fn replica(&self) -> Option<ReplicaId> {
+        self.keyspace.recorder.replica()
     }
 
     /// Removes an element; returns its value. An absent element is no change.
@@ -278,8 +278,8 @@ impl<'a> CollMut<'a> {
             (_, true) => self.keyspace.bump_within(&coll.key),
             (_, false) => self.keyspace.bump(&coll.key),
         };
-        let trail = self.keyspace.interest.trail();
-        self.followed = trail.is_some_and(|trail| trail.follows(&coll.key));
+        let tracker = self.keyspace.interest.tracker();
+        self.followed = tracker.is_some_and(|tracker| tracker.follows(&coll.key));
         coll.version = version;
         if !existed {
             coll.generation = version;
@@ -291,9 +291,9 @@ impl<'a> CollMut<'a> {
     #[inline]
     fn follow(&mut self, sub: &[u8]) {
         if self.followed
-            && let Some(trail) = self.keyspace.interest.trail()
+            && let Some(tracker) = self.keyspace.interest.tracker()
         {
-            trail.note_element(&self.coll.as_deref().expect(OPEN).key, sub);
+            tracker.note_element(&self.coll.as_deref().expect(OPEN).key, sub);
         }
     }
 
@@ -382,7 +382,7 @@ mod tests {
             let fields: Vec<String> = (0..300).map(|n| format!("f{n} v{n}")).collect();
             h.run(&format!("HSET from {}", fields.join(" ")));
             let flush = |h: &mut Harness, shard| {
-                let flush = h.db.shard(shard).cut(h.index - 1, 1);
+                let flush = h.db.shard(shard).flush_now(h.index - 1, 1);
                 h.tables[shard as usize].apply(&flush);
                 h.db.shard(shard).flushed(flush.mark);
             };

@@ -177,7 +177,7 @@ pub(crate) struct Recorder {
     /// The entry is being replayed from the log.
     following: bool,
     /// The replica id, if the shard is eventual. Intent is then recorded along with effects.
-    copy: Option<ReplicaId>,
+    replica: Option<ReplicaId>,
     /// The batch header of an eventual shard.
     header: Vec<u8>,
 }
@@ -213,8 +213,8 @@ impl Recorder {
 
     /// Returns the replica id, if the shard is eventual.
     #[inline]
-    pub(crate) fn copy(&self) -> Option<ReplicaId> {
-        self.copy
+    pub(crate) fn replica(&self) -> Option<ReplicaId> {
+        self.replica
     }
 
     /// Whether batches have the format [`BatchFormat::V3`].
@@ -225,10 +225,10 @@ impl Recorder {
     /// Switches to eventual batches with the header that `put_header` writes.
     pub(crate) fn set_eventual_header(
         &mut self,
-        copy: ReplicaId,
+        replica: ReplicaId,
         put_header: impl FnOnce(&mut Vec<u8>),
     ) {
-        self.copy = Some(copy);
+        self.replica = Some(replica);
         self.header.clear();
         put_header(&mut self.header);
     }
@@ -263,7 +263,7 @@ impl Recorder {
             return None;
         }
         if self.batch.is_empty() {
-            if self.copy.is_some() {
+            if self.replica.is_some() {
                 self.begin_eventual_batch();
             } else {
                 self.batch.push(FORMAT);
@@ -313,7 +313,7 @@ impl Recorder {
     /// Marks the next SET as keeping the TTL.
     #[inline]
     pub(crate) fn keeps_expiry(&mut self) {
-        if self.copy.is_some() {
+        if self.replica.is_some() {
             self.start(KEEPS);
         }
     }
@@ -328,7 +328,7 @@ impl Recorder {
         }
     }
 
-    pub(crate) fn roster(&mut self, epoch: u64, copies: &[ReplicaId], retired: &[ReplicaId]) {
+    pub(crate) fn roster(&mut self, epoch: u64, replicas: &[ReplicaId], retired: &[ReplicaId]) {
         let put_ids = |out: &mut Vec<u8>, ids: &[ReplicaId]| {
             put_varint(out, ids.len() as u64);
             ids.iter().for_each(|id| put_varint(out, u64::from(*id)));
@@ -336,7 +336,7 @@ impl Recorder {
         let lists_retired = self.is_v3();
         let Some(out) = self.start(ROSTER) else { return };
         put_varint(out, epoch);
-        put_ids(out, copies);
+        put_ids(out, replicas);
         if lists_retired {
             out.push(RETIRED);
             put_ids(out, retired);
@@ -465,7 +465,7 @@ impl Recorder {
     }
 
     pub(crate) fn versions(&mut self, versions: &[(Vec<u8>, u64)]) {
-        if self.copy.is_some() {
+        if self.replica.is_some() {
             // Versions are local to each eventual replica.
             return;
         }

@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn of_a_shard_on_disk_unused_keys_go_first() {
         let mut h = filled(Eviction::AllkeysLru);
-        let flush = h.db.shard(0).cut(h.index - 1, 1);
+        let flush = h.db.shard(0).flush_now(h.index - 1, 1);
         h.tables[0].apply(&flush);
         h.db.shard(0).flushed(flush.mark);
         h.db.shard(0).unload();

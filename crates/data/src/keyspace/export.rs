@@ -91,7 +91,7 @@ mod tests {
             h.run(line);
         }
         let (now, table) = (h.now + 10, MemoryTable::default());
-        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut seen = Vec::new();
         let mut note = |entry: &Entry| {
             let elements = entry.coll().map_or(1, Coll::len);

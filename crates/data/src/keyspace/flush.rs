@@ -115,7 +115,7 @@ impl FlushBuilder {
     }
 
     /// Writes `entry` and all of its elements that are still due.
-    pub(crate) fn settle_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
+    pub(crate) fn capture_whole(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
         self.capture(cycle, place, entry);
         if let Entry::Coll(coll) = entry {
             self.write_elements(cycle, place, coll, &mut { usize::MAX });
@@ -265,7 +265,7 @@ impl Keyspace {
         self.durable
     }
 
-    /// True between [`Keyspace::begin_cut`] and [`Keyspace::flushed`].
+    /// True between [`Keyspace::begin_flush`] and [`Keyspace::flushed`].
     pub fn is_flushing(&self) -> bool {
         self.flushing.is_some()
     }
@@ -289,7 +289,7 @@ impl Keyspace {
 
     /// Begins a flush of everything that changed since the last one was begun. `applied` and
     /// `term` are of the last entry whose effects memory holds. Only one flush runs at a time.
-    pub fn begin_cut(&mut self, applied: Index, term: Term) {
+    pub fn begin_flush(&mut self, applied: Index, term: Term) {
         assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
         let mut places = std::mem::take(&mut self.dirty);
         // Sorting keeps index accesses local and the output ordered.
@@ -333,8 +333,8 @@ impl Keyspace {
     }
 
     /// Adds about `limit` entries and elements to the flush being built. Returns it once complete:
-    /// the state as of [`Keyspace::begin_cut`], as one atomic change of the table.
-    pub fn cut_some(&mut self, limit: usize) -> Option<Flush> {
+    /// the state as of [`Keyspace::begin_flush`], as one atomic change of the table.
+    pub fn build_flush(&mut self, limit: usize) -> Option<Flush> {
         let flush_builder = self.flush_builder.as_mut()?;
         if !flush_builder.write_some(self.cycle, &mut self.index, limit) {
             return None;
@@ -350,19 +350,19 @@ impl Keyspace {
 
     /// Abandons a flush that was not submitted. The keyspace must then be dropped, because the
     /// flush's entries are no longer marked dirty.
-    pub fn drop_cut(&mut self) {
+    pub fn abort_flush(&mut self) {
         (self.flush_builder, self.flushing) = (None, None);
     }
 
     /// Whether a flush is being built.
-    pub fn is_cutting(&self) -> bool {
+    pub fn is_building_flush(&self) -> bool {
         self.flush_builder.is_some()
     }
 
     /// Begins and completes a flush at once.
-    pub fn cut(&mut self, applied: Index, term: Term) -> Flush {
-        self.begin_cut(applied, term);
-        self.cut_some(usize::MAX).expect("a flush without a limit completes")
+    pub fn flush_now(&mut self, applied: Index, term: Term) -> Flush {
+        self.begin_flush(applied, term);
+        self.build_flush(usize::MAX).expect("a flush without a limit completes")
     }
 
     /// Captures all remaining entries of the flush being built, before the shard is cleared.
@@ -576,12 +576,12 @@ mod tests {
     fn what_is_dropped_is_not_read() {
         let mut h = Harness::new(1);
         h.run("SET long value");
-        let flush = h.db.shard(0).cut(h.index - 1, 1);
+        let flush = h.db.shard(0).flush_now(h.index - 1, 1);
         h.tables[0].apply(&flush);
         h.db.shard(0).flushed(flush.mark);
         h.check("DEL long", ":1|");
         h.tables[0].damage();
-        assert!(h.db.shard(0).cut(h.index - 1, 1).clear);
+        assert!(h.db.shard(0).flush_now(h.index - 1, 1).clear);
         assert_eq!(h.db.shard(0).take_damage(), None);
     }
 }

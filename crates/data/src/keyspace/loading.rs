@@ -310,7 +310,7 @@ mod tests {
         h.run(&format!("HSET big {}", fields.join(" ")));
         h.run("SET small 1");
         let table = MemoryTable::default();
-        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let flushed = open(&[table]).remove(0).expect("it was just opened");
         (h, *flushed)
     }
@@ -373,7 +373,7 @@ mod tests {
         }
         let all = h.db.shard(0).data_bytes().unwrap();
         let table = MemoryTable::default();
-        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
         assert_eq!(keyspace.data_bytes(), None, "nobody has seen any");
         while !keyspace.load_some(10).unwrap() {}
@@ -395,7 +395,7 @@ mod tests {
             h.run(&format!("HSET big f{n} {}", "x".repeat(10 * PAIR_BYTES)));
         }
         let table = MemoryTable::default();
-        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
         assert_eq!(keyspace.want(b"big", 50), Ok(false), "half of them came");
         assert_eq!(keyspace.load_wanted(60), Ok(true));

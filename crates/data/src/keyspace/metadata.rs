@@ -20,36 +20,37 @@ pub(crate) struct Metadata {
 
 impl Keyspace {
     /// Returns the log index of the last change (0 if none) and the metadata.
-    pub fn kept(&self) -> (Index, &[u8]) {
-        (self.kept.index, &self.kept.bytes)
+    pub fn metadata(&self) -> (Index, &[u8]) {
+        (self.metadata.index, &self.metadata.bytes)
     }
 
     /// Replaces and logs the metadata.
-    pub fn set_kept(&mut self, bytes: &[u8]) {
+    pub fn set_metadata(&mut self, bytes: &[u8]) {
         self.recorder.keep(bytes);
         self.place_metadata(bytes);
     }
 
     pub(crate) fn place_metadata(&mut self, bytes: &[u8]) {
-        self.kept = Metadata { index: self.recorder.index(), bytes: bytes.to_vec(), changed: true };
+        self.metadata =
+            Metadata { index: self.recorder.index(), bytes: bytes.to_vec(), changed: true };
     }
 
     /// Loads the metadata from the table. Call it once, before any replay.
-    pub fn load_kept(&mut self) -> Result<(), TableError> {
+    pub fn load_metadata(&mut self) -> Result<(), TableError> {
         let Some(record) = self.table.get(METADATA_KEY)? else { return Ok(()) };
         let Some((index, bytes)) = record.split_first_chunk::<8>() else {
             return Err(self.fail("the shard metadata"));
         };
         let (index, bytes) = (Index::from_le_bytes(*index), bytes.to_vec());
-        self.kept = Metadata { index, bytes, changed: false };
+        self.metadata = Metadata { index, bytes, changed: false };
         Ok(())
     }
 
     /// Returns the table write, if the metadata has changed or the table is being cleared.
     pub(crate) fn flush_metadata(&mut self, cleared: bool) -> Option<TableOp> {
-        let kept = &mut self.kept;
-        let wanted = std::mem::take(&mut kept.changed) || cleared && kept.index > 0;
-        let record = || [&kept.index.to_le_bytes()[..], &kept.bytes].concat();
+        let metadata = &mut self.metadata;
+        let wanted = std::mem::take(&mut metadata.changed) || cleared && metadata.index > 0;
+        let record = || [&metadata.index.to_le_bytes()[..], &metadata.bytes].concat();
         wanted.then(|| TableOp::Put(METADATA_KEY.to_vec(), record()))
     }
 }
@@ -64,14 +65,14 @@ mod tests {
         let table = MemoryTable::default();
         let fresh = || Keyspace::new(0, 1, Box::new(table.clone()));
         let mut keyspace = fresh();
-        assert_eq!(keyspace.kept(), (0, &b""[..]));
+        assert_eq!(keyspace.metadata(), (0, &b""[..]));
         keyspace.begin_batch(3, 1_000);
-        keyspace.set_kept(b"this");
-        assert_eq!(keyspace.kept(), (3, &b"this"[..]));
+        keyspace.set_metadata(b"this");
+        assert_eq!(keyspace.metadata(), (3, &b"this"[..]));
         let batch = keyspace.take_batch();
         let mut follower = fresh();
         follower.replay(3, &batch).unwrap();
-        assert_eq!(follower.kept(), keyspace.kept());
+        assert_eq!(follower.metadata(), keyspace.metadata());
         assert_eq!(follower.keys(), 0);
         for index in 3..6 {
             // Once with a change, once without, once after everything was dropped.
@@ -80,12 +81,12 @@ mod tests {
                 keyspace.clear();
                 drop(keyspace.take_batch());
             }
-            let flush = keyspace.cut(index, 1);
+            let flush = keyspace.flush_now(index, 1);
             table.apply(&flush);
             keyspace.flushed(flush.mark);
             let mut restarted = fresh();
-            restarted.load_kept().unwrap();
-            assert_eq!(restarted.kept(), (3, &b"this"[..]), "after the flush at {index}");
+            restarted.load_metadata().unwrap();
+            assert_eq!(restarted.metadata(), (3, &b"this"[..]), "after the flush at {index}");
         }
     }
 }

@@ -103,7 +103,7 @@ mod tests {
         }
         let all = h.db.shard(0).data_bytes().unwrap();
         let table = MemoryTable::default();
-        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
         // The keys in memory are not representative.
         for n in 0..60 {
@@ -131,7 +131,7 @@ mod tests {
             h.run(&format!("SET small:{n} x"));
         }
         let table = MemoryTable::default();
-        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
         let mut pairs = 0;
         while let Some(from) = keyspace.samples_from() {

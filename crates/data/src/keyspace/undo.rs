@@ -109,7 +109,7 @@ impl Keyspace {
     /// which cannot be rolled back.
     pub fn undo(&mut self) -> Result<bool, TableError> {
         let Some(undo) = self.undo.take() else { return Ok(true) };
-        if self.recorder.copy().is_some() && !undo.cleared {
+        if self.recorder.replica().is_some() && !undo.cleared {
             // A logged rollback would be an ordinary write and could win over a concurrent one.
             let (silent, keeps) = (self.recorder.silence(true), self.keep_expired(true));
             let result = self.undo_all(undo.notes);

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 pub struct Interest {
     keys: HashMap<Box<[u8]>, Interested>,
     ready: Vec<Vec<u8>>,
-    trail: Option<ChangeTracker>,
+    tracker: Option<ChangeTracker>,
     /// Expiries of unloaded keys that have waiters.
     unloaded: BTreeSet<(Millis, Vec<u8>)>,
     /// The batch's invalidations; `None` if no client uses tracking.
@@ -69,7 +69,7 @@ impl Interest {
     /// Whether there are no observers.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.trail.is_none() && self.changes.is_none()
+        self.keys.is_empty() && self.tracker.is_none() && self.changes.is_none()
     }
 
     /// Turns recording of invalidations on or off.
@@ -109,8 +109,8 @@ impl Interest {
 
     /// All keys are about to be dropped.
     pub(crate) fn cleared(&mut self) {
-        if let Some(trail) = &mut self.trail {
-            trail.cleared = true;
+        if let Some(tracker) = &mut self.tracker {
+            tracker.cleared = true;
         }
         if let Some(changes) = &mut self.changes {
             changes.all = true;
@@ -119,24 +119,24 @@ impl Interest {
 
     /// Starts tracking changes for a migration. Values larger than `piece_bytes` are sent in
     /// pieces.
-    pub fn begin_trail(&mut self, piece_bytes: usize) {
-        self.trail = Some(ChangeTracker::new(piece_bytes));
+    pub fn begin_change_tracking(&mut self, piece_bytes: usize) {
+        self.tracker = Some(ChangeTracker::new(piece_bytes));
     }
 
     /// Stops tracking changes for a migration.
-    pub fn end_trail(&mut self) {
-        self.trail = None;
+    pub fn end_change_tracking(&mut self) {
+        self.tracker = None;
     }
 
     /// Returns the migration's change tracker, if one is active.
-    pub fn trail(&mut self) -> Option<&mut ChangeTracker> {
-        self.trail.as_mut()
+    pub fn tracker(&mut self) -> Option<&mut ChangeTracker> {
+        self.tracker.as_mut()
     }
 
     /// Records a replaced or deleted key for migration and client-side caching.
     pub(crate) fn note(&mut self, key: &[u8]) {
-        if let Some(trail) = &mut self.trail {
-            trail.note(key, false);
+        if let Some(tracker) = &mut self.tracker {
+            tracker.note(key, false);
         }
         self.note_change(key);
     }
@@ -199,8 +199,8 @@ impl Interest {
 
     /// Reports an in-place change of the value or expiry.
     pub(crate) fn changed_within(&mut self, key: &[u8]) {
-        if let Some(trail) = &mut self.trail {
-            trail.note(key, true);
+        if let Some(tracker) = &mut self.tracker {
+            tracker.note(key, true);
         }
         self.note_change(key);
         self.notify(key);
@@ -216,8 +216,8 @@ impl Interest {
 
     /// Reports an in-place change that WATCH ignores.
     pub(crate) fn changed_quietly(&mut self, key: &[u8], wakes: bool) {
-        if let Some(trail) = &mut self.trail {
-            trail.note(key, true);
+        if let Some(tracker) = &mut self.tracker {
+            tracker.note(key, true);
         }
         if wakes { self.expired(key) } else { self.note_change(key) }
     }
@@ -299,7 +299,7 @@ mod tests {
         let (last, end) = (h.index - 1, h.now + 1000);
         let keyspace = h.db.shard(0);
         keyspace.interest().add_waiter(b"k");
-        let flush = keyspace.cut(last, 1);
+        let flush = keyspace.flush_now(last, 1);
         h.tables[0].apply(&flush);
         keyspace.flushed(flush.mark);
         keyspace.unload();

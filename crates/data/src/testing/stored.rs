@@ -123,7 +123,7 @@ fn entries_with_another_byte_are_replayed_or_refused() {
 #[test]
 fn records_with_another_byte_are_read_or_refused_and_that_is_remembered() {
     let (_, mut h) = log();
-    let flush = h.db.shard(0).cut(h.index - 1, 1);
+    let flush = h.db.shard(0).flush_now(h.index - 1, 1);
     let table = MemoryTable::default();
     table.apply(&flush);
     let pairs = table.pairs();

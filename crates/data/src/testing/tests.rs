@@ -180,19 +180,19 @@ impl Disk {
         }
         match step {
             Below::BeginFlush if !db.shard(shard).is_flushing() => {
-                db.shard(shard).begin_cut(applied, 1);
+                db.shard(shard).begin_flush(applied, 1);
             }
             Below::BuildSome => {
-                if let Some(flush) = db.shard(shard).cut_some(2) {
+                if let Some(flush) = db.shard(shard).build_flush(2) {
                     self.flushes[at] = Some((flush, false));
                 }
             }
-            Below::Build if db.shard(shard).is_cutting() => {
-                let flush = db.shard(shard).cut_some(usize::MAX).expect("no limit");
+            Below::Build if db.shard(shard).is_building_flush() => {
+                let flush = db.shard(shard).build_flush(usize::MAX).expect("no limit");
                 self.flushes[at] = Some((flush, false));
             }
             Below::Build if self.flushes[at].is_none() => {
-                self.flushes[at] = Some((db.shard(shard).cut(applied, 1), false));
+                self.flushes[at] = Some((db.shard(shard).flush_now(applied, 1), false));
             }
             Below::Apply => {
                 if let Some((flush, in_table)) = &mut self.flushes[at]
@@ -423,7 +423,7 @@ proptest! {
         }
         if flush {
             for shard in 0..SHARDS {
-                let flush = h.db.shard(shard).cut(h.index - 1, 1);
+                let flush = h.db.shard(shard).flush_now(h.index - 1, 1);
                 h.tables[shard as usize].apply(&flush);
                 h.db.shard(shard).flushed(flush.mark);
             }
@@ -480,7 +480,7 @@ proptest! {
         let holds = versions(&mut h);
         prop_assert!(holds.iter().all(|key| held.contains(key)), "watches see a change");
         for shard in (0..SHARDS).take_while(|_| below > 0) {
-            let flush = h.db.shard(shard).cut(h.index - 1, 1);
+            let flush = h.db.shard(shard).flush_now(h.index - 1, 1);
             h.tables[shard as usize].apply(&flush);
             let keyspace = h.db.shard(shard);
             keyspace.flushed(flush.mark);

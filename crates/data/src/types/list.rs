@@ -9,12 +9,12 @@ use crate::parse;
 use crate::value::entry::Coll;
 use crate::value::sorted::{Sorted, Sub, Val};
 
-/// Reassigns a list's positions as if replica `copy` had pushed its elements.
-pub(crate) fn own(elements: &Sorted, copy: ReplicaId) -> Sorted {
+/// Reassigns a list's positions as if replica `replica` had pushed its elements.
+pub(crate) fn own(elements: &Sorted, replica: ReplicaId) -> Sorted {
     let mut last: Option<Sub> = None;
     let name = |(_, element): (&[u8], &[u8])| {
         let sub = match &last {
-            None => position::first_of_run(&position::only(), copy),
+            None => position::first_of_run(&position::only(), replica),
             Some(last) => position::next_of_run(last, false),
         };
         last = Some(sub.clone());

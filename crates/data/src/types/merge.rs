@@ -30,6 +30,6 @@ pub(crate) fn place(coll: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
 }
 
 /// Renames the elements of a new collection so that list positions are unique to this replica.
-pub(crate) fn own(kind: Kind, elements: Sorted, copy: ReplicaId) -> Sorted {
-    if kind == Kind::List { list::own(&elements, copy) } else { elements }
+pub(crate) fn own(kind: Kind, elements: Sorted, replica: ReplicaId) -> Sorted {
+    if kind == Kind::List { list::own(&elements, replica) } else { elements }
 }

@@ -8,7 +8,7 @@ use crate::executor::Done;
 use crate::maintenance::Maintainer;
 use crate::maintenance::read_ahead::Reader;
 use crate::protocol::ids::{WorkerId, home};
-use crate::protocol::marker::Moment;
+use crate::protocol::marker::Marker;
 use crate::protocol::message::{Forwarded, Message};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Body, PeerMessage};
@@ -36,18 +36,18 @@ impl Worker {
     }
 
     /// Starts a marker at an archiver's request and returns its timestamp.
-    pub(crate) fn begin_moment(&mut self, moment: Moment) -> Millis {
+    pub(crate) fn begin_moment(&mut self, moment: Marker) -> Millis {
         let time = moment.time.max(self.moment.time + 1);
-        self.learn_moment(Moment { time, ..moment }, true);
+        self.learn_moment(Marker { time, ..moment }, true);
         time
     }
 
     /// Records a received marker, before any later message from the same sender is handled.
-    pub(crate) fn hear_moment(&mut self, moment: Moment) {
+    pub(crate) fn hear_moment(&mut self, moment: Marker) {
         self.learn_moment(moment, !active(Mutation::WithholdMarker));
     }
 
-    fn learn_moment(&mut self, moment: Moment, passes_on: bool) {
+    fn learn_moment(&mut self, moment: Marker, passes_on: bool) {
         if moment.time <= self.moment.time {
             return;
         }
@@ -63,16 +63,16 @@ impl Worker {
         self.note_moment();
         let this = self.id;
         for worker in (0..self.config.workers).filter(|&other| other != this) {
-            self.turn.send(worker, Message::Moment(self.moment));
+            self.turn.send(worker, Message::Marker(self.moment));
         }
-        let linked: Vec<NodeId> = self.links.in_reach().filter(|_| passes_on).collect();
-        linked.into_iter().for_each(|node| self.tell_moment(node));
+        let linked: Vec<NodeId> = self.links.reachable().filter(|_| passes_on).collect();
+        linked.into_iter().for_each(|node| self.send_marker(node));
     }
 
     /// Sends a node the newest marker, ahead of anything that follows it.
-    pub(crate) fn tell_moment(&mut self, node: NodeId) {
+    pub(crate) fn send_marker(&mut self, node: NodeId) {
         if self.moment.time > 0 {
-            let moment = PeerMessage::Moment(self.moment);
+            let moment = PeerMessage::Marker(self.moment);
             self.links.post(node, Address::Worker(0), &moment);
         }
     }

@@ -317,7 +317,7 @@ impl Worker {
         self.note_moment();
         self.note_late_flushes();
         for shard in ids {
-            self.maintainer().take_over_cut(shard);
+            self.maintainer().take_over_flush(shard);
             self.maintainer().flush_if_due(shard);
             self.pump(shard);
         }

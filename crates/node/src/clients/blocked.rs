@@ -184,7 +184,7 @@ impl Worker {
             }
             Origin::Slot { .. }
             | Origin::Gather { .. }
-            | Origin::Outside(_)
+            | Origin::Runtime(_)
             | Origin::InternalRequest { .. } => unreachable!("a gateway has no jobs"),
             Origin::Remote { .. } => {
                 let output = job.output.as_mut().expect("a remote job has an output");

@@ -6,7 +6,7 @@ use crate::cluster::{Change, SpaceKind};
 use crate::gateway::REQUEST_MS;
 use crate::protocol::ids::ConnId;
 use crate::protocol::parts::{bulks, members_of, number_of};
-use crate::protocol::peer::answer::ANEW;
+use crate::protocol::peer::answer::RESTART;
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
@@ -282,7 +282,7 @@ impl Worker {
         }
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };
-        gather.must_restart |= reply.first() == Some(&ANEW);
+        gather.must_restart |= reply.first() == Some(&RESTART);
         // Only FLUSHDB and FLUSHALL are answered like this.
         gather.whole.has_deleted |= gather.whole.phase == Phase::Execute
             && (reply.starts_with(b"+OK") || reply.starts_with(b"-UNKNOWN"));
@@ -329,7 +329,7 @@ impl Worker {
     }
 
     /// Restarts the fan-outs that a migration interrupted. Runs periodically.
-    pub(crate) fn gather_anew(&mut self) {
+    pub(crate) fn restart_gathers(&mut self) {
         for whole in std::mem::take(&mut self.cluster.gathers.later) {
             if self.turn.now.mono < whole.until {
                 self.gather(whole);

@@ -130,7 +130,7 @@ pub enum Change {
         right: ShardId,
     },
     /// Records that the migration with this id is complete.
-    HandedOver(u64),
+    MigrationComplete(u64),
     /// A node asks whether it may found a shard.
     MayFound(ShardId, NodeId),
     /// Records that a node has founded a shard.
@@ -138,7 +138,7 @@ pub enum Change {
     /// Replaces a shard whose founder is gone with a new shard that this node founds.
     FoundElsewhere(ShardId, NodeId),
     /// Changes the replica set of an eventual shard.
-    Copies {
+    ReplicaSet {
         /// The shard.
         shard: ShardId,
         /// The epoch of the replica set, as the sender knows it.
@@ -152,8 +152,8 @@ pub enum Change {
     SetShardLoad(u64),
     /// Changes function libraries, users or settings; see `cluster/definitions.rs`.
     Functions(Vec<u8>),
-    /// Turns the cluster into a drill; see [`ClusterMap::become_eventual`].
-    BecomeEventual {
+    /// Turns the cluster into a drill; see [`ClusterMap::become_drill`].
+    BecomeDrill {
         /// The drill's cluster id.
         id: u64,
         /// The suffix that is appended to the cluster's name.
@@ -184,7 +184,7 @@ impl Change {
             }
         }
         match self {
-            Self::Copies { shard, epoch, change } => {
+            Self::ReplicaSet { shard, epoch, change } => {
                 put_numbers(out, 48, [u64::from(*shard), *epoch]);
                 change.encode(out);
             }
@@ -255,7 +255,7 @@ impl Change {
             Self::Merge { left, right } => {
                 put_numbers(out, 13, [u64::from(*left), u64::from(*right)]);
             }
-            Self::HandedOver(id) => put_numbers(out, 14, [*id]),
+            Self::MigrationComplete(id) => put_numbers(out, 14, [*id]),
             Self::MayFound(shard, node) => put_numbers(out, 15, [u64::from(*shard), *node]),
             Self::Founded(shard, node) => put_numbers(out, 16, [u64::from(*shard), *node]),
             Self::FoundElsewhere(shard, node) => put_numbers(out, 17, [u64::from(*shard), *node]),
@@ -271,7 +271,7 @@ impl Change {
             }
             Self::UseDatabase(database) => put_numbers(out, 45, [u64::from(*database)]),
             Self::DatabaseReady(database) => put_numbers(out, 46, [u64::from(*database)]),
-            Self::BecomeEventual { id, name } => {
+            Self::BecomeDrill { id, name } => {
                 put_numbers(out, 41, [*id]);
                 put_bytes(out, name.as_bytes());
             }
@@ -320,7 +320,7 @@ impl Change {
                 founder: reader.varint()?,
             },
             13 => Self::Merge { left: id(reader)?, right: id(reader)? },
-            14 => Self::HandedOver(reader.varint()?),
+            14 => Self::MigrationComplete(reader.varint()?),
             15 => Self::MayFound(id(reader)?, reader.varint()?),
             16 => Self::Founded(id(reader)?, reader.varint()?),
             17 => Self::FoundElsewhere(id(reader)?, reader.varint()?),
@@ -330,9 +330,9 @@ impl Change {
             20 => Self::Forget { node: text(reader)? },
             45 => Self::UseDatabase(database(reader)?),
             46 => Self::DatabaseReady(database(reader)?),
-            41 => Self::BecomeEventual { id: reader.varint()?, name: text(reader)? },
+            41 => Self::BecomeDrill { id: reader.varint()?, name: text(reader)? },
             44 => Self::SizeDefault(NewSize::decode(reader)?),
-            48 => Self::Copies {
+            48 => Self::ReplicaSet {
                 shard: id(reader)?,
                 epoch: reader.varint()?,
                 change: ReplicaSetChange::decode(reader)?,
@@ -386,7 +386,7 @@ impl Change {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
             Self::DiscardSpace(_) => DISCARD_LEVEL,
-            Self::Copies { .. } => EVENTUAL_LEVEL,
+            Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
             _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
                 SPLIT_TRANSACTIONS_LEVEL
             }
@@ -511,7 +511,7 @@ impl Change {
             }
             Self::Ca(change) => return Ok(change.apply(map) as i64),
             Self::KeepSecrets(bytes) => map.secrets.clone_from(bytes),
-            Self::BecomeEventual { id, name } => map.become_eventual(*id, name),
+            Self::BecomeDrill { id, name } => map.become_drill(*id, name),
             Self::SetRepairAfter(ms) => map.repair_after_ms = *ms,
             Self::CreateSpace(new) => return map.create_space(new),
             Self::UseDatabase(database) => return map.use_database(*database),
@@ -522,11 +522,11 @@ impl Change {
             Self::DiscardSpace(name) => return map.drop_space(name, true),
             Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
             Self::Merge { left, right } => return map.merge(*left, *right),
-            Self::HandedOver(id) => {
+            Self::MigrationComplete(id) => {
                 map.complete_migration(*id);
                 map.forget_ended_replica_sets();
             }
-            Self::Copies { shard, epoch, change } => {
+            Self::ReplicaSet { shard, epoch, change } => {
                 map.change_replica_set(*shard, *epoch, *change)?
             }
             Self::MayFound(shard, node) => return map.may_found(*shard, *node),

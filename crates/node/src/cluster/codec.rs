@@ -1,7 +1,7 @@
 //! Encoding of the cluster map. `cluster.rs` describes the layout.
 
 use super::ca::CaState;
-use super::replica_sets::Copies;
+use super::replica_sets::ReplicaSet;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -160,7 +160,7 @@ impl ClusterMap {
                 21 => {
                     let mut reader = Reader::new(bytes);
                     let shard = reader.varint()?.try_into().ok()?;
-                    map.copies.insert(shard, Copies::decode(&mut reader)?);
+                    map.copies.insert(shard, ReplicaSet::decode(&mut reader)?);
                 }
                 22 => map.ca = CaState::decode(&mut Reader::new(bytes))?,
                 40 => {

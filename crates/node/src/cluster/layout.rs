@@ -16,7 +16,7 @@
 //!
 //! A shard takes part in one such change at a time; a conflicting change is rejected.
 
-use super::replica_sets::Copies;
+use super::replica_sets::ReplicaSet;
 use super::{ClusterMap, Space, SpaceKind};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -172,7 +172,7 @@ impl Space {
         if self.ranges.is_empty() {
             SpaceShards::equal(self.id, self.prefix.as_slice(), self.first, self.shards)
         } else {
-            SpaceShards::cut(self.id, self.prefix.as_slice(), self.ranges.clone())
+            SpaceShards::from_ranges(self.id, self.prefix.as_slice(), self.ranges.clone())
         }
     }
 }
@@ -321,7 +321,7 @@ impl ClusterMap {
         for shard in first..first + space.shards {
             self.founders.insert(shard, nodes[shard as usize % nodes.len()]);
             if space.kind == SpaceKind::Eventual {
-                self.copies.insert(shard, Copies::default());
+                self.copies.insert(shard, ReplicaSet::default());
             }
         }
         self.spaces.push(Space { id, first, ..space });
@@ -456,7 +456,7 @@ impl ClusterMap {
         self.last_shard = new;
         self.founders.insert(new, founder);
         if self.copies.contains_key(&shard) {
-            self.copies.insert(new, Copies::default());
+            self.copies.insert(new, ReplicaSet::default());
         }
         let mut ranges: Vec<(u16, ShardId)> = places.ranges().collect();
         ranges.push((at, new));
@@ -524,7 +524,7 @@ impl ClusterMap {
     /// for an eventual shard, and 0 otherwise.
     pub(super) fn may_found(&self, shard: ShardId, node: NodeId) -> Result<i64, String> {
         if self.founders.get(&shard) == Some(&node) {
-            return self.copies.get(&shard).map_or(Ok(0), Copies::next_id).map(i64::from);
+            return self.copies.get(&shard).map_or(Ok(0), ReplicaSet::next_id).map(i64::from);
         }
         Err(format!("ERR node {node} is not the designated founder of shard {shard}"))
     }
@@ -548,7 +548,7 @@ impl ClusterMap {
         self.last_shard = new;
         self.founders.insert(new, node);
         if self.copies.remove(&shard).is_some() {
-            self.copies.insert(new, Copies::default());
+            self.copies.insert(new, ReplicaSet::default());
         }
         for space in &mut self.spaces {
             let places = space.places();

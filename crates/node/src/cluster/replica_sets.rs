@@ -20,7 +20,7 @@ use quorate_log::ReplicaName;
 
 /// The replicas of one eventual shard. Empty until the shard is founded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Copies {
+pub struct ReplicaSet {
     /// Incremented by each change.
     pub epoch: u64,
     /// The last replica id assigned.
@@ -84,7 +84,7 @@ impl EventualState {
     }
 }
 
-impl Copies {
+impl ReplicaSet {
     /// Returns a set whose only replica is on `node`, as when a standalone node founds a cluster.
     pub fn of_first(node: NodeId) -> Self {
         let mut copies = Self::default();
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     /// Applies the changes and returns each replica's id and state.
-    fn after(copies: &mut Copies, changes: &[ReplicaSetChange]) -> String {
+    fn after(copies: &mut ReplicaSet, changes: &[ReplicaSetChange]) -> String {
         for change in changes {
             let mut bytes = Vec::new();
             change.encode(&mut bytes);
@@ -304,14 +304,14 @@ mod tests {
         }
         let mut bytes = Vec::new();
         copies.encode(&mut bytes);
-        assert_eq!(Copies::decode(&mut Reader::new(&bytes)).as_ref(), Some(&*copies));
+        assert_eq!(ReplicaSet::decode(&mut Reader::new(&bytes)).as_ref(), Some(&*copies));
         let text = |copy: &Listed| format!("{} {}", copy.name.id, copy.state.name());
         copies.all.iter().map(text).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn the_last_replica_with_data_stays() {
-        let mut copies = Copies::of_first(1);
+        let mut copies = ReplicaSet::of_first(1);
         let ready = |id| Ready(ReplicaName { id, life: 5 });
         assert_eq!(
             after(&mut copies, &[Add(2), Add(2), Leave(1), Gone(1)]),

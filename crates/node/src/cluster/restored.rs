@@ -45,14 +45,14 @@ impl MetaShard {
         keyspace.begin_batch(next, now);
         let set = self.db.set_string(MAP_KEY, &map.encode(), Expiry::Never, false);
         set.map_err(|error| error.to_string())?;
-        Ok(self.db.shard(self.shard).cut(next, term))
+        Ok(self.db.shard(self.shard).flush_now(next, term))
     }
 }
 
 impl ClusterMap {
     /// Turns this into the map of a new cluster whose only node, `own`, hosts all shards. Returns
     /// the node's id. `id` must be random, and the caller must set new `secrets`.
-    pub fn begin_anew(&mut self, id: u64, own: Member) -> NodeId {
+    pub fn become_restored(&mut self, id: u64, own: Member) -> NodeId {
         self.id = id;
         self.version += 1;
         // Use a fresh node id: the shards may refer to nodes of the original.
@@ -96,7 +96,7 @@ mod tests {
             (Definitions::default(), Server { node: 1, host: "old".into(), port: 6379 });
         Change::Follow(Some(server)).apply(&mut definitions).unwrap();
         let mut map = ClusterMap { functions: (0, definitions.encode()), ..ClusterMap::default() };
-        map.begin_anew(2, Member::default());
+        map.become_restored(2, Member::default());
         assert!(Definitions::decode(&map.functions.1).unwrap().authority().server.is_none());
     }
 
@@ -127,7 +127,7 @@ mod tests {
             ..ClusterMap::default()
         };
         let original = map.link_id();
-        assert_eq!(map.begin_anew(2, node("new")), 4);
+        assert_eq!(map.become_restored(2, node("new")), 4);
         assert_ne!(map.link_id(), original);
         assert_eq!(map.nodes.keys().collect::<Vec<_>>(), [&4]);
         assert_eq!((map.founders[&3], map.version), (4, 8));

@@ -186,7 +186,7 @@ fn a_cluster_is_founded_once() {
 /// Completes all migrations and foundings, and returns the map.
 fn at_rest(state: &mut Option<ClusterMap>) -> ClusterMap {
     for id in state.as_ref().unwrap().moving.iter().map(|h| h.id).collect::<Vec<_>>() {
-        apply(state, &Change::HandedOver(id), 5).unwrap();
+        apply(state, &Change::MigrationComplete(id), 5).unwrap();
     }
     for (shard, node) in state.as_ref().unwrap().founders.clone() {
         apply(state, &Change::Founded(shard, node), 5).unwrap();
@@ -367,7 +367,7 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
     at_rest(&mut state);
     apply(&mut state, &Change::DropSpace("new".into()), 5).unwrap();
     let first = state.as_ref().unwrap().moving[0].id;
-    apply(&mut state, &Change::HandedOver(first), 5).unwrap();
+    apply(&mut state, &Change::MigrationComplete(first), 5).unwrap();
     check(&state);
 }
 

@@ -445,7 +445,7 @@ impl Worker {
         let until = self.turn.now.mono + REQUEST_MS;
         self.send_transaction(
             worker,
-            TransactionRequest { origin, proto, division, until, in_vain: None },
+            TransactionRequest { origin, proto, division, until, timeout_reply: None },
         );
     }
 
@@ -551,7 +551,7 @@ impl Worker {
                 Next::Look | Next::Name if self.turn.now.mono >= transaction.what.until => {
                     let text = "TRYAGAIN timed out on conflicting commands or unreachable \
                          nodes; the command was not executed";
-                    Next::Answer(transaction.what.in_vain(text))
+                    Next::Answer(transaction.what.timeout_reply(text))
                 }
                 Next::Name | Next::Await if self.driver().runs_one_by_one(&transaction) => {
                     self.driver().begin_one_by_one(number, &mut transaction)
@@ -603,7 +603,7 @@ impl Worker {
     // --- keys that move ----------------------------------------------------------------------
 
     /// Replans transactions that a migration interrupted. Runs periodically and after a map change.
-    pub(crate) fn transaction_anew(&mut self) {
+    pub(crate) fn replan_transactions(&mut self) {
         self.driver().resume_parted();
         for what in take_in_order(&mut self.cluster.transactions.behind) {
             self.on_transaction(what);
@@ -613,7 +613,7 @@ impl Worker {
             if self.turn.now.mono >= what.until {
                 let text = "TRYAGAIN keys of this command are migrating to another shard; it \
                      was not executed";
-                self.turn.replies.push((origin, what.in_vain(text)));
+                self.turn.replies.push((origin, what.timeout_reply(text)));
                 continue;
             }
             if self.cluster.transactions.departed.precedes(origin) {
@@ -622,8 +622,8 @@ impl Worker {
             }
             let division = match what.division.whole.take() {
                 // Keep the original deadline, even if all keys are now in one shard.
-                Some(whole) if what.in_vain.is_some() || !whole.more.is_empty() => {
-                    self.driver().bring_together(Whole { coordinator: None, ..whole })
+                Some(whole) if what.timeout_reply.is_some() || !whole.more.is_empty() => {
+                    self.driver().plan_read_set(Whole { coordinator: None, ..whole })
                 }
                 whole => {
                     what.division.whole = whole;
@@ -641,7 +641,7 @@ impl Worker {
     fn send_replanned(&mut self, what: TransactionRequest) {
         let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
         let is_transaction = what.division.parts.len() > 1
-            || what.in_vain.is_some()
+            || what.timeout_reply.is_some()
             || commands.any(|args| has_key_patterns(&self.commands, args));
         let worker = home(what.division.coordinator(), self.config.workers);
         if is_transaction && worker == self.id {

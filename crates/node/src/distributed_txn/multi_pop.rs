@@ -82,7 +82,7 @@ impl Worker {
         let wanted = [b"+", awaited(spec).0.as_bytes(), b"\r\n"].concat();
         // A command that has blocked skips keys of other types; on the first attempt they are an
         // error.
-        let waited = transaction.what.in_vain.is_some();
+        let waited = transaction.what.timeout_reply.is_some();
         let ends = |at: &usize| {
             let of = types.get(args[*at]).map(|(of, ..)| of);
             of.is_some_and(|of| *of == wanted || !waited && of != b"+none\r\n")
@@ -109,7 +109,7 @@ impl Worker {
                 home(division.coordinator(), self.config.workers),
                 self.turn.now.mono + REQUEST_MS,
             );
-            let what = TransactionRequest { origin, proto, division, until, in_vain: None };
+            let what = TransactionRequest { origin, proto, division, until, timeout_reply: None };
             self.send_transaction(worker, what);
         } else {
             let (shard, body): (ShardId, _) = division.into_request();
@@ -122,7 +122,7 @@ impl Worker {
     pub(crate) fn on_taken(&mut self, number: u64, reply: Vec<u8>) {
         let Some(transaction) = self.cluster.transactions.running.remove(&number) else { return };
         // A command that has blocked skips a key whose type has changed.
-        let waited = transaction.what.in_vain.is_some();
+        let waited = transaction.what.timeout_reply.is_some();
         let is_nothing = |taken: &[u8]| {
             taken.starts_with(b"*-1")
                 || taken.starts_with(b"_")

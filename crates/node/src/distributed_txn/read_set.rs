@@ -52,7 +52,7 @@ use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
-use quorate_data::db::TOO_MUCH;
+use quorate_data::db::READ_SET_TOO_LARGE;
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
 use quorate_data::{Db, Spec};
@@ -90,7 +90,7 @@ pub(crate) struct ActiveReadSet {
     /// Commands executed speculatively.
     guesses: usize,
     /// The remote keys, and those among them that must be fetched despite their size.
-    pub(crate) apart: BTreeMap<Vec<u8>, RemoteKey>,
+    pub(crate) remote: BTreeMap<Vec<u8>, RemoteKey>,
     pub(crate) bulky: BTreeSet<Vec<u8>>,
     /// The time as commands see it.
     now: Millis,
@@ -135,7 +135,7 @@ struct MissingInputs {
     /// Further keys.
     wanted: BTreeSet<Vec<u8>>,
     /// For each remote key, the commands that its shard must try.
-    apart: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// Remote keys that must be fetched after all.
     bulky: BTreeSet<Vec<u8>>,
 }
@@ -145,13 +145,13 @@ impl ActiveReadSet {
     fn is_guess(&self) -> bool {
         !self.wanted.is_empty()
             || !self.bulky.is_empty()
-            || self.apart.values().any(|apart| apart.is_guess)
+            || self.remote.values().any(|remote| remote.is_guess)
     }
 
     /// Sets the rollback point for a script.
     fn begin_script(&mut self) {
         self.later_before_script = self.later.len();
-        self.apart.values_mut().for_each(|apart| apart.before_script = apart.done.len());
+        self.remote.values_mut().for_each(|remote| remote.before_script = remote.done.len());
     }
 
     /// Rolls back a script's deferred commands and remote-key commands. A speculative run keeps
@@ -161,19 +161,19 @@ impl ActiveReadSet {
             return;
         }
         self.later.truncate(self.later_before_script);
-        self.apart.values_mut().for_each(|apart| apart.done.truncate(apart.before_script));
+        self.remote.values_mut().for_each(|remote| remote.done.truncate(remote.before_script));
         self.has_ended_script = true;
     }
 
     /// Takes the missing inputs, or returns `None` if the execution is valid.
     fn lacks(&mut self) -> Option<MissingInputs> {
-        if !self.is_guess() && self.apart.values().all(RemoteKey::is_settled) {
+        if !self.is_guess() && self.remote.values().all(RemoteKey::is_settled) {
             return None;
         }
-        let apart = self.apart.iter_mut();
-        let apart = apart.map(|(key, apart)| (key.clone(), std::mem::take(&mut apart.done)));
+        let remote = self.remote.iter_mut();
+        let remote = remote.map(|(key, remote)| (key.clone(), std::mem::take(&mut remote.done)));
         let (wanted, bulky) = (std::mem::take(&mut self.wanted), std::mem::take(&mut self.bulky));
-        Some(MissingInputs { wanted, apart: apart.collect(), bulky })
+        Some(MissingInputs { wanted, remote: remote.collect(), bulky })
     }
 }
 
@@ -254,28 +254,28 @@ impl Worker {
         if division.whole.as_ref().is_some_and(|all| executed.replies.len() < all.commands.len()) {
             return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
         }
-        if let Some(MissingInputs { wanted, apart, bulky }) = executed.lacks {
+        if let Some(MissingInputs { wanted, remote, bulky }) = executed.lacks {
             let mut whole = division.whole.take().expect("it was just seen");
             whole.more.extend(wanted);
             whole.bulky.extend(bulky);
-            whole.apart = apart;
+            whole.remote = remote;
             transaction.widened += 1;
             let has_changed = self.driver().note_versions(transaction);
             transaction.looks += u32::from(has_changed);
-            if transaction.what.in_vain.is_none() {
+            if transaction.what.timeout_reply.is_none() {
                 // Progress extends the deadline.
                 transaction.what.until = self.turn.now.mono + REQUEST_MS;
             }
-            let is_tried = whole.apart.values().any(|commands| !commands.is_empty());
+            let is_tried = whole.remote.values().any(|commands| !commands.is_empty());
             self.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
-            return match self.driver().bring_together(whole) {
+            return match self.driver().plan_read_set(whole) {
                 Ok(_) if transaction.widened > WIDENED_MAX => end(replies::error(TOO_MANY_STEPS)),
                 Ok(more) => self.driver().widen(number, transaction, more),
                 Err(text) => end(replies::error(&text)),
             };
         }
         if executed.effects.values().map(Vec::len).sum::<usize>() > PREPARED_BYTES_MAX {
-            return end(replies::error(TOO_MUCH));
+            return end(replies::error(READ_SET_TOO_LARGE));
         }
         if let (true, None, Some(Ok(reply))) = (picks, &executed.again, executed.replies.first()) {
             // Its arguments are wrong.
@@ -285,7 +285,7 @@ impl Worker {
             let text = format!("{CROSS_SLOT}: cannot block on them before all nodes are upgraded");
             return end(replies::error(&text));
         }
-        if executed.again.is_some() && transaction.what.in_vain.is_some() {
+        if executed.again.is_some() && transaction.what.timeout_reply.is_some() {
             self.turn.mark(RarePath::SpuriousWakeup);
             if is_read {
                 // These are `keymiss` events. Committing them would trigger another read,
@@ -316,7 +316,7 @@ impl Worker {
     ) -> Option<Executed> {
         let turn = &mut self.turn;
         let chance = || Chance {
-            time_us: turn.tell_time_us(),
+            time_us: turn.next_time_us(),
             now: Db::time_of_read_set(&copied.items, turn.now.wall),
             seed: turn.prng.next_u64(),
         };
@@ -332,7 +332,7 @@ impl Worker {
             keys,
             wanted: BTreeSet::new(),
             guesses: 0,
-            apart: copied.apart,
+            remote: copied.remote,
             bulky: BTreeSet::new(),
             now,
             later: Vec::new(),
@@ -345,7 +345,7 @@ impl Worker {
         let local_bytes_max =
             std::mem::replace(&mut self.settings.command_bytes_max, COMMAND_BYTES_MAX);
         let shards: Vec<ShardId> = copied.items.keys().copied().collect();
-        let mode = Mode { in_transaction: whole.exec, retried: what.in_vain.is_some() };
+        let mode = Mode { in_transaction: whole.exec, retried: what.timeout_reply.is_some() };
         let protos = whole.riders.iter().map(|rider| rider.proto);
         let protos = protos.chain(std::iter::repeat(what.proto));
         let stopwatch =
@@ -381,11 +381,11 @@ impl Worker {
         let lacks = read_set.lacks();
         let copies = std::mem::replace(&mut self.shards.db, read_set.db);
         let mut effects = copies.into_effects();
-        for (key, apart) in
-            read_set.apart.into_iter().filter(|(_, apart)| !apart.effects.is_empty())
+        for (key, remote) in
+            read_set.remote.into_iter().filter(|(_, remote)| !remote.effects.is_empty())
         {
             let shard = self.shards.db.map().place(&key).shard;
-            effects.entry(shard).or_default().extend(apart.effects);
+            effects.entry(shard).or_default().extend(remote.effects);
         }
         Some(Executed { replies, effects, later: read_set.later, lacks, again: read_set.again })
     }
@@ -413,7 +413,7 @@ impl Worker {
         let call = Call { spec, args: &args, shards, proto, now, mode };
         let done = match spec.is(flag::SCRIPT) {
             true => self.run_call(&call, &mut reply),
-            false => self.run_copied(&call, &mut reply),
+            false => self.run_on_read_set(&call, &mut reply),
         };
         match done {
             Ok(block) => {
@@ -451,7 +451,7 @@ impl Worker {
 
 impl Driver<'_> {
     /// Plans the requests that fetch the read set, or only the keys' types for a multi-key pop.
-    pub(crate) fn bring_together(&mut self, whole: Whole) -> Result<Division, String> {
+    pub(crate) fn plan_read_set(&mut self, whole: Whole) -> Result<Division, String> {
         if !self.topology.has_level(TOGETHER_LEVEL) {
             return Err(format!("{CROSS_SLOT}: not before all nodes are upgraded"));
         }

@@ -31,7 +31,7 @@ use crate::worker::command::Command;
 use quorate_data::Error;
 use quorate_data::command::Halves;
 use quorate_data::command::{Block, Keys, Split};
-use quorate_data::db::COPIED_BYTES_MAX;
+use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_resp::Reply;
 
@@ -72,9 +72,9 @@ impl Whole {
     /// Builds the command that fetches `key` or tries commands on it.
     pub(crate) fn ask_for(&self, key: &[u8]) -> Args {
         let is_bulky = self.bulky.contains(key);
-        let max = if is_bulky { COPIED_BYTES_MAX } else { SMALL_BYTES_MAX }.to_string();
+        let max = if is_bulky { READ_SET_BYTES_MAX } else { SMALL_BYTES_MAX }.to_string();
         let mut args = vec![TRY.name.as_bytes(), key, max.as_bytes()];
-        let commands = self.apart.get(key).filter(|commands| !is_bulky && !commands.is_empty());
+        let commands = self.remote.get(key).filter(|commands| !is_bulky && !commands.is_empty());
         let chance = self.chance.map(|chance| [chance.now, chance.seed].map(|n| n.to_string()));
         if let (Some(commands), Some([now, seed])) = (commands, &chance) {
             args.extend([now.as_bytes(), seed.as_bytes()]);
@@ -86,22 +86,22 @@ impl Whole {
 
 impl Worker {
     /// Executes a command on the read set, using the shard's replies for remote keys.
-    pub(crate) fn run_copied(
+    pub(crate) fn run_on_read_set(
         &mut self,
         call: &Call<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
         let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
-        if read_set.apart.is_empty() {
+        if read_set.remote.is_empty() {
             return self.run_data_call(call, out);
         }
         let (spec, args) = (call.spec, call.args);
         let mut big = keys_of(spec, args);
-        big.retain(|key| read_set.apart.contains_key(key));
+        big.retain(|key| read_set.remote.contains_key(key));
         let Some(key) = big.first() else { return self.run_data_call(call, out) };
         if is_on_one_key(spec, args) {
-            let apart = read_set.apart.get_mut(key).expect("it was just seen");
-            match apart.reply_to(encode(args, call.proto)) {
+            let remote = read_set.remote.get_mut(key).expect("it was just seen");
+            match remote.reply_to(encode(args, call.proto)) {
                 Some(reply) => out.extend_from_slice(reply),
                 None => return self.run_data_call(call, out),
             }
@@ -123,7 +123,7 @@ impl Worker {
             unreachable!("commands decompose into known data commands")
         };
         let mut reply = Vec::new();
-        if let Err(error) = self.run_copied(&Call { spec, args, ..*call }, &mut reply) {
+        if let Err(error) = self.run_on_read_set(&Call { spec, args, ..*call }, &mut reply) {
             executor::refuse(&mut reply, 0, call.proto, &error);
         }
         reply

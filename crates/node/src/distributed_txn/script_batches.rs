@@ -153,13 +153,13 @@ impl Worker {
         let internal = InternalRequest::Nothing;
         let origin = Origin::InternalRequest { worker: self.id, internal };
         let riders = shared.riders.clone();
-        match self.driver().bring_together(shared) {
+        match self.driver().plan_read_set(shared) {
             Ok(division) => self.begin_transaction(TransactionRequest {
                 origin,
                 proto: Proto::Resp2,
                 division,
                 until,
-                in_vain: None,
+                timeout_reply: None,
             }),
             Err(text) => {
                 let refused = riders.iter().map(|rider| (rider.origin, replies::error(&text)));
@@ -248,10 +248,16 @@ impl Driver<'_> {
             let (more, coordinator) = (whole.more.clone(), whole.coordinator);
             let commands = vec![args];
             let one = Whole { commands, more, coordinator, is_alone: true, ..Whole::default() };
-            match self.bring_together(one) {
+            match self.plan_read_set(one) {
                 Ok(division) => {
-                    let in_vain = None;
-                    alone.push(TransactionRequest { origin, proto, division, until, in_vain });
+                    let timeout_reply = None;
+                    alone.push(TransactionRequest {
+                        origin,
+                        proto,
+                        division,
+                        until,
+                        timeout_reply,
+                    });
                 }
                 Err(text) => self.turn.replies.push((origin, replies::error(&text))),
             }

@@ -47,13 +47,13 @@ impl Transaction {
         if let Some(whole) = &mut self.what.division.whole {
             whole.commands = vec![args];
         }
-        if self.what.in_vain.is_none() {
+        if self.what.timeout_reply.is_none() {
             let mut reply = Vec::new();
             match block.on_timeout {
                 OnTimeout::Null => Reply::new(&mut reply, self.what.proto).null(),
                 OnTimeout::NullArray => Reply::new(&mut reply, self.what.proto).null_array(),
             }
-            self.what.in_vain = Some(reply);
+            self.what.timeout_reply = Some(reply);
             let begun = self.what.until - REQUEST_MS;
             let ends = block.timeout_ms > 0;
             self.what.until =
@@ -164,7 +164,7 @@ impl Worker {
         if worker == self.id {
             self.forget_internal_request(worker, &unneeded);
         } else {
-            self.turn.send(worker, Message::NeverMind(unneeded));
+            self.turn.send(worker, Message::CancelInternal(unneeded));
         }
     }
 
@@ -184,7 +184,7 @@ impl Worker {
     ) -> bool {
         let end = |what: &mut TransactionRequest| {
             what.until = 0;
-            what.in_vain = reply.map(<[u8]>::to_vec).or(what.in_vain.take());
+            what.timeout_reply = reply.map(<[u8]>::to_vec).or(what.timeout_reply.take());
         };
         let transactions = &mut self.cluster.transactions;
         let mut found = false;
@@ -254,7 +254,7 @@ impl Worker {
 
 impl TransactionRequest {
     /// Returns the timeout reply of a blocked command, or else the error `why`.
-    pub(crate) fn in_vain(&self, why: &str) -> Vec<u8> {
-        self.in_vain.clone().unwrap_or_else(|| replies::error(why))
+    pub(crate) fn timeout_reply(&self, why: &str) -> Vec<u8> {
+        self.timeout_reply.clone().unwrap_or_else(|| replies::error(why))
     }
 }

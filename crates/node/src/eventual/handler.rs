@@ -34,7 +34,7 @@ use quorate_base::ids::NodeId;
 
 impl Worker {
     /// Applies the current space settings and replica sets to the eventual shards.
-    pub(crate) fn follow_copies(&mut self) {
+    pub(crate) fn follow_replica_sets(&mut self) {
         self.topology.has_eventual =
             self.config.spaces.iter().any(|space| space.kind == SpaceKind::Eventual);
         let Some(map) = self.topology.shared_map() else {
@@ -78,14 +78,14 @@ impl Worker {
     }
 
     /// Runs after the log of an eventual shard has been drained.
-    pub(crate) fn check_copy(&mut self, shard: ShardId) {
+    pub(crate) fn check_eventual_shard(&mut self, shard: ShardId) {
         self.send_batches(shard);
         self.replicator().release_deliveries(shard);
         self.resume_switching(shard);
     }
 
     /// Handles a peer's message for an eventual shard.
-    pub(crate) fn on_copy_message(
+    pub(crate) fn on_eventual_message(
         &mut self,
         from: NodeId,
         shard: ShardId,
@@ -150,7 +150,7 @@ impl Worker {
 
 impl Links {
     fn post_to_replica(&mut self, to: NodeId, shard: ShardId, message: EventualMessage) {
-        self.post_in_order(to, Address::Shard(shard), PeerMessage::Copies(message));
+        self.post_in_order(to, Address::Shard(shard), PeerMessage::Eventual(message));
     }
 }
 

@@ -181,7 +181,8 @@ impl Peer {
 
     /// Whether the peer needs this batch from this replica.
     pub(crate) fn wants(&self, dot: Dot) -> bool {
-        !self.has.has(dot) && self.outflow.as_ref().is_some_and(|it| !it.hears.contains(&dot.copy))
+        !self.has.has(dot)
+            && self.outflow.as_ref().is_some_and(|it| !it.hears.contains(&dot.replica))
     }
 
     /// Records `batches` as sent and the log as covered up to `upto`. Returns the message to send,

@@ -268,7 +268,7 @@ impl Worker {
             let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
             messages.push(PeerMessage::Sizes { worker, sizes: sizes.into_iter().collect() });
         }
-        for node in Vec::from_iter(self.links.in_reach()) {
+        for node in Vec::from_iter(self.links.reachable()) {
             for message in &messages {
                 self.links.post(node, Address::Worker(0), message);
             }

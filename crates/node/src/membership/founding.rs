@@ -45,7 +45,7 @@ impl Worker {
             return;
         }
         if self.shards.may_execute(shard) {
-            return self.tell_meta(Change::Founded(shard, node));
+            return self.submit_change(Change::Founded(shard, node));
         }
         let replica = self.shards.replica(shard);
         if matches!(replica.phase, Phase::Absent) && !replica.dropping && !replica.moves.asks {
@@ -75,7 +75,7 @@ impl Worker {
         let Some((shard, may)) = waiting.find(|(_, may)| !may.is_empty()) else { return };
         let node = may[self.turn.prng.below(may.len() as u64) as usize];
         self.turn.mark(RarePath::FounderReplaced);
-        self.tell_meta(Change::FoundElsewhere(shard, node));
+        self.submit_change(Change::FoundElsewhere(shard, node));
     }
 }
 

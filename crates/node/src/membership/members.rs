@@ -75,7 +75,7 @@ pub(crate) struct Dynamic {
     /// The time of the next check of `ordered`.
     pub(crate) next_ordered: Millis,
     /// Requests for shards that this node does not know yet, with their deadlines.
-    pub(crate) homeless: Vec<(Millis, ShardId, (Origin, Proto, Body))>,
+    pub(crate) unroutable: Vec<(Millis, ShardId, (Origin, Proto, Body))>,
     pub(crate) moving: Moving,
 }
 
@@ -102,7 +102,7 @@ impl Dynamic {
             hurried: BTreeSet::new(),
             ordered: BTreeMap::new(),
             next_ordered: 0,
-            homeless: Vec::new(),
+            unroutable: Vec::new(),
             moving: Moving::default(),
         }
     }
@@ -163,12 +163,12 @@ impl Worker {
         }
         if self.stopping {
             // The planner may not know of the shutdown, and may have made this node a leader.
-            self.hand_over(RarePath::TransferBeforeStop);
+            self.transfer_leaderships(RarePath::TransferBeforeStop);
         }
         self.tick_databases();
         self.retry_unroutable();
-        self.gather_anew();
-        self.transaction_anew();
+        self.restart_gathers();
+        self.replan_transactions();
         if let Some(meta) = self.shards.meta_here() {
             self.found_cluster(meta);
             self.plan_moves(meta);
@@ -181,7 +181,7 @@ impl Worker {
     pub(crate) fn on_change(&mut self, ticket: u64, change: Box<Change>) {
         match self.shards.meta_here() {
             Some(meta) => {
-                let (origin, body) = (Origin::Outside(ticket), Body::Change(change));
+                let (origin, body) = (Origin::Runtime(ticket), Body::Change(change));
                 self.on_client_request(meta, origin, Proto::Resp2, body);
             }
             None => {
@@ -255,7 +255,7 @@ impl Worker {
             repair.on_map(from, &map);
         }
         if self.topology.cluster_map().is_some_and(|known| known.version > map.version) {
-            self.membership().tell_map(from);
+            self.membership().send_map(from);
         } else {
             self.adopt_map(map);
         }
@@ -276,8 +276,8 @@ impl Worker {
         // If a node and the leader both restart at new addresses, neither can reach the other. So
         // the members of the meta group relay the map.
         if has_moved && self.shards.members_of(map.meta).contains(&self.links.node) {
-            for node in self.links.in_reach().collect::<Vec<_>>() {
-                self.membership().tell_map(node);
+            for node in self.links.reachable().collect::<Vec<_>>() {
+                self.membership().send_map(node);
             }
         }
     }
@@ -296,7 +296,7 @@ impl Worker {
             self.follow_places(map);
         }
         if old.copies != map.copies {
-            self.follow_copies();
+            self.follow_replica_sets();
         }
         self.tick_databases();
         self.membership().forget_locations();
@@ -317,10 +317,10 @@ impl Worker {
         (config.map, config.spaces) = (map.places(), map.space_settings());
         self.shards.db.set_map(config.map.clone());
         self.config = Arc::new(config);
-        self.maintenance.begin_anew();
+        self.maintenance.reschedule_all();
         let first_new = self.shards.len();
         self.membership().fill_absent(first_new);
-        self.follow_copies();
+        self.follow_replica_sets();
         let early = self.cluster.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
         early.into_iter().flatten().for_each(|message| self.on_message(self.id, message));
         for client in self.clients.connected.values_mut() {
@@ -333,7 +333,7 @@ impl Worker {
             }
         }
         self.retry_unroutable();
-        self.transaction_anew();
+        self.replan_transactions();
     }
 
     /// Holds a command until the client's earlier ones are answered, as when a new map may have
@@ -427,7 +427,7 @@ impl Worker {
         self.shards.db.set_map(places);
         let first_new = self.shards.len();
         self.membership().fill_absent(first_new);
-        self.follow_copies();
+        self.follow_replica_sets();
         for shard in self.shards.ids() {
             if self.shards.get(shard).is_none() || !self.shards.hosts(shard) {
                 continue;
@@ -673,7 +673,7 @@ impl Membership<'_> {
 
     /// Sends the map to `node`, as on each new link. The meta group's leader may be unable to, if a
     /// link to that node needs an address from a newer map.
-    pub(crate) fn tell_map(&mut self, node: NodeId) {
+    pub(crate) fn send_map(&mut self, node: NodeId) {
         let Some(meta) = self.shards.meta_here() else { return };
         let Some(map) = self.topology.cluster_map() else { return };
         let message = PeerMessage::Map(map.encode());

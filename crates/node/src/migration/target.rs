@@ -7,7 +7,7 @@ use crate::gateway::REQUEST_MS;
 use crate::migration::Migrator;
 use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
 use crate::protocol::ids::home;
-use crate::protocol::peer::answer::{ANEW, ELSEWHERE, MOVED};
+use crate::protocol::peer::answer::{ELSEWHERE, MOVED, RESTART};
 use crate::protocol::peer::delivery::{Delivery, Piece};
 use crate::protocol::peer::message::{Body, Refusal};
 use crate::protocol::request::{InternalRequest, Origin, PendingRequest};
@@ -74,7 +74,7 @@ impl Worker {
             if *map >= ownership.floor && ownership.is_settled() {
                 return Ok(true);
             }
-            self.give_back(asked, vec![ANEW]);
+            self.give_back(asked, vec![RESTART]);
             return Ok(false);
         }
         let whose = self.migrator().whose(shard, body);
@@ -153,7 +153,7 @@ impl Worker {
             // This node has not received the map with that shard yet.
             let (until, to) = (self.turn.now.mono + REQUEST_MS, to.unwrap_or(ShardId::MAX));
             if let Some(dynamic) = &mut self.cluster.dynamic {
-                dynamic.homeless.push((until, to, request));
+                dynamic.unroutable.push((until, to, request));
             }
             return;
         };
@@ -163,10 +163,11 @@ impl Worker {
     /// Retries or times out requests for unknown shards. Runs periodically and on each new map.
     pub(crate) fn retry_unroutable(&mut self) {
         let (now, known) = (self.turn.now.mono, self.shards.len());
-        let Some(dynamic) = self.cluster.dynamic.as_mut().filter(|d| !d.homeless.is_empty()) else {
+        let Some(dynamic) = self.cluster.dynamic.as_mut().filter(|d| !d.unroutable.is_empty())
+        else {
             return;
         };
-        for (until, to, request) in std::mem::take(&mut dynamic.homeless) {
+        for (until, to, request) in std::mem::take(&mut dynamic.unroutable) {
             if (to as usize) < known {
                 self.request_elsewhere(to, request);
             } else if until <= now {
@@ -175,7 +176,7 @@ impl Worker {
                 );
                 self.turn.replies.push((request.0, reply));
             } else if let Some(dynamic) = &mut self.cluster.dynamic {
-                dynamic.homeless.push((until, to, request));
+                dynamic.unroutable.push((until, to, request));
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::protocol::ids::JobId;
 use crate::protocol::message::Message;
 use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts, SyncTask};
 use crate::protocol::shard_event::ShardEvent;
-use crate::status::Outside;
+use crate::status::RuntimeFacts;
 use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
@@ -151,7 +151,7 @@ pub enum Event<'a> {
         /// The requesting job.
         job: JobId,
         /// The runtime's status.
-        outside: Box<Outside>,
+        runtime: Box<RuntimeFacts>,
     },
     /// The node is about to stop: no new commands, flush everything.
     Shutdown,

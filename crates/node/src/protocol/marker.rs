@@ -4,7 +4,7 @@ use quorate_base::Millis;
 
 /// A backup marker, together with the progress that archivers have reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment {
+pub struct Marker {
     /// Identifies the marker: a time on an archiver's clock.
     pub time: Millis,
     /// The time up to which a backup is complete, on the same clock; 0 if unknown.
@@ -13,7 +13,7 @@ pub struct Moment {
     pub verified: Millis,
 }
 
-impl Moment {
+impl Marker {
     /// Keeps the later value of each field.
     pub(crate) fn learn(&mut self, other: Self) {
         self.time = self.time.max(other.time);

@@ -3,7 +3,7 @@
 use crate::cluster::ClusterMap;
 use crate::cluster::definitions::{Known, Version};
 use crate::protocol::ids::{ConnId, JobId, WorkerId};
-use crate::protocol::marker::Moment;
+use crate::protocol::marker::Marker;
 use crate::protocol::peer::message::Body;
 use crate::protocol::peer::placement::{Order, Report};
 use crate::protocol::plan::Division;
@@ -43,7 +43,7 @@ pub enum Message {
     /// The reply to an internal request of the receiver.
     InternalRequest(Box<Answered>),
     /// Cancels an internal request of the sender.
-    NeverMind(Unneeded),
+    CancelInternal(Unneeded),
     /// To a client's worker: a shard returned this request, because its keys now span several
     /// shards.
     Parted(Box<TransactionRequest>),
@@ -192,7 +192,7 @@ pub enum Message {
         command: Box<SlowCommand>,
     },
     /// An archiver has issued a marker; see `archive.rs`.
-    Moment(Moment),
+    Marker(Marker),
     /// A newer cluster map.
     Map(Arc<ClusterMap>),
     /// The route of one of the sender's shards.
@@ -552,7 +552,7 @@ pub enum Answer {
     /// To `Status`.
     Status(Box<crate::status::WorkerStatus>),
     /// To `Status`, `Info` and `Memory`, from the runtime.
-    Outside(Box<crate::status::Outside>),
+    RuntimeFacts(Box<crate::status::RuntimeFacts>),
     /// How many were affected.
     Count(u64),
 }
@@ -617,7 +617,7 @@ pub struct TransactionRequest {
     /// The deadline for starting further steps.
     pub(crate) until: Millis,
     /// For a blocking command, the reply on timeout.
-    pub(crate) in_vain: Option<Vec<u8>>,
+    pub(crate) timeout_reply: Option<Vec<u8>>,
 }
 
 /// A worker's subscribers to one channel or pattern.

@@ -145,7 +145,7 @@ pub const MESSAGE_BATCH_BYTES_MAX: usize = 3 << 30;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::marker::Moment;
+    use crate::protocol::marker::Marker;
 
     #[test]
     fn a_message_that_is_encoded_in_place_is_the_same_whatever_its_length() {
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(next(&mut reader), Some((Address::Shard(0), &b"a"[..])));
         assert_eq!(next(&mut reader), Some((Address::Shard(2), &b"c"[..])));
         assert!(reader.is_empty());
-        let moment = message::PeerMessage::Moment(Moment { time: 7, ..Moment::default() }).encode();
+        let moment = message::PeerMessage::Marker(Marker { time: 7, ..Marker::default() }).encode();
         let mut news = Vec::new();
         put(&mut news, Address::Worker(0), &moment);
         news.extend_from_slice(&message_batch);

@@ -176,7 +176,7 @@ pub(crate) struct Whole {
     /// The time and seed for scripts, fixed across re-executions so that they use the same keys.
     pub(crate) chance: Option<Chance>,
     /// The commands executed on remote keys, which are too big to fetch.
-    pub(crate) apart: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    pub(crate) remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// Big keys that must be fetched anyway.
     pub(crate) bulky: BTreeSet<Vec<u8>>,
     /// The replies of terminated scripts, by command position. These scripts are not re-executed,

@@ -87,7 +87,7 @@ pub(crate) enum Origin {
     /// A gateway of the cluster.
     PendingRequest(PendingRequest),
     /// The runtime, which asked with this ticket.
-    Outside(u64),
+    Runtime(u64),
     /// A worker of this node.
     InternalRequest { worker: WorkerId, internal: InternalRequest },
 }

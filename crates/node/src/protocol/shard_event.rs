@@ -22,7 +22,7 @@ pub enum ShardEventKind {
     /// This replica is no longer the leader.
     LeadershipLost,
     /// This replica began a leadership transfer to the peer.
-    LeadershipHandedOver,
+    LeadershipTransferred,
     /// A majority of the replicas is no longer reachable.
     MajorityLost,
     /// A majority is reachable again.
@@ -42,7 +42,7 @@ pub enum ShardEventKind {
     /// The target now serves the migrated keys.
     MigrationDone,
     /// No replica of an eventual shard is reachable.
-    CopiesLost,
+    ReplicasLost,
     /// A replica is reachable again.
     ReplicaReached,
     /// The peer's replica is too far behind or has lost state, and is retired.
@@ -63,7 +63,7 @@ impl ShardEventKind {
         match self {
             Self::LeadershipGained => "leadership_gained",
             Self::LeadershipLost => "leadership_lost",
-            Self::LeadershipHandedOver => "leadership_handed_over",
+            Self::LeadershipTransferred => "leadership_handed_over",
             Self::MajorityLost => "majority_lost",
             Self::MajorityReached => "majority_reached",
             Self::SnapshotBegun => "snapshot_begun",
@@ -73,7 +73,7 @@ impl ShardEventKind {
             Self::ReplicaRemoved => "replica_removed",
             Self::MigrationBegun => "migration_begun",
             Self::MigrationDone => "migration_done",
-            Self::CopiesLost => "copies_lost",
+            Self::ReplicasLost => "copies_lost",
             Self::ReplicaReached => "copy_reached",
             Self::ReplicaRetired => "copy_retired",
             Self::WritesAdopted => "writes_adopted",
@@ -88,7 +88,7 @@ impl ShardEventKind {
         match self {
             Self::LeadershipGained => "leadership gained",
             Self::LeadershipLost => "leadership lost",
-            Self::LeadershipHandedOver => "transferring leadership to another node",
+            Self::LeadershipTransferred => "transferring leadership to another node",
             Self::MajorityLost => {
                 "no majority of the replicas is reachable: requests that need one are rejected"
             }
@@ -100,7 +100,7 @@ impl ShardEventKind {
             Self::ReplicaRemoved => "removing the replica on this node",
             Self::MigrationBegun => "migrating keys to another shard",
             Self::MigrationDone => "finished migrating keys to another shard",
-            Self::CopiesLost => {
+            Self::ReplicasLost => {
                 "no replica of an eventual shard is reachable: its requests are rejected"
             }
             Self::ReplicaReached => "a replica of an eventual shard is reachable again",
@@ -119,11 +119,16 @@ impl ShardEventKind {
     /// Whether clients notice it, or an operator should.
     pub fn is_trouble(self) -> bool {
         use ShardEventKind::{
-            ClockAhead, CopiesLost, MajorityLost, ReplicaDiffers, ReplicaRetired, SessionsLost,
+            ClockAhead, MajorityLost, ReplicaDiffers, ReplicaRetired, ReplicasLost, SessionsLost,
         };
         matches!(
             self,
-            MajorityLost | CopiesLost | ReplicaRetired | ReplicaDiffers | ClockAhead | SessionsLost
+            MajorityLost
+                | ReplicasLost
+                | ReplicaRetired
+                | ReplicaDiffers
+                | ClockAhead
+                | SessionsLost
         )
     }
 }

@@ -35,12 +35,12 @@ impl Worker {
         }
         // Whether the cluster follows is a setting.
         self.on_source(self.links.node, &source.unwrap_or_default());
-        let linked: Vec<NodeId> = self.links.in_reach().collect();
-        linked.into_iter().for_each(|node| self.tell_source(node));
+        let linked: Vec<NodeId> = self.links.reachable().collect();
+        linked.into_iter().for_each(|node| self.send_source(node));
     }
 
     /// Sends the source's state to a peer, if this node holds the connection.
-    pub(crate) fn tell_source(&mut self, node: NodeId) {
+    pub(crate) fn send_source(&mut self, node: NodeId) {
         let server = self.redis_sync.authority.server.as_ref();
         let is_here = server.is_some_and(|server| server.node == self.links.node);
         if let (0, true, Some(facts)) = (self.id, is_here, &self.redis_sync.source) {
@@ -142,7 +142,7 @@ impl Worker {
             self.turn.effects.push(Effect::CutByBackup);
         } else if self.id == 0 {
             let shards: Vec<ShardId> = self.shards.db.map().user_shards().collect();
-            let job = self.jobs.new_job(Origin::Outside(0), Proto::Resp2, Work::Cut, &shards);
+            let job = self.jobs.new_job(Origin::Runtime(0), Proto::Resp2, Work::Cut, &shards);
             self.start(job);
         }
     }
@@ -170,7 +170,7 @@ impl Worker {
                 continue;
             }
             slot.is_cut = true;
-            keyspace.begin_cut(index, term);
+            keyspace.begin_flush(index, term);
             if self.shards.is_home(shard) {
                 self.maintainer().resume_flush(shard);
             }

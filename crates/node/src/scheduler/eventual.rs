@@ -4,7 +4,7 @@
 use super::Moving;
 use crate::cluster::Change;
 use crate::cluster::known::KnownMap;
-use crate::cluster::replica_sets::{Copies, EventualState, ReplicaSetChange};
+use crate::cluster::replica_sets::{EventualState, ReplicaSet, ReplicaSetChange};
 use crate::protocol::peer::placement::Order;
 use quorate_base::{Millis, ShardId};
 use quorate_placement::{Action, EventualShard, EventualStep, Limits, State, plan_eventual};
@@ -17,7 +17,7 @@ impl Moving {
         state: &State,
         limits: &Limits,
     ) -> Vec<Change> {
-        let set = |(&shard, copies): (&ShardId, &Copies)| {
+        let set = |(&shard, copies): (&ShardId, &ReplicaSet)| {
             let space = map.space_of(shard).filter(|_| map.is_founded(shard))?;
             let nodes = |state| copies.nodes(state);
             Some(EventualShard {
@@ -41,7 +41,7 @@ impl Moving {
                 EventualStep::Add(node) => ReplicaSetChange::Add(node),
                 EventualStep::Remove(node) => ReplicaSetChange::Leave(copies.at(node)?.name.id),
             };
-            Some(Change::Copies { shard, epoch: copies.epoch, change })
+            Some(Change::ReplicaSet { shard, epoch: copies.epoch, change })
         };
         plan.steps.into_iter().filter_map(change).collect()
     }

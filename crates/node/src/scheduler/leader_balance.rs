@@ -76,7 +76,7 @@ impl Wary {
 pub(crate) fn heir(
     shard: ShardId,
     nodes: &[NodeId],
-    in_reach: impl Fn(NodeId) -> bool,
+    reachable: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
     let (mut left, mut number) = (nodes.to_vec(), shard as usize);
     while !left.is_empty() {
@@ -84,7 +84,7 @@ pub(crate) fn heir(
         let at = number % left.len();
         number /= left.len();
         let node = left.remove(at);
-        if in_reach(node) {
+        if reachable(node) {
             return Some(node);
         }
     }
@@ -96,7 +96,7 @@ impl Worker {
     pub(crate) fn on_claim(&mut self, from: NodeId, shard: ShardId, reaches: &[NodeId]) {
         // A peer that cannot reach the claimant would be left without a leader.
         let all_reach_it =
-            self.links.in_reach().all(|node| node == from || reaches.contains(&node));
+            self.links.reachable().all(|node| node == from || reaches.contains(&node));
         if self.topology.is_dynamic() || !self.shards.is_primary(shard) || !all_reach_it {
             return;
         }
@@ -105,7 +105,7 @@ impl Worker {
         if near(&*slot.log).contains(&from) {
             slot.log.transfer(from);
             self.turn.mark(RarePath::TransferForBalance);
-            self.turn.tell(shard, ShardEventKind::LeadershipHandedOver, Some(from));
+            self.turn.report_shard_event(shard, ShardEventKind::LeadershipTransferred, Some(from));
             self.drain(shard);
         }
     }
@@ -152,9 +152,9 @@ impl Scheduler<'_> {
     /// Whether this node should lead one of this worker's shards, but does not.
     fn is_missing(&self, shard: ShardId) -> bool {
         let (links, own) = (&*self.links, self.links.node);
-        let in_reach = |node| node == own || links.is_up(node);
+        let reachable = |node| node == own || links.is_up(node);
         self.shards.get(shard).is_some_and(|slot| !slot.log.is_leader())
-            && heir(shard, &links.nodes, in_reach) == Some(own)
+            && heir(shard, &links.nodes, reachable) == Some(own)
     }
 
     /// Sends a claim to the shard's leader, if the local replica is fit to lead.
@@ -164,7 +164,7 @@ impl Scheduler<'_> {
             && self.shards.is_serving(shard)
             && !log.is_lost()
         {
-            let reaches = self.links.in_reach().collect();
+            let reaches = self.links.reachable().collect();
             self.links.post(leader, Address::Shard(shard), &PeerMessage::Claim { reaches });
         }
     }

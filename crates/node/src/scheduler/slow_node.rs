@@ -79,14 +79,14 @@ impl Worker {
             return;
         }
         slowness.next = (now < slowness.until).then_some(now + RETRY_MS);
-        if self.hand_over(RarePath::TransferBySlowNode) {
+        if self.transfer_leaderships(RarePath::TransferBySlowNode) {
             self.scheduler().balance_after_slowness();
         }
     }
 
     /// Transfers the leadership of every shard that has a successor. Returns false if there was
     /// none.
-    pub(crate) fn hand_over(&mut self, why: RarePath) -> bool {
+    pub(crate) fn transfer_leaderships(&mut self, why: RarePath) -> bool {
         let mut found = false;
         for shard in self.shards.ids() {
             if !self.shards.is_primary(shard) {
@@ -97,7 +97,11 @@ impl Worker {
             if let Some(to) = slot.log.successor() {
                 slot.log.transfer(to);
                 self.turn.mark(why);
-                self.turn.tell(shard, ShardEventKind::LeadershipHandedOver, Some(to));
+                self.turn.report_shard_event(
+                    shard,
+                    ShardEventKind::LeadershipTransferred,
+                    Some(to),
+                );
                 self.drain(shard);
                 found = true;
             }

@@ -79,9 +79,12 @@ impl Scripts {
         self.engine = Some(engine);
     }
 
-    /// Bytes of memory that scripts take.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes + self.engine.as_ref().map_or(0, |engine| engine.memory_bytes())
+    pub(crate) fn source_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.engine.as_ref().map_or(0, |engine| engine.memory_bytes())
     }
 
     pub(crate) fn has(&self, sha: &str) -> bool {

@@ -75,14 +75,14 @@ fn change_definitions(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let newer = Error::text("ERR The libraries and users were written by a newer release");
     let shard = ctx.db.map().place(args[1]).shard;
     let keyspace = ctx.db.shard(shard);
-    let mut definitions = Definitions::decode(keyspace.kept().1).ok_or(newer.clone())?;
+    let mut definitions = Definitions::decode(keyspace.metadata().1).ok_or(newer.clone())?;
     let change = Change::decode(args[2]).ok_or(newer)?;
     let (before, reply) = (definitions.clone(), change.reply());
     change.apply(&mut definitions).map_err(Error::owned)?;
     if definitions != before {
-        keyspace.set_kept(&definitions.encode());
+        keyspace.set_metadata(&definitions.encode());
     }
-    let (index, bytes) = keyspace.kept();
+    let (index, bytes) = keyspace.metadata();
     ctx.reply.raw(&answer((0, index), bytes, &reply));
     Ok(())
 }
@@ -194,7 +194,7 @@ impl Worker {
     /// Sends a shard's definitions to every worker if they are new and committed.
     pub(crate) fn check_functions(&mut self, shard: ShardId) {
         let Some(keyspace) = self.shards.db.get(shard) else { return };
-        let (index, bytes) = keyspace.kept();
+        let (index, bytes) = keyspace.metadata();
         if index == 0
             || (0, index) <= self.functions.known.version
             || index > self.shards.commits[shard as usize]

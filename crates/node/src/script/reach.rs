@@ -119,7 +119,7 @@ impl Worker {
     /// Executes a script on a read set of its declared keys and `more`.
     fn execute_together_with(&mut self, conn: &mut Conn, args: &[&[u8]], more: BTreeSet<Vec<u8>>) {
         let commands = vec![self.travelling_args(Args::new(args))];
-        match self.driver().bring_together(Whole { commands, more, ..Whole::default() }) {
+        match self.driver().plan_read_set(Whole { commands, more, ..Whole::default() }) {
             Ok(division) => self.transaction_in_line(conn, division),
             Err(text) => conn.error(&text),
         }
@@ -193,7 +193,7 @@ impl Worker {
             }
         }
         let division =
-            if is_followed { Err(FOLLOWED.into()) } else { self.driver().bring_together(whole) };
+            if is_followed { Err(FOLLOWED.into()) } else { self.driver().plan_read_set(whole) };
         match division {
             Ok(division) => self.transaction_request(origin, proto, division),
             Err(text) => self.turn.replies.push((origin, replies::error(&text))),

@@ -7,7 +7,7 @@ use crate::protocol::message::{Answer, ClientFilter, InfoNumbers, Question};
 use crate::stats::calls::CallCounts;
 use crate::stats::spikes::Spikes;
 use crate::stats::{Gauges, Stats};
-use crate::status::{NodeStatus, Outside};
+use crate::status::{NodeStatus, RuntimeFacts};
 use crate::worker::Worker;
 use quorate_data::Keyspace;
 use quorate_script::sha1_hex;
@@ -110,7 +110,7 @@ impl Worker {
     pub(crate) fn conclude(&mut self, conn: &mut Conn, question: &Question, answers: Vec<Answer>) {
         match question {
             Question::Info(sections) => {
-                let (mut all, mut outside) = (InfoNumbers::default(), Outside::default());
+                let (mut all, mut runtime) = (InfoNumbers::default(), RuntimeFacts::default());
                 for answer in answers {
                     match answer {
                         Answer::Info(one) => {
@@ -118,11 +118,11 @@ impl Worker {
                             all.rates.add(&one.rates);
                             all.calls.add(&one.calls);
                         }
-                        Answer::Outside(facts) => outside = *facts,
+                        Answer::RuntimeFacts(facts) => runtime = *facts,
                         _ => {}
                     }
                 }
-                let text = self.info(sections, &all, &outside);
+                let text = self.info(sections, &all, &runtime);
                 conn.reply().verbatim("txt", &text);
             }
             Question::Monitor { .. } => {
@@ -171,15 +171,15 @@ impl Worker {
                 conn.reply().int(len as i64);
             }
             Question::Status => {
-                let (mut workers, mut outside) = (Vec::new(), None);
+                let (mut workers, mut runtime) = (Vec::new(), None);
                 for answer in answers {
                     match answer {
                         Answer::Status(status) => workers.push(*status),
-                        Answer::Outside(facts) => outside = Some(*facts),
+                        Answer::RuntimeFacts(facts) => runtime = Some(*facts),
                         _ => {}
                     }
                 }
-                let status = NodeStatus::new(&self.config, workers, outside);
+                let status = NodeStatus::new(&self.config, workers, runtime);
                 let status = status.expect("this worker has answered");
                 status.serialize(&mut conn.reply()).expect("a status has no maps of its own");
             }
@@ -312,7 +312,9 @@ impl Worker {
             now.log_entries += last;
             now.log_entries_unflushed += last.saturating_sub(flushed);
         }
-        now.script_bytes = self.scripts.memory_bytes() as u64;
+        // The size of Lua's heap varies with its addresses, so a simulated node leaves it out.
+        let heap_bytes = self.config.script_watch.map_or(0, |_| self.scripts.heap_bytes());
+        now.script_bytes = (self.scripts.source_bytes() + heap_bytes) as u64;
         (now.frames_in_flight, now.bytes_in_flight) = self.journal.backlog();
         Stats { now, ..self.metrics.stats.clone() }
     }

@@ -4,7 +4,7 @@ use crate::archive::number;
 use crate::clients::conn::Conn;
 use crate::cluster::ARCHIVE_LEVEL;
 use crate::cluster::change::NOT_YET;
-use crate::protocol::marker::Moment;
+use crate::protocol::marker::Marker;
 use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
 use quorate_data::parse::is_word;
@@ -52,7 +52,7 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                      synchronize the clocks",
                 );
             }
-            let moment = worker.begin_moment(Moment { time, backed_up: of(1), verified: of(2) });
+            let moment = worker.begin_moment(Marker { time, backed_up: of(1), verified: of(2) });
             conn.reply().int(moment as i64);
         }
         (2, 2) | (4, 4) if is_word(verb, "log") => ask(b"log"),

@@ -38,15 +38,15 @@ impl Worker {
         let waits = !conn.in_exec && self.is_too_early(question);
         let own = if waits { None } else { Some(self.answer(question, Some(conn))) };
         // The runtime is queried like one more worker.
-        let outside =
+        let runtime =
             matches!(question, Question::Status | Question::Info(_) | Question::Memory { .. });
-        if self.config.workers == 1 && !outside || conn.in_exec {
+        if self.config.workers == 1 && !runtime || conn.in_exec {
             if question.changes() {
                 self.turn.broadcast_question(&self.topology, question);
             }
             return self.conclude(conn, question, own.into_iter().collect());
         }
-        let others = usize::from(self.config.workers) - 1 + usize::from(outside);
+        let others = usize::from(self.config.workers) - 1 + usize::from(runtime);
         let missing = others + usize::from(waits);
         let mut job =
             self.jobs.new_job(Origin::Local(conn.id), conn.proto, Work::Ask(question.clone()), &[]);
@@ -58,7 +58,7 @@ impl Worker {
         for worker in (0..self.config.workers).filter(|&w| w != this) {
             self.turn.send(worker, Message::Ask { job: job.id, question: question.clone() });
         }
-        if outside {
+        if runtime {
             self.turn.effects.push(Effect::Observe { job: job.id });
         }
         self.jobs.by_id.insert(job.id, job);

@@ -9,6 +9,9 @@ use quorate_data::command::{KeyPositions, KeyUse, Keys, Spec, Split, flag};
 use quorate_data::parse::{glob, is_word};
 use quorate_resp::Reply;
 
+/// The `since` field of `COMMAND DOCS`.
+const FIRST_RELEASE: &str = "0.1.0";
+
 const ANY: u32 = flag::LOADING | flag::STALE;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[COMMAND];
@@ -410,12 +413,11 @@ fn document(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             wanted.extend(found.map(|(name, command)| (group, name, command)));
         }
     }
-    let since = worker.config.about.version.clone();
     let mut reply = conn.reply();
     reply.map(wanted.len());
     for (group, name, command) in wanted {
         reply.bulk(name.as_bytes());
-        docs::write(&mut reply, group, (&name, command), &since);
+        docs::write(&mut reply, group, (&name, command), FIRST_RELEASE);
     }
 }
 

@@ -384,7 +384,7 @@ impl Worker {
             }
             Origin::Gather { .. }
             | Origin::PendingRequest(_)
-            | Origin::Outside(_)
+            | Origin::Runtime(_)
             | Origin::InternalRequest { .. } => false,
         };
         let requests = self.blocked_requests(is_its);
@@ -393,7 +393,8 @@ impl Worker {
             self.cancel_request(shard, ticket, how);
         }
         let error = with_error.then(|| replies::error(super::UNBLOCKED));
-        let waits = |what: &TransactionRequest| what.in_vain.is_some() && is_its(&what.origin);
+        let waits =
+            |what: &TransactionRequest| what.timeout_reply.is_some() && is_its(&what.origin);
         let ended = self.end_transactions(waits, error.as_deref());
         let jobs = self.jobs.by_id.values();
         let blocked = jobs.filter(|job| is_its(&job.origin) && job.state == State::Blocked);

@@ -208,7 +208,7 @@ impl Worker {
             let limit = &mut Arc::make_mut(&mut self.config).spaces[default].size;
             limit.bytes = size.bytes.unwrap_or(limit.bytes);
             limit.eviction = size.eviction.unwrap_or(limit.eviction);
-            self.maintenance.begin_anew();
+            self.maintenance.reschedule_all();
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::config::Durability;
 use crate::protocol::message::{InfoNumbers, Question};
 use crate::stats::calls::CallCounts;
 use crate::stats::{Rates, Stats};
-use crate::status::Outside;
+use crate::status::RuntimeFacts;
 use crate::worker::Worker;
 use quorate_base::text::{printable, printable_field};
 use quorate_data::database::DATABASES;
@@ -27,7 +27,7 @@ struct Facts<'a> {
     stats: &'a Stats,
     rates: &'a Rates,
     calls: &'a CallCounts,
-    outside: &'a Outside,
+    runtime: &'a RuntimeFacts,
 }
 
 /// Every section in order, and whether `default` includes it.
@@ -68,10 +68,10 @@ impl Worker {
         &self,
         wanted: &[Vec<u8>],
         numbers: &InfoNumbers,
-        outside: &Outside,
+        runtime: &RuntimeFacts,
     ) -> String {
         let InfoNumbers { stats, rates, calls } = numbers;
-        let facts = Facts { stats, rates, calls, outside };
+        let facts = Facts { stats, rates, calls, runtime };
         let any = |words: &[&str]| wanted.iter().any(|w| words.iter().any(|word| is_word(w, word)));
         let everything = any(&["all", "everything"]);
         let default = wanted.is_empty() || any(&["default"]);
@@ -147,7 +147,7 @@ fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "used_memory", used);
     line(out, "used_memory_human", human(used));
     // Unknown inside a transaction, which cannot wait for it.
-    let resident = facts.outside.process_bytes.unwrap_or(used);
+    let resident = facts.runtime.process_bytes.unwrap_or(used);
     line(out, "used_memory_rss", resident);
     line(out, "used_memory_rss_human", human(resident));
     line(out, "used_memory_peak", stats.memory_peak_bytes);
@@ -155,7 +155,7 @@ fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "used_memory_peak_perc", percent(used, stats.memory_peak_bytes));
     line(out, "used_memory_dataset", used);
     line(out, "used_memory_dataset_perc", percent(used, used));
-    let machine = facts.outside.machine_bytes.unwrap_or(0);
+    let machine = facts.runtime.machine_bytes.unwrap_or(0);
     line(out, "total_system_memory", machine);
     line(out, "total_system_memory_human", human(machine));
     let scripts = stats.now.script_bytes;
@@ -210,7 +210,7 @@ fn stats(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     let kib = |bytes: f64| format!("{:.2}", bytes / 1024.0);
     line(out, "instantaneous_input_kbps", kib(facts.rates.input_bytes));
     line(out, "instantaneous_output_kbps", kib(facts.rates.output_bytes));
-    line(out, "rejected_connections", facts.outside.refused_clients);
+    line(out, "rejected_connections", facts.runtime.refused_clients);
     line(out, "sync_full", 0);
     line(out, "sync_partial_ok", 0);
     line(out, "sync_partial_err", 0);
@@ -271,7 +271,7 @@ fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {
 }
 
 fn cpu(_: &Worker, facts: &Facts<'_>, out: &mut String) {
-    let (own, system) = facts.outside.cpu_us;
+    let (own, system) = facts.runtime.cpu_us;
     let seconds = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
     line(out, "used_cpu_sys", seconds(system));
     line(out, "used_cpu_user", seconds(own));

@@ -42,7 +42,7 @@ pub(super) fn write(worker: &Worker, conn: &mut Conn, answers: &[Answer], doctor
     for answer in answers {
         match answer {
             Answer::Stats(one) => stats.add(one),
-            Answer::Outside(facts) => process_bytes = facts.process_bytes,
+            Answer::RuntimeFacts(facts) => process_bytes = facts.process_bytes,
             _ => {}
         }
     }

@@ -38,7 +38,7 @@ const TIME: ServerSpec =
     command("time", 1, QUICK, time).nondeterministic().doc("", "Returns the server time.");
 
 fn time(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let wall_us = worker.turn.tell_time_us() as i64;
+    let wall_us = worker.turn.next_time_us() as i64;
     let mut reply = conn.reply();
     reply.array(2);
     reply.bulk_int(wall_us / 1_000_000);
@@ -63,11 +63,11 @@ fn wait(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if let Some(text) = timeout_error(args[2]) {
         return conn.error(text);
     }
-    wait_for_copies(worker, conn, args, wanted, Answer::Wait);
+    wait_for_replicas(worker, conn, args, wanted, Answer::Wait);
 }
 
 /// `args` ends with the timeout.
-fn wait_for_copies(
+fn wait_for_replicas(
     worker: &mut Worker,
     conn: &mut Conn,
     args: &[&[u8]],
@@ -79,7 +79,7 @@ fn wait_for_copies(
         return;
     }
     let timeout_ms = args.last().and_then(|ms| integer(ms)).unwrap_or(0) as u64;
-    worker.wait_for_copies(conn, wanted.max(0) as u64, timeout_ms, answer);
+    worker.wait_for_replicas(conn, wanted.max(0) as u64, timeout_ms, answer);
 }
 
 const WAITAOF: ServerSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
@@ -104,7 +104,7 @@ fn waitaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
     let durable = worker.config.spaces.iter().all(|s| s.durability == Durability::Sync);
     let wanted = integer(args[2]).expect("validated above");
-    wait_for_copies(worker, conn, args, wanted, Answer::WaitAof(i64::from(durable)));
+    wait_for_replicas(worker, conn, args, wanted, Answer::WaitAof(i64::from(durable)));
 }
 
 // --- stopping --------------------------------------------------------------------------------

@@ -152,7 +152,7 @@ impl Worker {
         has_redirect: u64,
     ) {
         if options.redirect != 0 && has_redirect == 0 {
-            self.notifier().tell_listening(conn);
+            self.notifier().announce_tracking(conn);
             return conn.error(if self.topology.in_cluster() {
                 NO_REDIRECT_HERE
             } else {

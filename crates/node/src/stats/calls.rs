@@ -236,7 +236,7 @@ impl Calls {
     /// Ends the current step at `now_us`. Returns its heaviest command and the caller if it took at
     /// least `slow_us`; a negative threshold disables this.
     #[inline]
-    pub(crate) fn tell_time(
+    pub(crate) fn record_time(
         &mut self,
         now_us: u64,
         slow_us: i64,
@@ -343,13 +343,13 @@ mod tests {
     #[test]
     fn commands_share_the_time_of_their_step() {
         let mut calls = Calls::default();
-        assert!(calls.tell_time(1_000, 0).is_none(), "nothing has executed");
+        assert!(calls.record_time(1_000, 0).is_none(), "nothing has executed");
         for _ in 0..3 {
             call(&mut calls, "get", flag::FAST, &[b"get", b"a"]);
         }
-        assert!(calls.tell_time(1_100, 10_000).is_none());
+        assert!(calls.record_time(1_100, 10_000).is_none());
         call(&mut calls, "get", flag::FAST, &[b"get", b"a"]);
-        assert!(calls.tell_time(1_109, -1).is_none());
+        assert!(calls.record_time(1_109, -1).is_none());
         let get = &calls.counts.commands[0];
         assert_eq!((get.name, get.calls, get.took.count()), ("get", 4, 4));
         // 3 times 33, and the rest counts for the next one.
@@ -359,18 +359,18 @@ mod tests {
     #[test]
     fn the_heaviest_command_of_a_long_step_is_the_slow_one() {
         let mut calls = Calls::default();
-        calls.tell_time(0, 10);
+        calls.record_time(0, 10);
         let long = [b'x'; 200];
         call(&mut calls, "get", flag::FAST, &[b"get", b"a"]);
         call(&mut calls, "sort", 0, &[b"sort", &long]);
         call(&mut calls, "get", flag::FAST, &[b"get", b"b"]);
-        let (slow, _) = calls.tell_time(10, 10).expect("it is slow");
+        let (slow, _) = calls.record_time(10, 10).expect("it is slow");
         assert_eq!((slow.us, slow.args.len()), (10, 2));
         assert_eq!(slow.args[0], b"sort");
         assert!(slow.args[1].ends_with(b"x... (72 more bytes)"));
         let many = [&b"a"[..]; 40];
         call(&mut calls, "del", 0, &many);
-        let (slow, _) = calls.tell_time(20, 10).expect("it is slow");
+        let (slow, _) = calls.record_time(20, 10).expect("it is slow");
         assert_eq!((slow.args.len(), &slow.args[31][..]), (32, &b"... (9 more arguments)"[..]));
     }
 
@@ -378,12 +378,12 @@ mod tests {
     fn a_long_pipeline_is_no_slow_command() {
         let mut calls = Calls::default();
         let mut step = |names: &[&'static str], took_us: u64| {
-            calls.tell_time(0, 0);
+            calls.record_time(0, 0);
             for name in names {
                 let flags = if *name == "eval" { flag::SCRIPT } else { 0 };
                 call(&mut calls, name, flags, &[name.as_bytes(), b"k"]);
             }
-            calls.tell_time(took_us, 0).map(|(slow, _)| slow.us)
+            calls.record_time(took_us, 0).map(|(slow, _)| slow.us)
         };
         assert_eq!(step(&["get"], 20), Some(20));
         assert_eq!(step(&["get"; 1_000], 20_000), Some(20));

@@ -51,8 +51,8 @@ fn value<'a>(reply: &'a str, name: &str) -> &'a str {
 #[test]
 fn the_reply_includes_runtime_measurements() {
     let mut node = Node::new(2);
-    node.outside.disk_free_bytes = Some(12_345);
-    node.outside.journal.bytes = 678;
+    node.runtime.disk_free_bytes = Some(12_345);
+    node.runtime.journal.bytes = 678;
     let client = node.client();
     node.run(client, "SET k v");
     let reply = node.run(client, "QUORATE STATUS");

@@ -75,7 +75,9 @@ fn a_removed_replica_does_not_block_its_successor_on_the_same_node() {
         ReplicaSetChange::Add(2),
     ] {
         let epoch = map(&cluster).copies[&SHARD].epoch;
-        assert!(cluster.change(1, Change::Copies { shard: SHARD, epoch, change }).starts_with(':'));
+        assert!(
+            cluster.change(1, Change::ReplicaSet { shard: SHARD, epoch, change }).starts_with(':')
+        );
     }
     let newest = Box::new(map(&cluster).clone());
     cluster.nodes[0].turn(0, vec![Event::Map(newest)]);

@@ -256,7 +256,7 @@ fn scripts_do_not_reach_what_nodes_ask_shards_for() {
 fn what_is_too_much_to_copy_is_refused() {
     let (mut cluster, clients) = cluster(1);
     let [low, high] = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
-    let large = quorate_data::db::COPIED_BYTES_MAX;
+    let large = quorate_data::db::READ_SET_BYTES_MAX;
     cluster.wait(0, clients[0], &format!("SETRANGE {low} {large} x"), 3000);
     let reply = cluster.wait(0, clients[0], &format!("RENAME {low} {high}"), 3000);
     assert!(reply.contains("Keys with a common {tag} lie in one shard"), "{reply}");

@@ -373,7 +373,7 @@ fn scripts_reply_and_change_what_they_do_on_one_node() {
 fn a_script_uses_a_key_that_is_too_big_to_copy() {
     let (mut cluster, clients) = cluster(1);
     let [low, high] = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
-    let large = quorate_data::db::COPIED_BYTES_MAX;
+    let large = quorate_data::db::READ_SET_BYTES_MAX;
     cluster.wait(0, clients[0], &format!("SETRANGE {low} {large} x"), 3000);
     let text = "redis.call('SETRANGE', KEYS[1], 3, ARGV[1]) redis.call('INCR', KEYS[2]) return \
                 redis.call('GETRANGE', KEYS[1], 2, 7)";

@@ -337,13 +337,13 @@ impl Worker {
     /// Rejects writes that could not be made durable. On a full disk, small commands that free
     /// space may use the reserve.
     pub(crate) fn check_writable(&self, command: Command, bytes: usize) -> Result<(), String> {
-        let frees = command.is(flag::MAKES_ROOM) && bytes <= RESERVE_COMMAND_BYTES_MAX;
+        let frees = command.is(flag::FREES_SPACE) && bytes <= RESERVE_COMMAND_BYTES_MAX;
         if self.disk.is_full && (!frees || self.disk.reserve_used || self.journal.is_behind()) {
             return Err("MISCONF The disk is full: writes are refused until space is freed in \
                  the data directory; reads continue"
                 .into());
         }
-        if !command.is(flag::MAKES_ROOM) {
+        if !command.is(flag::FREES_SPACE) {
             self.check_free_space(bytes)?;
         }
         if self.stopping { Err(STOPPING.into()) } else { Ok(()) }
@@ -357,7 +357,7 @@ impl Worker {
         let mut all = 0;
         for (command, bytes) in commands.filter(|(command, _)| command.is(flag::WRITE)) {
             self.check_writable(command, bytes)?;
-            all += if command.is(flag::MAKES_ROOM) { 0 } else { bytes };
+            all += if command.is(flag::FREES_SPACE) { 0 } else { bytes };
         }
         self.check_free_space(all)
     }

@@ -186,7 +186,7 @@ impl Worker {
     ) -> Result<Option<Block>, Error> {
         let reads = call.spec.flags & flag::READONLY != 0;
         if self.topology.has_eventual && !reads {
-            self.check_copies(call.spec, call.args, call.shards)
+            self.check_mergeable(call.spec, call.args, call.shards)
                 .map_err(|text| Error::Text(text.into()))?;
         }
         let before = if reads { self.shards.look_ups(call.shards) } else { LookUps::default() };

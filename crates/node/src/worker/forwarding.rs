@@ -61,7 +61,7 @@ impl Worker {
         let body = match body {
             Body::Deliver(delivery) => match self.shards.kind(shard) {
                 SpaceKind::Strong => Body::Deliver(delivery),
-                SpaceKind::Eventual => return self.deliver_to_copies(shard, origin, delivery),
+                SpaceKind::Eventual => return self.deliver_to_primary(shard, origin, delivery),
             },
             body => body,
         };
@@ -116,7 +116,7 @@ impl Worker {
                 let node = self.shards.leader_of(shard).filter(|node| *node != self.links.node)?;
                 self.links.session(node).map(|link| Target::Peer { node, link })
             }
-            SpaceKind::Eventual => self.eventual_view().copy_in_reach(shard),
+            SpaceKind::Eventual => self.eventual_view().current_replica_route(shard),
         }
     }
 
@@ -329,7 +329,7 @@ impl Worker {
                 Origin::Gather { worker, gather, shard } => {
                     self.turn.send(worker, Message::Part { gather, shard, reply });
                 }
-                Origin::Outside(ticket) => self.membership().on_changed(ticket, reply),
+                Origin::Runtime(ticket) => self.membership().on_changed(ticket, reply),
                 Origin::InternalRequest { worker, internal } if worker == self.id => {
                     self.on_internal_request(internal, reply);
                 }

@@ -126,7 +126,7 @@ impl Worker {
         }
         let refusal = match kind {
             SpaceKind::Strong => None,
-            SpaceKind::Eventual => self.refusal_of_copy(shard, &body),
+            SpaceKind::Eventual => self.eventual_rejection(shard, &body),
         };
         if let Some(refusal) = refusal {
             self.hold_answer(asked, 0, 0, replies::error(refusal));
@@ -295,9 +295,9 @@ impl Worker {
         if args[0] == COPIES {
             return self.reply_replica_count(asked, &args);
         } else if args[0] == SEEN {
-            return self.tell_applied(asked);
+            return self.reply_applied(asked);
         } else if args[0] == CONFLICTS {
-            return self.tell_conflicts(asked, proto);
+            return self.reply_conflicts(asked, proto);
         }
         if args[0] == ARCHIVE {
             drop(args);
@@ -604,7 +604,7 @@ impl Worker {
             }
             ReplyTo::Peer { node, link, ticket } => {
                 if self.links.session(node) == Some(link) {
-                    self.replicator().tell_seen(shard, node, link);
+                    self.replicator().send_seen(shard, node, link);
                     let fits = reply.len() < MESSAGE_BATCH_BYTES_MAX - ANSWER_BYTES;
                     let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
                     let message = PeerMessage::Answer { ticket, reply };

@@ -263,7 +263,7 @@ impl Worker {
             }
             SpaceKind::Strong => {}
             SpaceKind::Eventual => {
-                self.check_copy(shard);
+                self.check_eventual_shard(shard);
                 self.check_seal(shard);
             }
         }
@@ -297,7 +297,7 @@ impl Worker {
         }
         if let Some(leadership) = out.gained_leadership {
             self.turn.mark(RarePath::LeadershipGained);
-            self.turn.tell(shard, ShardEventKind::LeadershipGained, None);
+            self.turn.report_shard_event(shard, ShardEventKind::LeadershipGained, None);
             self.shards.replica(shard).opening = Some(leadership.start);
             self.proposer().invalidate_on_new_leader(shard, leadership.start);
         }
@@ -395,12 +395,12 @@ impl Worker {
     /// is rebuilt.
     fn lose_leadership(&mut self, shard: ShardId) {
         self.turn.mark(RarePath::LeadershipLost);
-        self.turn.tell(shard, ShardEventKind::LeadershipLost, None);
+        self.turn.report_shard_event(shard, ShardEventKind::LeadershipLost, None);
         let commit = self.shards.commits[shard as usize];
         let ahead = self.proposer().drop_changes(shard);
         self.release_answers(shard);
         self.stop_serving(shard);
-        let is_cutting = self.shards.db.shard(shard).is_cutting();
+        let is_building_flush = self.shards.db.shard(shard).is_building_flush();
         let slot = &mut self.shards[shard];
         // A pending flush may cover the term's opening entry, which can still be overwritten.
         let is_cut = slot.flush.as_ref().is_some_and(|flush| flush.mark.applied > commit);
@@ -411,9 +411,9 @@ impl Worker {
             // Nothing but the empty entry may be ahead of what is committed.
             replica.memory = replica.memory.min(commit);
         }
-        if ahead || replica.memory > commit || is_cutting || is_cut {
+        if ahead || replica.memory > commit || is_building_flush || is_cut {
             self.turn.mark(RarePath::Rebuilt);
-            self.turn.tell(shard, ShardEventKind::Rebuilt, None);
+            self.turn.report_shard_event(shard, ShardEventKind::Rebuilt, None);
             self.rebuild(shard);
         } else {
             replica.told = replica.memory;
@@ -425,7 +425,7 @@ impl Worker {
 
     /// Drops all pending requests. Their gateways retry at the next leader.
     pub(crate) fn stop_serving(&mut self, shard: ShardId) {
-        self.migrator().stop_giving(shard);
+        self.migrator().stop_migrating(shard);
         self.shards.db.shard(shard).forget_wanted();
         for job in self.jobs.jobs_asked(shard, |_| true) {
             self.turn.mark(RarePath::WaitersSent);
@@ -451,7 +451,7 @@ impl Worker {
     /// Drops what is in memory and starts again from the table, now or when a flush has ended.
     pub(crate) fn rebuild(&mut self, shard: ShardId) {
         self.shards.replica(shard).phase = Phase::Rebuilding;
-        self.maintainer().drop_cut(shard);
+        self.maintainer().abort_flush(shard);
         if self.shards.db.shard(shard).is_flushing() {
             return self.turn.mark(RarePath::RebuildWaited);
         }

@@ -25,12 +25,12 @@ impl Worker {
         if !self.links.on_up(node, self.turn.now.wall) {
             return;
         }
-        self.tell_moment(node);
+        self.send_marker(node);
         self.introduce(node);
-        self.membership().tell_map(node);
+        self.membership().send_map(node);
         self.track_link(node, true);
         self.notifier().announce_listeners_to(node);
-        self.tell_source(node);
+        self.send_source(node);
         self.maintenance.sizes.on_peer_up();
         self.scheduler().balance_after(crate::scheduler::leader_balance::CALM_MS);
         let (own, quorum) =
@@ -48,7 +48,7 @@ impl Worker {
                 slot.log.campaign();
             }
             self.check_reachability(shard);
-            self.membership().tell_who_leads(shard, node);
+            self.membership().announce_leader(shard, node);
             self.shards.mark_ready(shard);
             self.pump_requests(shard);
         }
@@ -121,7 +121,7 @@ impl Worker {
     /// Records the free disk space and announces it for placement.
     pub(crate) fn on_disk_free(&mut self, bytes: u64) {
         self.disk.free_bytes = Some(bytes);
-        let linked: Vec<NodeId> = self.links.in_reach().collect();
+        let linked: Vec<NodeId> = self.links.reachable().collect();
         linked.into_iter().for_each(|node| self.introduce(node));
     }
 
@@ -155,7 +155,7 @@ impl Worker {
             PeerMessage::KnowsVersion { version, by, of } => {
                 rollout::on_confirmed(self, from, version, (by, of));
             }
-            PeerMessage::Moment(moment) => self.hear_moment(moment),
+            PeerMessage::Marker(moment) => self.hear_moment(moment),
             PeerMessage::About(about) => self.on_about(from, about),
             PeerMessage::Source(facts) => self.on_source_of_node(from, &facts),
             PeerMessage::Sizes { worker, sizes } => {
@@ -221,7 +221,7 @@ impl Worker {
             PeerMessage::SwapReady(ready) => self.swapping.on_ready(from, ready),
             PeerMessage::Order(order) => self.on_order(order),
             PeerMessage::Claim { reaches } => self.on_claim(from, shard, &reaches),
-            PeerMessage::Copies(message) => self.on_copy_message(from, shard, message),
+            PeerMessage::Eventual(message) => self.on_eventual_message(from, shard, message),
             PeerMessage::Busy if self.shards.hosts(shard) => {
                 let now = self.turn.now.mono;
                 self.shards[shard].log.wait_for(from, now + BUSY_MS);
@@ -252,7 +252,7 @@ impl Worker {
             | PeerMessage::Source(_)
             | PeerMessage::Taken { .. }
             | PeerMessage::Busy
-            | PeerMessage::Moment(_)
+            | PeerMessage::Marker(_)
             | PeerMessage::About(_)
             | PeerMessage::Ping { .. }
             | PeerMessage::Pong { .. } => {}

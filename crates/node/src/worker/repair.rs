@@ -41,7 +41,7 @@ impl Worker {
                 let log = &self.shards[shard].log;
                 !log.is_leader() || log.successor().is_some()
             }
-            SpaceKind::Eventual => self.eventual_view().has_other_copy(shard),
+            SpaceKind::Eventual => self.eventual_view().has_other_replica(shard),
         }
     }
 

@@ -108,7 +108,7 @@ impl Worker {
             }
             Err(Undivided::Together) => {
                 let commands = vec![self.travelling_args(Args::new(args))];
-                self.driver().bring_together(Whole { commands, ..Whole::default() })
+                self.driver().plan_read_set(Whole { commands, ..Whole::default() })
             }
             Err(Undivided::Wrong(text)) => Err(text),
         }
@@ -312,7 +312,7 @@ impl Worker {
                         let queued = queued.iter().map(|(_, args)| args.clone());
                         let commands = queued.map(|args| self.travelling_args(args)).collect();
                         let whole = Whole { exec: true, watched, commands, ..Whole::default() };
-                        return self.driver().bring_together(whole);
+                        return self.driver().plan_read_set(whole);
                     }
                     Err(Undivided::Wrong(text)) => return Err(text),
                 },
@@ -399,7 +399,7 @@ impl Worker {
         let is_its = self.asked_for(from, gone);
         self.forget_requests_of(&is_its);
         if let Some(dynamic) = &mut self.cluster.dynamic {
-            dynamic.homeless.retain(|(.., (origin, ..))| !is_its(origin));
+            dynamic.unroutable.retain(|(.., (origin, ..))| !is_its(origin));
         }
         // Nobody gets this reply.
         self.end_transactions(|what| is_its(&what.origin), Some(&[]));

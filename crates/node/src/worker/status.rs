@@ -116,7 +116,7 @@ impl Worker {
             voters: voters.len(),
             voter_nodes: if role == Role::Alone { Vec::new() } else { voters },
             voters_wanted: self.topology.voters_wanted(shard.id),
-            copy: self.eventual_view().copy_status(shard.id, now.wall),
+            copy: self.eventual_view().eventual_status(shard.id, now.wall),
             keys: keyspace.keys(),
             memory_bytes: keyspace.memory_bytes() as u64,
             resident: keyspace.resident(),

@@ -5,7 +5,7 @@ use super::walk::walk;
 use crate::cli::RestoreArgs;
 use crate::import::{Report, Writer};
 use quorate_backup::call;
-use quorate_backup::restore::Moment;
+use quorate_backup::restore::RestorePoint;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_data::database;
@@ -35,7 +35,7 @@ struct Wanted {
 
 /// Copies the selected keys from a temporary node to the first node in `address` that answers.
 pub(super) fn copy_keys(
-    moment: &Moment,
+    moment: &RestorePoint,
     address: &str,
     args: &RestoreArgs,
 ) -> Result<(String, ExitCode), String> {

@@ -2,7 +2,7 @@
 
 use super::trial::{Client, Scratch, Trial};
 use super::walk::walk;
-use quorate_backup::restore::{Moment, Source};
+use quorate_backup::restore::{RestorePoint, Source};
 use quorate_client::host::Host;
 use quorate_client::terminal::count;
 use quorate_data::commands::read_libraries;
@@ -16,7 +16,7 @@ use std::path::Path;
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Exports through a temporary node, and returns a summary.
-pub(super) fn write(moment: &Moment, path: &Path) -> Result<String, String> {
+pub(super) fn write(moment: &RestorePoint, path: &Path) -> Result<String, String> {
     let failed = |error| format!("cannot write {}: {error}", path.display());
     rdb_file::check_replaceable(path).map_err(failed)?;
     // Replace an existing file only with a complete one.
@@ -43,11 +43,11 @@ pub(crate) fn export_cluster(
     let url = backup.to_str().ok_or("the name of the data directory is not UTF-8")?;
     quorate_backup::create_for(host, url)?;
     let moment = Source::with_key(url, None, None)?.at(None)?;
-    export(&moment, Trial::start_in(scratch, &moment, &mut |_| host.check_room())?, sink)
+    export(&moment, Trial::start_in(scratch, &moment, &mut |_| host.check_free_space())?, sink)
 }
 
 fn export(
-    moment: &Moment,
+    moment: &RestorePoint,
     (trial, mut client): (Trial, Client),
     sink: &mut Sink<'_>,
 ) -> Result<u64, String> {

@@ -2,7 +2,7 @@
 //! users of the machine cannot read the data through it.
 
 use super::{Watch, restore_to, show_progress, spaces_file};
-use quorate_backup::restore::Moment;
+use quorate_backup::restore::RestorePoint;
 use quorate_client::dial::socket_pair;
 use quorate_client::os::{random, signal};
 use quorate_data::database::{self, DATABASES};
@@ -150,7 +150,7 @@ impl Drop for Process {
 
 impl Trial {
     /// Restores a backup to a temporary directory and starts a node on it.
-    pub(super) fn start(moment: &Moment) -> Result<(Self, Client), String> {
+    pub(super) fn start(moment: &RestorePoint) -> Result<(Self, Client), String> {
         let mut progress = show_progress(moment.bytes());
         Self::start_in(Scratch::temporary()?, moment, &mut progress)
     }
@@ -158,7 +158,7 @@ impl Trial {
     /// Restores a backup to `scratch` and starts a node on it.
     pub(super) fn start_in(
         scratch: Scratch,
-        moment: &Moment,
+        moment: &RestorePoint,
         watch: &mut Watch<'_>,
     ) -> Result<(Self, Client), String> {
         let program = std::env::current_exe()
@@ -206,7 +206,7 @@ fn lost(error: &std::io::Error) -> String {
 }
 
 /// Restores a backup to a temporary node and counts its keys.
-pub(crate) fn try_out(moment: &Moment) -> Result<u64, String> {
+pub(crate) fn try_out(moment: &RestorePoint) -> Result<u64, String> {
     let (trial, mut client) = Trial::start(moment)?;
     let mut keys = 0;
     for database in trial.databases() {

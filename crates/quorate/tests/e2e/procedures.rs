@@ -21,7 +21,11 @@ const NOT_RUN: [(&str, &str, &str); 11] = [
     ("README.md", "Install", "takes minutes, and the tests are of a binary that was built before"),
     ("docs/installing.md", "Build", "the same"),
     ("docs/installing.md", "Docker", "no engine runs where the tests do"),
-    ("docs/backups.md", "Continuous archiving", "runs until it is stopped; backup.rs does the same"),
+    (
+        "docs/backups.md",
+        "Continuous archiving",
+        "runs until it is stopped; backup.rs does the same",
+    ),
     ("docs/benchmarks.md", "Benchmarks", "takes up to an hour"),
     ("docs/lab.md", "The lab", "lab.rs runs them"),
     ("docs/simulation.md", "The simulator", "takes minutes; the tests of quorate-sim do the same"),

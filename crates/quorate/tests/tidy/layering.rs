@@ -181,7 +181,7 @@ const POLICIES: &[Policy] = &[
         inner: &[
             "base", "resp", "data", "archive", "node", "sim", "client", "backup", "server", "demo",
         ],
-        outer: &["clap", "rustix", "serde", "serde_json", "strsim", "tokio"],
+        outer: &["clap", "clap_complete", "rustix", "serde", "serde_json", "strsim", "tokio"],
         rules: Rules::Anything,
     },
     // Starts the built binary as a user would, and of its crates knows what a client knows: the slots

@@ -60,7 +60,7 @@ impl Host for Saver {
         Ok(Trusted::connect(&self.inboxes)?.socket)
     }
 
-    fn check_room(&self) -> Result<(), String> {
+    fn check_free_space(&self) -> Result<(), String> {
         if self.observed.free_bytes().is_some_and(|free| free < ROOM_BYTES_MIN) {
             return Err(
                 "the disk is nearly full, and the remaining space is reserved for writes".into()
@@ -118,7 +118,7 @@ impl File {
         }
         let mut bytes = 0;
         let keys = fill(&mut |piece| {
-            host.check_room()?;
+            host.check_free_space()?;
             bytes += piece.len() as u64;
             file.write_all(piece).map_err(failed)
         })?;
@@ -176,7 +176,7 @@ mod tests {
             h.run(&format!("SET {n} {}", "x".repeat(30_000)));
         }
         let table = MemoryTable::default();
-        table.apply(&h.db.shard(0).cut(h.index - 1, 1));
+        table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         vec![CutTable { shard: 0, database: 0, inside: 0, table: Box::new(table) }]
     }
 
@@ -188,7 +188,7 @@ mod tests {
             Err("there is no node".into())
         }
 
-        fn check_room(&self) -> Result<(), String> {
+        fn check_free_space(&self) -> Result<(), String> {
             self.0.clone()
         }
     }

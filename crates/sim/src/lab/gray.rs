@@ -123,7 +123,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 /// If a slow leader transferred leadership, narrates how healthy it looked until then.
 fn narrate_slow_leader(bench: &mut Bench, began: Micros) {
     let mut events = bench.record.events.iter();
-    let Some(asked) = events.find(|it| it.kind == ShardEventKind::LeadershipHandedOver) else {
+    let Some(asked) = events.find(|it| it.kind == ShardEventKind::LeadershipTransferred) else {
         return;
     };
     let is_beat = |it: &&Message| it.from == asked.node && it.says == Says::Heartbeat;

@@ -87,7 +87,7 @@ fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
                 nodes(&Vec::from_iter(voters))
             )
         }
-        Kind::LeadershipHandedOver => {
+        Kind::LeadershipTransferred => {
             format!("Node {node} asks node {} to take over as leader.", event.peer? + 1)
         }
         Kind::LeadershipLost => {

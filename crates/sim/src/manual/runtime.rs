@@ -8,7 +8,7 @@ use quorate_base::ids::NodeId;
 use quorate_node::cluster::LEVEL;
 use quorate_node::peer::ping;
 use quorate_node::peer_session::{LinkError, SILENCE_MS};
-use quorate_node::status::{LinkFacts, NodeStatus, Outside};
+use quorate_node::status::{LinkFacts, NodeStatus, RuntimeFacts};
 use quorate_node::{Effect, Histogram, WorkerId};
 
 /// How often round trips are measured.
@@ -127,7 +127,7 @@ impl ManualCluster {
         }
     }
 
-    fn seen(&self, node: usize) -> Option<Outside> {
+    fn seen(&self, node: usize) -> Option<RuntimeFacts> {
         let (process, seen) =
             (self.world.machines[node].process.as_ref()?, &self.observer.nodes[node]);
         let link = |peer: usize| LinkFacts {
@@ -135,10 +135,10 @@ impl ManualCluster {
             address: self.world.shape.member(peer, LEVEL).peer_address,
             ..seen.links[peer].clone()
         };
-        Some(Outside {
+        Some(RuntimeFacts {
             links: (0..self.nodes()).filter(|peer| *peer != node).map(link).collect(),
             journal: process.journal.facts(&seen.older),
-            ..Outside::default()
+            ..RuntimeFacts::default()
         })
     }
 }

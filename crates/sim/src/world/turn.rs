@@ -268,7 +268,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         }
         Input::Ended(conn) => Event::Ended { conn },
         Input::Disconnected(conn) => Event::Disconnected { conn },
-        Input::Observed(job, outside) => Event::Observed { job, outside },
+        Input::Observed(job, runtime) => Event::Observed { job, runtime },
         Input::Controlled { conn, slot, reply } => Event::Controlled { conn, slot, reply },
         Input::Message(from, message) => Event::Message { from, message },
         Input::Persisted(ticket) => Event::Persisted { ticket },

@@ -16,7 +16,7 @@
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
 use crate::commands::generic::type_name;
 use crate::db::Db;
-use crate::db::{COPIED_BYTES_MAX, TOO_MUCH};
+use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, adopted, event_effect};
@@ -54,8 +54,8 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut copied = ctx.now.to_le_bytes().to_vec();
     for key in &args[1..] {
         let bytes = ctx.db.entry(key)?.map_or(0, Entry::logged_bytes);
-        if copied.len() + bytes > COPIED_BYTES_MAX {
-            return Err(Error::text(TOO_MUCH));
+        if copied.len() + bytes > READ_SET_BYTES_MAX {
+            return Err(Error::text(READ_SET_TOO_LARGE));
         }
         ctx.db.migrate_key(shard, key, &mut copied)?;
     }
@@ -380,8 +380,8 @@ mod tests {
     fn too_much_is_not_copied() {
         let mut h = Harness::new(1);
         h.check(
-            &format!("SETRANGE a {COPIED_BYTES_MAX} x"),
-            &format!(":{}|", COPIED_BYTES_MAX + 1),
+            &format!("SETRANGE a {READ_SET_BYTES_MAX} x"),
+            &format!(":{}|", READ_SET_BYTES_MAX + 1),
         );
         h.db.pin(Some(0));
         let reply = h.run_args(&[b"keys|copy", b"b", b"a"]);

@@ -23,7 +23,7 @@ use crate::commands::all;
 use crate::commands::internal::read_set::{MALFORMED, OF_NODES, only};
 use crate::db::Db;
 use crate::db::migration::put_item;
-use crate::db::{COPIED_BYTES_MAX, TOO_MUCH};
+use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, event_effect};
@@ -45,7 +45,7 @@ const PREVIEW_BYTES: usize = 2 << 10;
 /// The item that follows is the whole value.
 pub const WHOLE: u8 = 0;
 /// The item is a preview; effects and replies follow.
-pub const APART: u8 = 1;
+pub const REMOTE: u8 = 1;
 
 /// `keys|try key max [time seed command …]`
 pub const TRY: Spec = Spec::read("keys|try", -3, Keys::FIRST, try_out).with(OF_NODES);
@@ -57,7 +57,7 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let bytes = ctx.db.entry(key)?.map_or(0, Entry::bytes);
     let [now, seed, commands @ ..] = &args[3..] else {
         let is_whole = bytes as u64 <= max;
-        out.push(if is_whole { WHOLE } else { APART });
+        out.push(if is_whole { WHOLE } else { REMOTE });
         if is_whole {
             ctx.db.migrate_key(shard, key, &mut out)?;
         } else {
@@ -73,13 +73,13 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (effects, preview) = ctx.db.on_its_own(key, now, |db| {
         for command in commands {
             put_bytes(&mut replies, &execute(db, (now, &mut prng, settings), key, command)?);
-            if replies.len() > COPIED_BYTES_MAX {
-                return Err(Error::text(TOO_MUCH));
+            if replies.len() > READ_SET_BYTES_MAX {
+                return Err(Error::text(READ_SET_TOO_LARGE));
             }
         }
         db.preview(key)
     })?;
-    out.push(APART);
+    out.push(REMOTE);
     put_bytes(&mut out, &preview);
     put_bytes(&mut out, &effects);
     out.extend(replies);
@@ -234,7 +234,7 @@ impl Keyspace {
     /// Takes a loaded entry out, leaving a placeholder.
     fn lend(&mut self, place: u64, key: &[u8]) -> Entry {
         // A flush in progress cannot see the entry while it is lent.
-        self.settle_whole(place, key);
+        self.capture_whole(place, key);
         let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
         std::mem::replace(entry, Entry::placeholder())
     }

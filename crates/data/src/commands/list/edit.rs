@@ -79,9 +79,9 @@ impl<'a> ListMut<'a> {
             (Some(first), End::Left) => position::before(first),
             (Some(last), End::Right) => position::after(last),
         };
-        if let Some(copy) = self.coll.copy() {
+        if let Some(replica) = self.coll.replica() {
             sub = match &self.pushed {
-                None => position::first_of_run(&sub, copy),
+                None => position::first_of_run(&sub, replica),
                 Some(last) => position::next_of_run(last, end == End::Left),
             };
             self.pushed = Some(sub.clone());
@@ -91,8 +91,8 @@ impl<'a> ListMut<'a> {
 
     /// Makes a position unique to this replica if others may insert concurrently.
     pub(super) fn own_position(&self, sub: Sub) -> Sub {
-        match self.coll.copy() {
-            Some(copy) => position::of_copy(sub, copy),
+        match self.coll.replica() {
+            Some(replica) => position::of_replica(sub, replica),
             None => sub,
         }
     }

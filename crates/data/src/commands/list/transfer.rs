@@ -70,7 +70,7 @@ fn brpoplpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub(super) const LMPOP: Spec = Spec::write("lmpop", -4, Keys::counted(1), lmpop)
     .needs_agreement()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .doc("numkeys key... LEFT|RIGHT [COUNT count]", "Pops elements from the first non-empty list.");
 
 fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -100,7 +100,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub(super) const XTRIM: Spec = Spec::write("xtrim", -4, Keys::FIRST, xtrim)
     .cannot_merge()
     .uses(KeyUse::DELETE)
-    .makes_room()
+    .frees_space()
     .doc(
         "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
         "Deletes the oldest messages of a stream.",
@@ -238,7 +238,7 @@ pub(super) const XDEL: Spec = Spec::write("xdel", -3, Keys::FIRST, xdel)
     .cannot_merge()
     .fast()
     .uses(KeyUse::DELETE)
-    .makes_room()
+    .frees_space()
     .doc("key id...", "Deletes messages of a stream.");
 
 fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -33,7 +33,7 @@ pub(super) const ZPOPMIN: Spec = Spec::write("zpopmin", -2, Keys::FIRST, zpopmin
     .needs_agreement()
     .fast()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .doc("key [count]", "Removes and returns the lowest-scoring members.");
 
 fn zpopmin(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -44,7 +44,7 @@ pub(super) const ZPOPMAX: Spec = Spec::write("zpopmax", -2, Keys::FIRST, zpopmax
     .needs_agreement()
     .fast()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .doc("key [count]", "Removes and returns the highest-scoring members.");
 
 fn zpopmax(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -103,7 +103,7 @@ fn pop_blocking(ctx: &mut Ctx<'_>, args: &[&[u8]], end: End) -> Result<(), Error
 pub(super) const ZMPOP: Spec = Spec::write("zmpop", -4, Keys::counted(1), zmpop)
     .needs_agreement()
     .uses(KeyUse::TAKE)
-    .makes_room()
+    .frees_space()
     .doc(
         "numkeys key... MIN|MAX [COUNT count]",
         "Pops members from the first non-empty sorted set.",

@@ -412,7 +412,7 @@ pub(super) const ZREMRANGEBYRANK: Spec =
     Spec::write("zremrangebyrank", 4, Keys::FIRST, zremrangebyrank)
         .merges()
         .uses(KeyUse::DELETE)
-        .makes_room()
+        .frees_space()
         .doc("key start stop", "Removes the members between two ranks.");
 
 fn zremrangebyrank(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -423,7 +423,7 @@ pub(super) const ZREMRANGEBYSCORE: Spec =
     Spec::write("zremrangebyscore", 4, Keys::FIRST, zremrangebyscore)
         .merges()
         .uses(KeyUse::DELETE)
-        .makes_room()
+        .frees_space()
         .doc("key min max", "Removes the members between two scores.");
 
 fn zremrangebyscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -434,7 +434,7 @@ pub(super) const ZREMRANGEBYLEX: Spec =
     Spec::write("zremrangebylex", 4, Keys::FIRST, zremrangebylex)
         .merges()
         .uses(KeyUse::DELETE)
-        .makes_room()
+        .frees_space()
         .doc("key min max", "Removes the members in a lexicographic range.");
 
 fn zremrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -36,8 +36,8 @@ impl Retirement {
     }
 
     fn pass(&mut self, ms: Millis) {
-        for copy in [&mut self.primary, &mut self.other, &mut self.retired] {
-            copy.harness.now += ms;
+        for replica in [&mut self.primary, &mut self.other, &mut self.retired] {
+            replica.harness.now += ms;
         }
     }
 
@@ -125,9 +125,9 @@ fn an_adopted_write_replaces_no_later_one() {
         let mut all = Retirement::after(&before);
         lines.split(';').for_each(|line| all.run(line));
         all.adopt();
-        for copy in [&mut all.primary, &mut all.other] {
-            assert_eq!(copy.harness.run(look), reply, "{lines}");
-            assert_eq!(conflicts(copy).join(";"), lost, "{lines}");
+        for replica in [&mut all.primary, &mut all.other] {
+            assert_eq!(replica.harness.run(look), reply, "{lines}");
+            assert_eq!(conflicts(replica).join(";"), lost, "{lines}");
         }
     }
 }
@@ -142,8 +142,8 @@ fn it_keeps_its_timestamp_against_a_write_that_the_primary_lacks() {
     all.primary.flush();
     all.primary.crash();
     all.compact();
-    for copy in [&mut all.primary, &mut all.other] {
-        assert_eq!(["GET k", "TTL k"].map(|line| copy.harness.run(line)), ["$3|new|", ":60|"]);
+    for replica in [&mut all.primary, &mut all.other] {
+        assert_eq!(["GET k", "TTL k"].map(|line| replica.harness.run(line)), ["$3|new|", ":60|"]);
     }
 }
 

@@ -11,8 +11,8 @@ use crate::table::TableOp;
 fn sums_of_both_sides_take_linear_work_and_converge() {
     const COUNT: usize = 400;
     for line in ["ZINCRBY k 0.# m", "INCRBYFLOAT k 100.#", "HINCRBYFLOAT k f 100.#", "INCRBY k #"] {
-        let mut copies = [0, 1].map(|me| Replica::new(me, 3));
-        let [a, b] = &mut copies;
+        let mut replicas = [0, 1].map(|me| Replica::new(me, 3));
+        let [a, b] = &mut replicas;
         for n in 1..=COUNT {
             write(a, &line.replace('#', &n.to_string()));
             write(b, &line.replace('#', &(n * 7_919).to_string()));

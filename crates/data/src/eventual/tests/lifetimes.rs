@@ -14,8 +14,8 @@ fn what_survives_a_concurrent_removal_keeps_its_ttl() {
         ("RPUSH k a", "RENAME k l", "RPUSH k b"),
         ("PFADD k a", "DEL k", "PFADD k b"),
     ] {
-        for mut copy in concurrently(&format!("{before};EXPIRE k 60"), [removal, change]) {
-            assert_eq!(copy.harness.run("TTL k"), ":60|", "{removal}, {change}");
+        for mut replica in concurrently(&format!("{before};EXPIRE k 60"), [removal, change]) {
+            assert_eq!(replica.harness.run("TTL k"), ":60|", "{removal}, {change}");
         }
     }
 }
@@ -23,19 +23,19 @@ fn what_survives_a_concurrent_removal_keeps_its_ttl() {
 #[test]
 fn a_concurrent_write_does_not_undo_a_change_of_the_ttl() {
     for (change, ttl) in [("EXPIRE k 5", ":5|"), ("EXPIRE k 99", ":99|"), ("PERSIST k", ":-1|")] {
-        for mut copy in concurrently("SET k 1 EX 60", [change, "INCR k"]) {
-            copy.harness.check("TTL k", ttl);
+        for mut replica in concurrently("SET k 1 EX 60", [change, "INCR k"]) {
+            replica.harness.check("TTL k", ttl);
         }
     }
 }
 
 #[test]
 fn the_ttl_of_a_losing_set_does_not_return_after_an_expire() {
-    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
-    let [a, b] = &mut copies;
+    let mut replicas = [0, 1].map(|me| Replica::new(me, 2));
+    let [a, b] = &mut replicas;
     let batches = [a.execute(&["SET k a"], false), b.execute(&["SET k b", "EXPIRE k 5"], false)];
-    exchange(&mut copies, batches);
-    copies.iter_mut().for_each(|copy| copy.harness.check("TTL k", ":5|"));
+    exchange(&mut replicas, batches);
+    replicas.iter_mut().for_each(|replica| replica.harness.check("TTL k", ":5|"));
 }
 
 #[test]
@@ -86,8 +86,8 @@ fn batches_of_the_older_format_merge_by_the_older_rules() {
     let mut upgraded = Replica::new(2, 3);
     catch_up(&mut a, &mut b);
     catch_up(&mut b, &mut upgraded);
-    for copy in [&mut b, &mut upgraded] {
-        let replies = ["TTL n", "TTL k", "ZSCORE z m"].map(|line| copy.harness.run(line));
+    for replica in [&mut b, &mut upgraded] {
+        let replies = ["TTL n", "TTL k", "ZSCORE z m"].map(|line| replica.harness.run(line));
         assert_eq!(replies, [":-1|", ":600|", "$3|200|"]);
     }
 }

@@ -5,13 +5,13 @@ use super::replicas::Replica;
 use super::{concurrently, exchange};
 use quorate_base::Index;
 
-pub(super) fn write(copy: &mut Replica, line: &str) -> Vec<u8> {
-    copy.execute(&[line], false).expect("something changed")
+pub(super) fn write(replica: &mut Replica, line: &str) -> Vec<u8> {
+    replica.execute(&[line], false).expect("something changed")
 }
 
-fn follow(copy: &mut Replica, epoch: u64, copies: &[u16]) -> Vec<u8> {
-    copy.harness.change(0, |keyspace| keyspace.follow_roster(epoch, copies, &[]));
-    copy.take_batch().expect("that is a batch of its own")
+fn follow(replica: &mut Replica, epoch: u64, replicas: &[u16]) -> Vec<u8> {
+    replica.harness.change(0, |keyspace| keyspace.follow_roster(epoch, replicas, &[]));
+    replica.take_batch().expect("that is a batch of its own")
 }
 
 /// Delivers the backlog of `from` to `to`.
@@ -23,9 +23,9 @@ pub(super) fn catch_up(from: &mut Replica, to: &mut Replica) {
 }
 
 /// Key, field and value of each conflict, the newest first.
-pub(super) fn conflicts(copy: &mut Replica) -> Vec<String> {
+pub(super) fn conflicts(replica: &mut Replica) -> Vec<String> {
     let text = |it: &super::super::Conflict| [&it.key[..], &it.field, &it.value].join(&b' ');
-    copy.eventual().conflicts().last().map(|it| String::from_utf8(text(it)).unwrap()).collect()
+    replica.eventual().conflicts().last().map(|it| String::from_utf8(text(it)).unwrap()).collect()
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn the_backlog_survives_flushes_crashes_and_flushall() {
     assert!(!a.keyspace().compact_stable(100));
     a.flush();
     a.crash();
-    assert_eq!((a.eventual().backlog().changes(), a.eventual().unsettled_keys()), (0, 0));
+    assert_eq!((a.eventual().backlog().changes(), a.eventual().uncompacted_keys()), (0, 0));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn compaction_waits_for_batches_of_a_former_replica() {
     catch_up(&mut gone, &mut b);
     follow(&mut a, 2, &[0, 1]);
     a.keyspace().compact_stable(100);
-    assert!(a.eventual().unsettled_keys() == 1 && !a.keyspace().is_primary());
+    assert!(a.eventual().uncompacted_keys() == 1 && !a.keyspace().is_primary());
     catch_up(&mut a, &mut b);
     b.acknowledge();
     catch_up(&mut b, &mut a);
@@ -85,11 +85,11 @@ fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3]) {
     // The primary is retired before sending its adoptions. The next one gets both versions.
     follow(&mut b, 3, &[1]);
     late[..2].iter().chain(&own).chain(&late).for_each(|batch| drop(b.adopt(batch)));
-    for copy in [&mut a, &mut b] {
-        copy.harness.check("MGET n k", "*2|$1|7|$3|old|");
-        copy.harness.check("SCARD s", ":2|");
-        copy.harness.check("PFCOUNT h", ":2|");
-        assert_eq!(conflicts(copy), ["k  new"]);
+    for replica in [&mut a, &mut b] {
+        replica.harness.check("MGET n k", "*2|$1|7|$3|old|");
+        replica.harness.check("SCARD s", ":2|");
+        replica.harness.check("PFCOUNT h", ":2|");
+        assert_eq!(conflicts(replica), ["k  new"]);
     }
 }
 
@@ -104,14 +104,17 @@ fn both_replicas_record_a_conflict() {
         (["INCR k", "INCR k"], &[]),
         (["SADD k x", "SADD k x"], &[]),
     ] {
-        for mut copy in concurrently("DEL k", lines) {
-            assert_eq!(conflicts(&mut copy), lost, "{lines:?}");
-            copy.flush();
-            copy.crash();
-            assert_eq!(conflicts(&mut copy), lost, "{lines:?}");
-            let copies =
-                copy.eventual().conflicts().last().map(|it| (it.loser.copy, it.winner.copy));
-            assert!({ copies }.all(|copies| copies == (0, 1)));
+        for mut replica in concurrently("DEL k", lines) {
+            assert_eq!(conflicts(&mut replica), lost, "{lines:?}");
+            replica.flush();
+            replica.crash();
+            assert_eq!(conflicts(&mut replica), lost, "{lines:?}");
+            let replicas = replica
+                .eventual()
+                .conflicts()
+                .last()
+                .map(|it| (it.loser.replica, it.winner.replica));
+            assert!({ replicas }.all(|replicas| replicas == (0, 1)));
         }
     }
 }
@@ -133,7 +136,7 @@ fn a_clock_far_ahead_is_not_followed() {
     assert!(a.receive(&write(&mut b, "SET k ahead")));
     assert!(b.receive(&write(&mut a, "SET k later")));
     b.harness.check("GET k", "$5|later|");
-    assert_eq!(Dot { time: a.eventual().seen().time_of(0), copy: 0 }.ms(), a.harness.now);
+    assert_eq!(Dot { time: a.eventual().seen().time_of(0), replica: 0 }.ms(), a.harness.now);
 }
 
 #[test]
@@ -142,13 +145,13 @@ fn a_comparison_finds_what_differs_and_passes_over_what_was_written_since() {
         let digests = a.keyspace().digests(round, 0, 100).unwrap();
         b.keyspace().compare(&digests).unwrap()
     };
-    let mut copies = [0, 1].map(|me| Replica::new(me, 2));
+    let mut replicas = [0, 1].map(|me| Replica::new(me, 2));
     let members: Vec<String> = (1_000..2_000).map(|member| member.to_string()).collect();
-    let batch = copies[0].execute(&["SET k v", &format!("SADD s {}", members.join(" "))], false);
-    let [a, b] = &mut copies;
+    let batch = replicas[0].execute(&["SET k v", &format!("SADD s {}", members.join(" "))], false);
+    let [a, b] = &mut replicas;
     assert_eq!(compare(a, b, 0), Comparison::Later);
-    exchange(&mut copies, [batch, None]);
-    let [a, b] = &mut copies;
+    exchange(&mut replicas, [batch, None]);
+    let [a, b] = &mut replicas;
     write(b, "SET k other");
     assert_eq!(compare(a, b, 0), Comparison::Same);
     // A change that no batch explains.

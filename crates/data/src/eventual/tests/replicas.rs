@@ -39,25 +39,25 @@ pub(super) struct Replica {
 
 impl Replica {
     pub(super) fn new(me: ReplicaId, count: u64) -> Self {
-        let mut copy = Self::before_upgrade(me, count);
-        copy.keyspace().upgrade_batch_format();
-        copy
+        let mut replica = Self::before_upgrade(me, count);
+        replica.keyspace().upgrade_batch_format();
+        replica
     }
 
     /// A replica that makes batches of format 2.
     pub(super) fn before_upgrade(me: ReplicaId, count: u64) -> Self {
         let mut harness = Harness::new(1);
         harness.now = 1000;
-        let mut copy = Self { harness, me, count, log: Vec::new() };
-        copy.begin();
-        copy
+        let mut replica = Self { harness, me, count, log: Vec::new() };
+        replica.begin();
+        replica
     }
 
     /// Starts with the full roster.
     fn begin(&mut self) {
-        let (me, copies) = (self.me, Vec::from_iter(0..self.count as ReplicaId));
+        let (me, replicas) = (self.me, Vec::from_iter(0..self.count as ReplicaId));
         self.keyspace().become_eventual(me);
-        self.eventual().roster.follow(1, &copies, &[]);
+        self.eventual().roster.follow(1, &replicas, &[]);
         self.keyspace().begin_eventual_batch(0);
     }
 
@@ -133,7 +133,7 @@ impl Replica {
     /// Writes all changes to the table, and forgets what is in memory.
     pub(super) fn flush(&mut self) -> Flush {
         let applied = self.harness.index - 1;
-        let flush = self.keyspace().cut(applied, 1);
+        let flush = self.keyspace().flush_now(applied, 1);
         self.harness.tables[0].apply(&flush);
         self.keyspace().flushed(flush.mark);
         self.keyspace().unload();
@@ -198,7 +198,7 @@ struct World {
     prng: Prng,
     mix: Mix,
     bug: Bug,
-    copies: Vec<Replica>,
+    replicas: Vec<Replica>,
     /// The batches of each author.
     sent: Vec<Vec<Vec<u8>>>,
     /// The author's wall-clock time for each batch.
@@ -220,7 +220,7 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
         prng,
         mix,
         bug,
-        copies: (0..count).map(|me| Replica::before_upgrade(me as ReplicaId, count)).collect(),
+        replicas: (0..count).map(|me| Replica::before_upgrade(me as ReplicaId, count)).collect(),
         sent: vec![Vec::new(); count as usize],
         clocks: Vec::new(),
         done: Vec::new(),
@@ -231,15 +231,15 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
     };
     // Some clocks are so far ahead that the others do not follow them.
     if seed % 5 == 4 {
-        world.copies[1].harness.now += 3_600_000;
+        world.replicas[1].harness.now += 3_600_000;
     }
     // A quarter of the histories begin with the older format, and some of those end with it.
     let upgrades_at = if seed % 8 >= 6 { world.prng.below(2 * steps) } else { 0 };
     for step in 0..steps {
         if step >= upgrades_at {
             let upgraded = if upgrades_at == 0 { count } else { 1 + (step - upgrades_at) / 8 };
-            let copies = world.copies.iter_mut().take(upgraded as usize);
-            copies.for_each(|copy| copy.keyspace().upgrade_batch_format());
+            let replicas = world.replicas.iter_mut().take(upgraded as usize);
+            replicas.for_each(|replica| replica.keyspace().upgrade_batch_format());
         }
         world.step();
     }
@@ -251,18 +251,18 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
 
 impl World {
     fn step(&mut self) {
-        let me = self.prng.below(self.copies.len() as u64) as usize;
-        self.copies[me].harness.now += self.prng.below(6);
+        let me = self.prng.below(self.replicas.len() as u64) as usize;
+        self.replicas[me].harness.now += self.prng.below(6);
         match self.prng.below(16) {
             0 | 1 => {
                 self.trace(|| format!("{me} flushes"));
-                self.copies[me].flush();
+                self.replicas[me].flush();
             }
             2 => {
                 self.trace(|| format!("{me} crashes"));
-                self.copies[me].crash();
+                self.replicas[me].crash();
                 if self.bug == Bug::ForgetsOnCrash {
-                    self.copies[me].eventual().histories = Default::default();
+                    self.replicas[me].eventual().histories = Default::default();
                 }
             }
             _ => {}
@@ -270,12 +270,12 @@ impl World {
         match self.prng.below(100) {
             0..45 => self.execute(me),
             45..82 => {
-                let from = self.prng.below(self.copies.len() as u64) as usize;
+                let from = self.prng.below(self.replicas.len() as u64) as usize;
                 self.deliver(from, me);
             }
             82..87 => self.expire(me),
             87..92 => {
-                let batch = self.copies[me].acknowledge();
+                let batch = self.replicas[me].acknowledge();
                 self.send(me, batch);
             }
             _ => self.compact(me),
@@ -286,8 +286,9 @@ impl World {
 
     /// Checks that digests never report a false divergence.
     fn compare(&mut self, me: usize) {
-        let digests = self.copies[0].keyspace().digests(0, 0, 100).expect("the table can be read");
-        if self.copies[me].keyspace().compare(&digests) == Ok(Comparison::Different) {
+        let digests =
+            self.replicas[0].keyspace().digests(0, 0, 100).expect("the table can be read");
+        if self.replicas[me].keyspace().compare(&digests) == Ok(Comparison::Different) {
             self.fail(&format!("the digests of replica {me} and replica 0 differ"));
         }
     }
@@ -299,16 +300,16 @@ impl World {
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         let is_undone =
             self.prng.below(12) == 0 && !lines.iter().any(|line| line.starts_with("FLUSH"));
-        let now = self.copies[me].harness.now;
+        let now = self.replicas[me].harness.now;
         self.outcome.commands += lines.len();
-        let context = self.copies[me].eventual().seen().clone();
+        let context = self.replicas[me].eventual().seen().clone();
         if self.bug == Bug::ForgetsRepetitions && lines.iter().all(|line| self.repeats(me, line)) {
             // As if it had recorded nothing.
-            let batch = self.copies[me].acknowledge();
+            let batch = self.replicas[me].acknowledge();
             let dot = self.send(me, batch);
             return self.note(&lines, dot, &context, now);
         }
-        let batch = self.copies[me].execute(&lines, is_undone);
+        let batch = self.replicas[me].execute(&lines, is_undone);
         self.trace(|| format!("{me} at {now}, undone: {is_undone}: {lines:?}"));
         if is_undone {
             let recorded = batch.is_some();
@@ -333,7 +334,7 @@ impl World {
 
     fn repeats(&mut self, me: usize, line: &str) -> bool {
         let words: Vec<&str> = line.split(' ').collect();
-        let view = self.copies[me].views().remove(*words.get(1).unwrap_or(&""));
+        let view = self.replicas[me].views().remove(*words.get(1).unwrap_or(&""));
         words[0] == "SADD"
             && view.is_some_and(|view| {
                 view.expiry.is_none() && words[2..].iter().all(|it| view.values.contains_key(*it))
@@ -366,12 +367,12 @@ impl World {
 
     /// The last batch of its author.
     fn last_batch(&self, dot: Dot) -> Batch<'_> {
-        Batch::own(self.sent[usize::from(dot.copy)].last().expect("it was sent"))
+        Batch::own(self.sent[usize::from(dot.replica)].last().expect("it was sent"))
     }
 
     fn send(&mut self, me: usize, batch: Vec<u8>) -> Dot {
         let dot = Batch::own(&batch).dot;
-        self.clocks.push((dot, self.copies[me].harness.now));
+        self.clocks.push((dot, self.replicas[me].harness.now));
         self.sent[me].push(batch);
         dot
     }
@@ -381,16 +382,16 @@ impl World {
         if from == me {
             return false;
         }
-        let seen = self.copies[me].eventual().seen().clone();
+        let seen = self.replicas[me].eventual().seen().clone();
         let dot_of = |batch: &Vec<u8>| Batch::own(batch).dot;
         let Some(batch) = self.sent[from].iter().find(|batch| !seen.has(dot_of(batch))) else {
             return false;
         };
         let merged = if self.bug == Bug::IgnoresOrder {
-            self.copies[me].merge_too_early(batch);
+            self.replicas[me].merge_too_early(batch);
             true
         } else {
-            self.copies[me].receive(batch)
+            self.replicas[me].receive(batch)
         };
         let dot = dot_of(batch);
         self.trace(|| format!("{me} gets {dot:?}: {merged}"));
@@ -399,22 +400,22 @@ impl World {
 
     /// Removes expired keys, which only the primary may do.
     fn expire(&mut self, me: usize) {
-        let copy = &mut self.copies[me];
-        let (context, now) = (copy.eventual().seen().clone(), copy.harness.now);
+        let replica = &mut self.replicas[me];
+        let (context, now) = (replica.eventual().seen().clone(), replica.harness.now);
         let known = |id: usize| {
-            let of_copy =
-                |(dot, _): &&(Dot, Millis)| dot.copy == id as ReplicaId && context.has(*dot);
-            self.clocks.iter().filter(of_copy).map(|(_, now)| *now).max().unwrap_or(0)
+            let of_replica =
+                |(dot, _): &&(Dot, Millis)| dot.replica == id as ReplicaId && context.has(*dot);
+            self.clocks.iter().filter(of_replica).map(|(_, now)| *now).max().unwrap_or(0)
         };
         let passed = (1..self.sent.len()).map(known).fold(now, Millis::min);
         if self.bug == Bug::ExpiresEarly {
-            copy.eventual().roster.copies.iter_mut().for_each(|copy| copy.now = now);
+            replica.eventual().roster.replicas.iter_mut().for_each(|replica| replica.now = now);
         }
-        let views = copy.views();
+        let views = replica.views();
         let due = views.iter().filter(|(_, view)| view.expiry.is_some_and(|at| at <= passed));
         let due: Vec<&String> = due.map(|(key, _)| key).filter(|_| me == 0).collect();
-        copy.harness.expire_due(0, 1000);
-        let batch = copy.take_batch();
+        replica.harness.expire_due(0, 1000);
+        let batch = replica.take_batch();
         self.trace(|| format!("{me} removes {due:?}"));
         if let Some(batch) = batch {
             let dot = self.send(me, batch);
@@ -429,24 +430,24 @@ impl World {
 
     fn compact(&mut self, me: usize) {
         if self.bug == Bug::HearsEarly {
-            let from = self.prng.below(self.copies.len() as u64) as usize;
-            let seen = self.copies[from].eventual().seen().clone();
-            let copies = &mut self.copies[me].eventual().roster.copies;
-            let known = copies.iter_mut().find(|copy| copy.id == from as ReplicaId);
+            let from = self.prng.below(self.replicas.len() as u64) as usize;
+            let seen = self.replicas[from].eventual().seen().clone();
+            let replicas = &mut self.replicas[me].eventual().roster.replicas;
+            let known = replicas.iter_mut().find(|replica| replica.id == from as ReplicaId);
             known.expect("it knows all").seen = seen;
         }
-        let eventual = self.copies[me].eventual();
+        let eventual = self.replicas[me].eventual();
         if self.bug == Bug::CompactsWithoutOne {
             let seen = eventual.seen().clone();
-            eventual.roster.copies.last_mut().expect("there are others").seen = seen;
+            eventual.roster.replicas.last_mut().expect("there are others").seen = seen;
         }
-        self.copies[me].keyspace().compact_stable(usize::MAX);
+        self.replicas[me].keyspace().compact_stable(usize::MAX);
         self.trace(|| format!("{me} compacts"));
     }
 
     /// Delivers all batches and statements, then checks convergence.
     fn come_to_rest(&mut self) {
-        let count = self.copies.len();
+        let count = self.replicas.len();
         for round in 0..3 {
             while (0..count * count)
                 .fold(false, |any, at| self.deliver(at % count, at / count) | any)
@@ -454,7 +455,7 @@ impl World {
             for me in 0..count {
                 self.compact(me);
                 if round < 2 {
-                    let batch = self.copies[me].acknowledge();
+                    let batch = self.replicas[me].acknowledge();
                     self.send(me, batch);
                 }
             }
@@ -462,17 +463,17 @@ impl World {
         let mut lists: Vec<Lists> = Vec::new();
         for me in 0..count {
             self.check(me, AT_REST);
-            let left = self.copies[me].eventual().unsettled_keys();
+            let left = self.replicas[me].eventual().uncompacted_keys();
             if left > 0 {
                 self.fail(&format!("replica {me} has {left} uncompacted keys at rest"));
             }
-            let kept = self.copies[me].eventual().backlog().changes();
+            let kept = self.replicas[me].eventual().backlog().changes();
             if kept > 0 {
                 self.fail(&format!("replica {me} has {kept} changes in its backlog at rest"));
             }
-            let entries = dump(self.copies[me].keyspace()).entries.into_iter();
-            let of_copy = entries.filter(|entry| entry.kind == Kind::List);
-            lists.push(of_copy.map(|entry| (entry.key, entry.elements)).collect());
+            let entries = dump(self.replicas[me].keyspace()).entries.into_iter();
+            let of_replica = entries.filter(|entry| entry.kind == Kind::List);
+            lists.push(of_replica.map(|entry| (entry.key, entry.elements)).collect());
         }
         if lists.iter().any(|list| *list != lists[0]) {
             self.fail("list orders differ");
@@ -498,11 +499,11 @@ impl World {
     }
 
     fn check(&mut self, me: usize, when: &str) {
-        let seen = self.copies[me].eventual().seen().clone();
+        let seen = self.replicas[me].eventual().seen().clone();
         let known: Vec<&Done> = self.done.iter().filter(|it| seen.has(it.dot)).collect();
-        let found = self.copies[me].views();
+        let found = self.replicas[me].views();
         let wanted = match self.mix {
-            Mix::Every if when == AT_REST => self.copies[0].views(),
+            Mix::Every if when == AT_REST => self.replicas[0].views(),
             Mix::Every => return,
             Mix::SeparateKeys | Mix::SharedKeys => views(&known),
         };

@@ -139,8 +139,8 @@ fn table() -> String {
          |\n|---|---|---|---|---|---|\n",
     );
     for (rule, before, here, there, look) in EXAMPLES {
-        let seen =
-            concurrently(before, [here, there]).map(|mut copy| words(&copy.harness.run(look)));
+        let seen = concurrently(before, [here, there])
+            .map(|mut replica| words(&replica.harness.run(look)));
         assert_eq!(seen[0], seen[1], "{here}, {there}");
         let name = name_in(here).to_uppercase();
         let before = before.split(';').filter(|line| !line.is_empty());

@@ -79,8 +79,8 @@ pub(crate) fn between(low: &[u8], high: &[u8]) -> Sub {
 }
 
 /// Turns `position` into that of the first element of a push at an eventual replica.
-pub(crate) fn first_of_run(position: &[u8], copy: ReplicaId) -> Sub {
-    let mut own = of_copy(from_base(base(position)), copy);
+pub(crate) fn first_of_run(position: &[u8], replica: ReplicaId) -> Sub {
+    let mut own = of_replica(from_base(base(position)), replica);
     push_digit(&mut own, DIGITS / 2);
     own
 }
@@ -95,9 +95,9 @@ pub(crate) fn next_of_run(last: &[u8], is_before: bool) -> Sub {
 }
 
 /// Makes `position` unique to a replica.
-pub(crate) fn of_copy(mut position: Sub, copy: ReplicaId) -> Sub {
+pub(crate) fn of_replica(mut position: Sub, replica: ReplicaId) -> Sub {
     // Leave gaps between replicas for later insertions.
-    push_digit(&mut position, (u64::from(copy) + 1) * STEP);
+    push_digit(&mut position, (u64::from(replica) + 1) * STEP);
     position
 }
 

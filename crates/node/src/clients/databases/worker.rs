@@ -99,7 +99,7 @@ impl Worker {
         conn.parked = Some(Parked::Paused);
         let until = self.turn.now.mono + PATIENCE_MS;
         self.databases.waiting.push(Waiting { conn: conn.id, database, until });
-        self.tell_meta(Change::UseDatabase(database));
+        self.submit_change(Change::UseDatabase(database));
         Ok(true)
     }
 
@@ -112,7 +112,7 @@ impl Worker {
             if !is_ready && !is_late {
                 self.databases.waiting.push(waiting);
                 // The earlier proposal may have been lost.
-                self.tell_meta(Change::UseDatabase(database));
+                self.submit_change(Change::UseDatabase(database));
                 continue;
             }
             client.conn.parked = None;
@@ -133,7 +133,7 @@ impl Worker {
         let voters = self.shards[shard].log.members().voters.len();
         let is_safe = self.topology.voters_wanted(shard).is_some_and(|wanted| voters > wanted / 2);
         if is_safe && map.is_founded(shard) && self.shards.is_primary(shard) {
-            self.tell_meta(Change::DatabaseReady(space.database()));
+            self.submit_change(Change::DatabaseReady(space.database()));
         }
     }
 

@@ -127,7 +127,7 @@ fn report_if_drained(worker: &mut Worker) {
         through: swapping.swaps.last_id(),
         worker: worker.id,
         workers: worker.config.workers,
-        linked: worker.links.in_reach().collect(),
+        linked: worker.links.reachable().collect(),
     };
     if leader != worker.links.node {
         worker.links.post(leader, Address::Shard(meta), &PeerMessage::SwapReady(ready));
@@ -162,6 +162,6 @@ fn end_if_decided(worker: &mut Worker) {
     ) && is_due(&mut worker.swapping.proposed_at, now)
     {
         let change = definitions::Change::EndSwaps { through, commit };
-        worker.tell_meta(Change::Functions(change.encode()));
+        worker.submit_change(Change::Functions(change.encode()));
     }
 }

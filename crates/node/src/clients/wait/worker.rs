@@ -13,7 +13,7 @@ use quorate_resp::{Proto, Reply};
 impl Worker {
     /// Replies once `wanted` other nodes have the client's writes, or after `timeout_ms` (0:
     /// never). All earlier commands have been answered.
-    pub(crate) fn wait_for_copies(
+    pub(crate) fn wait_for_replicas(
         &mut self,
         conn: &mut Conn,
         wanted: u64,
@@ -23,7 +23,7 @@ impl Worker {
         conn.written.waited = true;
         if !self.topology.in_cluster() || conn.in_exec || conn.written.shards.is_empty() {
             // Without writes, every reachable node is up to date.
-            let others = if conn.in_exec { 0 } else { self.links.in_reach().count() };
+            let others = if conn.in_exec { 0 } else { self.links.reachable().count() };
             return write(conn.reply(), answer, others as u64);
         }
         let slot = conn.output.reserve(0);
@@ -120,7 +120,7 @@ impl Worker {
     pub(crate) fn reply_replica_count(&mut self, asked: PendingRequest, args: &[&[u8]]) {
         let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
         let (index, nodes) =
-            self.replicator().count_copies(asked.shard, index).unwrap_or_else(|| {
+            self.replicator().count_caught_up_replicas(asked.shard, index).unwrap_or_else(|| {
                 let index = if index == 0 { self.shards.latest_index(asked.shard) } else { index };
                 let followers = self.shards[asked.shard].log.followers();
                 (index, followers.iter().filter(|follower| follower.matched >= index).count())

@@ -147,8 +147,8 @@ fn a_restored_cluster_inherits_no_authority_and_a_drill_continues_the_rotation()
     let mut map = two_nodes();
     apply(&mut map, &start(0, "new")).unwrap();
     let mut drill = map.clone();
-    drill.become_eventual(7, "drill");
+    drill.become_drill(7, "drill");
     assert_eq!(drill.ca, map.ca);
-    map.begin_anew(8, gateway(1));
+    map.become_restored(8, gateway(1));
     assert_eq!((map.ca, map.secrets), (CaState::default(), Vec::new()));
 }

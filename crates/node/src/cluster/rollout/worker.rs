@@ -23,7 +23,7 @@ pub(crate) fn begin(
     let confirms = |node: &NodeId| {
         worker.links.supports(*node, ROLLOUT_LEVEL, worker.topology.cluster_map()) == Some(true)
     };
-    let nodes = worker.links.in_reach().filter(confirms);
+    let nodes = worker.links.reachable().filter(confirms);
     let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();
     for node in missing.keys() {
         let message = PeerMessage::AwaitVersion { worker: worker.id, version };

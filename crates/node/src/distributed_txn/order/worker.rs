@@ -23,7 +23,7 @@ impl Worker {
             }
         }
         if moved.iter().any(is_its) {
-            return self.transaction_anew();
+            return self.replan_transactions();
         }
         let its = behind.iter().enumerate().filter(|(_, what)| is_its(what));
         if let Some((at, _)) = its.min_by_key(|(_, what)| reply_slot(what.origin)) {

@@ -7,8 +7,8 @@ use crate::protocol::plan::{Division, Whole};
 use crate::protocol::replies;
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
-use quorate_data::db::{COPIED_BYTES_MAX, TOO_MUCH};
-use quorate_data::remote_key::{APART, WHOLE};
+use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
+use quorate_data::remote_key::{REMOTE, WHOLE};
 use std::collections::BTreeMap;
 
 /// A fetched read set.
@@ -17,7 +17,7 @@ pub(crate) struct FetchedKeys {
     /// For each shard, its time followed by the encoded items.
     pub(crate) items: BTreeMap<ShardId, Vec<u8>>,
     /// Keys too big to fetch.
-    pub(crate) apart: BTreeMap<Vec<u8>, RemoteKey>,
+    pub(crate) remote: BTreeMap<Vec<u8>, RemoteKey>,
 }
 
 impl FetchedKeys {
@@ -60,8 +60,8 @@ impl Transaction {
             }
         }
         let lacks = division.whole.as_ref().is_some_and(|whole| copied.lacks_bulky(whole));
-        if bytes > COPIED_BYTES_MAX || lacks {
-            return Err(replies::error(TOO_MUCH));
+        if bytes > READ_SET_BYTES_MAX || lacks {
+            return Err(replies::error(READ_SET_TOO_LARGE));
         }
         Ok(copied)
     }
@@ -73,13 +73,13 @@ impl FetchedKeys {
         let (time, mut reader) = (answer.first_chunk::<8>()?, Reader::new(answer.get(8..)?));
         match reader.u8()? {
             WHOLE => self.add(shard, *time, reader.rest()),
-            APART => {
+            REMOTE => {
                 self.add(shard, *time, reader.bytes()?);
                 let effects = reader.bytes()?.to_vec();
                 let asked = args.get(5..).unwrap_or_default().iter().map(|c| c.to_vec()).collect();
                 let replies = std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect();
-                let apart = RemoteKey { asked, replies, effects, ..RemoteKey::default() };
-                self.apart.insert(args.get(1)?.to_vec(), apart);
+                let remote = RemoteKey { asked, replies, effects, ..RemoteKey::default() };
+                self.remote.insert(args.get(1)?.to_vec(), remote);
             }
             _ => return None,
         }
@@ -88,7 +88,7 @@ impl FetchedKeys {
 
     /// Whether a key that must be fetched is too big.
     fn lacks_bulky(&self, whole: &Whole) -> bool {
-        whole.bulky.iter().any(|key| self.apart.contains_key(key))
+        whole.bulky.iter().any(|key| self.remote.contains_key(key))
     }
 }
 

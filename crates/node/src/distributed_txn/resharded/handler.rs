@@ -68,7 +68,7 @@ impl Driver<'_> {
             _ => self.id,
         };
         let origin = origin.seen_from(self.id, worker);
-        let what = TransactionRequest { origin, proto, division, until, in_vain: None };
+        let what = TransactionRequest { origin, proto, division, until, timeout_reply: None };
         if worker == self.id {
             self.keep_parted(what);
         } else {
@@ -113,7 +113,7 @@ impl Driver<'_> {
         let is_hopeless =
             |slot: &u64, what: &mut TransactionRequest| Some(*slot) < answered || what.until <= now;
         for (_, what) in kept.extract_if(.., is_hopeless) {
-            self.turn.replies.push((what.origin, what.in_vain(OVERTAKEN)));
+            self.turn.replies.push((what.origin, what.timeout_reply(OVERTAKEN)));
         }
         if let Some(conn) = conn {
             conn.wait_for_all();

@@ -104,13 +104,13 @@ impl Worker {
         let (now, eventual) = (self.turn.now.mono, self.shards.eventual_mut(shard));
         let epoch = eventual.copies.epoch;
         eventual.asked = Some((epoch, now));
-        self.tell_meta(Change::Copies { shard, epoch, change });
+        self.submit_change(Change::ReplicaSet { shard, epoch, change });
         true
     }
 
     fn drop_local_replica(&mut self, shard: ShardId) {
         if !matches!(&self.shards.replica(shard).phase, Phase::Installing(it) if it.is_writing()) {
-            self.turn.tell(shard, ShardEventKind::ReplicaRemoved, None);
+            self.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
             self.leave(shard);
         }
     }
@@ -230,7 +230,7 @@ impl Worker {
 
     /// Starts an offer by asking the first reachable replica for its version vector.
     fn offer_writes(&mut self, shard: ShardId) {
-        if active(Mutation::Copies(EventualBug::DropRetired)) {
+        if active(Mutation::Eventual(EventualBug::DropRetired)) {
             return self.drop_local_replica(shard);
         }
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
@@ -266,7 +266,7 @@ impl Worker {
         // Tokens and sessions also name a retired replica's batches that change nothing.
         let offers_all = adopts && self.shards.listed(shard).is_some();
         let lacks =
-            |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && !is_copy(dot.copy);
+            |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && !is_copy(dot.replica);
         let has_successor =
             copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Joining);
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
@@ -309,7 +309,7 @@ impl Worker {
                 }
                 self.turn.changed_bytes += batch.len();
             }
-            self.turn.tell(shard, ShardEventKind::WritesAdopted, Some(from));
+            self.turn.report_shard_event(shard, ShardEventKind::WritesAdopted, Some(from));
             self.after_merging(shard);
         }
         let last = self.shards[shard].log.last_index();
@@ -347,7 +347,7 @@ impl Replicator<'_> {
         let copy = Some(ReplicaName { id: wanted.name.id, life: self.turn.prng.next_u64() | 1 });
         self.shards.replica(shard).phase =
             Phase::Opening { voters: Vec::new(), founds: false, copy };
-        self.turn.tell(shard, ShardEventKind::ReplicaBegun, None);
+        self.turn.report_shard_event(shard, ShardEventKind::ReplicaBegun, None);
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 
@@ -390,7 +390,7 @@ impl EventualView<'_> {
     }
 
     /// Whether another node has a serving replica.
-    pub(crate) fn has_other_copy(&self, shard: ShardId) -> bool {
+    pub(crate) fn has_other_replica(&self, shard: ShardId) -> bool {
         let copies = self.shards.eventual(shard).map(|eventual| &eventual.copies);
         copies
             .is_some_and(|it| it.nodes(EventualState::Serving).any(|node| node != self.links.node))

@@ -15,7 +15,7 @@
 //! [`SEAL_MS_MAX`], which is safe because it has not opened them at the target. Only a replica that
 //! has merged the seal but not its removal blocks these keys, until it hears from the others.
 
-use crate::cluster::replica_sets::Copies;
+use crate::cluster::replica_sets::ReplicaSet;
 use crate::eventual::delivery::PieceSender;
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::protocol::event::Effect;
@@ -62,7 +62,7 @@ impl Worker {
     // --- target ------------------------------------------------------------------------------
 
     /// Passes a local worker's migration piece to the primary of an eventual shard.
-    pub(crate) fn deliver_to_copies(
+    pub(crate) fn deliver_to_primary(
         &mut self,
         shard: ShardId,
         origin: Origin,
@@ -116,7 +116,7 @@ impl Worker {
                 replies::error(NOT_NOW),
             );
         }
-        self.replicator().make_batch(shard, Keyspace::ask_copies);
+        self.replicator().make_batch(shard, Keyspace::request_statements);
         let (now, index) = (self.turn.now.mono, self.shards[shard].log.last_index());
         self.shards.eventual_mut(shard).deliveries.hold(now, index, piece_sender, reply);
     }
@@ -130,14 +130,14 @@ impl EventualView<'_> {
             merged.is_none_or(|merged| merged.is_stable(index))
         };
         index <= self.shards.commits[shard as usize]
-            && (is_stable() || active(Mutation::Copies(EventualBug::SealAlone)))
+            && (is_stable() || active(Mutation::Eventual(EventualBug::SealAlone)))
     }
 
     /// Whether all eventual replicas of source and target are reachable, and none is retired.
     pub(crate) fn are_replicas_ready(&self, migration: &Migration) -> bool {
         let Some(map) = self.topology.cluster_map() else { return true };
         let is_here = |node| node == self.links.node || self.links.is_up(node);
-        let are_here = |copies: &Copies| {
+        let are_here = |copies: &ReplicaSet| {
             !copies.all.is_empty()
                 && !copies.has_retired()
                 && copies.all.iter().all(|it| is_here(it.node))

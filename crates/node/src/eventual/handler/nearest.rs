@@ -22,7 +22,7 @@ impl Worker {
         let stays = |eventual: &crate::eventual::EventualShard| {
             eventual.copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Serving)
         };
-        matches!(self.eventual_view().copy_in_reach(shard), Some(Target::Here))
+        matches!(self.eventual_view().current_replica_route(shard), Some(Target::Here))
             && self.shards.eventual(shard).is_some_and(stays)
     }
 
@@ -34,7 +34,7 @@ impl Worker {
         }
         let (best, is_there) = (
             self.eventual_view().best_replica(shard),
-            self.eventual_view().copy_in_reach(shard).is_some(),
+            self.eventual_view().current_replica_route(shard).is_some(),
         );
         let (now, is_waking) =
             (self.turn.now.mono, self.cluster.slowness.is_waking(self.turn.now.mono));
@@ -42,7 +42,7 @@ impl Worker {
         let eventual = self.shards.eventual_mut(shard);
         let current = eventual.nearest.current.and_then(|(id, _)| eventual.copies.get(id));
         let stays = is_there && current.is_some_and(|it| it.state == EventualState::Serving);
-        if active(Mutation::Copies(EventualBug::ForgetSessions)) {
+        if active(Mutation::Eventual(EventualBug::ForgetSessions)) {
             eventual.nearest.forget_floor();
         }
         let step = eventual.nearest.steer(now, best, Old { stays, is_busy });
@@ -50,8 +50,8 @@ impl Worker {
         let is_lost = best.is_none() && !eventual.copies.all.is_empty() && !is_waking;
         if std::mem::replace(&mut eventual.nearest.is_lost, is_lost) != is_lost {
             let kind =
-                if is_lost { ShardEventKind::CopiesLost } else { ShardEventKind::ReplicaReached };
-            self.turn.tell(shard, kind, None);
+                if is_lost { ShardEventKind::ReplicasLost } else { ShardEventKind::ReplicaReached };
+            self.turn.report_shard_event(shard, kind, None);
         }
         match step {
             Step::Ask(node) if node == self.links.node => {
@@ -95,7 +95,7 @@ impl Worker {
         let mut ids: Vec<_> = conns.filter(has_used).map(|conn| conn.id).collect();
         ids.sort_unstable();
         if !ids.is_empty() {
-            self.turn.tell(shard, ShardEventKind::SessionsLost, None);
+            self.turn.report_shard_event(shard, ShardEventKind::SessionsLost, None);
         }
         for id in ids {
             self.turn.effects.push(Effect::Close { conn: id });
@@ -126,7 +126,7 @@ impl EventualView<'_> {
     }
 
     /// Returns the route to the currently chosen replica, if it is reachable.
-    pub(crate) fn copy_in_reach(&self, shard: ShardId) -> Option<Target> {
+    pub(crate) fn current_replica_route(&self, shard: ShardId) -> Option<Target> {
         self.way_to(shard, self.shards.eventual(shard)?.nearest.current?)
     }
 
@@ -141,15 +141,15 @@ impl EventualView<'_> {
                 Some(place(copy)) != eventual.nearest.current,
             )
         };
-        let in_reach =
+        let reachable =
             eventual.copies.members().filter(|it| self.way_to(shard, place(it)).is_some());
-        in_reach.min_by_key(rank).map(place)
+        reachable.min_by_key(rank).map(place)
     }
 }
 
 impl Replicator<'_> {
     /// Sends a gateway the version vector that the following replies may expose, if it has changed.
-    pub(crate) fn tell_seen(&mut self, shard: ShardId, node: NodeId, link: u64) {
+    pub(crate) fn send_seen(&mut self, shard: ShardId, node: NodeId, link: u64) {
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let told = (link, own.durable_index);
         if own.told.insert(node, told) != Some(told) {

@@ -31,7 +31,7 @@ impl Worker {
     /// Rejects an unmergeable command just before it executes on an eventual replica. This catches
     /// commands in scripts, and keys that have yet to migrate to a new strong space.
     #[cold]
-    pub(crate) fn check_copies(
+    pub(crate) fn check_mergeable(
         &self,
         spec: &Spec,
         args: &[&[u8]],
@@ -55,7 +55,7 @@ impl Worker {
     }
 
     /// Returns the error with which the local replica rejects a request, if any.
-    pub(crate) fn refusal_of_copy(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
+    pub(crate) fn eventual_rejection(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
         match body {
             Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
                 Some(ACROSS_SHARDS)

@@ -19,7 +19,7 @@ const INDEX_BITS: u32 = 44;
 
 impl Worker {
     /// Replies with the local replica's recorded conflicts, newest first.
-    pub(crate) fn tell_conflicts(&mut self, asked: PendingRequest, proto: Proto) {
+    pub(crate) fn reply_conflicts(&mut self, asked: PendingRequest, proto: Proto) {
         let shard = asked.shard;
         let merged = self.shards.db.get(shard).and_then(|keyspace| keyspace.eventual());
         let conflicts: Vec<_> = merged.into_iter().flat_map(|it| it.conflicts().last()).collect();
@@ -73,13 +73,13 @@ impl EventualView<'_> {
     /// Returns how far a replica's last batch is ahead of the local clock, or 0 if within
     /// tolerance.
     pub(super) fn clock_ahead_ms(&self, shard: ShardId, copy: ReplicaId) -> Millis {
-        let last = Dot { time: self.shards.merged(shard).seen().time_of(copy), copy };
+        let last = Dot { time: self.shards.merged(shard).seen().time_of(copy), replica: copy };
         let ahead = last.ms().saturating_sub(self.turn.now.wall);
         if ahead > CLOCK_AHEAD_MS_MAX { ahead } else { 0 }
     }
 
     /// Returns the local replica's status, if the shard is eventual.
-    pub(crate) fn copy_status(&self, shard: ShardId, now: Millis) -> Option<EventualStatus> {
+    pub(crate) fn eventual_status(&self, shard: ShardId, now: Millis) -> Option<EventualStatus> {
         let (copies, id) =
             (&self.shards.eventual(shard)?.copies, self.shards[shard].log.copy()?.id);
         let state = copies.get(id).map_or(EventualState::Retired, |listed| listed.state);
@@ -105,7 +105,7 @@ impl EventualView<'_> {
             }
         };
         Some(EventualStatus {
-            unsettled_keys: merged.unsettled_keys() as u64,
+            unsettled_keys: merged.uncompacted_keys() as u64,
             backlog_changes: merged.backlog().changes(),
             backlog_bytes: merged.backlog().bytes(),
             backlog_bytes_max: self.backlog_bytes_max(shard),
@@ -119,11 +119,12 @@ impl EventualView<'_> {
 
     /// Returns the name of the node that created a batch, if known.
     fn author_of(&self, shard: ShardId, dot: Dot) -> String {
-        let listed = self.shards.eventual(shard).and_then(|eventual| eventual.copies.get(dot.copy));
+        let listed =
+            self.shards.eventual(shard).and_then(|eventual| eventual.copies.get(dot.replica));
         match listed.and_then(|listed| self.topology.cluster_map()?.nodes.get(&listed.node)) {
             Some(member) => member.name.clone(),
             None if dot.time == 0 => String::new(),
-            None => format!("(former copy {})", dot.copy),
+            None => format!("(former copy {})", dot.replica),
         }
     }
 }
@@ -132,7 +133,11 @@ impl Replicator<'_> {
     /// Counts, for WAIT, the other replicas that have this replica's writes up to position `place`,
     /// or all its writes if `place` is not in its log. Returns the position used and the count, or
     /// `None` without a local eventual replica.
-    pub(crate) fn count_copies(&mut self, shard: ShardId, place: u64) -> Option<(u64, usize)> {
+    pub(crate) fn count_caught_up_replicas(
+        &mut self,
+        shard: ShardId,
+        place: u64,
+    ) -> Option<(u64, usize)> {
         let me = u64::from(self.shards.local_replica(shard)?.id);
         self.proposer().propose_one(shard);
         let last = self.shards[shard].log.last_index();

@@ -31,7 +31,7 @@ impl Worker {
         if let Some(wrong) = wrong.and_then(|id| copies.get(id).copied())
             && self.ask_meta_for(shard, ReplicaSetChange::Leave(wrong.name.id))
         {
-            self.turn.tell(shard, ShardEventKind::ReplicaDiffers, Some(wrong.node));
+            self.turn.report_shard_event(shard, ShardEventKind::ReplicaDiffers, Some(wrong.node));
         }
         if ids.is_empty() || !is_due(self) {
             return;

@@ -32,7 +32,7 @@ impl Worker {
     /// lost in a crash could be reused.
     pub(super) fn send_batches(&mut self, shard: ShardId) {
         let log = &self.shards[shard].log;
-        let is_hasty = active(Mutation::Copies(EventualBug::SendBeforeSync));
+        let is_hasty = active(Mutation::Eventual(EventualBug::SendBeforeSync));
         let commit = if is_hasty { log.last_index() } else { log.commit() };
         while let Some(own) = self.shards.local_replica(shard) {
             let next =
@@ -40,7 +40,7 @@ impl Worker {
             let Some((id, peer, after)) = next else { return };
             let (me, node) = (own.id, peer.node);
             let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-            let wanted = |dot: quorate_data::eventual::Dot, _| dot.copy != id && peer.wants(dot);
+            let wanted = |dot: quorate_data::eventual::Dot, _| dot.replica != id && peer.wants(dot);
             let Ok(stretch) = keyspace.backlog_between((after, commit), BATCHES_BYTES, wanted)
             else {
                 return self.lose_backlog(shard);
@@ -100,7 +100,11 @@ impl Worker {
             match self.shards.db.shard(shard).arrival(&batch) {
                 Ok(Arrival::Next) => return Some((from, batch, true)),
                 Ok(Arrival::Known) => {
-                    return Some((from, batch, active(Mutation::Copies(EventualBug::MergeTwice))));
+                    return Some((
+                        from,
+                        batch,
+                        active(Mutation::Eventual(EventualBug::MergeTwice)),
+                    ));
                 }
                 Ok(Arrival::Early) => {
                     self.shards
@@ -176,7 +180,7 @@ impl Worker {
         for (id, node, is_ahead) in clocks {
             let Some(peer) = self.shards.peer_mut(shard, node, id) else { continue };
             if !std::mem::replace(&mut peer.is_ahead, is_ahead) && is_ahead {
-                self.turn.tell(shard, ShardEventKind::ClockAhead, Some(node));
+                self.turn.report_shard_event(shard, ShardEventKind::ClockAhead, Some(node));
             }
         }
     }
@@ -228,7 +232,7 @@ impl Worker {
         let Some(own) = self.shards.local_replica(shard) else { return };
         let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
         if node.is_some() && self.ask_meta_for(shard, ReplicaSetChange::Retire(id, me)) {
-            self.turn.tell(shard, ShardEventKind::ReplicaRetired, node);
+            self.turn.report_shard_event(shard, ShardEventKind::ReplicaRetired, node);
         }
     }
 }
@@ -305,11 +309,14 @@ impl Replicator<'_> {
         if let Some(own) = self.shards.local_replica_mut(shard).filter(|_| may_ask) {
             own.asks_at = now + ASK_MS;
         }
-        let is_alone = self.shards.merged(shard).roster().copies().count() < 2;
+        let is_alone = self.shards.merged(shard).roster().replicas().count() < 2;
         let is_due =
             self.shards.merged(shard).duty() >= if is_time { Duty::Soon } else { Duty::Now };
         if !is_alone && (asks || is_due) {
-            self.make_batch(shard, if asks { Keyspace::ask_copies } else { Keyspace::acknowledge });
+            self.make_batch(
+                shard,
+                if asks { Keyspace::request_statements } else { Keyspace::acknowledge },
+            );
         }
     }
 

@@ -111,7 +111,7 @@ impl Worker {
     }
 
     /// Replies with the local replica's version vector, once that is durable.
-    pub(crate) fn tell_applied(&mut self, asked: PendingRequest) {
+    pub(crate) fn reply_applied(&mut self, asked: PendingRequest) {
         self.proposer().propose_one(asked.shard);
         let (mut applied, mut reply) = (Applied::default(), Vec::new());
         if let Some(merged) = self.shards.db.get(asked.shard).and_then(Keyspace::eventual) {
@@ -121,7 +121,7 @@ impl Worker {
                 && merged.is_complete_in(copies.epoch)
             {
                 (applied.last_id, applied.members) =
-                    (copies.last_id, merged.roster().copies().collect());
+                    (copies.last_id, merged.roster().replicas().collect());
             }
         }
         Reply::new(&mut reply, Proto::Resp2).bulk(&applied.encode());

@@ -66,7 +66,7 @@ impl Worker {
             } else {
                 ShardEventKind::MajorityLost
             };
-            self.turn.tell(shard, kind, None);
+            self.turn.report_shard_event(shard, kind, None);
         }
     }
 
@@ -97,7 +97,7 @@ impl Worker {
         if leads && locations.told != (term, index) {
             locations.told = (term, index);
             for node in self.links.nodes.clone() {
-                self.membership().tell_who_leads(shard, node);
+                self.membership().announce_leader(shard, node);
             }
         }
     }
@@ -232,7 +232,7 @@ impl Worker {
             return;
         }
         self.turn.mark(RarePath::ReplicaRemoved);
-        self.turn.tell(shard, ShardEventKind::ReplicaRemoved, None);
+        self.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
         self.shards.replica(shard).locations.index = index;
         self.leave(shard);
     }
@@ -245,7 +245,7 @@ impl Worker {
         replica.sending.clear();
         self.proposer().drop_changes(shard);
         self.replicator().end_local_replica(shard);
-        self.maintainer().drop_cut(shard);
+        self.maintainer().abort_flush(shard);
         self.stop_serving(shard);
         self.resume_leaving(shard);
     }
@@ -320,7 +320,7 @@ impl Membership<'_> {
     }
 
     /// Announces to `node` that this node leads the shard, if it does.
-    pub(crate) fn tell_who_leads(&mut self, shard: ShardId, node: NodeId) {
+    pub(crate) fn announce_leader(&mut self, shard: ShardId, node: NodeId) {
         let Some(slot) = self.shards.get(shard) else { return };
         if !self.topology.is_dynamic() || !slot.log.is_leader() || node == self.links.node {
             return;
@@ -364,7 +364,7 @@ impl Membership<'_> {
             let index = slot.log.members_index();
             self.links.post(from, Address::Shard(shard), &PeerMessage::Removed { index });
         } else {
-            self.tell_who_leads(shard, from);
+            self.announce_leader(shard, from);
         }
         // The barrier exposes a deposed leader, and its round of messages wakes an idle group.
         self.shards.read_barrier(shard);
@@ -388,7 +388,7 @@ impl Membership<'_> {
         replica.locations.index = index;
         replica.phase = Phase::Opening { voters: members.voters, founds: false, copy: None };
         self.turn.mark(RarePath::ReplicaBegun);
-        self.turn.tell(shard, ShardEventKind::ReplicaBegun, None);
+        self.turn.report_shard_event(shard, ShardEventKind::ReplicaBegun, None);
         self.turn.effects.push(Effect::OpenTable { shard });
     }
 

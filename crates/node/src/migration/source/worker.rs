@@ -49,7 +49,7 @@ impl Worker {
     }
 
     /// Submits a change to the meta group, if there is one, and ignores the reply.
-    pub(crate) fn tell_meta(&mut self, change: Change) {
+    pub(crate) fn submit_change(&mut self, change: Change) {
         if let Some(meta) = self.shards.db.map().meta() {
             self.send_internal_request(
                 meta,
@@ -104,7 +104,7 @@ impl Worker {
                 *notice = (last, self.turn.now.mono + NOTICE_MS);
             }
             self.turn.mark(RarePath::MigrationBegun);
-            self.turn.tell(shard, ShardEventKind::MigrationBegun, None);
+            self.turn.report_shard_event(shard, ShardEventKind::MigrationBegun, None);
             let attempt = self.turn.prng.next_u64() | 1;
             let outgoing = OutgoingMigration {
                 migration,
@@ -167,7 +167,7 @@ impl Worker {
             Ok(Some(piece)) => self.send_piece(shard, piece),
             Ok(None) => {}
             Err(error) => {
-                self.migrator().stop_giving(shard);
+                self.migrator().stop_migrating(shard);
                 self.abandon_table(shard, &error.to_string());
             }
         }
@@ -179,10 +179,10 @@ impl Worker {
         let moves = &mut self.shards.replica(shard).moves;
         let Some(mut outgoing) = moves.outgoing.take() else { return Ok(None) };
         let is_ready = outgoing.ready && self.turn.now.mono >= moves.notice.1;
-        let trail = self.shards.db.shard(shard).interest().trail();
-        if trail.is_none_or(|trail| trail.cleared) {
+        let tracker = self.shards.db.shard(shard).interest().tracker();
+        if tracker.is_none_or(|tracker| tracker.cleared) {
             // The shard was cleared, so the keys sent so far are stale. Restart.
-            self.shards.db.shard(shard).interest().end_trail();
+            self.shards.db.shard(shard).interest().end_change_tracking();
             self.migrator().hurry(shard);
             return Ok(None);
         }
@@ -203,10 +203,12 @@ impl Worker {
             self.shards.replica(shard).moves.outgoing = Some(outgoing);
             return Ok(None);
         }
-        let Some(trail) = self.shards.db.shard(shard).interest().trail() else { return Ok(None) };
-        let is_copied = outgoing.from.is_none() && !trail.is_copying();
-        let left = trail.left();
-        if trail.is_unfinished() {
+        let Some(tracker) = self.shards.db.shard(shard).interest().tracker() else {
+            return Ok(None);
+        };
+        let is_copied = outgoing.from.is_none() && !tracker.is_copying();
+        let left = tracker.left();
+        if tracker.is_unfinished() {
             self.turn.mark(RarePath::MigrationInPieces);
         }
         if !is_ready {
@@ -252,8 +254,8 @@ impl Worker {
         (outgoing.sealed, outgoing.sealed_at) = (Some(index), self.turn.now.mono);
         let (id, other) = (outgoing.migration.id, outgoing.migration.to);
         let part = outgoing.migration.part.clone();
-        if let Some(trail) = self.shards.db.shard(shard).interest().trail() {
-            trail.finish();
+        if let Some(tracker) = self.shards.db.shard(shard).interest().tracker() {
+            tracker.finish();
         }
         self.migrator()
             .note_share(shard, Share { id, other, part, role: Role::Sealed(attempt), keys: 0 });
@@ -339,7 +341,7 @@ impl Worker {
                 SpaceKind::Eventual => false,
             };
             let piece_bytes = if takes_pieces { self.config.piece_bytes } else { usize::MAX };
-            self.shards.db.shard(shard).interest().begin_trail(piece_bytes);
+            self.shards.db.shard(shard).interest().begin_change_tracking(piece_bytes);
             if self.shards.db.shard(shard).ownership().share(migration.id).is_some() {
                 self.turn.mark(RarePath::SealLifted);
                 self.migrator().change_ownership(shard, |ownership| ownership.remove(migration.id));
@@ -352,13 +354,13 @@ impl Worker {
     /// Records that the target now serves the keys, and redirects the parked requests.
     fn finish_outgoing(&mut self, shard: ShardId, migration: &Migration, keys: u64) {
         self.turn.mark(RarePath::MigrationDone);
-        self.turn.tell(shard, ShardEventKind::MigrationDone, None);
+        self.turn.report_shard_event(shard, ShardEventKind::MigrationDone, None);
         let (id, other, part) = (migration.id, migration.to, migration.part.clone());
         self.migrator().note_share(shard, Share { id, other, part, role: Role::Given, keys });
         let moves = &mut self.shards.replica(shard).moves;
         moves.outgoing = None;
         let parked = std::mem::take(&mut moves.parked);
-        self.shards.db.shard(shard).interest().end_trail();
+        self.shards.db.shard(shard).interest().end_change_tracking();
         for ParkedRequest { asked, .. } in parked {
             self.send_on(asked, migration.to);
         }
@@ -382,7 +384,7 @@ impl Worker {
                         (self.turn.now.mono, &mut self.shards.replica(shard).moves.told);
                     if told.0 != share.id || now >= told.1 + REPEAT_MS {
                         *told = (share.id, now);
-                        self.tell_meta(Change::HandedOver(share.id));
+                        self.submit_change(Change::MigrationComplete(share.id));
                     }
                 }
                 Role::Given => self.migrator().change_ownership(shard, |ownership| {
@@ -442,7 +444,7 @@ impl Worker {
 
 impl Migrator<'_> {
     /// Clears the leader-only migration state.
-    pub(crate) fn stop_giving(&mut self, shard: ShardId) {
+    pub(crate) fn stop_migrating(&mut self, shard: ShardId) {
         self.shards.replica(shard).moves.parked.clear();
         self.end_attempt(shard);
     }
@@ -450,7 +452,7 @@ impl Migrator<'_> {
     /// Abandons the current attempt. Its seal, if any, stays in place.
     pub(crate) fn end_attempt(&mut self, shard: ShardId) {
         self.shards.replica(shard).moves.outgoing = None;
-        self.shards.db.shard(shard).interest().end_trail();
+        self.shards.db.shard(shard).interest().end_change_tracking();
     }
 
     /// Returns the next migration to run. A sealed one comes first, because its keys are

@@ -47,7 +47,7 @@ impl Notifier<'_> {
             worker,
             listening: listening.clone(),
         });
-        for node in self.links.in_reach().collect::<Vec<_>>() {
+        for node in self.links.reachable().collect::<Vec<_>>() {
             self.announce_listeners_to(node);
         }
     }

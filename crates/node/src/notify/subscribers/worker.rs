@@ -62,7 +62,7 @@ impl Notifier<'_> {
         let knows = |node: &NodeId| {
             self.links.supports(*node, SUBSCRIBERS_LEVEL, self.topology.cluster_map()) == Some(true)
         };
-        let missing: BTreeSet<NodeId> = self.links.in_reach().filter(knows).collect();
+        let missing: BTreeSet<NodeId> = self.links.reachable().filter(knows).collect();
         if missing.is_empty() || conn.in_exec {
             return write(conn.reply(), &asked, shape, &found);
         }

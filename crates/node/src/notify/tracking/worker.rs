@@ -414,7 +414,7 @@ impl Notifier<'_> {
         let asked = self.notifications.tracking.asked.len();
         if self.notifications.tracking.trackers.len() == 1 {
             self.links
-                .in_reach()
+                .reachable()
                 .collect::<Vec<_>>()
                 .into_iter()
                 .for_each(|n| self.request_changes(n));
@@ -435,7 +435,7 @@ impl Notifier<'_> {
         conn.memory.prefixes = 0;
         self.notifications.tracking.waiting.retain(|(id, ..)| *id != conn.id);
         if ended.options.no_loop || self.notifications.tracking.trackers.is_empty() {
-            self.tell_listening(conn);
+            self.announce_tracking(conn);
         }
         if !self.notifications.tracking.trackers.is_empty() {
             return;
@@ -443,7 +443,7 @@ impl Notifier<'_> {
         self.notifications.tracking.keys.clear();
         self.notifications.tracking.key_bytes = 0;
         self.notifications.tracking.asked.clear();
-        for node in self.links.in_reach().collect::<Vec<_>>() {
+        for node in self.links.reachable().collect::<Vec<_>>() {
             let message = PeerMessage::Track { ticket: 0, worker: self.id };
             self.links.post_in_order(node, Address::Worker(0), message);
         }
@@ -451,7 +451,7 @@ impl Notifier<'_> {
 
     /// Broadcasts the client's options, and whether this worker is still a listener, to the local
     /// workers.
-    pub(crate) fn tell_listening(&mut self, conn: &Conn) {
+    pub(crate) fn announce_tracking(&mut self, conn: &Conn) {
         let (worker, client) = (self.id, conn.id);
         let options = conn.tracking.as_ref().map(|tracking| tracking.options.clone());
         let others =

@@ -20,7 +20,7 @@ pub(crate) const REFUSED: u8 = 6;
 pub(crate) const ELSEWHERE: u8 = 16;
 /// A part of a whole-keyspace command was not executed because keys have migrated. All parts must
 /// be requested again.
-pub(crate) const ANEW: u8 = 17;
+pub(crate) const RESTART: u8 = 17;
 
 /// A script was rolled back and its request id voided, because it uses undeclared keys of other
 /// shards. The keys follow.

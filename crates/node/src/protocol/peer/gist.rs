@@ -68,7 +68,7 @@ fn says(message: &PeerMessage) -> Option<Says> {
         PeerMessage::Request(_) => Says::Request,
         PeerMessage::Answer { .. } => Says::Answer,
         PeerMessage::Chunk(_) => Says::Snapshot,
-        PeerMessage::Copies(EventualMessage::Batches { batches, .. }) if !batches.is_empty() => {
+        PeerMessage::Eventual(EventualMessage::Batches { batches, .. }) if !batches.is_empty() => {
             Says::Changes
         }
         _ => return None,

@@ -61,7 +61,7 @@
 use crate::cluster::Change;
 use crate::cluster::definitions::Version;
 use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::marker::Moment;
+use crate::protocol::marker::Marker;
 use crate::protocol::message::{
     AskedSubscribers, Kind, Listening, MigrationEpoch, ShardSizes, Sizes, SubscriberCounts,
     SwapReady, UnnamedReads,
@@ -231,9 +231,9 @@ pub(crate) enum PeerMessage {
         listening: Listening,
     },
     /// An archiver has issued a marker.
-    Moment(Moment),
+    Marker(Marker),
     /// About an eventual shard.
-    Copies(EventualMessage),
+    Eventual(EventualMessage),
 }
 
 /// A request on its way to the leader of its shard.
@@ -468,7 +468,7 @@ impl PeerMessage {
                 put_varint(out, *left as u64);
                 out.extend_from_slice(bytes);
             }
-            Self::Moment(moment) => {
+            Self::Marker(moment) => {
                 out.push(MARKER);
                 for time in [moment.time, moment.backed_up, moment.verified] {
                     put_varint(out, time);
@@ -478,7 +478,7 @@ impl PeerMessage {
                 out.push(22);
                 put_varint(out, shard.map_or(0, |shard| u64::from(shard) + 1));
             }
-            Self::Copies(message) => {
+            Self::Eventual(message) => {
                 out.push(40);
                 message.encode(out);
             }
@@ -603,7 +603,7 @@ impl PeerMessage {
             Self::Request(request) => request.body.content_bytes(),
             Self::Answer { reply: bytes, .. } | Self::Publish { payload: bytes, .. } => bytes.len(),
             Self::Chunk(chunk) => chunk.pairs.iter().map(|(key, val)| key.len() + val.len()).sum(),
-            Self::Copies(message) => message.content_bytes(),
+            Self::Eventual(message) => message.content_bytes(),
             _ => 0,
         }
     }
@@ -707,9 +707,9 @@ impl PeerMessage {
                 Self::Taken { shard: shard.transpose().ok()? }
             }
             23 => Self::GoesOn,
-            40 => Self::Copies(EventualMessage::decode(&mut reader)?),
+            40 => Self::Eventual(EventualMessage::decode(&mut reader)?),
             BUSY => Self::Busy,
-            MARKER => Self::Moment(Moment {
+            MARKER => Self::Marker(Marker {
                 time: reader.varint()?,
                 backed_up: reader.varint()?,
                 verified: reader.varint()?,
@@ -1182,7 +1182,7 @@ mod tests {
             PeerMessage::Taken { shard: None },
             PeerMessage::GoesOn,
             PeerMessage::Busy,
-            PeerMessage::Moment(Moment { time: 1 << 41, backed_up: 300, verified: 0 }),
+            PeerMessage::Marker(Marker { time: 1 << 41, backed_up: 300, verified: 0 }),
             PeerMessage::Source(Box::new(SourceFacts {
                 is_up: true,
                 offset: 300,

@@ -23,7 +23,7 @@ impl PeerMessage {
             | Self::Request(_)
             | Self::Answer { .. }
             | Self::Chunk(_)
-            | Self::Copies(_) => Scope::OneShard,
+            | Self::Eventual(_) => Scope::OneShard,
             Self::Publish { .. }
             | Self::Events(_)
             | Self::Changed { .. }
@@ -59,7 +59,7 @@ impl PeerMessage {
             | Self::KnowsVersion { .. }
             | Self::SwapReady(_)
             | Self::Source(_)
-            | Self::Moment(_) => Scope::Control,
+            | Self::Marker(_) => Scope::Control,
         }
     }
 }
@@ -101,7 +101,7 @@ mod tests {
                 PeerMessage::Request(request),
                 PeerMessage::Answer { ticket: 1, reply: vec![] },
                 PeerMessage::Chunk(Default::default()),
-                PeerMessage::Copies(EventualMessage::Seen(Default::default())),
+                PeerMessage::Eventual(EventualMessage::Seen(Default::default())),
             ],
         );
     }
@@ -177,7 +177,7 @@ mod tests {
                     linked: vec![],
                 }),
                 PeerMessage::Source(Box::default()),
-                PeerMessage::Moment(Default::default()),
+                PeerMessage::Marker(Default::default()),
             ],
         );
     }

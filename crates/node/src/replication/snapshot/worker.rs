@@ -79,7 +79,7 @@ impl Worker {
             self.turn.mark(RarePath::SnapshotStalled);
         }
         self.turn.mark(RarePath::SnapshotBegun);
-        self.turn.tell(shard, ShardEventKind::SnapshotBegun, Some(peer));
+        self.turn.report_shard_event(shard, ShardEventKind::SnapshotBegun, Some(peer));
         self.send_chunks(shard, peer);
     }
 
@@ -187,7 +187,7 @@ impl Worker {
         let install = Installing { from, transfer, next: 0, chunks, ready, writing, mark, moved };
         self.shards.replica(shard).phase = Phase::Installing(Box::new(install));
         if !ready {
-            self.maintainer().drop_cut(shard);
+            self.maintainer().abort_flush(shard);
             let slot = &mut self.shards[shard];
             slot.log.begin_install();
             self.drain(shard);
@@ -249,7 +249,7 @@ impl Worker {
 
     fn end_install(&mut self, shard: ShardId, mark: Checkpoint) {
         self.turn.mark(RarePath::SnapshotInstalled);
-        self.turn.tell(shard, ShardEventKind::SnapshotInstalled, None);
+        self.turn.report_shard_event(shard, ShardEventKind::SnapshotInstalled, None);
         let keyspace = self.shards.db.remove(shard).expect("log and data stay together");
         let table = keyspace.into_table();
         let mut keyspace = Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table));
@@ -302,7 +302,7 @@ impl Worker {
         replica.phase = Phase::Damaged { told: false, ask_at };
         replica.held.forget();
         replica.sending.clear();
-        self.maintainer().drop_cut(shard);
+        self.maintainer().abort_flush(shard);
         self.stop_serving(shard);
         self.shards.mark_ready(shard);
     }

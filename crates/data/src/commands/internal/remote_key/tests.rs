@@ -85,7 +85,7 @@ fn try_on(h: &mut Harness, commands: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u8>) {
     h.db.pin(None);
     let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
     let mut reader = Reader::new(&reply[start..reply.len() - 2]);
-    assert_eq!((reader.u64(), reader.u8()), (Some(h.now), Some(APART)));
+    assert_eq!((reader.u64(), reader.u8()), (Some(h.now), Some(REMOTE)));
     let (_preview, effects) = (reader.bytes().unwrap(), reader.bytes().unwrap().to_vec());
     let replies: Vec<u8> = std::iter::from_fn(|| reader.bytes()).flatten().copied().collect();
     (effects, replies)
@@ -104,14 +104,14 @@ fn what_is_tried_leaves_no_trace_and_can_be_made_true() {
         for step in 0..60 {
             (h.now, twin.now) = (h.now + 7, h.now + 7);
             match prng.below(8) {
-                0 if h.db.shard(0).is_cutting() => {
-                    if let Some(flush) = h.db.shard(0).cut_some(prng.below(5) as usize + 1) {
+                0 if h.db.shard(0).is_building_flush() => {
+                    if let Some(flush) = h.db.shard(0).build_flush(prng.below(5) as usize + 1) {
                         apply(&mut h, &flush);
                     }
                 }
                 0 => {
                     let applied = h.index - 1;
-                    h.db.shard(0).begin_cut(applied, 1);
+                    h.db.shard(0).begin_flush(applied, 1);
                 }
                 1 if !h.db.shard(0).is_flushing() => h.db.shard(0).unload(),
                 1..4 => {
@@ -146,14 +146,14 @@ fn what_is_tried_leaves_no_trace_and_can_be_made_true() {
             }
         }
         h.check_replica();
-        while h.db.shard(0).is_cutting() {
-            if let Some(flush) = h.db.shard(0).cut_some(9) {
+        while h.db.shard(0).is_building_flush() {
+            if let Some(flush) = h.db.shard(0).build_flush(9) {
                 apply(&mut h, &flush);
             }
         }
         let flush = {
             let applied = h.index - 1;
-            h.db.shard(0).cut(applied, 1)
+            h.db.shard(0).flush_now(applied, 1)
         };
         apply(&mut h, &flush);
         assert_eq!(dump(open(&h.tables).shard(0)), dump(h.db.shard(0)), "seed {seed}");
@@ -173,7 +173,7 @@ fn only_what_is_small_is_copied_whole() {
         (reply[start + 8], reply.len())
     };
     assert!(matches!(ask("1000000"), (WHOLE, 10_000..)));
-    assert!(matches!(ask("1000"), (APART, 100..2_000)));
+    assert!(matches!(ask("1000"), (REMOTE, 100..2_000)));
 }
 
 #[test]
