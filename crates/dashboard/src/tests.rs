@@ -166,14 +166,14 @@ fn a_node_that_others_reach_is_not_taken_for_gone() {
     let view = world.view(&[2]);
     let [headline, .., you] = said(&view);
     assert_eq!(headline, "warn: c does not answer");
-    assert!(you.ends_with("look at the network between it and a."), "{you}");
+    assert!(you.ends_with("check the network between it and a."), "{you}");
     assert_eq!(all(&view["columns"], "side"), json!([0, 0, 0]));
     assert_eq!(view["spaces"][0]["cells"][2]["word"], "not seen");
 
     world.link(1, 3, true);
     let [.., you] = said(&world.view(&[2]));
     assert!(
-        you.starts_with("In the morning It hangs, or runs a release that has no page"),
+        you.starts_with("In the morning It hangs, or runs a release that has no dashboard"),
         "{you}"
     );
 }

@@ -17,7 +17,7 @@ def cluster(chromium, machines):
     second, third = machines.join("--name", "bob"), machines.join("--name", MARKUP)
     eventually("the cluster is healthy", lambda: first.run("status").returncode == 0)
     refused = first.run("space", "create", MARKUP, "--prefix", "x:")
-    assert "a space's name is" in refused.stderr, refused
+    assert "a space's name must be" in refused.stderr, refused
 
     answers = []
     page = chromium.open(second.url, prepare=lambda page: page.on("requestfinished", answers.append))
@@ -100,7 +100,7 @@ def login(chromium, machines):
     shot(page, "login")
     page.keyboard.type("sesame\n")
     expect(page.locator("#headline")).to_have_text("All is well")
-    expect(page.locator(".facts dd").nth(1)).to_have_text("Nothing is lost. This node has the only copy.")
+    expect(page.locator(".facts dd").nth(1)).to_have_text("Nothing is lost. This node has the only replica.")
     expect(page.locator(".lab b")).to_have_text(["default", MARKUP, "Nodes"])
     expect(page.locator(".cell .big")).to_have_text(["serves"] * 2)
     assert page.locator("img").count() == 0

@@ -184,8 +184,8 @@ fn nodes_without_a_link_are_named_until_there_is_one() {
     };
     wait_for(&["● healthy"]);
     network.cut(2);
-    let advice = "look at the network between their peer addresses";
-    wait_for(&["node 3 reaches no majority", "nodes 1 and 3 have no link: ", advice]);
+    let advice = "check the network between their peer addresses";
+    wait_for(&["node 3 cannot reach a majority", "nodes 1 and 3 have no link: ", advice]);
     network.heal(2);
     wait_for(&["● healthy"]);
 }
@@ -206,7 +206,7 @@ fn who_does_not_answer_is_told_with_the_reason() {
     });
     let page = text(&status(&address, &[]));
     other.join().expect("it does not panic");
-    assert!(page.contains("what answers there is no Quorate"), "{page}");
+    assert!(page.contains("the port does not speak the Redis protocol"), "{page}");
     let malformed = status("127.0.0.1:port", &[]);
     assert_eq!(malformed.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&malformed.stderr).contains("HOST:PORT"));
@@ -303,7 +303,7 @@ fn a_node_without_a_majority_is_alive_and_not_ready() {
     });
     let body: Value = serde_json::from_str(&body).expect("JSON");
     assert_eq!((&body["status"], &body["node"]), (&"unavailable".into(), &1.into()));
-    assert!(body["reasons"].to_string().contains("reaches no majority"), "{body}");
+    assert!(body["reasons"].to_string().contains("cannot reach a majority"), "{body}");
     assert_eq!(get(http, "/health/live").0, 200);
     let seen = samples(&get(http, "/metrics").2);
     assert_eq!((seen["quorate_quorum"], seen["quorate_peer_up{peer=\"2\"}"]), (0.0, 0.0));

@@ -88,7 +88,7 @@ fn what_is_kept_from_going_on_does_as_advised() {
         waits.queue(&["SET", "k", mode]);
         waits.flush().expect("the socket takes it");
         let page = page_with(&first, "1 client waiting");
-        assert!(page.starts_with("✖ down: node 2 holds back all "), "{page}");
+        assert!(page.starts_with("✖ down: node 2 is blocking all "), "{page}");
         follow(&page, "redis-cli");
         assert_eq!(waits.read().expect("a reply").bytes(), b"OK");
         wait_until_healthy(&first);
@@ -96,8 +96,8 @@ fn what_is_kept_from_going_on_does_as_advised() {
     succeed(&run(&first, &["space", "create", "people", "--prefix", "user:"]));
     page_with(&first, "● healthy: 3 nodes, 20 shards");
     succeed(&run(&first, &["space", "alter", "people", "--regions", "us"]));
-    let page = page_with(&first, "space people has data on nodes 1 and 2, where it may not be");
-    assert!(page.contains("let another node join with --region us"), "{page}");
+    let page = page_with(&first, "space people has data on nodes 1 and 2, outside its regions");
+    assert!(page.contains("add a node with --region us"), "{page}");
     succeed(&follow(&page, "quorate space alter people --regions any"));
     wait_until_healthy(&first);
 }
@@ -109,12 +109,12 @@ fn a_node_that_cannot_be_emptied_is_kept_or_replaced_as_advised() {
     let [first, second, mut third] = three(&place);
     let refused = run(&second, &["node", "drain", "c", "--wait"]);
     let said = text(&refused.stderr);
-    assert!(!refused.status.success() && said.contains("cannot be emptied"), "{refused:?}");
+    assert!(!refused.status.success() && said.contains("cannot be drained"), "{refused:?}");
     succeed(&follow(&said, "quorate node undrain c"));
     wait_until_healthy(&first);
 
     succeed(&run(&second, &["node", "drain", "c"]));
-    let page = page_with(&first, "node 3 cannot be emptied");
+    let page = page_with(&first, "node 3 cannot be drained");
     assert!(page.starts_with("▲ degraded"), "{page}");
     let fourth = join(&place, &succeed(&follow(&page, "quorate cluster token")), "d");
     wait_until_healthy(&first);
@@ -230,7 +230,7 @@ fn nodes_that_clients_of_others_are_not_sent_to_listen_as_advised() {
     let mut machines = Machines { network: &network, place: Place::new(), running: Vec::new() };
     machines.start(&[]);
     let page =
-        machines.status(0, "▲ degraded: clients are told 127.0.0.1:6379 for nodes 1, 2 and 3");
+        machines.status(0, "▲ degraded: the client address 127.0.0.1:6379 of nodes 1, 2 and 3");
     assert!(!page.contains("does not answer"), "the same is said once: {page}");
     let serve = commands(&page)[0].strip_prefix("quorate serve ").expect("it is to be started");
     machines.start(&serve.split(' ').collect::<Vec<_>>());
@@ -240,7 +240,7 @@ fn nodes_that_clients_of_others_are_not_sent_to_listen_as_advised() {
     network.cut(2);
     machines.status(0, "▲ degraded: node 3 at 198.19.0.3:6379 does not answer");
     let page = machines.status(2, "✖ down: 16 of 16 shards have no leader");
-    assert!(page.contains("start nodes 1 and 2 again, or mend the way there"), "{page}");
+    assert!(page.contains("start nodes 1 and 2 again, or repair the network"), "{page}");
     network.heal(2);
     machines.status(2, "● healthy");
 }
@@ -265,9 +265,8 @@ fn a_certificate_that_runs_out_is_replaced_as_advised() {
         assert!(converted.expect("openssl is installed").success());
     }
     let node = place.start("a", &["--tls-cert", &path("own.pem"), "--tls-key", &path("own.key")]);
-    let page =
-        page_with(&node, "certificate that clients are shown is valid for less than two days");
-    assert!(page.contains("→ put another one in the place of its file"), "{page}");
+    let page = page_with(&node, "certificate presented to clients is valid for less than two days");
+    assert!(page.contains("→ replace the certificate file"), "{page}");
     certificates(&place.data(""), "ours", &["new"]);
     for kind in ["pem", "key"] {
         std::fs::rename(path(&format!("new.{kind}")), path(&format!("own.{kind}"))).expect("ours");

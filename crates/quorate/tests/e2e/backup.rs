@@ -224,7 +224,7 @@ fn a_backup_goes_on_after_a_restart_and_beside_one_that_follows() {
     let before = moments(&url).len();
     eventually("changes follow", || (moments(&url).len() > before).then_some(()));
     let said = create(&node);
-    assert!(said.contains("changes already follow to it"), "{said}");
+    assert!(said.contains("archived by the running archiver"), "{said}");
     node.client().line("SET last 1");
     // This is kept before it ends.
     kill_process(Pid::from_child(&followed), Signal::TERM).expect("it runs");
@@ -277,7 +277,10 @@ fn a_disk_that_fills_ends_a_backup_or_a_restore_with_the_cause() {
     assert!(create(&url).status.success());
     let data = disk.path().join("restored");
     let failed = restore(&url, &data).output().expect("the binary runs");
-    assert!(String::from_utf8_lossy(&failed.stderr).contains("has no room"), "{failed:?}");
+    assert!(
+        String::from_utf8_lossy(&failed.stderr).contains("not enough disk space"),
+        "{failed:?}"
+    );
     assert_not_served(&data);
 }
 

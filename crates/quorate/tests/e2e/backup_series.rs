@@ -110,7 +110,7 @@ fn damage_or_the_flag_leads_to_a_full_backup() {
     create(&place, &node, &[]);
     fs::remove_file(&entries(&series(&place)[1], "log-")[0]).expect("our file");
     assert_eq!(restore(&place, &["--list"]).status.code(), Some(1));
-    assert!(create(&place, &node, &[]).contains("has lost its log object"));
+    assert!(create(&place, &node, &[]).contains("is missing log object"));
     assert_eq!(series(&place).len(), 3);
     let before = series(&place).pop();
     let said = create(&place, &node, &["--full", "--keep", "1ms"]);
@@ -149,7 +149,7 @@ fn create_waits_for_a_follower_that_makes_its_first_copy() {
     (0..100).for_each(|key| drop(client.call(&["SET", &key.to_string(), &value])));
     let follower = Follower::start(&place, &node, &["--rate", "1mb"]);
     wait_for_table(&place, 0);
-    assert!(create(&place, &node, &[]).contains("changes already follow"));
+    assert!(create(&place, &node, &[]).contains("archived by the running archiver"));
     assert!(follower.stop());
 }
 
@@ -219,7 +219,7 @@ fn verify_notices_the_loss_of_the_newest_log_object() {
     fs::remove_file(newest).expect("our file");
     let output = verify();
     let said = format!("{output:?}");
-    assert!(!output.status.success() && said.contains("has lost its log object"), "{said}");
+    assert!(!output.status.success() && said.contains("is missing log object"), "{said}");
 }
 
 #[test]

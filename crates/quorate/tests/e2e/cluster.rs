@@ -128,8 +128,8 @@ fn data_and_nodes_of_another_cluster_are_refused() {
     let without_own = three.split(',').take(2).collect::<Vec<_>>().join(",");
     for (args, words) in [
         (vec![], "belongs to node 3 of the cluster 'quorate' (nodes 1, 2, 3)"),
-        (vec!["--node", "3", "--peers", &two], "cannot be changed yet"),
-        (vec!["--node", "3", "--peers", &three, "--cluster", "other"], "cannot be changed yet"),
+        (vec!["--node", "3", "--peers", &two], "cannot be changed"),
+        (vec!["--node", "3", "--peers", &three, "--cluster", "other"], "cannot be changed"),
         (vec!["--node", "3", "--peers", &without_own], "not among the peers (1, 2)"),
         (vec!["--peers", &three], "--node"),
         (vec!["--node", "3"], "--peers"),
@@ -156,7 +156,7 @@ fn a_node_that_stood_alone_does_not_join() {
     let peers = "1=127.0.0.1:20001,2=127.0.0.1:20002,3=127.0.0.1:20003";
     let exit = run_to_end(free_address(), data.path(), &["--node", "1", "--peers", peers]);
     assert_eq!(exit.status.code(), Some(1), "{exit:?}");
-    assert!(exit.stderr.contains("stands alone"), "{exit:?}");
+    assert!(exit.stderr.contains("belongs to a standalone node"), "{exit:?}");
     drop(node.restart());
 }
 
@@ -333,8 +333,10 @@ fn a_node_that_lost_its_data_is_turned_away_until_it_says_so() {
     // As if it were new.
     cluster.restart(victim);
     let turned_away = |cluster: &Cluster| {
-        for (at, words) in [(0, "node 3 has another data directory"), (victim, "its log says why")]
-        {
+        for (at, words) in [
+            (0, "node 3 is rejected because its data directory has changed"),
+            (victim, "see its log"),
+        ] {
             eventually("it is said", || cluster.log(at).contains(words).then_some(()));
         }
         let reply = cluster.client(victim).line("GET k");
@@ -479,7 +481,7 @@ fn a_damaged_journal_is_repaired_from_the_others() {
         let below: Vec<_> = below.collect();
         flip(below[below.len() / 2], BODY_AT as u64 + 2);
     };
-    let mut cluster = repair(rot, &["the journal is damaged", "set aside as"]);
+    let mut cluster = repair(rot, &["the journal is corrupt", "It was moved to"]);
     // A crash amid the exchange of the journals.
     let journal = cluster.data(2).join("journal");
     let unfinished = journal.with_extension("new");
@@ -503,7 +505,7 @@ fn tables_that_cannot_be_opened_are_repaired_from_the_others() {
             flip_byte(&generation.join("current"), 0);
         }
     };
-    drop(repair(rot, &["the table of shard", "set aside as"]));
+    drop(repair(rot, &["the table of shard", "It was moved to"]));
 }
 
 #[test]

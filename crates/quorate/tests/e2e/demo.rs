@@ -154,11 +154,8 @@ fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
     // What a visitor deletes is not lost.
     assert!(!near.line("FLUSHALL").is_error());
     let records_story =
-        |view: &Json| view["events"].to_string().matches("begins anew").count() >= 2;
-    assert_eq!(
-        demo.until("/api/demo", "both checks begin anew", records_story)["counts"]["lost"],
-        0
-    );
+        |view: &Json| view["events"].to_string().matches("restarting the check").count() >= 2;
+    assert_eq!(demo.until("/api/demo", "both checks restart", records_story)["counts"]["lost"], 0);
 
     kill_process(Pid::from_child(&demo.child), Signal::INT).unwrap();
     assert!(demo.child.wait().unwrap().success());
@@ -239,7 +236,7 @@ fn only_its_own_page_changes_it_and_only_by_post() {
     assert_eq!(demo.request("POST /api/demo/act", "Origin: http://other.test\r\n", kill).0, 403);
     assert_eq!(http::get(demo.http, "/api/demo").0, 403, "by a name that is not this machine's");
     let (code, why) = demo.request("POST /api/demo/act", "", r#"{"do": "kill", "node": "x"}"#);
-    assert!(code == 422 && why.contains("\"x\" is none of fra-1"), "{code} {why}");
+    assert!(code == 422 && why.contains("\"x\" is not one of fra-1"), "{code} {why}");
     assert_eq!(demo.get("/api/demo")["verdict"]["level"], "well");
 }
 

@@ -59,9 +59,7 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     });
     for copy in &copies {
         eventually("a copy is told that it is one", || {
-            let said = copy.stderr();
-            let is_told = |words| said.contains(&format!("another {words} of this node"));
-            (is_told("one") || is_told("process")).then_some(())
+            copy.stderr().contains("another process of this node").then_some(())
         });
         assert!(!copy.stderr().contains("linked with node"), "it was taken for a node");
     }
@@ -107,7 +105,10 @@ fn copies_become_a_cluster_of_their_own_beside_the_original() {
         let drill = || quorate().arg("drill").arg(&copy).output().expect("the binary runs");
         for output in [drill(), drill()] {
             let said = String::from_utf8_lossy(&output.stdout);
-            assert!(said.contains("of the cluster 'quorate-drill' now"), "{output:?}");
+            assert!(
+                said.contains("of the cluster 'quorate-drill', which is separate"),
+                "{output:?}"
+            );
         }
     }
     start_again(&mut live);
@@ -129,6 +130,12 @@ fn copies_become_a_cluster_of_their_own_beside_the_original() {
         let list = String::from_utf8_lossy(&list.stdout).into_owned();
         let is_copy = node.launch.data.to_string_lossy().contains("backup");
         assert_eq!(list.contains("backup-a"), is_copy, "{list}");
-        assert!(!node.stderr().contains("turned away"), "{}", node.stderr());
+        let log = node.stderr();
+        assert!(
+            !log.contains("turned away")
+                && !log.contains("is rejected")
+                && !log.contains("rejected a "),
+            "{log}"
+        );
     }
 }

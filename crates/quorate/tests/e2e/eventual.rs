@@ -133,7 +133,10 @@ fn spaces_are_made_altered_and_dropped_with_their_consistency() {
     let mut client = node.client();
     assert_eq!(client.line("RPUSH like:list a b").number(), Some(2));
     let said = succeed(&node, &format!("{CREATE} --replicas 2"));
-    assert!(said.contains("with 1 there are fewer until others join"), "{said}");
+    assert!(
+        said.contains("the cluster has 1: the space has fewer replicas until others join"),
+        "{said}"
+    );
     assert!(succeed(&node, "space show likes").contains("unsafe-commands refuse\n"));
     let refusal = client.line("LPOP like:list").text();
     assert!(refusal.contains("`quorate space alter likes --unsafe-commands allow`"), "{refusal}");
@@ -177,7 +180,7 @@ fn a_node_without_a_majority_serves_and_tells_what_the_others_lack() {
     assert!(metric("quorate_eventual_backlog_bytes{space=\"likes\"}") > 0.0);
     let page = fail(&nodes[0], "status");
     assert!(page.contains("likes like: sync eventual - 1 1 3 3 "), "{page}");
-    assert!(page.contains("\n1 · 3, ") && !page.contains("no copy that serves"), "{page}");
+    assert!(page.contains("\n1 · 3, ") && !page.contains("no serving replica"), "{page}");
 
     // The other side has not heard of that, and writes later.
     nodes[0].kill();
@@ -207,13 +210,15 @@ fn a_copy_that_is_away_is_retired_and_forgotten_only_with_consent() {
     for key in 0..12 {
         assert_eq!(ask(&mut client, &["SET", &format!("like:{key}"), &value]).text(), "OK");
     }
-    let page = wait_for_status(&nodes[0], "node 3 has 1 retired copy");
+    let page = wait_for_status(&nodes[0], "node 3 has 1 retired replica");
     assert!(page.contains("quorate recover") && !page.contains("node drain"), "{page}");
     let is_logged = || nodes.iter().any(|node| node.stderr().contains("copy_retired"));
     eventually("the log says it", || is_logged().then_some(()));
 
     eventually("it cannot be removed, and is told why", || {
-        fail(&nodes[0], "node remove c").contains("give these up: quorate recover").then_some(())
+        fail(&nodes[0], "node remove c")
+            .contains("give up those writes: quorate recover")
+            .then_some(())
     });
     let said = fail(&nodes[0], "recover");
     assert!(said.contains("in 1 eventual shard, the writes") && said.contains("--yes"), "{said}");

@@ -154,11 +154,11 @@ fn nobody_joins_without_a_token_that_counts() {
     };
     refused("b", &flipped(0), "the token is not valid");
     // Whoever answers there is not whom the token names.
-    refused("b", &flipped(good.token.len() - 1), "was told nothing");
-    refused("b", &with("12".into()), "the token is not one");
+    refused("b", &flipped(good.token.len() - 1), "the secret was not sent");
+    refused("b", &with("12".into()), "the token is malformed");
     refused("a", &good, "has the name 'a'");
     let clients = Token { address: first.address.to_string(), token: good.token.clone() };
-    refused("b", &clients, "that is where clients connect");
+    refused("b", &clients, "that is a client port");
     // Its second has passed when this one has.
     std::thread::sleep(Duration::from_millis(1_500));
     refused("b", &brief, "the token is not valid");
@@ -227,7 +227,7 @@ fn nodes_speak_with_certificates_that_the_operator_brought_and_with_no_others() 
     }
     for node in [&second, &third] {
         eventually("a node shows the new one", || {
-            node.stderr().contains("are shown the certificate that has changed").then_some(())
+            node.stderr().contains("reloaded the certificate for").then_some(())
         });
     }
     first.start_again();

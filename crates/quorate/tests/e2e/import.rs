@@ -54,14 +54,14 @@ fn a_file_of_a_real_redis_is_taken_over() {
     let (code, text) = import(&node, &dump, &["--check"]);
     assert_eq!((code, node.client().line("DBSIZE").number()), (0, Some(0)), "{text}");
     let (code, text) = import(&node, &dump, &[]);
-    assert!(text.contains("taken over: 15 keys, 1 library of functions"), "{text}");
+    assert!(text.contains("imported: 15 keys, 1 library of functions"), "{text}");
     assert_eq!(code, 0, "{text}");
     check(&mut node.client(), &want);
 
     // Once more, and everything is there: that is no success unless somebody says so.
     let (code, text) = import(&node, &dump, &[]);
     assert!(code == 3 && text.contains("exists here, and was kept"), "{text}");
-    assert!(text.contains("taken over: 0 keys") && text.contains("long sorted"), "{text}");
+    assert!(text.contains("imported: 0 keys") && text.contains("long sorted"), "{text}");
     assert_eq!(import(&node, &dump, &["--keep"]).0, 0);
 
     // Through standard input.
@@ -84,7 +84,7 @@ fn a_file_of_a_real_redis_is_taken_over() {
     let broken = dump.with_file_name("broken.rdb");
     fs::write(&broken, &bytes[..bytes.len() - 9]).expect("a directory of ours");
     let (code, text) = import(&node, &broken, &[]);
-    assert!(code == 1 && text.contains("is cut off: it ends after"), "{text}");
+    assert!(code == 1 && text.contains("is truncated: it ends after"), "{text}");
     let mut changed = bytes.clone();
     let at = changed.windows(9).position(|window| window == b"abcabcabc").unwrap_or(200);
     changed[at] ^= 1;
@@ -113,8 +113,8 @@ fn what_is_left_out_is_named_with_its_reason() {
     let (code, text) = import(&node, &path, &["--list", list.to_str().expect("text")]);
     assert_eq!(code, 3, "{text}");
     for line in [
-        "taken over: 2 keys; left out because they had expired: 1\n",
-        "taken over without the expiry of single members (KeyDB's EXPIREMEMBER): 1 key\n",
+        "imported: 2 keys; skipped as expired: 1\n",
+        "imported without member TTLs (KeyDB's EXPIREMEMBER): 1 key\n",
         "  a value of the module HEUhgZpeB: 1\n    doc\n",
         "  a hash with fields that expire: 1\n    hash\n",
         "    other (db 99)\n",
@@ -128,10 +128,10 @@ fn what_is_left_out_is_named_with_its_reason() {
     assert_eq!(client.line("HGET lasting f").bytes(), b"v");
 
     let (code, text) = import(&node, &path, &["--db", "99", "--into", "0", "--match", "o*"]);
-    assert!(code == 0 && text.contains("taken over: 1 key\n"), "{text}");
+    assert!(code == 0 && text.contains("imported: 1 key\n"), "{text}");
     assert_eq!(client.line("GET other").bytes(), b"v");
     let (code, text) = import(&node, &path, &["--db", "99", "--into", "0", "--replace"]);
-    assert!(code == 0 && text.contains("taken over: 2 keys\n"), "{text}");
+    assert!(code == 0 && text.contains("imported: 2 keys\n"), "{text}");
     assert_eq!(client.line("GET a").bytes(), b"w");
 }
 
@@ -163,8 +163,8 @@ fn what_is_no_rdb_file_is_told_by_name() {
         (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "lists the parts of"),
         (b"\x1f\x8b\x08\0", "gunzip -c"),
         (b"REDIS0009\xff\0\0\0\0\0\0\0\0*2\r\n", "an append-only file of Redis 4 to 6"),
-        (b"hello", "is no RDB file"),
-        (b"REDIS", "is cut off: it ends after"),
+        (b"hello", "is not an RDB file"),
+        (b"REDIS", "is truncated: it ends after"),
         (b"", "is empty"),
         (b"REDIS0099\x00\x01a\x01v\x70\x01b\x01v", "unknown type 112 at byte 14, in the key 'b'"),
     ] {
@@ -202,7 +202,7 @@ fn a_pipe_is_read_once_and_may_end_with_the_mark_of_a_transfer() {
             .write_all(&[&bytes, tail.as_bytes()].concat())
             .expect("it reads");
         let (code, text) = said(&child.wait_with_output().expect("a child of ours"));
-        assert!(code == want && text.contains("taken over: 1 key\n"), "{name} {tail}: {text}");
+        assert!(code == want && text.contains("imported: 1 key\n"), "{name} {tail}: {text}");
         assert_eq!(node.client().line("GETDEL a").bytes(), b"v");
     }
 }
@@ -232,7 +232,9 @@ fn the_check_reports_what_the_import_does() {
     ]);
     let (checked, imported) = (import(&node, &path, &["--check"]), import(&node, &path, &[]));
     assert_eq!(checked, (3, format!("can be {}", imported.1)));
-    for part in ["over: 2 keys", "outside its keys: 1\n    HEUhgZpeB", "malformed", "old (db 20)"] {
+    for part in
+        ["imported: 2 keys", "outside its keys: 1\n    HEUhgZpeB", "malformed", "old (db 20)"]
+    {
         assert!(imported.0 == 3 && imported.1.contains(part), "{part}: {imported:?}");
     }
     let (_, text) = import(&node, &path, &["--check", "--into", "0"]);

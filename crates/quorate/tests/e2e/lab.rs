@@ -88,17 +88,17 @@ fn senseless_options_are_refused_with_the_cause() {
         ("two-generals", "did you mean lost-reply?"),
         ("xyz", "there are crash, election"),
         ("--nodes 3", "<EXPERIMENT>"),
-        ("crash --nodes 3", "--nodes changes nothing in crash"),
+        ("crash --nodes 3", "--nodes does not apply to crash"),
         ("election --nodes 2", "takes 3 to 7 nodes"),
-        ("election --cut 0", "is no node"),
-        ("election --cut 4", "there is no node 4 among 3"),
+        ("election --cut 0", "invalid node"),
+        ("election --cut 4", "there is no node 4 in a cluster of 3"),
         ("election --cut 1,2,3", "leave at least one out"),
         ("cap --cut 2 --cut 2", "node 2 is named twice"),
-        ("cap --cut follower,follower,follower", "not so many followers"),
+        ("cap --cut follower,follower,follower", "does not have that many followers"),
         ("merge --cut leader", "has no leader"),
         ("partial --cut 1,2", "one node"),
         ("gray --for 3", "with its unit"),
-        ("gray --for 1h", "--for is 1 s to 20 s"),
+        ("gray --for 1h", "--for must be between 1 s and 20 s"),
         ("sharding --shards 0", "takes 1 to 12 shards"),
         ("crash --html no/such/place.html", "cannot write no/such/place.html"),
     ] {
@@ -113,7 +113,7 @@ fn the_simulator_draws_a_sound_run_on_request() {
     let seed = "quorate sim --seed 1 --nodes 2 --shards 1 --workers 1 --seconds 1 --faults none";
     output(directory.path(), &format!("{seed} --eventual --html run.html --at 3"));
     let page = read(directory.path(), "run.html");
-    for part in ["Seed 1 keeps every promise", "--eventual", "changes", "from client"] {
+    for part in ["Seed 1 passes all checks", "--eventual", "changes", "from client"] {
         assert!(page.contains(part), "{part} in {page}");
     }
 }

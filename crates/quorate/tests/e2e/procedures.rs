@@ -275,7 +275,7 @@ mod follow {
     pub(super) fn the_authority_is_replaced(rotate: &[String]) {
         let [rotate] = lines(rotate);
         let [mut first, mut second] = cluster(["a", "b"]);
-        assert!(first.run(rotate).contains("admit nobody"));
+        assert!(first.run(rotate).contains("join tokens are now invalid"));
         assert_eq!(second.run("redis-cli get greeting"), "hello");
     }
 
@@ -385,7 +385,7 @@ mod follow {
         machine.run("mv n3 new && mv lost n3");
         machine.run(n3);
         eventually("the old directory is refused", || {
-            machine.output(7001).contains("another data directory than before").then_some(())
+            machine.output(7001).contains("its data directory has changed").then_some(())
         });
     }
 
@@ -481,8 +481,8 @@ mod follow {
         machine.run("quorate serve");
         let key = b"REDIS0011\x00\x08greeting\x05hello\xff\0\0\0\0\0\0\0\0";
         fs::write(machine.path("dump.rdb"), key).expect("a folder of ours");
-        assert!(machine.run(check).contains("can be taken over: 1 key"));
-        assert!(machine.run(import).contains("taken over: 1 key"));
+        assert!(machine.run(check).contains("can be imported: 1 key"));
+        assert!(machine.run(import).contains("imported: 1 key"));
         assert_eq!(machine.run("redis-cli get greeting"), "hello");
     }
 

@@ -197,11 +197,11 @@ fn spaces_stay_as_the_data_was_written() {
         write(text);
         refused(data.path(), &["--config", path], words);
     };
-    refusal(cache, &["hot", "cache:hot:", "lost from sight"]);
+    refusal(cache, &["hot", "cache:hot:", "would become inaccessible"]);
     refusal(&format!("{cache}{hot}{}", hot.replace("hot", "new")), &["new"]);
     refusal(&format!("{}{hot}", cache.replace("shards = 2", "shards = 3")), &["cache", "2 shards"]);
     refusal(&format!("{}{hot}", cache.replace("cache:", "store:")), &["cache:"]);
-    refused(data.path(), &[], &["lost from sight"]);
+    refused(data.path(), &[], &["would become inaccessible"]);
     write(&format!("{cache}{hot}"));
     there(&Node::start(data.path(), &["--config", path]));
 }

@@ -131,7 +131,7 @@ fn a_cluster_follows_a_real_redis() {
     eventually("the others notice", || {
         (info(&mut client, "master_link_status") == "down").then_some(())
     });
-    let advice = format!("{follow} REPLACE, or end it with REPLICAOF NO ONE");
+    let advice = format!("{follow} REPLACE, or stop following with REPLICAOF NO ONE");
     eventually("the log says so", || nodes[2].stderr().contains(&advice).then_some(()));
     let at = nodes[2].address.to_string();
     let status = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"))
@@ -232,7 +232,7 @@ fn a_broken_connection_goes_on_where_it_was() {
         client.line(line);
     }
     let refused = client.line(&format!("REPLICAOF 127.0.0.1 {port}")).text();
-    assert!(refused.contains("1 keys and 1 libraries"), "{refused}");
+    assert!(refused.contains("1 keys and 1 function libraries"), "{refused}");
     client.line("FUNCTION FLUSH");
     client.line("FLUSHALL");
     assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");

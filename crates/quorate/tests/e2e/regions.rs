@@ -36,7 +36,7 @@ fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
 
     network.cut(ISLAND);
     clients("apart", &nodes);
-    wait_for_status(&nodes[0], "node 3 reaches no majority");
+    wait_for_status(&nodes[0], "node 3 cannot reach a majority");
     let strong = nodes[ISLAND].client().line("SET elsewhere 1");
     assert!(strong.is_error(), "the default space is strong: {strong:?}");
     check_backup(&nodes, &place);

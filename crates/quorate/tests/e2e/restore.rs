@@ -61,7 +61,10 @@ fn a_node_comes_back_as_it_was_at_a_moment() {
     let list = restored(&backup, &["--list"]);
     assert!(list.contains("20261224T201130Z-0000000000000007  2026-12-24"), "{list}");
     let said = restored(&backup, &["--check"]);
-    assert!(said.contains("a node starts with it and serves 1 key: the node as of"), "{said}");
+    assert!(
+        said.contains("a node restored from the backup serves 1 key: the node as of"),
+        "{said}"
+    );
     let said = restored(&backup, &["--data", path(&dir("new")), "--to", "1798142459"]);
     assert!(said.starts_with("restored 16 keys: the node as of 2026-12-24"), "{said}");
     assert!(said.contains(space) && said.contains("serve --data"), "{said}");
@@ -82,7 +85,7 @@ fn a_node_comes_back_as_it_was_at_a_moment() {
     let (code, said) = restore(&backup, &["--data", path(&dir("x")), "--to", "1798142399"]);
     assert!(code == 1 && said.contains("begin later: at 2026-12-24"), "{said}");
     let (code, said) = restore(&backup, &["--data", path(&dir("x")), "--to", "soon"]);
-    assert!(code == 1 && said.contains("'soon' is no time"), "{said}");
+    assert!(code == 1 && said.contains("invalid time 'soon'"), "{said}");
 }
 
 #[test]
@@ -109,7 +112,7 @@ fn only_a_whole_backup_is_served_and_nothing_is_overwritten() {
     std::fs::write(&table, &bytes[..bytes.len() - 1]).expect("our file");
     let new = dir("new");
     let (code, said) = restore(&backup, &["--data", path(&new)]);
-    assert!(code == 1 && said.contains("cut short"), "{said}");
+    assert!(code == 1 && said.contains("truncated"), "{said}");
     assert_eq!(restore(&backup, &["--rdb", path(&dir("dump.rdb"))]).0, 1);
     assert!(!dir("dump.rdb.quorate-tmp").exists());
     let exit = run_to_end(free_address(), &new, &[]);
@@ -309,7 +312,13 @@ fn a_cluster_comes_back_as_another_one() {
     wait_until_healthy(&nodes[0]);
     assert_eq!(nodes[2].client().line("GET user:1").text(), "ann");
     for node in nodes.iter().chain(&more).chain([&new]) {
-        assert!(!node.stderr().contains("turned away"), "{}", node.stderr());
+        let log = node.stderr();
+        assert!(
+            !log.contains("turned away")
+                && !log.contains("is rejected")
+                && !log.contains("rejected a "),
+            "{log}"
+        );
     }
 }
 
@@ -334,7 +343,7 @@ fn some_keys_come_back_into_a_node_that_runs() {
 
     let into = node.address.to_string();
     let (code, said) = restore(&backup, &["--into", &into, "--prefix", "cart:"]);
-    assert!(code == 3 && said.contains("taken over: 2 keys"), "{said}");
+    assert!(code == 3 && said.contains("imported: 2 keys"), "{said}");
     assert!(said.contains("exists here, and was kept") && said.contains("cart:1"), "{said}");
     assert_eq!(client.line("GET cart:1").text(), "new");
     assert_eq!(client.line("LRANGE cart:2 0 -1").items().len(), 2);
@@ -348,5 +357,5 @@ fn some_keys_come_back_into_a_node_that_runs() {
     let (code, said) = restore(&backup, &["--into", &into]);
     assert!(code == 2 && said.contains("--prefix"), "{said}");
     let (code, said) = restore(&backup, &["--into", &into, "--space", "x"]);
-    assert!(code == 1 && said.contains("no space 'x', but default, cart"), "{said}");
+    assert!(code == 1 && said.contains("no space 'x'; its spaces are default, cart"), "{said}");
 }

@@ -126,7 +126,7 @@ fn a_rotation_under_load_fails_no_request_and_locks_out_the_old_key_and_tokens()
     let mut books = load.stop();
     assert_eq!(books.failures(), Vec::<String>::new());
     for node in &nodes {
-        assert!(!node.stderr().contains("current authority"), "a link was closed");
+        assert!(!node.stderr().contains("current CA"), "a link was closed");
     }
 
     assert!(join_in_vain(&place, &old_token).contains("rotate-ca"));
@@ -201,7 +201,7 @@ fn a_standalone_node_refuses_and_a_cluster_of_one_rotates() {
     assert!(rotate_in_vain(&node).contains("standalone"));
     token(&node, "");
     let before = Stored::read(&place.data("a"));
-    assert!(rotate(&node).contains("admit nobody"));
+    assert!(rotate(&node).contains("join tokens are now invalid"));
     let after = Stored::read(&place.data("a"));
     assert!(accepts(1, &after, &after) && !accepts(1, &after, &before));
     let file = std::fs::read(place.data("a").join("cluster.map")).unwrap();

@@ -160,7 +160,7 @@ fn empty_variables_are_unset_and_a_tilde_is_the_home_directory() {
     serve.envs(["QUORATE_JOIN", "QUORATE_TOKEN", "QUORATE_CONFIG"].map(|name| (name, "")));
     serve.env("QUORATE_DATA", "~/data\r").env("HOME", place.data("home"));
     let said = String::from_utf8(serve.output().unwrap().stderr).unwrap();
-    assert!(said.contains("home/data/appendonlydir is data of Redis"), "{said}");
+    assert!(said.contains("home/data/appendonlydir contains Redis data"), "{said}");
 
     let node = Node::start(&place.data("a"), &[]);
     let mut list = quorate();

@@ -103,6 +103,6 @@ fn upgrade(release: Option<&Path>) {
         nodes[0].node.terminate();
         let args: Vec<_> = nodes[0].older.args.iter().map(String::as_str).collect();
         let exit = run_to_end(nodes[0].node.address, &place.data("a"), &args);
-        assert!(exit.stderr.contains("there is no way back"), "{exit:?}");
+        assert!(exit.stderr.contains("The level cannot be lowered"), "{exit:?}");
     }
 }

@@ -74,7 +74,7 @@ pub(crate) fn without_settings(command: &mut Command) -> &mut Command {
 /// Whether a node answers there, if only that it wants more of its clients.
 pub(crate) fn answers(address: SocketAddr) -> bool {
     let pong = Client::connect(address, PATIENCE).and_then(|mut client| client.try_call(&["PING"]));
-    let known = ["PONG", "NOAUTH", "ERR this node speaks only TLS"];
+    let known = ["PONG", "NOAUTH", "ERR this node accepts only TLS"];
     pong.is_ok_and(|pong| known.iter().any(|known| pong.text().starts_with(known)))
 }
 
