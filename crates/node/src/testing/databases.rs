@@ -59,7 +59,7 @@ fn a_database_gets_shards_when_it_is_selected() {
         for how in ["", " KEEP", " DELETE"] {
             let drop = format!("QUORATE SPACE DROP database-3{how}");
             let reply = cluster.wait(1, clients[1], &drop, 6_000);
-            assert!(reply.contains("'database-3' is a database, which stays"), "{reply}");
+            assert!(reply.contains("'database-3' is a database and cannot be dropped"), "{reply}");
         }
         expect(&mut cluster, at(0), "SET k 1", "+OK|");
         check(&mut cluster, 1, "FLUSHALL", "+OK|");
@@ -133,7 +133,7 @@ fn a_database_survives_failovers_and_splits() {
     let client = cluster.nodes[leader].client();
     expect(&mut cluster, (leader, client), "SELECT 5", "+OK|");
     expect(&mut cluster, (leader, client), "GET k8", "$1|8|");
-    let refusal = "-ERR 'database-5' is a database, which stays; FLUSHDB empties it|";
+    let refusal = "-ERR 'database-5' is a database and cannot be dropped; FLUSHDB empties it|";
     expect(&mut cluster, (leader, client), "QUORATE SPACE DROP database-5 KEEP", refusal);
 }
 
@@ -248,7 +248,7 @@ fn databases_wait_for_the_last_node_to_be_upgraded() {
     let client = fixed.nodes[0].client();
     let reply = fixed.run(0, client, "SELECT 1");
     assert!(
-        reply.starts_with("-ERR There are no databases but 0 in a cluster of fixed"),
+        reply.starts_with("-ERR A static cluster (--peers) supports only database 0"),
         "{reply}"
     );
 }

@@ -5,8 +5,8 @@ use super::cluster::Cluster;
 use crate::protocol::event::Event;
 use crate::protocol::ids::ConnId;
 
-const MISCONF: &str = "-MISCONF The disk is full: writes are refused until there is room in the data \
-                       directory, reads go on|";
+const MISCONF: &str = "-MISCONF The disk is full: writes are refused until space is freed in the \
+                       data directory; reads continue|";
 
 impl Node {
     fn each(&mut self, event: impl Fn() -> Event<'static>) {
@@ -83,7 +83,7 @@ fn a_write_that_the_disk_has_no_room_for_is_refused_and_others_resume() {
     let large = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${large}\r\n{}", "x".repeat(large));
     node.each(|| Event::DiskFree { bytes: 69 << 20 });
     let reply = node.run(client, &large);
-    assert!(reply.starts_with("-MISCONF The disk has no room for this write"), "{reply}");
+    assert!(reply.starts_with("-MISCONF Not enough disk space for this write"), "{reply}");
     node.check(client, "SET k small", "+OK|");
     node.each(|| Event::DiskFree { bytes: 71 << 20 });
     node.check(client, &large, "+OK|");
@@ -107,7 +107,7 @@ fn a_transaction_in_a_cluster_needs_room_as_well() {
     assert_eq!(exec(&mut cluster, 3), "*3|+OK|+OK|+OK|");
     // Each of them would fit.
     let refused = exec(&mut cluster, 30);
-    assert!(refused.starts_with(&format!("{aborted}MISCONF The disk has no room")), "{refused}");
+    assert!(refused.starts_with(&format!("{aborted}MISCONF Not enough disk space")), "{refused}");
     cluster.nodes[0].disk_full(true);
     let refused = exec(&mut cluster, 3);
     assert!(refused.starts_with(&format!("{aborted}MISCONF The disk is full")), "{refused}");

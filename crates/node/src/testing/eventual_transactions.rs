@@ -102,7 +102,7 @@ fn the_setting_needs_an_eventual_space_and_upgraded_nodes() {
     for (level, options, expected) in [
         (SPLIT_TRANSACTIONS_LEVEL - 1, "allow CONSISTENCY eventual", "all nodes are upgraded"),
         (SPLIT_TRANSACTIONS_LEVEL, "allow", "is for eventual spaces"),
-        (SPLIT_TRANSACTIONS_LEVEL, "yes", "is allow or refuse"),
+        (SPLIT_TRANSACTIONS_LEVEL, "yes", "must be allow or refuse"),
     ] {
         let mut cluster = Cluster::grown_at(Node::with_config(config(1)), level);
         let create = format!("QUORATE SPACE CREATE e PREFIX e: SPLIT-TRANSACTIONS {options}");

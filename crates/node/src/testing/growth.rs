@@ -160,7 +160,7 @@ fn a_node_without_room_gets_no_replicas_until_it_has_some() {
     cluster.advance(30_000);
     assert!((0..SHARDS).all(|shard| cluster.holders(shard) == [1, 2]));
     let shown = cluster.nodes.iter().find_map(|node| node.workers[0].explanation(0)).unwrap();
-    assert!(shown.contains("has no node with room"), "{shown}");
+    assert!(shown.contains("has no node with enough free space"), "{shown}");
     cluster.nodes[small].turn(0, has(1 << 40));
     until(&mut cluster, "on all nodes", |c| have(c, &[1, 2, 3]));
 }
@@ -494,7 +494,7 @@ fn what_is_left_after_a_majority_is_gone_for_good_goes_on() {
         }
         // Who is there is not forgotten.
         let refused = cluster.change(left[0], Change::Forget { node: "n6".into() });
-        assert!(refused.contains("is there"), "{refused}");
+        assert!(refused.contains("is reachable"), "{refused}");
     }
 }
 

@@ -259,7 +259,7 @@ fn what_is_too_much_to_copy_is_refused() {
     let large = quorate_data::db::READ_SET_BYTES_MAX;
     cluster.wait(0, clients[0], &format!("SETRANGE {low} {large} x"), 3000);
     let reply = cluster.wait(0, clients[0], &format!("RENAME {low} {high}"), 3000);
-    assert!(reply.contains("Keys with a common {tag} lie in one shard"), "{reply}");
+    assert!(reply.contains("Use a common {tag} to keep its keys in one shard"), "{reply}");
     assert_eq!(cluster.wait(0, clients[0], &format!("EXISTS {low} {high}"), 3000), ":1|");
 }
 

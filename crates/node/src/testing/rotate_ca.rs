@@ -57,7 +57,10 @@ fn every_phase_survives_a_new_leader_and_a_crash_of_all_nodes() {
 fn only_a_fully_upgraded_cluster_with_its_own_authority_starts_a_rotation() {
     let mut clusters = [
         (Cluster::new(3, 1, 1), "--peers"),
-        (Cluster::grown_at(standalone(), ROTATION_LEVEL - 1), "Not before all nodes are upgraded"),
+        (
+            Cluster::grown_at(standalone(), ROTATION_LEVEL - 1),
+            "not available before all nodes are upgraded",
+        ),
     ];
     let mut alone = standalone();
     let nodes = clusters.iter_mut().map(|(cluster, error)| (&mut cluster.nodes[0], *error));

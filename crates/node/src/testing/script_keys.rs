@@ -94,7 +94,7 @@ fn scripts_follow_long_chains_of_keys() {
     };
     assert_eq!(cluster.wait(1, client, &follow(500), 60_000), ":1|");
     let refused = cluster.wait(1, client, &follow(650), 60_000);
-    assert!(refused.contains("show only one after the other"), "{refused}");
+    assert!(refused.contains("too long a chain of undeclared keys"), "{refused}");
     assert_eq!(cluster.wait(1, client, "MGET n500! n650!", 5_000), "*2|$1|1|$-1|");
 }
 
@@ -388,7 +388,7 @@ fn a_script_uses_a_key_that_is_too_big_to_copy() {
     let copy =
         format!("EVAL \"return redis.call('COPY', KEYS[1], KEYS[2], 'REPLACE')\" 2 {low} {high}");
     let reply = cluster.wait(0, clients[0], &copy, 3000);
-    assert!(reply.contains("Keys with a common {tag} lie in one shard"), "{reply}");
+    assert!(reply.contains("Use a common {tag} to keep its keys in one shard"), "{reply}");
 }
 
 /// Its shard executes what scripts do to it.

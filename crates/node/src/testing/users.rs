@@ -69,7 +69,7 @@ fn there_are_no_new_users_before_all_nodes_know_them() {
     let mut cluster = cluster_at(USERS_LEVEL - 1);
     let client = cluster.nodes[0].client();
     let reply = cluster.wait(0, client, "ACL SETUSER a on", 1_000);
-    assert!(reply.contains("Not before all nodes are upgraded"), "{reply}");
+    assert!(reply.contains("not available before all nodes are upgraded"), "{reply}");
 }
 
 /// Nodes of the first release could not follow these.
@@ -86,7 +86,10 @@ fn shards_and_functions_stay_as_they_are_before_all_nodes_know_others() {
         for at in 0..2 {
             let client = cluster.nodes[at].client();
             let reply = cluster.wait(at, client, line, 1_000);
-            assert!(reply.contains("Not before all nodes are upgraded"), "{line}: {reply}");
+            assert!(
+                reply.contains("not available before all nodes are upgraded"),
+                "{line}: {reply}"
+            );
         }
     }
 }
