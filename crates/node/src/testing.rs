@@ -43,7 +43,7 @@ pub const SHARDS: u32 = 8;
 /// The seed of the place hash.
 const PLACE_SEED: u64 = 7;
 
-/// Deliveries after which a node that does not come to rest is said to hang.
+/// Deliveries after which a node that is still busy counts as hung.
 const DELIVERIES_MAX: usize = 100_000;
 
 /// The version of the users, functions and settings that a worker of a cluster with a map knows.
@@ -57,23 +57,23 @@ pub struct Node {
     pub workers: Vec<Worker>,
     /// Each shard's table.
     pub tables: Vec<MemoryTable>,
-    /// What the workers are told of the time.
+    /// The time as the workers see it.
     pub now: Time,
     /// Frames are confirmed by [`Node::sync`] only, not at once.
     pub manual_sync: bool,
     /// Delivers messages in an order drawn from this, each pair's own order kept.
     pub shuffle: Option<Prng>,
-    /// What the workers sent to other nodes and nobody has taken yet.
+    /// Messages to other nodes that have not been collected yet.
     pub message_batches: VecDeque<(NodeId, Vec<u8>)>,
-    /// What the outside knows of the node.
+    /// The runtime's view of the node.
     pub runtime: RuntimeFacts,
-    /// Round trips that the workers told of: the node and the stamp of the message.
+    /// Round trips that the workers reported: the node and the message's stamp.
     pub round_trips: Vec<(NodeId, u64)>,
     /// A worker wanted the node to stop.
     pub shutdown_wanted: bool,
-    /// What is for the log: by scripts, and notices.
+    /// Log lines from scripts and notices.
     pub logged: Vec<(u8, String)>,
-    /// What happened to its shards, as its log tells.
+    /// The shard events that the node logged.
     pub shard_events: Vec<ShardEvent>,
     /// How many workers said that they are quiet.
     pub quiet: usize,
@@ -81,9 +81,9 @@ pub struct Node {
     pub changed: BTreeMap<u64, Vec<u8>>,
     /// Tables that were handed out.
     pub cuts: Vec<CutTable>,
-    /// What clients asked of the outside about whole data sets.
+    /// Clients' requests to the runtime that concern whole data sets.
     pub tasks: Vec<(ConnId, u64, SyncTask)>,
-    /// What clients asked of the outside.
+    /// Clients' requests to the runtime.
     pub controls: Vec<(ConnId, u64, Control)>,
     config: Arc<Config>,
     disk: Vec<Disk>,
@@ -96,7 +96,7 @@ pub struct Node {
     lives: u64,
 }
 
-/// What the journal holds of one shard.
+/// One shard's part of the journal.
 #[derive(Clone, Debug, Default)]
 struct Disk {
     state: Option<Vec<u8>>,
@@ -111,17 +111,17 @@ struct Client {
 }
 
 impl Node {
-    /// An empty node of so many workers with [`SHARDS`] shards, all of them `Sync`.
+    /// Creates an empty node with [`SHARDS`] shards, all of them `Sync`.
     pub fn new(workers: WorkerId) -> Self {
         Self::with_shards(workers, SHARDS)
     }
 
-    /// An empty node of one space with so many shards.
+    /// Creates an empty node with one space of `shards` shards.
     pub fn with_shards(workers: WorkerId, shards: u32) -> Self {
         Self::with_durability(workers, shards, Durability::Sync)
     }
 
-    /// An empty node of one space with so many shards of this durability.
+    /// Creates an empty node with one space of the given shard count and durability.
     pub fn with_durability(workers: WorkerId, shards: u32, durability: Durability) -> Self {
         Self::with_config(Self::config(workers, shards, durability))
     }
@@ -140,7 +140,7 @@ impl Node {
         config
     }
 
-    /// The configuration of a node of one space that stands alone.
+    /// Returns the configuration of a standalone node with one space.
     pub fn config(workers: WorkerId, shards: u32, durability: Durability) -> Config {
         let space = SpaceShards::equal(0, "", 0, shards);
         Config {
@@ -257,7 +257,7 @@ impl Node {
         self.config.starts_with(disk.is_some_and(|disk| disk.state.is_some()))
     }
 
-    /// What the node is part of when it starts again.
+    /// Sets the cluster that the node belongs to after its next restart.
     pub fn set_cluster(&mut self, cluster: Cluster) {
         let mut config = (*self.config).clone();
         if let Some(map) = &cluster.map {
@@ -278,7 +278,7 @@ impl Node {
         self.config.cluster.as_ref()?.map.as_deref()
     }
 
-    /// Makes a node that stands alone the first of a cluster.
+    /// Converts a standalone node into the first node of a cluster.
     pub fn convert(&mut self, map: ClusterMap) {
         for _ in 0..2 {
             self.quiet = 0;
@@ -357,12 +357,12 @@ impl Node {
         self.take(conn)
     }
 
-    /// What the client has received since the last look.
+    /// Returns the bytes that the client has received since the last call.
     pub fn take(&mut self, conn: ConnId) -> Vec<u8> {
         self.clients.get_mut(&conn).map_or(Vec::new(), |c| std::mem::take(&mut c.received))
     }
 
-    /// The same as text, in which `|` stands for CR LF.
+    /// Like [`Self::take`], but returns text in which `|` stands for CR LF.
     pub fn text(&mut self, conn: ConnId) -> String {
         String::from_utf8_lossy(&self.take(conn)).replace("\r\n", "|")
     }
@@ -424,9 +424,9 @@ impl Node {
             .expect("every worker is home to some shard")
     }
 
-    // --- the outside -------------------------------------------------------------------------
+    // --- the runtime -------------------------------------------------------------------------
 
-    /// Lets time pass and everything happen that is due.
+    /// Advances time and runs everything that is due.
     pub fn advance(&mut self, ms: Millis) {
         let end = self.now.mono + ms;
         for _ in 0..DELIVERIES_MAX {
@@ -537,7 +537,7 @@ impl Node {
 
     fn flush(&mut self, worker: WorkerId, flush: &Flush) {
         self.tables[flush.shard as usize].apply(flush);
-        // As a real journal does, lets go of what the table has for good.
+        // Like a real journal, drops the entries that are durable in the table.
         let durable = flush.mark.applied;
         self.disk[flush.shard as usize].entries.retain(|entry| entry.index > durable);
         self.turn(worker, vec![Event::Flushed { shard: flush.shard, mark: flush.mark }]);
@@ -783,7 +783,7 @@ mod tests {
         assert_eq!([0, 1, 2].map(|shard| node.hosts(shard)), [false, true, false]);
         node.drop_strays();
         assert_eq!([0, 1].map(|shard| node.tables[shard].mark().applied), [0, 1]);
-        // What was opened anew is empty, and what is dropped does not keep its content.
+        // A newly opened table is empty, and a dropped one loses its content.
         node.carry_out(0, Effect::OpenTable { shard: 1 });
         assert_eq!(node.tables[1].mark(), Checkpoint::default());
         put(&mut node, 1);

@@ -68,7 +68,7 @@ impl Backup {
     }
 }
 
-/// Where an archiver goes on that has so many entries more.
+/// Returns where an archiver resumes once it has `more` entries beyond `cut`.
 fn ends(cut: &Cut, more: u64) -> BTreeMap<ShardId, (Index, Term)> {
     cut.ends.iter().map(|(shard, end)| (*shard, (end + more, 0))).collect()
 }
@@ -182,7 +182,7 @@ fn pieces_are_small_and_say_so_while_clients_are_served() {
 }
 
 #[test]
-fn an_archiver_that_was_away_goes_on_or_copies_anew() {
+fn an_archiver_that_was_away_resumes_or_starts_over() {
     let mut node = Node::new(2);
     let client = node.client();
     let mut backup = Backup::new(node.client());
@@ -197,7 +197,7 @@ fn an_archiver_that_was_away_goes_on_or_copies_anew() {
     };
     run(&mut backup, &mut node, 2_000, "a");
     let cut = backup.cuts().last().expect("it had the time").clone();
-    // Another process goes on where the first one ended.
+    // Another process resumes where the first one stopped.
     backup.archiver = Archiver::resume(node.now.wall, 300, &ends(&cut, 0));
     run(&mut backup, &mut node, 2_000, "");
     assert_eq!(backup.archiver.progress().gaps, 0);

@@ -1,4 +1,4 @@
-//! What a backup has, started as a node of its own.
+//! A backup, started as a separate node.
 
 use super::Node;
 use crate::cluster::{ClusterMap, Member};
@@ -8,7 +8,7 @@ use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::{Body, Entry, LocalLog, Outputs, Record, Restored};
 
-/// Settling what was in doubt takes simulated time: so many times 50 ms at most.
+/// Resolving in-doubt transactions takes at most this many steps of 50 ms.
 const PATIENCE: usize = 400;
 
 /// A cluster of one node that begins with what a cut has.
@@ -51,7 +51,7 @@ pub fn restored(records: &[Kept], cut: &Cut) -> Result<Node, String> {
 }
 
 impl Node {
-    /// Has the journal know a replica whose log is this, and which is the only one.
+    /// Records a shard's only replica, with the given log, in the journal.
     fn begin_alone(
         &mut self,
         shard: u32,

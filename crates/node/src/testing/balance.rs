@@ -170,7 +170,7 @@ fn whose_time_is_over_while_a_shard_is_handed_over_is_told_so_once() {
     let client = cluster.nodes[0].client();
     cluster.nodes[0].feed(client, b"BLPOP list 0.1\r\n");
     cluster.settle();
-    // Its vote for itself does not become durable: nobody leads for a while.
+    // Its vote for itself does not become durable, so there is no leader for a while.
     cluster.nodes[2].manual_sync = true;
     claim(&mut cluster);
     cluster.advance(150);

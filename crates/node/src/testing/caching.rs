@@ -1,4 +1,4 @@
-//! Clients that keep values and are told when these change.
+//! Client-side caching: tracking and invalidation.
 
 use super::cluster::Cluster;
 use super::{Node, layout};
@@ -6,7 +6,7 @@ use crate::cluster::{EVENTS_LEVEL, LEVEL};
 use crate::config::Durability;
 use crate::protocol::ids::ConnId;
 
-/// What a RESP3 client is sent when it is to forget a key.
+/// Returns the RESP3 invalidation message for `key`.
 fn forget(key: &str) -> String {
     format!(">2|$10|invalidate|*1|${}|{key}|", key.len())
 }
@@ -98,7 +98,7 @@ fn who_asked_for_it_is_spared_its_own_changes() {
             node.feed(own, format!("MULTI\r\nAPPEND {key} x\r\nEXEC\r\n").as_bytes());
             node.settle();
             assert!(!node.text(own).contains("invalidate"));
-            // What it has written itself it goes on keeping.
+            // The client's own writes do not invalidate its cache.
             node.run(writer, &format!("SET {key} 4"));
             assert_eq!(node.text(own), forget(&key), "{options}");
         }
@@ -175,7 +175,7 @@ fn the_table_of_keys_is_bounded() {
     assert!(info.contains("tracking_total_keys:10|") && info.contains("tracking_clients:1|"));
 }
 
-/// A cluster of three with somebody at each node who keeps values.
+/// Creates a three-node cluster with a tracking client on each node.
 fn cluster_with_readers() -> (Cluster, Vec<ConnId>) {
     let first = Node::with_durability(2, layout::SHARDS, Durability::Sync);
     let mut cluster = Cluster::grown_at(first, LEVEL);
@@ -193,7 +193,7 @@ fn cluster_with_readers() -> (Cluster, Vec<ConnId>) {
     (cluster, readers)
 }
 
-/// Has all of them read keys of many shards.
+/// Makes the readers on `nodes` read keys of many shards.
 fn read_all(cluster: &mut Cluster, readers: &[ConnId], nodes: &[usize]) {
     for &at in nodes {
         for n in 0..12 {
@@ -218,7 +218,7 @@ fn changes_come_from_all_nodes_of_a_cluster() {
             assert!(told.contains(&forget(&format!("k{n}"))), "k{n} at {at}: {told}");
         }
     }
-    // What two shards change together.
+    // A write across two shards.
     read_all(&mut cluster, &readers, &[0]);
     assert_eq!(cluster.wait(1, writer, "MSET k1 a k2 b k3 c k4 d", 1_000), "+OK|");
     cluster.advance(500);
@@ -250,7 +250,7 @@ fn own_changes_are_spared_in_a_cluster() {
             assert!(told.contains(&forget(&format!("k{n}"))), "k{n}, {changes:?}: {told}");
         }
     }
-    // A client of another node with the same number is somebody else.
+    // A client with the same id on another node is a different client.
     read_all(&mut cluster, &readers, &[0]);
     assert_eq!(cluster.wait(1, readers[1], "SET k1 x", 1_000), "+OK|");
     cluster.advance(500);
@@ -267,7 +267,7 @@ fn all_is_forgotten_when_a_leader_or_a_link_is_lost() {
         let told = cluster.nodes[at].text(readers[at]);
         assert!(told.contains(FORGET_ALL), "{at}: {told}");
     }
-    // And changes are told as before.
+    // Invalidations arrive as before.
     read_all(&mut cluster, &readers, &[1, 2]);
     let writer = cluster.nodes[1].client();
     for n in 0..12 {
@@ -278,7 +278,7 @@ fn all_is_forgotten_when_a_leader_or_a_link_is_lost() {
         let told = cluster.nodes[at].text(readers[at]);
         assert_eq!(told.matches("invalidate").count(), 12, "{at}: {told}");
     }
-    // What changes while a node is cut off is forgotten there once it is back.
+    // Keys that change while a node is partitioned are invalidated there when it reconnects.
     read_all(&mut cluster, &readers, &[2]);
     cluster.restart(0);
     cluster.advance(10_000);

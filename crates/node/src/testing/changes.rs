@@ -15,7 +15,7 @@ fn cluster(nodes: usize) -> Cluster {
     cluster
 }
 
-/// Has a consumer wait for a stream that has nothing for it.
+/// Blocks a consumer on a stream that has no entries for it.
 fn wait_for_stream(cluster: &mut Cluster, at: usize, ms: u64) -> ConnId {
     let client = cluster.nodes[at].client();
     let line = format!("XREADGROUP GROUP g c BLOCK {ms} STREAMS s >");

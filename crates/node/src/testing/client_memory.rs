@@ -1,4 +1,4 @@
-//! What one client makes a node remember is bounded.
+//! The state that a node keeps for one client is bounded.
 
 use super::Node;
 use crate::config::Durability;

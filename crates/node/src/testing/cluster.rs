@@ -14,7 +14,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::place::SpaceShards;
 use std::collections::BTreeSet;
 
-/// Deliveries after which a cluster that does not come to rest is said to hang.
+/// Deliveries after which a cluster that is still busy counts as hung.
 const DELIVERIES_MAX: usize = 200_000;
 
 /// The hash of what newcomers show.
@@ -30,7 +30,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster of so many nodes of so many workers.
+    /// Creates a cluster of `nodes` nodes with `workers` workers each.
     pub fn new(nodes: usize, workers: WorkerId, shards: u32) -> Self {
         Self::with(nodes, &Node::config(workers, shards, Durability::Sync))
     }
@@ -120,7 +120,7 @@ impl Cluster {
         self.nodes[at].text(conn)
     }
 
-    /// The same, waiting up to so long for an answer.
+    /// Sends a command and waits up to `ms` for the reply.
     pub fn wait(&mut self, at: usize, conn: ConnId, line: &str, ms: Millis) -> String {
         let mut text = self.run(at, conn, line);
         let mut waited = 0;
@@ -132,7 +132,7 @@ impl Cluster {
         text
     }
 
-    /// Lets time pass, in small steps.
+    /// Advances time in small steps.
     pub fn advance(&mut self, ms: Millis) {
         for _ in 0..ms.div_ceil(10) {
             for at in 0..self.nodes.len() {
@@ -147,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// Lets 10 ms pass, in which messages travel one hop. All nodes must be up.
+    /// Advances time by 10 ms, in which messages travel one hop. All nodes must be up.
     pub fn advance_one_hop(&mut self) {
         let sent = self.nodes.iter_mut().map(|node| std::mem::take(&mut node.message_batches));
         for (from, message_batches) in (1..).zip(Vec::from_iter(sent)) {
@@ -178,7 +178,7 @@ impl Cluster {
         Self::grown_at(node, LEVEL)
     }
 
-    /// The same of nodes that can do no more than this.
+    /// Founds a cluster from `node` whose nodes support at most feature level `level`.
     pub fn grown_at(mut node: Node, level: u32) -> Self {
         let config = Config::clone(&node.config);
         let space = |space: &crate::config::Space, shards: &SpaceShards| Space {
@@ -244,7 +244,7 @@ impl Cluster {
         }
     }
 
-    /// Has the cluster map changed through a node; the answer.
+    /// Submits a cluster map change through node `at` and returns the reply.
     pub fn change(&mut self, at: usize, change: Change) -> String {
         let node = &mut self.nodes[at];
         let meta = node.map().expect("its nodes come and go").meta;
@@ -267,7 +267,7 @@ impl Cluster {
         self.join_as(at, workers, Self::member(id))
     }
 
-    /// The same, as a node that says this of itself.
+    /// Joins a new node that describes itself as `member`.
     pub fn join_as(&mut self, at: usize, workers: WorkerId, member: Member) -> usize {
         let id = self.nodes.len() as NodeId + 1;
         let change =
@@ -411,7 +411,8 @@ mod tests {
 
     #[test]
     fn who_slept_does_not_answer_from_the_past() {
-        // Suspended, its clocks go on; if its host paused it, only the wall clock is right.
+        // A suspended node's clocks keep running; if its host paused it, only the wall clock is
+        // right.
         for uncounted in [false, true] {
             let mut cluster = Cluster::new(3, 1, 1);
             cluster.elect();
@@ -603,7 +604,7 @@ mod tests {
         let other = (leader + 1) % 3;
         let client = cluster.nodes[leader].client();
         assert_eq!(cluster.wait(leader, client, "INCR n", 1000), ":1|");
-        // It is executed, but nobody else learns of it before the leader is cut off.
+        // The command is executed, but not replicated before the leader is partitioned.
         cluster.nodes[leader].feed(client, b"INCR n\r\n");
         cluster.nodes[leader].message_batches.clear();
         cluster.isolate(leader, true);
@@ -649,7 +650,7 @@ mod tests {
         let (away, client) = ((leader + 1) % 3, cluster.nodes[leader].client());
         let value = "x".repeat(50_000);
         for n in 0..400 {
-            // What it has acknowledged before is in its table, and gone from its journal.
+            // Its earlier acknowledged writes are in its table and trimmed from its journal.
             if n == 20 {
                 cluster.isolate(away, true);
             }
@@ -861,7 +862,7 @@ mod tests {
         assert!(cluster.nodes[leader].workers[0].is_stopped());
     }
 
-    /// Clients that ask it for the map at its start would know of nobody else when it stops.
+    /// Clients that fetch the map at its start would know no other node when it stops.
     #[test]
     fn a_node_without_links_names_the_others_all_the_same() {
         let mut cluster = Cluster::new(3, 1, 3);

@@ -8,7 +8,7 @@ use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
 use std::sync::Arc;
 
-/// An entry that deletes a key which nobody has set.
+/// Returns an entry that deletes a key which was never set.
 fn misfit() -> Arc<Vec<u8>> {
     let time = 1_700_000_000_000u64.to_le_bytes();
     Arc::new([&[1][..], &time, &[3, 0, 4], b"none"].concat())
@@ -27,7 +27,7 @@ fn key_of(node: &Node, shard: ShardId) -> String {
 }
 
 #[test]
-fn a_node_that_stands_alone_refuses_the_shard_and_serves_the_others() {
+fn a_standalone_node_refuses_the_shard_and_serves_the_others() {
     for workers in [1, 2] {
         let mut node = Node::with_shards(workers, 4);
         let keys: Vec<String> = (0..4).map(|shard| key_of(&node, shard)).collect();
@@ -126,7 +126,7 @@ fn a_replica_whose_log_does_not_fit_gets_the_shard_from_the_others() {
 }
 
 #[test]
-fn the_only_copy_in_a_cluster_is_refused_at_once() {
+fn the_only_replica_in_a_cluster_is_refused_at_once() {
     let mut cluster = cluster(1);
     let (key, other) = (key_of(&cluster.nodes[0], 1), key_of(&cluster.nodes[0], 0));
     let client = cluster.nodes[0].client();
@@ -143,7 +143,7 @@ fn the_only_copy_in_a_cluster_is_refused_at_once() {
 }
 
 #[test]
-fn whoever_finds_that_a_table_cannot_be_read_is_answered_by_another_node() {
+fn a_client_that_finds_that_a_table_cannot_be_read_is_answered_by_another_node() {
     for line in ["WATCH {a}", "MGET {a} {b}", "GET {a}", "EXISTS {a} {b}", "BLPOP {a} {b} 0"] {
         let mut cluster = cluster(3);
         let leader = cluster.leader(1).unwrap();

@@ -31,7 +31,7 @@ fn a_database_gets_shards_when_it_is_selected() {
         let clients = clients(&mut cluster, 3);
         let map = cluster.nodes[0].map().unwrap();
         let space = map.spaces.iter().find(|space| space.database() == 3).unwrap();
-        // Whoever may use it has what it writes on most nodes.
+        // Once a client may use the database, its writes reach a majority of the nodes.
         assert!(cluster.holders(space.first).len() >= 3, "{:?}", cluster.holders(space.first));
         let at = |node: usize| (node, clients[node]);
         expect(&mut cluster, at(1), "GET k", "$-1|");
@@ -181,7 +181,7 @@ fn a_database_gets_shards_while_a_node_is_down() {
             let selected = cluster.wait(one, client, &format!("SELECT {database}"), 10_000);
             assert_eq!(selected, "+OK|", "{database} without {down}");
             expect(&mut cluster, (one, client), "SET k v", "+OK|");
-            // As safe as anything else then: the other one has it, too.
+            // It is then as safe as other data: the other node has it too.
             let client = cluster.nodes[other].client();
             expect(&mut cluster, (other, client), &format!("SELECT {database}"), "+OK|");
             expect(&mut cluster, (other, client), "GET k", "$1|v|");

@@ -30,7 +30,7 @@ impl Node {
 }
 
 #[test]
-fn reads_resume_while_much_waits_for_room() {
+fn reads_resume_while_much_waits_for_free_space() {
     let mut node = Node::new(1);
     let (writer, reader) = (node.client(), node.client());
     node.check(reader, "SET small 1", "+OK|");
@@ -76,7 +76,7 @@ fn others_are_served_while_one_long_write_is_on_its_way() {
 }
 
 #[test]
-fn a_write_that_the_disk_has_no_room_for_is_refused_and_others_resume() {
+fn a_write_that_the_disk_has_no_free_space_for_is_refused_and_others_resume() {
     let mut node = Node::new(1);
     let client = node.client();
     let large = 3 << 20;
@@ -90,7 +90,7 @@ fn a_write_that_the_disk_has_no_room_for_is_refused_and_others_resume() {
 }
 
 #[test]
-fn a_transaction_in_a_cluster_needs_room_as_well() {
+fn a_transaction_in_a_cluster_needs_free_space_as_well() {
     let mut cluster = Cluster::new(1, 1, 1);
     cluster.elect();
     let client = cluster.nodes[0].client();
@@ -166,7 +166,7 @@ fn a_full_disk_at_the_leaders_refuses_writes_over_several_shards() {
 }
 
 #[test]
-fn what_expires_makes_room_on_a_full_disk() {
+fn expiry_frees_space_on_a_full_disk() {
     let mut node = Node::new(1);
     let client = node.client();
     node.check(client, "SET k 1 PX 1000", "+OK|");
@@ -195,7 +195,7 @@ fn a_client_is_not_read_while_many_replies_to_it_wait() {
 }
 
 #[test]
-fn what_makes_room_goes_on_with_the_reserve() {
+fn writes_that_free_space_use_the_reserve() {
     let mut node = Node::new(2);
     let client = node.client();
     for key in ["a", "b", "c", "d", "e", "f"] {
@@ -277,7 +277,7 @@ fn writes_wait_while_the_tables_are_behind_and_reads_do_not() {
     }
     node.check(reader, &format!("MULTI\r\nGET {here}\r\nEXEC"), "+OK|+QUEUED|*1|$1|1|");
     node.check(reader, &format!("MULTI\r\nINCR {here}\r\nEXEC"), "+OK|+QUEUED|");
-    // What the tables need to catch up does not wait.
+    // Work that the tables need to catch up is not held back.
     for shard in 0..super::SHARDS {
         node.turn((shard % 2) as u16, vec![Event::FlushWanted { shard }]);
     }

@@ -106,7 +106,7 @@ fn transactions_over_several_shards_are_whole() {
     }
 }
 
-/// Where somebody crashes.
+/// The node that crashes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Victim {
     Gateway,
@@ -131,7 +131,8 @@ pub(super) fn cast(cluster: &Cluster) -> Option<(String, String, [usize; 3])> {
     None
 }
 
-/// Crashes one node after so many message batches of a transaction. True if the transaction had ended.
+/// Crashes one node after `message_batches` batches of a transaction. Returns whether the
+/// transaction had ended.
 fn crash_after(message_batches: usize, victim: Victim, exec: bool) -> bool {
     let (mut cluster, clients) = cluster(1);
     let (a, b, [gateway, other, coordinator]) = cast(&cluster).expect("leaders are spread");
@@ -213,7 +214,7 @@ fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
 }
 
 #[test]
-fn nobody_sees_half_and_whoever_comes_later_waits() {
+fn partial_writes_are_invisible_and_later_commands_wait() {
     let (mut cluster, clients) = cluster(1);
     let (a, b, [gateway, other, _]) = cast(&cluster).expect("leaders are spread");
     cluster.wait(gateway, clients[gateway], &format!("MSET {a} 1 {b} 1 {{{a}}}free 7"), 3000);

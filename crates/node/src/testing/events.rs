@@ -1,4 +1,4 @@
-//! What a node's log tells of its shards.
+//! The shard events in a node's log.
 
 use crate::protocol::shard_event::ShardEventKind;
 use crate::testing::Node;

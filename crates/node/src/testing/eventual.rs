@@ -1,4 +1,4 @@
-//! Eventual spaces in a cluster: copies are cut off, come, go, and end up equal.
+//! Eventual spaces in a cluster: replicas are partitioned, added and removed, and converge.
 
 use super::Node;
 use super::cluster::Cluster;
@@ -20,7 +20,7 @@ pub(super) fn config(workers: u16) -> Config {
     Config { flush_bytes: 2_000, ..Node::config(workers, 1, Durability::Sync) }
 }
 
-/// So many nodes with the eventual space `e`, whose keys begin with `e:`.
+/// Creates a cluster with the eventual space `e`, whose keys begin with `e:`.
 pub(super) fn cluster_with(nodes: usize, config: Config, options: &str) -> Cluster {
     let workers = config.workers;
     let mut cluster = Cluster::grown_from(Node::with_config(config));
@@ -48,7 +48,7 @@ fn copies_at(cluster: &Cluster, at: usize) -> Vec<EventualStatus> {
     shards.filter_map(|shard| shard.copy).collect()
 }
 
-/// The places in `cluster.nodes` of the copies of a shard that are in this state.
+/// Returns the indexes in `cluster.nodes` of the shard's replicas that are in `state`.
 pub(super) fn places(cluster: &Cluster, shard: ShardId, state: EventualState) -> Vec<usize> {
     let mut all =
         Vec::from_iter(map(cluster).copies[&shard].nodes(state).map(|id| id as usize - 1));
@@ -69,7 +69,7 @@ pub(super) fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster
     panic!("not {what}:\n{:?}\n{:?} {:?}\n{told:?}", map.copies, map.moving, map.founders);
 }
 
-/// Until every eventual shard has its copies, and these remember nothing but their values.
+/// Runs until every eventual shard has its replicas and they are fully compacted.
 #[track_caller]
 pub(super) fn settle(cluster: &mut Cluster) {
     until(cluster, "settled", |cluster| {
@@ -208,7 +208,7 @@ fn a_write_is_neither_answered_nor_sent_before_it_is_on_disk() {
 }
 
 #[test]
-fn wait_counts_the_other_copies() {
+fn wait_counts_the_other_replicas() {
     let mut cluster = three();
     let client = cluster.nodes[0].client();
     cluster.isolate(2, true);
@@ -222,7 +222,7 @@ fn wait_counts_the_other_copies() {
 }
 
 #[test]
-fn keys_expire_at_every_copy_and_the_longer_expiry_wins() {
+fn keys_expire_at_every_replica_and_the_longer_expiry_wins() {
     let mut cluster = three();
     at_once(&mut cluster, 0, "SET e:short v PX 2000", "+OK|");
     at_once(&mut cluster, 0, "SET e:long v PX 2000", "+OK|");
@@ -239,7 +239,7 @@ fn keys_expire_at_every_copy_and_the_longer_expiry_wins() {
 }
 
 #[test]
-fn a_blocked_client_is_served_by_a_push_at_another_copy() {
+fn a_blocked_client_is_served_by_a_push_at_another_replica() {
     let mut cluster = cluster_with(3, config(1), "SHARDS 1 UNSAFE-COMMANDS allow");
     let client = cluster.nodes[1].client();
     assert_eq!(cluster.run(1, client, "BLPOP e:l 0"), "");
@@ -294,7 +294,8 @@ fn a_token_makes_another_node_wait_for_what_a_connection_has_seen() {
     assert!(ask(&mut cluster, 2, "QUORATE AFTER nonsense").starts_with("-ERR Invalid token"));
 }
 
-/// Two copies among three nodes, and a client at the third, which has written at the first one returned.
+/// Sets up two replicas on three nodes. A client of the third node has written to the first replica
+/// returned.
 fn client_without_copy() -> (Cluster, [usize; 3], ConnId) {
     let mut cluster = cluster_with(3, config(1), "SHARDS 1 REPLICAS 2");
     let [a, b] = places(&cluster, SHARD, EventualState::Serving)[..] else { panic!("two copies") };
@@ -306,7 +307,7 @@ fn client_without_copy() -> (Cluster, [usize; 3], ConnId) {
 }
 
 #[test]
-fn a_connection_goes_on_at_another_copy_that_has_what_it_has_seen() {
+fn a_connection_goes_on_at_another_replica_that_has_what_it_has_seen() {
     let (mut cluster, [used, other, at], client) = client_without_copy();
     cluster.cut(used, other, false);
     cluster.advance(500);
@@ -412,7 +413,7 @@ fn a_node_that_is_forgotten_is_not_waited_for() {
 }
 
 #[test]
-fn a_copy_that_is_away_for_too_long_is_retired_and_its_writes_are_kept() {
+fn a_replica_that_is_away_for_too_long_is_retired_and_its_writes_are_kept() {
     let mut cluster = cluster_with(3, Config { backlog_bytes: 20_000, ..config(1) }, "SHARDS 1");
     at_once(&mut cluster, 0, "SET e:deleted v", "+OK|");
     cluster.isolate(2, true);
@@ -439,7 +440,7 @@ fn a_copy_that_is_away_for_too_long_is_retired_and_its_writes_are_kept() {
 }
 
 #[test]
-fn a_copy_that_cannot_have_others_retired_refuses_writes_at_its_bound() {
+fn a_replica_that_cannot_have_others_retired_refuses_writes_at_its_bound() {
     let mut cluster = cluster_with(3, Config { backlog_bytes: 5_000, ..config(1) }, "SHARDS 1");
     cluster.isolate(2, true);
     let set = |key| format!("SET e:k{key} {}", "x".repeat(500));
@@ -453,7 +454,7 @@ fn a_copy_that_cannot_have_others_retired_refuses_writes_at_its_bound() {
 }
 
 #[test]
-fn a_copy_keeps_no_more_changes_than_it_has_memory_for() {
+fn a_replica_keeps_no_more_changes_than_it_has_memory_for() {
     let config = Config { memory_bytes_max: 64 << 20, flush_bytes: 1 << 20, ..config(1) };
     let mut cluster = cluster_with(3, config, "SHARDS 1");
     cluster.isolate(2, true);
@@ -469,7 +470,7 @@ fn a_copy_keeps_no_more_changes_than_it_has_memory_for() {
     assert!(ask(&mut cluster, 2, "SADD e:s x").starts_with("-EVENTUAL The write was not executed"));
 }
 
-/// Keys that are in every copy's table.
+/// Creates a cluster whose keys are flushed to every replica's table.
 fn flushed() -> Cluster {
     let mut cluster = three();
     for key in 0..60 {
@@ -481,7 +482,7 @@ fn flushed() -> Cluster {
 }
 
 #[test]
-fn a_copy_whose_table_cannot_be_read_starts_anew_from_another() {
+fn a_replica_whose_table_cannot_be_read_is_rebuilt_from_another() {
     let mut cluster = flushed();
     cluster.crash(0);
     cluster.nodes[0].tables[SHARD as usize].damage();
@@ -514,7 +515,7 @@ fn a_value_that_has_changed_unnoticed_is_found_and_repaired() {
 }
 
 #[test]
-fn shards_are_split_and_merged_while_every_copy_is_written() {
+fn shards_are_split_and_merged_while_every_replica_is_written() {
     let mut cluster = cluster_with(3, config(2), "SHARDS 1");
     let mut rounds = 0;
     for change in [
@@ -540,7 +541,7 @@ fn shards_are_split_and_merged_while_every_copy_is_written() {
 }
 
 #[test]
-fn a_split_waits_for_a_copy_that_is_cut_off_and_nobody_waits_for_the_split() {
+fn a_split_waits_for_a_replica_that_is_cut_off_and_nobody_waits_for_the_split() {
     let mut cluster = three();
     cluster.isolate(2, true);
     cluster.advance(3_000);
@@ -590,7 +591,7 @@ fn shards_that_give_keys_at_the_same_time_do_not_end_each_others_attempts() {
 }
 
 #[test]
-fn the_space_of_a_lone_node_gets_copies_when_others_join() {
+fn the_space_of_a_lone_node_gets_replicas_when_others_join() {
     let mut config = config(2);
     let shards = vec![SpaceShards::equal(0, "", 0, 1), SpaceShards::equal(1, "e:", 1, 2)];
     config.map = SpaceMap::new(shards, config.map.seed());

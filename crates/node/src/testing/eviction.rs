@@ -84,7 +84,7 @@ fn all_databases_count_together() {
 }
 
 #[test]
-fn new_keys_stay_where_there_is_room_and_beside_a_full_database() {
+fn new_keys_stay_where_there_is_free_space_and_beside_a_full_database() {
     let mut node = Node::with_databases(2);
     let (client, other) = (node.client(), node.client());
     node.check(client, "CONFIG SET maxmemory 2000000 maxmemory-policy allkeys-lru", "+OK|");
@@ -169,7 +169,7 @@ fn a_space_of_a_cluster_has_its_size_wherever_its_shards_are() {
         let cached = keys(&mut cluster, 1, client, "c:*");
         assert!((140..=200).contains(&cached), "{cached} keys with {workers} workers");
         assert_eq!(keys(&mut cluster, 1, client, "kept*"), 600);
-        // Whoever leads next goes on.
+        // The next leader continues.
         cluster.crash(0);
         cluster.advance(5_000);
         for n in 600..900 {

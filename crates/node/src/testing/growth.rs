@@ -69,7 +69,7 @@ fn one_node_with_data_becomes_three_that_hold_all_of_it() {
     }
 }
 
-/// A cluster of so many nodes, all shards on as many of them as they want.
+/// Grows a cluster to `nodes` nodes, with every shard fully replicated.
 fn grown_to(nodes: usize) -> Cluster {
     let mut cluster = grown(1);
     for _ in 1..nodes {
@@ -143,7 +143,7 @@ fn what_a_node_held_that_is_gone_comes_back_elsewhere() {
         (0..=SHARDS).all(|s| c.holders(s).iter().filter(|node| **node != 2).count() == 3)
     });
     check_data(&mut cluster, 3);
-    // It is told that its replicas are no members any more.
+    // The node learns that its replicas are no longer members.
     cluster.restart(1);
     until(&mut cluster, "three replicas", |c| (0..=SHARDS).all(|s| c.holders(s).len() == 3));
     assert!(reached(&cluster, RarePath::ReplicaRemoved));
@@ -151,7 +151,7 @@ fn what_a_node_held_that_is_gone_comes_back_elsewhere() {
 }
 
 #[test]
-fn a_node_without_room_gets_no_replicas_until_it_has_some() {
+fn a_node_without_free_space_gets_no_replicas_until_it_has_some() {
     let mut cluster = grown(1);
     cluster.join(0, 1);
     let small = cluster.join(0, 1);
@@ -237,7 +237,7 @@ fn a_node_that_holds_something_stays_when_another_leads_the_meta_group() {
     let drain = Change::Drain { node: drained.clone(), on: true };
     assert_eq!(cluster.change(others[1], drain), ":0\r\n");
     cluster.crash(leader);
-    // The next leader has heard from nobody yet.
+    // The next leader has not heard from any node yet.
     let reply = cluster.change(others[1], Change::Remove { node: drained });
     assert!(reply.contains("not known yet"), "{reply}");
 }
@@ -374,7 +374,7 @@ fn any_node_explains_where_shards_are() {
 fn who_places_replicas_tells_which_cannot_leave() {
     let mut cluster = grown_to(3);
     let client = cluster.nodes[0].client();
-    // As the node says that leads the meta group; the others do not know.
+    // Only the leader of the meta group knows this.
     let told = |cluster: &Cluster| {
         let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
         let mut told = workers.filter_map(|worker| worker.status(cluster.nodes[0].now).placement);
@@ -401,7 +401,8 @@ fn who_places_replicas_tells_which_cannot_leave() {
 /// Whether a shard is the meta group, whether it has a quorum, its newest log, and where that is.
 type Found = (bool, bool, (u64, u64), Option<usize>);
 
-/// What the nodes that are left say of each shard: meta group or not, and who has the newest log.
+/// Returns the survivors' report on each shard: whether it is the meta group, and which node has
+/// the newest log.
 fn what_is_left(cluster: &mut Cluster, left: &[usize]) -> Vec<(ShardId, bool, Option<usize>)> {
     let mut found: std::collections::BTreeMap<ShardId, Found> = Default::default();
     for &at in left {
@@ -428,7 +429,7 @@ fn what_is_left(cluster: &mut Cluster, left: &[usize]) -> Vec<(ShardId, bool, Op
 }
 
 #[test]
-fn what_is_left_after_a_majority_is_gone_for_good_goes_on() {
+fn survivors_recover_from_the_permanent_loss_of_a_majority() {
     for lost in [[0, 1, 2], [1, 2, 3], [0, 2, 4]] {
         let mut cluster = grown_to(5);
         until(&mut cluster, "five voters of the map", |c| has_voters(c, SHARDS, 5));
@@ -492,7 +493,7 @@ fn what_is_left_after_a_majority_is_gone_for_good_goes_on() {
                 assert_eq!(cluster.wait(at, client, &format!("GET {name}"), 6_000), there);
             }
         }
-        // Who is there is not forgotten.
+        // A reachable node cannot be forgotten.
         let refused = cluster.change(left[0], Change::Forget { node: "n6".into() });
         assert!(refused.contains("is reachable"), "{refused}");
     }
@@ -588,7 +589,7 @@ fn seeds(usual: std::ops::Range<u64>) -> std::ops::Range<u64> {
     from.parse().unwrap()..to.parse().unwrap()
 }
 
-/// Nodes join, drain, crash and are cut off while clients count; what was acknowledged is there.
+/// Nodes join, drain, crash and are partitioned while clients count. No acknowledged write is lost.
 #[test]
 #[ignore = "long"]
 fn counters_keep_what_was_acknowledged_while_nodes_come_and_go() {

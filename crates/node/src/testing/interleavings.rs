@@ -385,7 +385,7 @@ fn each_space_has_its_own_durability() {
                 node.take(client);
             }
         }
-        // What touches both waits for the disk.
+        // A command that touches both waits for the disk.
         node.check(client, "MSET both 1 cache:both 1", "");
         node.sync();
         assert_eq!(node.text(client), "+OK|");
@@ -424,8 +424,7 @@ fn a_pipeline_stays_in_order_when_its_session_was_dropped() {
     assert_eq!(cluster.nodes[at].text(clients[at]), "+OK|$1|2|+OK|$1|3|+OK|$1|4|");
 }
 
-/// What is not committed is in no table, and would keep the journal of all shards from being
-/// trimmed.
+/// Uncommitted entries are in no table and would keep the shared journal from being trimmed.
 #[test]
 fn a_shard_without_a_majority_keeps_no_old_segments() {
     let (mut cluster, clients) = super::distributed_txn::cluster(1);
@@ -524,7 +523,7 @@ fn an_rdb_file_of_a_cluster_does_not_wait_for_a_table_of_this_node() {
     let key = super::distributed_txn::key_in(&cluster, "k", 0);
     let leader = cluster.leader(0).unwrap();
     let node = &mut cluster.nodes[leader];
-    // What nobody else has is not written to the table.
+    // Unreplicated entries are not written to the table.
     node.feed(clients[leader], format!("SET {key} 1\r\n").as_bytes());
     node.logged.clear();
     node.turn(0, vec![Event::Cut { on: true }]);

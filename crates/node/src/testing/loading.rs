@@ -1,4 +1,4 @@
-//! Big values that only a table has: who needs them waits, and others go on.
+//! Big values that are only in a table: commands that need them wait while others proceed.
 
 use super::Node;
 use super::cluster::Cluster;
@@ -101,7 +101,7 @@ fn who_waits_for_a_stream_hears_that_it_has_expired() {
 
 #[test]
 fn a_leader_serves_other_keys_while_it_loads_a_big_value() {
-    // There is no room to load anything that nobody wants.
+    // There is no memory to load values that no command needs.
     let config = Config { memory_bytes_max: 1_000, ..Node::config(1, 1, Durability::Sync) };
     let mut cluster = Cluster::with(3, &config);
     cluster.elect();
@@ -186,7 +186,7 @@ fn shards_that_fit_are_loaded_and_of_the_others_only_what_is_used() {
     }
 }
 
-/// Empty shards must not use up the flushes that make room, or be counted as room.
+/// Empty shards must not use up the flushes that free memory, or count as freed memory.
 #[test]
 fn reads_keep_to_the_memory_budget_beside_unused_shards() {
     const BUDGET: u64 = 200_000;

@@ -44,7 +44,7 @@ fn follow(cluster: &mut Cluster, at: usize, client: u64) -> (String, usize) {
 }
 
 #[test]
-fn a_big_value_goes_in_pieces_and_is_there_whoever_leads() {
+fn a_big_value_goes_in_pieces_and_survives_leader_changes() {
     let mut cluster = cluster(1);
     let (at, client) = client(&mut cluster);
     cluster.wait(at, client, "SET warm up", 1_000);

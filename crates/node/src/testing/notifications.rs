@@ -81,7 +81,7 @@ fn the_setting_survives_a_restart() {
     node.check(client, "CONFIG GET notify-keyspace-events", setting);
 }
 
-/// A cluster of three where somebody at each node listens to all events.
+/// Creates a three-node cluster with a subscriber to all events on each node.
 fn cluster_with_listeners() -> (Cluster, Vec<ConnId>) {
     let first = Node::with_durability(2, layout::SHARDS, Durability::Sync);
     let mut cluster = Cluster::grown_at(first, LEVEL);
@@ -115,7 +115,7 @@ fn events_of_all_shards_come_to_every_node_once() {
         assert_eq!(cluster.wait(2, client, &format!("SET k{n} v PX 5000"), 1_000), "+OK|");
         expected.extend([format!("expire k{n}"), format!("set k{n}")]);
     }
-    // Over several shards: in two phases, and on copies.
+    // Across shards: with two-phase commit, and with read sets.
     cluster.wait(2, client, "MSET a 1 b 2 c 3 d 4", 1_000);
     cluster.wait(2, client, "RENAME a e", 1_000);
     cluster.wait(2, client, "DEL b c d none", 1_000);
@@ -168,7 +168,7 @@ fn the_setting_waits_until_all_nodes_know_it() {
     assert!(reply.contains("before all nodes are upgraded"), "{reply}");
 }
 
-/// A client made for Redis Cluster subscribes at every node, each of which tells there of its own keys.
+/// A Redis Cluster client subscribes on every node, and each node reports only its own keys.
 #[test]
 fn a_subscriber_at_every_node_gets_each_event_once_only_if_the_setting_says_so() {
     let (mut cluster, listeners) = cluster_with_listeners();
@@ -203,7 +203,7 @@ fn a_subscriber_at_every_node_gets_each_event_once_only_if_the_setting_says_so()
     }
     all.sort_unstable();
     assert_eq!(all, expected);
-    // With one of them gone the others are told everything again.
+    // With one of them gone, the others receive all events again.
     cluster.nodes[0].disconnect(listeners[0]);
     cluster.advance(100);
     let expected = write(&mut cluster, 2);

@@ -71,7 +71,7 @@ fn a_flush_that_emptied_some_shards_does_not_say_that_it_was_not_executed() {
     for n in 0..40 {
         assert_eq!(cluster.wait(0, client, &format!("SET key{n} v"), 6_000), "+OK|");
     }
-    // Node 2 goes on leading its shards, with node 1 as its majority.
+    // Node 2 keeps leading its shards, forming a majority with node 1.
     assert!((0..6).any(|shard| cluster.leader(shard) == Some(2)));
     cluster.cut(0, 2, true);
     let reply = cluster.wait(0, client, "FLUSHALL", 20_000);

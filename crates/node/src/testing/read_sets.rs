@@ -6,7 +6,7 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
 
-/// Commands of each family. Their keys lie in all shards.
+/// Commands of each family, with keys in all shards.
 const LINES: &[&str] = &[
     "MSET s1 one s2 two s3 three n 7",
     "RENAME s1 s4",
@@ -201,7 +201,7 @@ fn many_clients_on_the_same_keys_get_through() {
     assert!(is_at_rest(&cluster));
 }
 
-/// Crashes one node after so many message batches of an LMOVE. True if that had ended.
+/// Crashes one node after `message_batches` batches of an LMOVE. Returns whether it had ended.
 fn crash_after(message_batches: usize, victim: usize) -> bool {
     let (mut cluster, clients) = cluster(1);
     let (a, b, roles) = cast(&cluster).expect("leaders are spread");
@@ -311,7 +311,7 @@ fn a_key_is_renamed_over_one_that_has_expired() {
     let (mut cluster, clients) = cluster(1);
     let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1));
     let other = cluster.nodes[0].client();
-    // It stays for a moment: until somebody looks for what has expired.
+    // It stays until the next scan for expired keys.
     for _ in 0..10 {
         let mut run = |line: &str| cluster.wait(0, clients[0], line, 3_000);
         run(&format!("SADD {a} m"));

@@ -19,7 +19,7 @@ const TAKE: &str = "local id = redis.call('RPOPLPUSH', 'wait', 'active') if not 
                     end redis.call('HINCRBY', 'job:' .. id, 'taken', 1) return redis.call('HGETALL', \
                     'job:' .. id)";
 
-/// Scripts whose keys lie in all shards.
+/// Scripts whose keys span all shards.
 const LINES: &[&str] = &[
     "EVAL \"return redis.call('SET', 'a', 'b')\" 0",
     "EVAL \"return redis.call('GET', 'a')\" 0",
@@ -78,7 +78,7 @@ fn what_follows_such_a_script_in_its_pipeline_sees_what_it_did() {
     }
 }
 
-/// Each key shows the next one, and each lies somewhere.
+/// Each key names the next one, which may be in any shard.
 #[test]
 #[ignore = "long"]
 fn scripts_follow_long_chains_of_keys() {
@@ -179,7 +179,7 @@ fn a_script_whose_keys_always_change_gets_through() {
     assert!(locked > 2, "{locked}");
 }
 
-/// Crashes one node after so many message batches of a script. True if that had ended.
+/// Crashes one node after `message_batches` batches of a script. Returns whether it had ended.
 fn crash_after(message_batches: usize, victim: usize) -> bool {
     let (mut cluster, clients) = cluster(1);
     let client = clients[0];
@@ -368,7 +368,7 @@ fn scripts_reply_and_change_what_they_do_on_one_node() {
     }
 }
 
-/// What would be refused if it had to be copied.
+/// Too big for a read set.
 #[test]
 fn a_script_uses_a_key_that_is_too_big_to_copy() {
     let (mut cluster, clients) = cluster(1);
@@ -435,7 +435,7 @@ fn a_script_that_is_ended_keeps_nothing_of_a_key_that_is_too_big_to_copy() {
     assert!(is_at_rest(&cluster));
 }
 
-/// Its leader executes the script, and takes it back; whoever watches the key comes next.
+/// Its leader executes the script and rolls it back; the client that watches the key is next.
 #[test]
 fn who_watches_a_key_does_not_see_what_a_leader_takes_back() {
     let (mut cluster, clients) = cluster(1);
@@ -487,7 +487,7 @@ fn a_transaction_that_changes_what_it_watches_has_a_script_with_keys_of_other_sh
     assert_eq!(cluster.wait(0, clients[0], &format!("GET {watched}"), 3_000), "$1|2|");
 }
 
-/// What programs with one connection do: many calls at once, and other commands in between.
+/// Like a program with one connection: many pipelined calls, with other commands in between.
 #[test]
 fn scripts_of_a_pipeline_execute_in_its_order_and_are_committed_together() {
     for workers in [1, 2] {
@@ -559,7 +559,7 @@ fn call_before_introduction(mut cluster: Cluster) -> (String, String) {
 #[test]
 fn a_script_that_overtakes_the_introduction_of_its_node_is_not_executed_halfway() {
     assert_eq!(call_before_introduction(cluster_of(3, 1)), (":1|".into(), ":2|".into()));
-    // A cluster of fixed nodes has no map that tells their level.
+    // A static cluster has no map that records its feature level.
     let (reply, existing) = call_before_introduction(cluster(1).0);
     assert!(reply.starts_with("-TRYAGAIN The script was not executed"), "{reply}");
     assert_eq!(existing, ":0|");

@@ -54,7 +54,7 @@ struct SlowLinks {
 }
 
 impl SlowLinks {
-    /// Lets one step of time pass.
+    /// Advances time by one step.
     fn step(&mut self, cluster: &mut Cluster) {
         let behind = BEHIND as NodeId + 1;
         for at in 0..3 {

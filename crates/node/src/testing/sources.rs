@@ -39,7 +39,7 @@ fn a_cluster_follows_by_one_of_its_nodes() {
         cluster.advance(500);
         let unblocked = cluster.nodes[1].text(waiting);
         assert!(unblocked.starts_with("-UNBLOCKED"), "{unblocked}");
-        // Whoever leads their shards, keys stay until the source says that they are gone.
+        // Whichever node leads their shards, keys stay until the source deletes them.
         for key in 0..20 {
             expect(&mut cluster, source, &format!("SET {key} 1 PX 5"), "+OK|");
         }
@@ -61,7 +61,7 @@ fn a_cluster_follows_by_one_of_its_nodes() {
         }
         check(&mut cluster, 1, "SET a 1", REFUSED);
 
-        // Every node tells how far it is.
+        // Every node reports the progress.
         tell(&mut cluster, 0, &SourceFacts { is_up: true, offset: 700, ..SourceFacts::default() });
         cluster.advance(500);
         for at in 0..3 {
@@ -98,7 +98,7 @@ fn a_cluster_whose_follower_is_gone_says_so() {
     cluster.advance(8_000);
     check(&mut cluster, 1, "ROLE", "*5|$5|slave|$3|old|:6379|$7|connect|:0|");
     check(&mut cluster, 1, "SET a 2", REFUSED);
-    // Another node begins anew, and what the first one may still have on its way is void.
+    // Another node starts over, which voids anything the first one still has in flight.
     let other = (1, outside(&mut cluster, 1));
     expect(&mut cluster, other, "REPLICAOF old 6379", "+OK|");
     expect(&mut cluster, other, "SET a 2", "+OK|");

@@ -119,7 +119,7 @@ impl Swarm {
         self.node.feed(client, format!("{line}\r\n").as_bytes());
     }
 
-    /// Everything comes to rest: each client has its replies and the sum is what it was.
+    /// Runs until idle, then checks that each client has its replies and the sum is unchanged.
     fn rest(&mut self) {
         self.node.manual_sync = false;
         self.node.settle();

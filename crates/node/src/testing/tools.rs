@@ -1,4 +1,4 @@
-//! What tools ask of a cluster.
+//! Queries that tools send to a cluster.
 
 use super::layout::cluster_of;
 use crate::testing::cluster::Cluster;
@@ -53,7 +53,7 @@ fn a_node_that_has_just_started_counts_all_of_its_keys() {
         let client = cluster.nodes[2].client();
         let info = cluster.wait(2, client, "INFO keyspace", 2_000);
         assert!(info.contains("|db0:keys=30,"), "{info}");
-        // Alone it has nobody to ask what of its journal counts, and says what it knows.
+        // Without peers it cannot learn which entries are committed, and reports what it knows.
         [0, 1].into_iter().for_each(|at| cluster.crash(at));
         cluster.crash(2);
         cluster.restart(2);

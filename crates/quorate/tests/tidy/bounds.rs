@@ -1,6 +1,6 @@
 //! `docs/internals/bounds.md` lists the bounds of all queues, buffers and retries: constants whose
-//! documentation says what happens "At the bound:". To write the list anew:
-//! `QUORATE_BLESS=1 cargo test --test tidy bounds`.
+//! documentation says what happens "At the bound:". To regenerate the list: `QUORATE_BLESS=1 cargo
+//! test --test tidy bounds`.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -17,7 +17,7 @@ pub(crate) fn read(path: &Path) -> String {
 pub(crate) fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).expect("a directory of the repository");
     let paths = entries.map(|entry| entry.expect("a readable directory").path());
-    // What is built below a fuzz target is no part of the tree.
+    // Build output under a fuzz target is not part of the tree.
     let paths = paths.filter(|path| !path.ends_with("target"));
     let (directories, files): (Vec<_>, Vec<_>) = paths.partition(|path| path.is_dir());
     let files = files.into_iter().filter(|file| file.to_string_lossy().ends_with(end));
@@ -41,7 +41,7 @@ fn documents() -> BTreeMap<PathBuf, Vec<String>> {
     top.into_iter().chain(files(&root.join("docs"), ".md")).map(text).collect()
 }
 
-/// What stands between backticks in a line.
+/// Returns the spans between backticks in `line`.
 fn code(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
@@ -106,7 +106,7 @@ fn messages_that_are_explained_exist() {
     let mut sources = String::new();
     for file in files(&root().join("crates"), ".rs") {
         for line in read(&file).lines() {
-            // A string goes on in the next line.
+            // A string continues on the next line.
             match line.trim_start().strip_suffix('\\') {
                 Some(text) => sources.push_str(text),
                 None => sources.extend([line.trim_start(), "\n"]),

@@ -26,7 +26,7 @@ const BINARY_LINES_MAX: usize = 9_000;
 const DATA_TOP_FILES_MAX: usize = 15;
 const TEST_BINARIES_MAX: usize = 8;
 
-/// What one crate may know.
+/// The dependencies allowed for one crate.
 struct Policy {
     /// Its directory below `crates/`.
     name: &'static str,
@@ -34,7 +34,7 @@ struct Policy {
     inner: &'static [&'static str],
     /// Other crates it may depend on.
     outer: &'static [&'static str],
-    /// What its sources may use.
+    /// The rules for its sources.
     rules: Rules,
 }
 

@@ -1,10 +1,10 @@
-//! `docs/dependencies.md` names every package that brings C or assembly, with its version: nobody is
-//! told when such code has a hole, so that a new one, or a new version, has to be looked at.
+//! `docs/dependencies.md` lists every package that contains C or assembly, with its version. No
+//! advisory reports vulnerabilities in such code, so each new package or version needs a review.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// What packages compile or find native code with.
+/// Build helpers that compile or locate native code.
 const BUILDERS: [&str; 4] = ["bindgen", "cc", "cmake", "pkg-config"];
 
 #[derive(serde::Deserialize)]

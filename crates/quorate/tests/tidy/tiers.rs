@@ -1,4 +1,4 @@
-//! The two tiers of tests stay apart, and no test passes by leaving itself out.
+//! The two test tiers stay separate, and no test passes by skipping itself.
 
 use crate::documents::{files, read, root};
 

@@ -133,7 +133,7 @@ impl Network {
         }
     }
 
-    /// Stops a node's timers and the messages to it. Its clock goes on.
+    /// Stops a node's timers and the messages to it. Its clock keeps running.
     pub(super) fn pause(&mut self, at: usize) {
         self.paused = Some(at);
     }

@@ -31,7 +31,7 @@ fn a_deposed_leader_does_not_answer_a_read() {
         net.disconnect(A, B);
         net.disconnect(A, C);
         net.check(B, "SET k new", "+OK|");
-        // With its links up again, nothing but the barrier tells A that it was deposed.
+        // With its links up again, A can learn only from the barrier that it was deposed.
         net.reconnect(A, B);
         net.reconnect(A, C);
         let reader = net.send(A, "GET k");

@@ -90,13 +90,13 @@ const SHARE_TYPES: &[&str] = &[
     "stats::metrics",
 ];
 
-/// What `protocol` may import: values, and a shard on its way between workers.
+/// Allowed imports of `protocol`: values, and a shard in transit between workers.
 const VALUES: &[&str] = &["cluster", "config", "protocol", "shards::shard", "stats", "status"];
 
-/// What each module imports of its crate.
+/// The modules of its own crate that each module imports.
 pub(super) type Imports = BTreeMap<String, BTreeSet<String>>;
 
-/// What is wrong with the imports of the node in `src`.
+/// Returns the import violations in the node's sources at `src`.
 pub(crate) fn wrong_imports(src: &Path) -> Vec<String> {
     check(&import_graph(src, "lib.rs"))
 }

@@ -1,15 +1,15 @@
-//! What a source file uses of the outside.
+//! Checks which system facilities a source file uses.
 
 use super::tokens::{Token, tokens};
 use std::path::{Path, PathBuf};
 
-/// What the sources of a crate may use.
+/// The rules for a crate's sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rules {
     /// Values and functions of them: see [`PURE`].
     Pure,
-    /// The same for the simulator, which also catches the failed assertions of its nodes, and whose
-    /// tables a node and the world around it share.
+    /// Like a pure crate, but the simulator also catches its nodes' failed assertions and shares
+    /// tables between a node and the simulated world.
     Simulated,
     /// Files as well, and locks, because readers and a writer share them; but no thread of its
     /// own, no clock, no socket.
@@ -18,8 +18,8 @@ pub(crate) enum Rules {
     Anything,
 }
 
-/// What pure crates may use of `std`, `core` and `alloc`: prefixes of paths. Of I/O only the
-/// trait that lets `write!` fill a vector of bytes.
+/// Path prefixes in `std`, `core` and `alloc` that pure crates may use. The only I/O item is the
+/// trait that lets `write!` fill a byte vector.
 const PURE: &[&str] = &[
     "any",
     "array",
@@ -55,11 +55,11 @@ const PURE: &[&str] = &[
     "vec",
 ];
 
-/// What the simulator may use beside [`PURE`].
+/// Paths that the simulator may use in addition to [`PURE`].
 const SIMULATED: &[&str] =
     &["panic::AssertUnwindSafe", "panic::catch_unwind", "sync::Mutex", "sync::MutexGuard"];
 
-/// What a crate that owns files must leave alone.
+/// Paths forbidden in a crate that owns files.
 const NOT_FOR_FILES: &[&str] = &["env", "net", "process", "thread", "time"];
 
 /// Macros that write to the terminal or keep state in a thread.
@@ -144,8 +144,8 @@ pub(super) fn visit(file: &Path, files: &mut Vec<(PathBuf, Vec<Token>)>) {
     files.push((file.to_owned(), tokens));
 }
 
-/// What `rules` forbid in a file, with its line. `file` is for the exceptions, `fields` are the
-/// crate's hash maps.
+/// Returns a file's violations of `rules`, with their lines. `file` selects the exceptions;
+/// `fields` are the crate's hash maps.
 fn check(tokens: &[Token], rules: Rules, file: &str, fields: &[String]) -> Vec<(usize, String)> {
     let mut out = Vec::new();
     for (at, token) in tokens.iter().enumerate() {

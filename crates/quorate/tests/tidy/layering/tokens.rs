@@ -1,5 +1,5 @@
-//! As much of Rust's lexical structure as a search for paths needs: names and punctuation with
-//! their lines, without comments, strings and characters.
+//! A minimal Rust lexer for finding paths: names and punctuation with their lines, without
+//! comments, strings and characters.
 
 /// A name, or one character of punctuation.
 #[derive(Clone, Debug, PartialEq, Eq)]
