@@ -529,6 +529,6 @@ fn an_rdb_file_of_a_cluster_does_not_wait_for_a_table_of_this_node() {
     node.turn(0, vec![Event::Cut { on: true }]);
     assert_eq!(node.logged, [(0, "cut by backup".to_owned())]);
     node.turn(0, vec![Event::TableDamaged { shard: 0 }]);
-    let calls_off = |(_, why): &(u8, String)| why.contains("shard 0 was given up");
+    let calls_off = |(_, why): &(u8, String)| why.contains("the flush of shard 0 was abandoned");
     assert!(!node.logged.iter().any(calls_off), "{:?}", node.logged);
 }
