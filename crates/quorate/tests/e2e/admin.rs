@@ -1,4 +1,4 @@
-//! Nodes looked at from outside: `quorate status`, and metrics and health over HTTP.
+//! Monitoring: `quorate status`, and metrics and health over HTTP.
 
 use crate::support::http::{get, rest, samples, send};
 use crate::support::network::Network;
@@ -50,7 +50,7 @@ fn nobody_gets_in_without_the_password_and_a_forgotten_one_can_be_changed() {
     assert_eq!(node.client().line(&format!("CONFIG SET requirepass {password}")).bytes(), b"OK");
     node.kill();
     node.start_again();
-    // Each worker knows it before the first client comes.
+    // Every worker loads the password before accepting clients.
     for _ in 0..4 {
         assert_eq!(node.client().line("GET a").text(), "NOAUTH Authentication required.");
     }
@@ -70,7 +70,7 @@ fn nobody_gets_in_without_the_password_and_a_forgotten_one_can_be_changed() {
     assert_eq!(node.client().line("AUTH new").bytes(), b"OK");
 }
 
-/// The names of the documented shape, with the type of each value.
+/// The documented JSON fields and their types.
 const SHAPE: &[(&str, &str)] = &[
     ("/format", "number"),
     ("/healthy", "bool"),
@@ -128,8 +128,7 @@ fn a_cluster_is_seen_whole_from_any_node_and_with_one_killed() {
         shards.filter(|shard| shard["role"] == "leader").count()
     };
     for address in &addresses {
-        // Nodes are asked one after the other: a lead that is handed over meanwhile counts twice, or
-        // not at all.
+        // Nodes are queried in sequence, so a leadership transfer may count twice or not at all.
         let seen = eventually("the cluster is healthy, and each shard has one leader", || {
             Some(json(*address)).filter(|seen| seen["healthy"] == true && leads(seen) == 16)
         });
@@ -154,13 +153,13 @@ fn a_cluster_is_seen_whole_from_any_node_and_with_one_killed() {
     assert!(page.contains(&said) && page.contains("→ start it again"), "{page}");
     assert!(page.contains("unreachable") && page.contains("down "), "{page}");
 
-    // A node that cannot be asked first is passed over.
+    // An unreachable first address is skipped.
     let both = format!("{},{at}", addresses[1]);
     assert!(text(&status(&both, &[])).starts_with("▲ degraded: node 2"));
     cluster.restart(1);
     eventually("it is well again", || status(&both, &[]).status.success().then_some(()));
 
-    // Two of three are too many.
+    // Losing two of three nodes loses the quorum.
     cluster.kill(0);
     cluster.kill(1);
     let page = eventually("the last one knows no leader any more", || {
@@ -191,7 +190,7 @@ fn nodes_without_a_link_are_named_until_there_is_one() {
 }
 
 #[test]
-fn who_does_not_answer_is_told_with_the_reason() {
+fn status_reports_why_a_node_is_unreachable() {
     let nowhere = free_address().to_string();
     let output = status(&nowhere, &[]);
     assert_eq!(output.status.code(), Some(1));
@@ -270,12 +269,12 @@ fn bad_requests_and_slow_clients_hold_nothing_up() {
     let answer = rest(send(http, &long));
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{answer}");
 
-    // These never finish what they say, and keep nobody else from being answered.
+    // Incomplete requests must not block other clients.
     let slow: Vec<_> = (0..8).map(|_| send(http, b"GET /metrics HTT")).collect();
     assert_eq!(get(http, "/metrics").0, 200);
     assert_eq!(node.client().line("SET k v").bytes(), b"OK");
     for stream in slow {
-        // In time they are told so, or just closed.
+        // They eventually get a 408 or are disconnected.
         let said = rest(stream);
         assert!(said.is_empty() || said.starts_with("HTTP/1.1 408"), "{said}");
     }

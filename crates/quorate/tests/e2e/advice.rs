@@ -1,5 +1,5 @@
-//! What `quorate status` advises helps: each state is brought about on real nodes, and the commands
-//! that are printed are run as they stand, until all is well again.
+//! Tests the advice of `quorate status`: each test causes a problem on real nodes and runs the
+//! printed commands verbatim until the cluster is healthy.
 
 use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::network::Network;
@@ -15,7 +15,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The page of `quorate status` once it has these words.
+/// Polls `quorate status` until its output contains `words`.
 fn page_with(node: &Node, words: &str) -> String {
     let mut last = String::new();
     let start = std::time::Instant::now();
@@ -28,13 +28,13 @@ fn page_with(node: &Node, words: &str) -> String {
     panic!("'{words}' is not said:\n{last}");
 }
 
-/// The commands that a page advises, as they stand there.
+/// Returns the commands suggested in `page`.
 fn commands(page: &str) -> Vec<&str> {
     let is_command = |line: &&str| line.starts_with("quorate ") || line.starts_with("redis-cli ");
     page.lines().map(str::trim).filter(is_command).collect()
 }
 
-/// Runs the command of a page that begins with these words.
+/// Runs the suggested command that starts with `words`.
 fn follow(page: &str, words: &str) -> Output {
     let command = commands(page).into_iter().find(|command| command.starts_with(words));
     let command = command.unwrap_or_else(|| panic!("'{words}' is not advised:\n{page}"));
@@ -42,7 +42,7 @@ fn follow(page: &str, words: &str) -> Output {
     let words: Vec<&str> = command.split(' ').collect();
     match words[..] {
         ["quorate", ref args @ ..] => quorate().args(args).output().expect("the binary runs"),
-        // Not every machine has it, and it says no more than this.
+        // Emulated, since redis-cli may not be installed.
         ["redis-cli", "-h", host, "-p", port, ref args @ ..] => {
             let address = format!("{host}:{port}").parse().expect("an address");
             let mut client = Client::connect(address, PATIENCE).expect("the node is there");
@@ -58,7 +58,7 @@ fn succeed(output: &Output) -> String {
     text(&output.stdout)
 }
 
-/// Starts a node as the command says that `quorate cluster token` has printed.
+/// Starts a node with the command that `quorate cluster token` printed.
 fn join(place: &Place, printed: &str, name: &str) -> Node {
     let command =
         printed.lines().map(str::trim).find_map(|line| line.strip_prefix("quorate serve "));
@@ -66,7 +66,7 @@ fn join(place: &Place, printed: &str, name: &str) -> Node {
     place.start(name, &[&command.split(' ').collect::<Vec<_>>()[..], &["--workers", "1"]].concat())
 }
 
-/// Three nodes that have everything.
+/// Starts a healthy three-node cluster.
 fn three(place: &Place) -> [Node; 3] {
     let first = place.start("a", &["--workers", "1"]);
     let token = token(&first, "");
@@ -78,7 +78,7 @@ fn three(place: &Place) -> [Node; 3] {
 
 #[test]
 #[ignore = "long"]
-fn what_is_kept_from_going_on_does_as_advised() {
+fn advice_resolves_a_client_pause_and_a_stuck_placement() {
     let place = Place::new();
     let [first, second, _third] = three(&place);
     for mode in ["WRITE", "ALL"] {
@@ -104,7 +104,7 @@ fn what_is_kept_from_going_on_does_as_advised() {
 
 #[test]
 #[ignore = "long"]
-fn a_node_that_cannot_be_emptied_is_kept_or_replaced_as_advised() {
+fn advice_resolves_a_stuck_drain() {
     let place = Place::new();
     let [first, second, mut third] = three(&place);
     let refused = run(&second, &["node", "drain", "c", "--wait"]);
@@ -124,7 +124,7 @@ fn a_node_that_cannot_be_emptied_is_kept_or_replaced_as_advised() {
     succeed(&follow(remove, "quorate node remove c"));
     third.wait();
 
-    // One that is dead is emptied, too, once there is another one for what it held.
+    // A dead node can be drained too, once another node can take its replicas.
     drop(fourth);
     let page = page_with(&first, "node 4 at ");
     let refused = follow(&page, "quorate node drain d --wait");
@@ -139,16 +139,16 @@ fn a_node_that_cannot_be_emptied_is_kept_or_replaced_as_advised() {
 
 #[test]
 #[ignore = "long"]
-fn a_majority_comes_back_or_is_done_without_as_advised() {
+fn advice_resolves_a_lost_majority() {
     let place = Place::new();
     let [first, mut second, mut third] = three(&place);
-    for is_gone_for_good in [false, true] {
+    for is_permanently_lost in [false, true] {
         second.kill();
         third.kill();
         let page = page_with(&first, "✖ down: 16 of 16 shards have no leader");
         assert!(page.contains("→ start nodes 2 and 3 again"), "{page}");
         assert_eq!(commands(&page).len(), 1, "all others would be answered NOQUORUM: {page}");
-        if is_gone_for_good {
+        if is_permanently_lost {
             let asked = text(&follow(&page, "quorate recover").stdout);
             assert!(asked.contains("run it again with --yes"), "{asked}");
             succeed(&run(&first, &["recover", "--yes"]));
@@ -161,7 +161,7 @@ fn a_majority_comes_back_or_is_done_without_as_advised() {
 }
 
 #[test]
-fn a_node_that_does_not_tell_is_not_down() {
+fn a_node_that_requires_a_password_is_not_down() {
     let place = Place::new();
     let node = place.start("a", &["--workers", "1"]);
     assert_eq!(node.client().line("CONFIG SET requirepass secret").bytes(), b"OK");
@@ -180,13 +180,13 @@ struct Machines<'a> {
 }
 
 impl Machines<'_> {
-    /// The binary on one of them.
+    /// Returns a command that runs the binary on machine `at`.
     fn quorate(&self, at: usize) -> Command {
         let namespace = self.network.places()[at].namespace.clone();
         quorate_in(namespace.as_deref(), Path::new(env!("CARGO_BIN_EXE_quorate")))
     }
 
-    /// Starts all nodes, after the end of those that run, with the same flags.
+    /// Starts or restarts all nodes with `flags`.
     fn start(&mut self, flags: &[&str]) {
         self.stop();
         let places = self.network.places();
@@ -208,7 +208,7 @@ impl Machines<'_> {
         }
     }
 
-    /// What `quorate status` says on one of them, once it begins like this.
+    /// Polls `quorate status` on machine `at` until its output starts with `begin`.
     fn status(&self, at: usize, begin: &str) -> String {
         eventually("the status is as expected", || {
             let output = self.quorate(at).arg("status").output().expect("the binary runs");
@@ -225,7 +225,7 @@ impl Drop for Machines<'_> {
 
 #[test]
 #[ignore = "needs root and ip"]
-fn nodes_that_clients_of_others_are_not_sent_to_listen_as_advised() {
+fn advice_resolves_unreachable_client_addresses() {
     let network = Network::new();
     let mut machines = Machines { network: &network, place: Place::new(), running: Vec::new() };
     machines.start(&[]);
@@ -236,7 +236,7 @@ fn nodes_that_clients_of_others_are_not_sent_to_listen_as_advised() {
     machines.start(&serve.split(' ').collect::<Vec<_>>());
     machines.status(0, "● healthy");
 
-    // One that is cut off cannot tell that from the loss of the others.
+    // An isolated node cannot distinguish a partition from the loss of its peers.
     network.cut(2);
     machines.status(0, "▲ degraded: node 3 at 198.19.0.3:6379 does not answer");
     let page = machines.status(2, "✖ down: 16 of 16 shards have no leader");
@@ -247,7 +247,7 @@ fn nodes_that_clients_of_others_are_not_sent_to_listen_as_advised() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn a_certificate_that_runs_out_is_replaced_as_advised() {
+fn advice_resolves_an_expiring_certificate() {
     let place = Place::new();
     let path = |name: &str| place.data(name).display().to_string();
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -280,7 +280,7 @@ fn a_node_that_is_full_of_clients_is_not_down() {
     let at = listener.local_addr().expect("it is bound").to_string();
     let full = std::thread::spawn(move || {
         let (mut client, _) = listener.accept().expect("a client");
-        // What a node says to one client too many.
+        // The reply of a node at its client limit.
         let _ = client.write_all(b"-ERR max number of clients reached\r\n");
         let _ = client.read(&mut [0; 1 << 10]);
     });

@@ -1,4 +1,4 @@
-//! `quorate backup` while a cluster serves: every backup has whole transactions, whoever dies.
+//! `quorate backup` under load: transactions stay atomic, whichever process is killed.
 
 use crate::support::disk::SmallDisk;
 use crate::support::members::{Place, run, token, wait_until_healthy};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const ACCOUNTS: u64 = 10;
 
-/// Amounts that go from account to account, most of them in different shards.
+/// A load of transfers between accounts, mostly across shards.
 struct Transfers {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -75,7 +75,7 @@ fn follow(node: &Node, url: &Path) -> Child {
     command.stderr(Stdio::null()).spawn().expect("the binary runs")
 }
 
-/// The moments that can be restored, as names of the log tell.
+/// Returns the restore points, parsed from the names of the log objects.
 fn moments(url: &Path) -> Vec<u64> {
     let mut moments = Vec::new();
     for series in std::fs::read_dir(url).into_iter().flatten().flatten() {
@@ -108,7 +108,7 @@ fn backups_of_a_busy_cluster_have_whole_transactions() {
         assert!(done.status.success(), "{done:?}");
     };
     create(&first);
-    // Of one that is killed the next one makes use.
+    // The next archiver continues the work of a killed one.
     let mut killed = follow(&second, &url);
     eventually("the backup goes on", || (moments(&url).len() > 1).then_some(()));
     killed.kill().and_then(|()| killed.wait()).expect("it ran until now");
@@ -130,7 +130,7 @@ fn backups_of_a_busy_cluster_have_whole_transactions() {
         let data = place.data(&format!("restored{number}"));
         let mut command = quorate();
         command.arg("restore").arg(&url).arg("--data").arg(&data);
-        // The last one that is not after this second.
+        // Selects the last restore point at or before this second.
         let to = moment.div_ceil(1_000).to_string();
         let done = command.args(["--to", &to]).output().expect("the binary runs");
         assert!(done.status.success(), "{done:?}");
@@ -201,7 +201,7 @@ fn rdb_files_of_a_busy_cluster_have_whole_transactions() {
 
 #[test]
 #[ignore = "long"]
-fn a_backup_goes_on_after_a_restart_and_beside_one_that_follows() {
+fn a_backup_continues_after_a_restart_and_beside_an_archiver() {
     let place = Place::new();
     let url = place.data("backup");
     let create = |node: &Node| {
@@ -226,7 +226,7 @@ fn a_backup_goes_on_after_a_restart_and_beside_one_that_follows() {
     let said = create(&node);
     assert!(said.contains("archived by the running archiver"), "{said}");
     node.client().line("SET last 1");
-    // This is kept before it ends.
+    // The archiver stores that write before it exits.
     kill_process(Pid::from_child(&followed), Signal::TERM).expect("it runs");
     assert!(followed.wait().expect("it ran until now").success());
     node.kill();
@@ -236,7 +236,7 @@ fn a_backup_goes_on_after_a_restart_and_beside_one_that_follows() {
     assert_eq!(place.start("restored", &[]).client().line("DBSIZE").number(), Some(51));
 }
 
-/// A node with 8 MB that no compression shrinks.
+/// Starts a node with 8 MB of incompressible data.
 fn filled(place: &Place) -> Node {
     let node = Node::start(&place.data("n1"), &[]);
     let (mut client, mut prng) = (node.client(), Prng::new(1));

@@ -22,7 +22,7 @@ impl Follower {
         Self(command.args(args).stderr(log).spawn().expect("the binary runs"))
     }
 
-    /// Whether it exits with 0.
+    /// Sends SIGTERM and returns whether the archiver exited successfully.
     fn stop(mut self) -> bool {
         kill_process(Pid::from_child(&self.0), Signal::TERM).expect("a child of ours");
         self.0.wait().expect("a child of ours").success()
@@ -89,7 +89,7 @@ fn a_rollback_starts_a_new_series() {
     create(&place, &node, &[]);
     assert_eq!(series(&place).len(), 1, "a restart is no rollback");
 
-    // This write gets the index and the term of the one that was taken back.
+    // This write reuses the index and term of the rolled-back one.
     let node = place.start("b", ONE_WORKER);
     node.client().line("SET key right");
     assert!(create(&place, &node, &[]).contains("rollback"));

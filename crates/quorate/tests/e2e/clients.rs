@@ -22,7 +22,7 @@ fn script(name: &str) -> PathBuf {
 
 #[test]
 #[ignore = "needs redis-py"]
-fn redis_py_finds_what_it_knows() {
+fn redis_py_works_with_a_standalone_node() {
     let data = TempDir::new().expect("a temporary directory");
     let node = Node::start(data.path(), &["--workers", "3"]);
     let port = node.address.port().to_string();
@@ -52,7 +52,7 @@ impl Writer {
         Self { child, lines, done: 0 }
     }
 
-    /// The next line that does not tell how far it is; none if it has come as far as `until`.
+    /// Returns the next line that is not a progress report, or `None` after `until` writes.
     fn listen(&mut self, until: u64) -> Option<String> {
         while self.done < until {
             let line = self.lines.recv_timeout(PATIENCE).expect("the client goes on");
@@ -85,8 +85,8 @@ impl Drop for Writer {
     }
 }
 
-/// A client of a cluster goes on while the node that leads most is killed and comes back, twice, and
-/// while another node takes the place of one that the client began with.
+/// Checks that a cluster client survives two crashes of the node with the most leaderships, and the
+/// replacement of one of its seed nodes.
 fn goes_on_while_the_cluster_changes(command: Command) {
     let (_turn, place, one_worker) = (alone(), Place::new(), ["--workers", "1"]);
     let mut nodes = joined(&place, &one_worker);
@@ -134,7 +134,7 @@ fn redis_py_goes_to_another_gateway_and_no_write_is_lost_or_doubled() {
     command.arg(script("redis_py_gateways.py"));
     let mut writer = Writer::start(command, &addresses);
     writer.go_on();
-    // With a node that holds data, what a gateway has sent there is sent again by the gateway.
+    // When a data node is killed, the gateway retries the requests it sent there.
     let mut nodes: Vec<Node> = gateways.into_iter().chain(data_nodes.pop()).collect();
     for at in [0, 2, 1, 2] {
         nodes[at].kill();
@@ -145,7 +145,7 @@ fn redis_py_goes_to_another_gateway_and_no_write_is_lost_or_doubled() {
     writer.finish();
 }
 
-/// Where the package for Node.js is; it is installed once.
+/// Installs the Node.js package if needed and returns `node_modules`.
 fn npm_packages() -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("npm");
     let modules = dir.join("node_modules");
@@ -199,10 +199,10 @@ fn redis_cli_and_redis_benchmark_know_the_cluster() {
     let lines = |verb: &str, end: &str| {
         keys.iter().map(|key| format!("{verb} {key}{end}\n")).collect::<String>()
     };
-    // Whoever has not asked for the map is served by the node it is connected with.
+    // A client that has not requested the slot map is never redirected.
     let said = redis_cli(ports[0], &[], &lines("SET", " v"));
     assert_eq!(said, "OK\n".repeat(keys.len()));
-    // Whoever has is sent elsewhere, and follows.
+    // A cluster-aware client is redirected.
     for port in &ports {
         let input = format!("ASKING\n{}", lines("GET", ""));
         let said = redis_cli(*port, &["-c"], &input);
@@ -212,7 +212,7 @@ fn redis_cli_and_redis_benchmark_know_the_cluster() {
     }
     let slots = redis_cli(ports[1], &[], "CLUSTER SLOTS\n");
     assert!(ports.iter().all(|port| slots.contains(&port.to_string())), "{slots}");
-    // Nodes that lead no shard are replicas to it; which ones do may change while it looks.
+    // redis-benchmark counts only nodes that lead a shard, which may change during the run.
     let masters = || {
         let nodes = redis_cli(ports[0], &[], "CLUSTER NODES\n");
         nodes.lines().filter(|line| line.contains("master")).count()

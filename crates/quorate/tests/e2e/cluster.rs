@@ -1,8 +1,7 @@
-//! Three nodes that keep copies of everything, as processes: killed, frozen, cut off and damaged.
+//! A static cluster of three processes under crashes, pauses, partitions and corruption.
 //!
-//! Clients write all the time, note what became of each write, and in the end everything that was
-//! acknowledged must be there, once. How long nothing was acknowledged is printed and not
-//! judged: it depends on the machine.
+//! Clients write continuously and record each outcome. Every acknowledged write must be applied
+//! exactly once. Outage durations depend on the machine, so they are only printed.
 //!
 //! `QUORATE_KILLS`: how often a node is killed (5). `QUORATE_SEED`: repeats the choices of a run,
 //! though not its timing.
@@ -53,7 +52,7 @@ fn any_node_serves_any_key() {
     }
 }
 
-/// As job queues do it: the number of a job is in the name of its key, and very many wait.
+/// Mimics a job queue: key names contain job ids, and the backlog is long.
 #[test]
 #[ignore = "long"]
 fn scripts_make_up_the_names_of_their_keys() {
@@ -138,7 +137,7 @@ fn data_and_nodes_of_another_cluster_are_refused() {
         assert_eq!(exit.status.code(), Some(1), "{exit:?}");
         assert!(exit.stderr.contains(words), "'{words}' is missing: {exit:?}");
     }
-    // A node whose settings fit an empty directory, and not the others' cluster.
+    // These settings are valid for an empty directory, but name a different cluster.
     std::fs::rename(cluster.data(2), cluster.data(2).with_extension("old")).expect("ours");
     cluster.restart_with(2, &["--cluster", "other"]);
     for (at, words) in [(0, "belongs to another cluster"), (2, "belongs to another cluster")] {
@@ -149,7 +148,7 @@ fn data_and_nodes_of_another_cluster_are_refused() {
 }
 
 #[test]
-fn a_node_that_stood_alone_does_not_join() {
+fn a_standalone_node_cannot_join_a_static_cluster() {
     let data = tempfile::TempDir::new().expect("a temporary directory");
     let mut node = Node::start(data.path(), &[]);
     node.terminate();
@@ -162,7 +161,7 @@ fn a_node_that_stood_alone_does_not_join() {
 
 #[test]
 #[ignore = "long"]
-fn killed_leaders_take_nothing_with_them() {
+fn killing_leaders_loses_no_acknowledged_write() {
     let _turn = alone();
     let seed = seed();
     let mut random = Prng::new(seed);
@@ -183,7 +182,7 @@ fn killed_leaders_take_nothing_with_them() {
     let mut books = load.stop();
     cluster.settle();
     books.check(&mut cluster.client(0));
-    // What is there is on disk, too.
+    // The data must also be durable.
     for at in 0..NODES {
         cluster.kill(at);
     }
@@ -212,7 +211,7 @@ fn a_frozen_leader_is_replaced_and_comes_back() {
         cluster.signal(victim, Signal::STOP);
         let frozen = Instant::now();
         set_all(&mut writer, 2 * round + 1);
-        // Questions that wait for it when it goes on, and must not get the answers of before.
+        // These reads are pending when the node resumes, and must not return stale values.
         for key in 0..KEYS {
             reader.queue(&["GET", &format!("fresh:{key}")]);
         }
@@ -243,7 +242,7 @@ fn get_all(client: &mut Client, value: u64) {
     }
 }
 
-/// A read answers with what was written last, or says that it cannot.
+/// Asserts that a read returned the latest value or `NOQUORUM`.
 fn expect_fresh(reply: &Value, value: u64) {
     let fresh = reply.number() == Some(value as i64) || reply.text().starts_with("NOQUORUM");
     assert!(fresh, "{reply:?} was read where {value} was written");
@@ -319,7 +318,7 @@ fn a_node_that_comes_back_leads_its_share_again() {
 
 #[test]
 #[ignore = "long"]
-fn a_node_that_lost_its_data_is_turned_away_until_it_says_so() {
+fn a_wiped_node_is_rejected_without_replace() {
     let _turn = alone();
     let seed = seed();
     let mut cluster = Cluster::start(&["--workers", "1"]);
@@ -330,7 +329,7 @@ fn a_node_that_lost_its_data_is_turned_away_until_it_says_so() {
     cluster.kill(victim);
     std::fs::rename(&data, &old).expect("a directory of ours");
 
-    // As if it were new.
+    // Start with an empty directory, without `--replace`.
     cluster.restart(victim);
     let turned_away = |cluster: &Cluster| {
         for (at, words) in [
@@ -359,13 +358,13 @@ fn a_node_that_lost_its_data_is_turned_away_until_it_says_so() {
     cluster.kill(0);
     cluster.settle();
     books.check(&mut cluster.client(victim));
-    // A service is started with the same flags again.
+    // A service manager restarts the node with the same flags.
     cluster.kill(victim);
     cluster.restart_with(victim, &["--replace"]);
     cluster.settle();
     books.check(&mut cluster.client(victim));
 
-    // What it was before is not let in any more; with a lost journal it is what it is now.
+    // The old directory is now rejected. The new one is accepted, even without its journal.
     cluster.restart(0);
     cluster.kill(victim);
     let new = data.with_extension("new");
@@ -437,8 +436,8 @@ fn a_node_that_is_cut_off_says_so_and_the_others_go_on() {
     }
 }
 
-/// Stops a node, has `damage` done to its data, and starts it: it must get back from the others
-/// what it lost, and not only say so.
+/// Stops a node, applies `damage` and restarts it. Checks that it logs `said` and recovers the lost
+/// data from its peers.
 fn repair(damage: impl FnOnce(&Cluster, usize), said: &[&str]) -> Cluster {
     let seed = seed();
     let mut cluster = Cluster::start(&["--workers", "1"]);
@@ -458,11 +457,11 @@ fn repair(damage: impl FnOnce(&Cluster, usize), said: &[&str]) -> Cluster {
     for words in said {
         assert!(log.contains(words), "'{words}' is missing");
     }
-    // From now on nothing can be read without it.
+    // Every quorum now needs the repaired node.
     cluster.kill(0);
     cluster.settle();
     books.check(&mut cluster.client(victim));
-    // What it got is there after another start.
+    // The repair survives a restart.
     cluster.kill(victim);
     cluster.restart(victim);
     cluster.settle();
@@ -482,7 +481,7 @@ fn a_damaged_journal_is_repaired_from_the_others() {
         flip(below[below.len() / 2], BODY_AT as u64 + 2);
     };
     let mut cluster = repair(rot, &["the journal is corrupt", "It was moved to"]);
-    // A crash amid the exchange of the journals.
+    // Simulate a crash while the journal is being replaced.
     let journal = cluster.data(2).join("journal");
     let unfinished = journal.with_extension("new");
     cluster.kill(2);

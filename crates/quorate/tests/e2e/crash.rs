@@ -1,7 +1,7 @@
-//! A node that is killed under load, again and again, and looked at after each recovery.
+//! Repeatedly kills a node under load and checks its data after each recovery.
 //!
-//! Every connection keeps several books, each a count that one kind of write raises by one. What
-//! was sent, what was acknowledged and what is there afterwards are three numbers a book:
+//! Each connection keeps one counter (a `Book`) per kind of write, with the numbers of writes sent,
+//! acknowledged, and found after recovery (`there`):
 //!
 //! ```text
 //! acknowledged ≤ there ≤ sent                    sync, and any durability after SIGTERM
@@ -82,7 +82,7 @@ fn total(books: &[Books]) -> u64 {
     books.iter().flat_map(|b| &b.books).map(|b| b.there).sum()
 }
 
-/// Writes from all connections until enough is acknowledged, then ends the node.
+/// Writes from all connections until enough writes are acknowledged, then stops the node.
 fn load(node: &mut Node, books: Vec<Books>, end: End, random: &mut Prng) -> Vec<Books> {
     let acknowledged = Arc::new(AtomicU64::new(0));
     let enough = 1 + random.below(WRITES_MAX);
@@ -143,7 +143,7 @@ impl Kind {
     }
 }
 
-/// One count, see the file's head.
+/// The counts for one kind of write.
 #[derive(Debug)]
 struct Book {
     kind: Kind,
@@ -159,7 +159,7 @@ struct Book {
 struct Books {
     name: String,
     books: Vec<Book>,
-    /// It waits for each reply before the next write.
+    /// Whether the connection waits for each reply instead of pipelining.
     patient: bool,
     /// Writes sent in this round.
     position: u64,
@@ -204,7 +204,7 @@ impl Books {
                 }
                 let failed = last.is_error() || last.items().iter().any(Value::is_error);
                 if failed {
-                    // What refuses a queued command spoils its transaction.
+                    // Rejecting a queued command aborts its transaction.
                     let text = last.text();
                     let expected = ["shutting down", "EXECABORT"].iter().any(|w| text.contains(w));
                     assert!(expected, "a write failed: {last:?}");
@@ -249,7 +249,7 @@ impl Books {
         }
     }
 
-    /// Compares the books with what is there, and goes on from that.
+    /// Checks the counts against the recovered data, then resets them to match it.
     fn check(&mut self, client: &mut Client, lost_allowed: bool) {
         let mut last_there = None;
         let mut first_missing = None;
@@ -284,7 +284,7 @@ impl Books {
     }
 }
 
-/// Compares the books that all connections share, in sum, and goes on from what is there.
+/// Checks the totals of the shared counters, then resets them to the recovered values.
 fn check_shared(client: &mut Client, books: &mut [Books], lost_allowed: bool) {
     let number = |client: &mut Client, key: &str| client.call(&["GET", key]).number().unwrap_or(0);
     let (from, to) = (number(client, "shared:from"), number(client, "shared:to"));
@@ -303,7 +303,7 @@ fn check_shared(client: &mut Client, books: &mut [Books], lost_allowed: bool) {
         );
         let mut rest = there;
         for book in books.iter_mut().flat_map(|b| &mut b.books).filter(|b| b.kind == kind) {
-            // Nobody can tell whose writes are there, and only the sum counts.
+            // Shared writes cannot be attributed to a connection, so only the sum matters.
             (book.sent, book.acknowledged, book.there) = (rest, rest, rest);
             book.positions.clear();
             rest = 0;
@@ -311,7 +311,7 @@ fn check_shared(client: &mut Client, books: &mut [Books], lost_allowed: bool) {
     }
 }
 
-/// How many writes of a book are there. Panics if one is there by half.
+/// Returns the number of applied writes of a kind. Panics on a partial write.
 fn count(client: &mut Client, name: &str, kind: Kind) -> u64 {
     let leading = |value: &Value| {
         let text = value.text();

@@ -1,7 +1,7 @@
 //! A journal that was damaged while the node was down.
 //!
-//! What a crash can do is cut off, and said. What it cannot do is refused, with the place, and
-//! nothing is changed: the damaged file may still be repaired.
+//! A torn tail is truncated and logged. Corruption that a crash cannot explain fails the start with
+//! its location, and the file is left unchanged for repair.
 
 use crate::support::journal::{self, BLOCK_BYTES, BODY_AT, Frame, flip};
 use crate::support::node::run_to_end;
@@ -32,8 +32,7 @@ fn written() -> TempDir {
     data
 }
 
-/// Makes the last frame with data the last frame of all, as if the ones behind it had not been
-/// written yet, and returns it.
+/// Erases the frames after the last data frame, and returns that frame.
 fn cut_behind_data(data: &Path) -> Frame {
     let all = frames(data);
     let last = all.iter().rfind(|f| f.body_bytes > 0).expect("there is data").clone();
@@ -62,18 +61,18 @@ fn assert_there(data: &Path, missing: u64) -> Node {
 }
 
 #[test]
-fn a_torn_last_frame_is_cut_and_said() {
+fn a_torn_last_frame_is_truncated_and_logged() {
     for torn_at in [BODY_AT as u64 + 1, 72] {
         let data = written();
         let last = cut_behind_data(data.path());
         flip(&last, torn_at);
         let node = assert_there(data.path(), 1);
-        // A frame whose header is torn as well cannot be told from one never written.
+        // A frame with a torn header is indistinguishable from an unwritten one.
         if torn_at >= BODY_AT as u64 {
             let log = node.stderr();
             assert!(log.contains("torn write"), "{log}");
         }
-        // What was cut stays cut, and what came after stays.
+        // Both the truncation and later writes survive a restart.
         let node = node.restart();
         assert_eq!(node.client().line("GET after").bytes(), b"1");
         assert!(!node.stderr().contains("torn write"), "{}", node.stderr());
@@ -90,7 +89,7 @@ fn a_last_frame_that_is_too_short_is_cut() {
 }
 
 #[test]
-fn a_node_that_stands_alone_does_not_begin_another_journal_beside_its_tables() {
+fn a_standalone_node_does_not_recreate_a_missing_journal() {
     let data = written();
     assert!(assert_there(data.path(), 0).terminate().status.success());
     let journal = data.path().join("journal");

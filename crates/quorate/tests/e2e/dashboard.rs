@@ -1,4 +1,4 @@
-//! The page of a node: in a browser (`browser/page.py`), and who is let in.
+//! The dashboard: browser tests (`browser/page.py`) and access control.
 
 use crate::support::http::{get, rest, send};
 use crate::support::{Node, browser, certificates, eventually, free_address};
@@ -17,7 +17,7 @@ fn a_browser_logs_in_and_out() {
     browser::run("page.py", &["login"]);
 }
 
-/// A node with a page.
+/// A node that serves the dashboard.
 struct Site {
     node: Node,
     http: SocketAddr,
@@ -32,7 +32,7 @@ impl Site {
         Self { node, http, _data: data }
     }
 
-    /// The status code, and all of the answer.
+    /// Returns the status code and the full response.
     fn ask(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
         let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
         let request = format!(
@@ -49,7 +49,7 @@ impl Site {
         self.ask("POST /api/login", headers, &body.to_string())
     }
 
-    /// The header of a new session.
+    /// Logs in and returns the session's cookie header.
     fn session(&self, user: &str, password: &str) -> String {
         let (_, answer) = self.log_in("", user, password);
         let (_, cookie) = answer.split_once("set-cookie: ").unwrap_or_else(|| panic!("{answer}"));
@@ -122,7 +122,7 @@ fn other_sites_get_nothing_through_a_browser() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn where_clients_must_speak_tls_so_must_the_page() {
+fn the_dashboard_requires_tls_if_clients_do() {
     let dir = TempDir::new().expect("a temporary directory");
     certificates(dir.path(), "ca", &["node"]);
     let file = |name: &str| dir.path().join(name).display().to_string();

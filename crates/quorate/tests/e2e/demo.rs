@@ -75,7 +75,7 @@ impl Demo {
         })
     }
 
-    /// Waits until the demo's view has this at that place.
+    /// Waits until the demo's view has `value` at `pointer`.
     fn shows(&self, pointer: &str, value: &str) -> Json {
         let what = format!("{value} at {pointer}");
         self.until("/api/demo", &what, |view| view.pointer(pointer).is_some_and(|it| it == value))
@@ -146,16 +146,16 @@ fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
     assert_eq!(http::rest(stream), ":1\r\n:2\r\n");
     assert!(http::rest(http::send(demo.ports[VIRGINIA], b"*x\r\n")).starts_with("-ERR Protocol"));
 
-    // A port takes so many clients, of which `far` is one.
+    // Reach the port's client limit, which includes `far`.
     let crowd: Vec<_> = (0..128).map(|_| demo.client(TOKYO)).collect();
     assert!(http::rest(http::send(demo.ports[TOKYO], b"")).starts_with("-ERR max number"));
     drop(crowd);
 
-    // What a visitor deletes is not lost.
+    // Keys that a visitor deletes do not count as lost.
     assert!(!near.line("FLUSHALL").is_error());
-    let records_story =
+    let both_restarted =
         |view: &Json| view["events"].to_string().matches("restarting the check").count() >= 2;
-    assert_eq!(demo.until("/api/demo", "both checks restart", records_story)["counts"]["lost"], 0);
+    assert_eq!(demo.until("/api/demo", "both checks restart", both_restarted)["counts"]["lost"], 0);
 
     kill_process(Pid::from_child(&demo.child), Signal::INT).unwrap();
     assert!(demo.child.wait().unwrap().success());
@@ -210,7 +210,7 @@ fn nodes_are_killed_frozen_slowed_and_skewed() {
     let time_ms = |node| demo.get(&format!("/api/cluster?from={node}"))["time_ms"].as_u64();
     assert!(time_ms("nrt-1").unwrap() <= time_ms("fra-1").unwrap());
 
-    // A frozen node keeps what it is sent; a killed one hangs up.
+    // A frozen node keeps its connections open; a killed node closes them.
     let mut far = demo.client(TOKYO);
     demo.act(&json!({"do": "freeze", "node": "nrt-1"}));
     far.queue(&["INCR", "cart:kept"]);
@@ -248,7 +248,7 @@ fn a_taken_port_is_passed_over_unless_it_was_asked_for() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains(&format!("port {port} is in use")), "{said}");
 
-    // If this fails, somebody else has it: just as good.
+    // If this fails, the port is already taken, which is all the test needs.
     let _usual = TcpListener::bind("127.0.0.1:7080");
     let demo = Demo::with(&["--port", "0"]);
     assert_ne!(demo.http.port(), 7080);

@@ -2,7 +2,7 @@
 //!
 //! - `QUORATE_DIFFERENTIAL_SECONDS`: how long to look for differences (20).
 //! - `QUORATE_SEED`: the first seed; the next ones follow it (1).
-//! - `QUORATE_DIFFERENTIAL_FAILURES`: stop after so many differences of different kinds (1).
+//! - `QUORATE_DIFFERENTIAL_FAILURES`: the number of distinct differences to stop at (1).
 //! - `QUORATE_REDIS_SERVER`: the binary to compare with (redis-server).
 
 mod compare;
@@ -22,7 +22,7 @@ use std::io;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Seeds that found something once. They run first, always.
+/// Regression seeds, which always run first.
 const FOUND: &[u64] = &[
     40021, // MULTI queued a subcommand that does not exist,
     40170, // and one with the wrong number of arguments
@@ -38,7 +38,7 @@ const REPLY_PATIENCE: Duration = Duration::from_secs(20);
 /// The most runs that shrinking one sequence may take.
 const SHRINKING_RUNS_MAX: usize = 400;
 
-/// So many sequences are followed by a crash, and a look at what is back after it.
+/// Sequences between two crash recovery checks.
 const SEQUENCES_PER_CRASH: u64 = 100;
 
 #[test]
@@ -72,7 +72,7 @@ fn replies_are_those_of_redis() {
     assert!(kinds.is_empty(), "differences were found, see above");
 }
 
-/// `quorate-node` has the same facts in a table, for whoever has no such server.
+/// `quorate-node` has the same facts in a table, for testing without Redis.
 #[test]
 #[ignore = "needs redis-server"]
 fn acl_categories_are_those_of_redis_7_2() {
@@ -106,7 +106,7 @@ fn start_node(data: &TempDir) -> Node {
 }
 
 struct Servers {
-    /// None only while it is started again.
+    /// `None` only during a restart.
     node: Option<Node>,
     redis: Redis,
     data: TempDir,
@@ -121,7 +121,7 @@ struct Difference {
 }
 
 impl Difference {
-    /// The same for differences that are likely to have the same cause.
+    /// Returns a key that groups differences by their likely cause.
     fn kind(&self) -> String {
         let head = |reply: &Result<Value, String>| match reply {
             Ok(value) if value.is_error() => value.text(),
@@ -243,7 +243,7 @@ impl Pair {
             for words in commands {
                 client.queue(words);
             }
-            // What cannot be sent shows when its reply is missing.
+            // A failed send surfaces as a missing reply.
             let _ = client.flush();
         }
         commands.iter().try_for_each(|words| self.compare_reply(words).map(|_| ()))
@@ -329,7 +329,7 @@ fn words(line: &str) -> Words {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// What to do about a difference, for people.
+/// Formats a difference for the test output.
 fn report(seed: u64, shrunk: &Shrunk) -> String {
     let line = |words: &Words| {
         let words: Vec<_> = words.iter().map(|w| quoted(w)).collect();
@@ -356,7 +356,7 @@ fn report(seed: u64, shrunk: &Shrunk) -> String {
     out
 }
 
-/// A word as redis-cli takes it.
+/// Quotes an argument for redis-cli.
 fn quoted(word: &[u8]) -> String {
     let plain = |b: &u8| b.is_ascii_graphic() && !b"\"'\\".contains(b);
     match std::str::from_utf8(word) {

@@ -1,4 +1,4 @@
-//! Copies of a cluster's data directories, as processes that reach the original nodes.
+//! Nodes started from copied data directories while the original cluster is reachable.
 
 use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::node::quorate;
@@ -71,7 +71,7 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     check_agreement(&live, "after");
     assert!(run(&live[0], &["status"]).status.success());
 
-    // One that goes back to its backup has forgotten what it agreed to since.
+    // A node restored alone has forgotten its later votes and writes.
     assert!(live[2].terminate().status.success());
     copy(&place, "backup-c", "c");
     live[2].start_again();
@@ -85,7 +85,7 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     });
     assert_eq!(live[0].client().line("GET k").text(), "after-2");
 
-    // All of them may.
+    // Restoring all nodes together is allowed.
     live.iter_mut().for_each(|node| drop(node.kill()));
     for name in NAMES {
         copy(&place, &format!("backup-{name}"), name);
@@ -99,7 +99,7 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
 fn copies_become_a_cluster_of_their_own_beside_the_original() {
     let place = Place::new();
     let mut live = backed_up(&place);
-    // On different machines nobody would run it for all of them at once.
+    // One directory at a time, as on separate machines.
     for name in NAMES {
         let copy = place.data(&format!("backup-{name}"));
         let drill = || quorate().arg("drill").arg(&copy).output().expect("the binary runs");

@@ -15,17 +15,17 @@ const EVENTUAL: &str = "consistency = \"eventual\"\n";
 
 const CREATE: &str = "space create likes --prefix like: --consistency eventual --shards 1";
 
-/// Each look starts a process, which the nodes compete with.
+/// Each poll starts a process, which competes with the nodes for CPU.
 const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
-/// Writes the configuration file of a place; its path.
+/// Writes the configuration file and returns its path.
 fn configure(place: &Place, text: &str) -> String {
     let path = place.data("quorate.toml");
     std::fs::write(&path, text).expect("a file in a directory of ours");
     path.display().to_string()
 }
 
-/// All that a command has said, with single spaces between the words of a line.
+/// Returns a command's output with runs of spaces collapsed.
 fn words(output: &Output) -> String {
     let all = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
     all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect()
@@ -60,8 +60,8 @@ fn wait_for_value(node: &Node, key: &str, value: &str) {
     eventually(key, || (client.call(&["GET", key]).text() == value).then_some(()));
 }
 
-/// Waits until each shard of `likes` has so many copies that serve, and no keys are still on their way.
-fn wait_for_copies(node: &Node, copies: usize) {
+/// Waits until each shard of `likes` has `copies` serving replicas and no keys are migrating.
+fn wait_for_replicas(node: &Node, copies: usize) {
     wait_for_status(node, &format!("\nlikes {copies} 0 0 "));
     wait_until_healthy(node);
 }
@@ -111,13 +111,13 @@ fn a_restored_node_has_the_consistency_of_the_original() {
 }
 
 #[test]
-fn a_space_stays_eventual_when_its_node_gets_company() {
+fn a_space_stays_eventual_when_nodes_join() {
     let (_turn, place) = (alone(), Place::new());
     let config = configure(&place, &format!("{LIKES}{EVENTUAL}"));
     let mut first = place.start("a", &["--workers", "1", "--config", &config]);
     assert_eq!(first.client().line("INCRBY like:1 5").number(), Some(5));
     let second = place.join("b", &token(&first, ""), &["--workers", "1"]);
-    wait_for_copies(&second, 2);
+    wait_for_replicas(&second, 2);
     assert!(succeed(&second, "space show likes").contains("consistency eventual\n"));
     first.kill();
     assert_eq!(ask(&mut second.client(), &["INCR", "like:1"]).number(), Some(6));
@@ -154,11 +154,11 @@ fn spaces_are_made_altered_and_dropped_with_their_consistency() {
 
 #[test]
 #[ignore = "long"]
-fn a_node_without_a_majority_serves_and_tells_what_the_others_lack() {
+fn a_node_without_a_majority_serves_and_reports_its_backlog() {
     let (_turn, place) = (alone(), Place::new());
     let mut nodes = joined(&place, &["--workers", "1"]);
     succeed(&nodes[0], CREATE);
-    wait_for_copies(&nodes[0], 3);
+    wait_for_replicas(&nodes[0], 3);
     assert!(succeed(&nodes[0], "status --shards").contains(" likes 0-16383 any - - - "));
     for node in &mut nodes {
         node.kill();
@@ -182,7 +182,7 @@ fn a_node_without_a_majority_serves_and_tells_what_the_others_lack() {
     assert!(page.contains("likes like: sync eventual - 1 1 3 3 "), "{page}");
     assert!(page.contains("\n1 · 3, ") && !page.contains("no serving replica"), "{page}");
 
-    // The other side has not heard of that, and writes later.
+    // The other replica writes later, without having seen that write.
     nodes[0].kill();
     nodes[1].start_again();
     assert_eq!(ask(&mut nodes[1].client(), &["SET", "like:1", "b"]).text(), "OK");
@@ -199,12 +199,12 @@ fn a_node_without_a_majority_serves_and_tells_what_the_others_lack() {
 
 #[test]
 #[ignore = "long"]
-fn a_copy_that_is_away_is_retired_and_forgotten_only_with_consent() {
+fn an_unreachable_replica_is_retired_and_removed_only_with_consent() {
     let (_turn, place) = (alone(), Place::new());
     let config = configure(&place, "backlog = \"1 MiB\"");
     let mut nodes = joined(&place, &["--workers", "1", "--config", &config]);
     succeed(&nodes[0], CREATE);
-    wait_for_copies(&nodes[0], 3);
+    wait_for_replicas(&nodes[0], 3);
     nodes[2].kill();
     let (mut client, value) = (nodes[0].client(), "x".repeat(100 << 10));
     for key in 0..12 {

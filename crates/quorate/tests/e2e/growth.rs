@@ -1,5 +1,4 @@
-//! A cluster that begins as one node, as processes: others join, hold copies, are emptied and leave,
-//! while clients write and note what became of each write.
+//! Membership changes under a checked write load: nodes join a single node, drain and leave.
 
 use crate::support::free_ports;
 use crate::support::load::Load;
@@ -45,7 +44,7 @@ fn a_node_with_data_becomes_three_while_clients_write() {
     for books in [&mut early, &mut late] {
         books.check(&mut third.client());
     }
-    // Without what let it in, and at another address.
+    // Restart without the join token, at another address.
     second.kill();
     drop(second);
     let second = place.start("b", &[]);
@@ -58,11 +57,11 @@ fn a_node_with_data_becomes_three_while_clients_write() {
     }
 }
 
-/// Another machine takes the place of node `a`, while clients write.
+/// Replaces node `a` under load.
 fn replace(place: &Place, old: &mut Node, other: &Node) {
     let new = place.join("d", &token(other, ""), &["--workers", "1"]);
     let load = Load::named("moved", &[new.address, other.address], seed());
-    // Whoever leads the meta group first has to hear where everything is.
+    // The meta group's leader first needs reports of the replica locations.
     eventually("it is refused because of what it holds", || {
         let early = run(&new, &["node", "remove", "a"]);
         assert!(!early.status.success(), "{early:?}");
@@ -132,7 +131,7 @@ fn a_gateway_that_was_away_finds_the_cluster_though_all_nodes_it_knew_are_gone()
 }
 
 #[test]
-fn nobody_joins_without_a_token_that_counts() {
+fn joining_requires_a_valid_token() {
     let (_turn, place) = (alone(), Place::new());
     let first = place.start("a", &["--workers", "1"]);
     assert_eq!(first.client().line("SET k v").bytes(), b"OK");
@@ -153,22 +152,22 @@ fn nobody_joins_without_a_token_that_counts() {
         assert!(exit.stderr.contains(words), "'{words}' is missing: {exit:?}");
     };
     refused("b", &flipped(0), "the token is not valid");
-    // Whoever answers there is not whom the token names.
+    // The node's certificate does not match the token.
     refused("b", &flipped(good.token.len() - 1), "the secret was not sent");
     refused("b", &with("12".into()), "the token is malformed");
     refused("a", &good, "has the name 'a'");
     let clients = Token { address: first.address.to_string(), token: good.token.clone() };
     refused("b", &clients, "that is a client port");
-    // Its second has passed when this one has.
+    // Let the one-second token expire.
     std::thread::sleep(Duration::from_millis(1_500));
     refused("b", &brief, "the token is not valid");
-    // A link in plain text, as nodes of fixed ones have it.
+    // A plaintext link, as used by static clusters.
     let mut stranger = TcpStream::connect(&good.address).expect("it listens");
     stranger.write_all(b"QLNK nonsense").expect("the socket takes it");
     let mut said = Vec::new();
     let _ = stranger.read_to_end(&mut said);
     assert!(!said.windows(4).any(|bytes| bytes == b"QLNK"), "it is answered: {said:?}");
-    // The same directory, that was refused, and the right one.
+    // The rejected directory can still join with a valid token.
     let stranger = place.join("stranger", &good, &[]);
     assert_eq!(stranger.client().line("GET k").text(), "v");
     let map = std::fs::metadata(place.data("stranger").join("cluster.map")).expect("it is there");
@@ -215,7 +214,7 @@ fn nodes_speak_with_certificates_that_the_operator_brought_and_with_no_others() 
     eventually("two of three go on", || {
         (second.client().line("GET k").bytes() == b"v").then_some(())
     });
-    // New ones take the place of the old while the nodes run, and even another authority's.
+    // Certificates can be replaced at run time, even with those of another CA.
     certificates(&place.data(""), "later", &["new-a", "new-b", "new-c"]);
     let renew = |from: &str, to: &str| {
         std::fs::rename(place.data(from), place.data(to)).expect("files of ours");
@@ -232,7 +231,7 @@ fn nodes_speak_with_certificates_that_the_operator_brought_and_with_no_others() 
     }
     first.start_again();
     wait_until_healthy(&first);
-    // A stranger's certificate is none, whatever token comes with it.
+    // An untrusted certificate is rejected regardless of the token.
     let listen = free_ports(1)[0].to_string();
     let with_theirs = args(&files("d", "theirs"));
     let join = ["--join", &token.address, "--token", &token.token, "--peer-listen", &listen];
@@ -267,7 +266,7 @@ fn gateways_are_killed_and_no_write_is_lost_or_doubled() {
     }
 }
 
-/// What a command says that has to succeed.
+/// Runs a command that must succeed and returns its output.
 fn said(node: &Node, args: &[&str]) -> String {
     let output = run(node, args);
     assert!(output.status.success(), "{args:?}: {output:?}");
@@ -282,7 +281,7 @@ fn shards_of(node: &Node, space: &str) -> Vec<String> {
     if page.contains("settled") { shards.collect() } else { Vec::new() }
 }
 
-/// Waits until all keys of a space are in their shards and these are as many as wanted; the first one.
+/// Waits until migrations end and the shard count satisfies `is_wanted`. Returns the first shard.
 fn wait_for_shards(node: &Node, space: &str, is_wanted: impl Fn(usize) -> bool) -> String {
     eventually("the space has its shards", || {
         let shards = shards_of(node, space);
@@ -294,7 +293,7 @@ fn wait_for_shards(node: &Node, space: &str, is_wanted: impl Fn(usize) -> bool) 
 #[ignore = "long"]
 fn shards_split_and_merge_and_a_space_comes_and_goes_while_clients_write() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
-    // What was small for thirty of these windows is merged.
+    // Shards that stay small for thirty load windows are merged.
     let hurried = ["--workers", "1", "--load-window-ms", "200"];
     let first = place.start("a", &hurried);
     let printed = said(&first, &["cluster", "token"]);
@@ -315,7 +314,7 @@ fn shards_split_and_merge_and_a_space_comes_and_goes_while_clients_write() {
     let step = |what: &str| println!("{what}, longest pause {} ms", load.take_gap_ms());
 
     said(&second, &["space", "create", "carts", "--prefix", "cart:", "--shards", "1"]);
-    // It waits until the keys of the first one are where they belong.
+    // This space waits for the first space's migration to finish.
     said(&third, &["space", "create", "none", "--prefix", "none:"]);
     said(&third, &["space", "drop", "none"]);
     wait_for_shards(&first, "carts", |count| count == 1);
@@ -343,7 +342,7 @@ fn shards_split_and_merge_and_a_space_comes_and_goes_while_clients_write() {
     let mut books = load.stop();
     assert_eq!(books.failures(), Vec::<String>::new());
     books.check(&mut second.client());
-    // From its tables and its journal, which know of all these shards.
+    // Recover all these shards from the tables and the journal.
     third.kill();
     third.start_again();
     wait_until_healthy(&third);
@@ -363,7 +362,7 @@ fn copies(nodes: &[&Node], shards: &[String]) -> Vec<usize> {
 
 #[test]
 #[ignore = "long"]
-fn a_space_goes_where_it_is_told_to_and_lost_copies_are_made_anew() {
+fn a_space_follows_its_regions_and_lost_replicas_are_rebuilt() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
     let args = |region| ["--workers", "1", "--region", region];
     let a = place.start("a", &args("eu"));
@@ -376,15 +375,15 @@ fn a_space_goes_where_it_is_told_to_and_lost_copies_are_made_anew() {
     said(&a, &words.split(' ').collect::<Vec<_>>());
     wait_for_shards(&a, "people", |count| count == 2);
     let shards = shards_of(&a, "people");
-    let wait_for_copies = |wanted: &[usize]| {
+    let wait_for_replicas = |wanted: &[usize]| {
         eventually("all copies are where they should be", || {
             (copies(&[&a, &b, &c, &d], &shards) == wanted).then_some(())
         });
         println!("{wanted:?} copies, longest pause {} ms", load.take_gap_ms());
     };
-    wait_for_copies(&[2, 2, 0, 0]);
+    wait_for_replicas(&[2, 2, 0, 0]);
     said(&c, &["space", "alter", "people", "--regions", "us"]);
-    wait_for_copies(&[0, 0, 2, 2]);
+    wait_for_replicas(&[0, 0, 2, 2]);
     load.wait_for(CALM_WRITES);
     let mut books = load.stop();
     assert_eq!(books.failures(), Vec::<String>::new());
@@ -394,7 +393,7 @@ fn a_space_goes_where_it_is_told_to_and_lost_copies_are_made_anew() {
         eventually("there are three copies of each shard", is_there);
     };
     all(&[&a, &b, &c, &d]);
-    // So that they vote, too.
+    // Wait until the new nodes are voters.
     wait_until_healthy(&a);
     assert!(!b.client().line("QUORATE CLUSTER SET REPAIR-AFTER 1").is_error());
     d.kill();
@@ -402,10 +401,10 @@ fn a_space_goes_where_it_is_told_to_and_lost_copies_are_made_anew() {
     books.check(&mut a.client());
 }
 
-/// Whoever is last may have begun to write what nobody is left to agree on.
+/// The last node to stop may have pending writes and no quorum to commit them.
 #[test]
 #[ignore = "long"]
-fn nodes_that_are_told_to_stop_together_do() {
+fn all_nodes_can_stop_at_once() {
     let (_turn, place) = (alone(), Place::new());
     let first = place.start("a", &["--workers", "1"]);
     let token = token(&first, "");
@@ -423,7 +422,7 @@ fn nodes_that_are_told_to_stop_together_do() {
 
 #[test]
 #[ignore = "long"]
-fn what_is_left_goes_on_when_a_majority_is_gone_for_good() {
+fn a_survivor_recovers_from_a_permanently_lost_majority() {
     let (_turn, place, seed) = (alone(), Place::new(), seed());
     let mut first = place.start("a", &["--workers", "1"]);
     let before = token(&first, "");
@@ -433,7 +432,7 @@ fn what_is_left_goes_on_when_a_majority_is_gone_for_good() {
     let load = Load::start(&[first.address, second.address, third.address], seed);
     load.wait_for(CALM_WRITES);
     let mut books = load.stop();
-    // What was acknowledged last is everywhere once a follower has told that it has all.
+    // Wait until followers report that they have every acknowledged write.
     wait_until_healthy(&third);
     books.check(&mut third.client());
     first.kill();
@@ -451,7 +450,7 @@ fn what_is_left_goes_on_when_a_majority_is_gone_for_good() {
     books.check(&mut third.client());
     let again = run(&third, &["recover", "--yes"]);
     assert!(String::from_utf8_lossy(&again.stdout).contains("nothing to recover"), "{again:?}");
-    // Who was given up and comes back with what it had is told so; others take its place.
+    // A removed node that returns with its old data is rejected, and new nodes replace it.
     let exit = run_to_end(free_address(), &place.data("b"), &["--workers", "1"]);
     assert!(exit.stderr.contains("was removed from the cluster"), "{exit:?}");
     let now = token(&third, "");

@@ -1,4 +1,4 @@
-//! `quorate import`: files of a real Redis, and files that are not what somebody takes them for.
+//! `quorate import` with files from a real Redis and with invalid files.
 
 use crate::support::filled::{check, content, fill};
 use crate::support::node::quorate;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use tempfile::TempDir;
 
-/// A node with an empty data directory, which lasts as long.
+/// Starts a node in a new temporary directory.
 fn node() -> (TempDir, Node) {
     let data = TempDir::new().expect("a temporary directory");
     let node = Node::start(data.path(), &["--workers", "2"]);
@@ -39,7 +39,7 @@ fn file(things: &[&[u8]]) -> (TempDir, PathBuf) {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn a_file_of_a_real_redis_is_taken_over() {
+fn a_file_from_redis_is_imported() {
     let redis = Redis::start();
     let mut source = redis.client();
     fill(&mut source);
@@ -58,7 +58,7 @@ fn a_file_of_a_real_redis_is_taken_over() {
     assert_eq!(code, 0, "{text}");
     check(&mut node.client(), &want);
 
-    // Once more, and everything is there: that is no success unless somebody says so.
+    // On a second import all keys exist, which is a failure by default.
     let (code, text) = import(&node, &dump, &[]);
     assert!(code == 3 && text.contains("exists here, and was kept"), "{text}");
     assert!(text.contains("imported: 0 keys") && text.contains("long sorted"), "{text}");
@@ -79,7 +79,7 @@ fn a_file_of_a_real_redis_is_taken_over() {
     assert_eq!(code, 0, "{text}");
     check(&mut node.client(), &want);
 
-    // Nothing is written of a file that lacks its end, or that has changed.
+    // Nothing is imported from a truncated or corrupt file.
     node.client().line("FLUSHALL");
     let broken = dump.with_file_name("broken.rdb");
     fs::write(&broken, &bytes[..bytes.len() - 9]).expect("a directory of ours");
@@ -95,11 +95,11 @@ fn a_file_of_a_real_redis_is_taken_over() {
 }
 
 #[test]
-fn what_is_left_out_is_named_with_its_reason() {
+fn skipped_keys_are_listed_with_the_reason() {
     let (_data, node) = node();
     let (dir, path) = file(&[
         b"\x00\x01a\x01v",
-        // KeyDB lets members expire, and says so behind their key.
+        // KeyDB stores member TTLs after their key.
         b"\xfa\x13keydb-subexpire-key\x01m\xfa\x14keydb-subexpire-when\x0d1700000000000",
         b"\xfc\x01\0\0\0\0\0\0\0\x00\x04gone\x01v",
         // A module's value: its id, a number, the end.
@@ -136,7 +136,7 @@ fn what_is_left_out_is_named_with_its_reason() {
 }
 
 #[test]
-fn functions_that_are_the_same_count_as_taken_over() {
+fn identical_functions_count_as_imported() {
     let (_data, node) = node();
     let library = |body: &str| {
         let code = format!("#!lua name=lib\nredis.register_function('f', function() {body} end)");
@@ -154,7 +154,7 @@ fn functions_that_are_the_same_count_as_taken_over() {
 }
 
 #[test]
-fn what_is_no_rdb_file_is_told_by_name() {
+fn other_file_formats_are_identified() {
     let (_data, node) = node();
     let dir = TempDir::new().expect("a temporary directory");
     let path = dir.path().join("dump.rdb");

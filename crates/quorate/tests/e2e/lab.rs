@@ -80,7 +80,7 @@ fn a_page_has_the_story_and_the_command_that_repeats_it() {
 }
 
 #[test]
-fn senseless_options_are_refused_with_the_cause() {
+fn invalid_options_are_rejected_with_the_cause() {
     let directory = tempdir().unwrap();
     for (options, cause) in [
         ("elction", "did you mean election?"),

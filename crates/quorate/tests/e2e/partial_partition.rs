@@ -1,5 +1,5 @@
-//! A partial partition: the only node that reaches a majority has missed the last writes. A space that
-//! elects by the rule of Paxos goes on, one that elects by Raft's waits until links are back.
+//! A partial partition: the only node that reaches a majority has missed the last writes. A space
+//! with Paxos elections stays available, while a Raft space waits for the partition to heal.
 //!
 //! Needs root and `ip`, as each node has a network of its own.
 
@@ -12,7 +12,7 @@ use std::time::Instant;
 
 const NODES: usize = 5;
 
-/// The node that misses writes, and then stands between all others.
+/// The node that misses writes and is later the only one linked to the others.
 const HUB: usize = 4;
 
 /// Writes that the hub misses, and writes that are served while only the hub reaches a majority.
@@ -66,7 +66,7 @@ impl World {
         });
     }
 
-    /// No node but the hub reaches another one.
+    /// Cuts all links except the hub's.
     fn part_others(&self) {
         for a in 0..HUB {
             (0..a).for_each(|b| self.network.part(a, b));
@@ -96,16 +96,16 @@ fn a_space_rides_out_a_partial_partition_by_the_rule_of_paxos() {
     let load = Load::named("paxos:", &addresses[..HUB], 1);
 
     world.network.cut(HUB);
-    // Over a link that outlasts the cut TCP would deliver the writes afterwards, even a dead node's.
+    // If a link survived the partition, TCP would deliver the writes later, even a dead node's.
     world.wait_until_alone(HUB);
     load.wait_for(WRITES);
     let set = |at: usize| world.nodes[at].client().line("SET raft:last 1").text();
     eventually("both spaces are served without it", || (set(0) == "OK").then_some(()));
     let dead = eventually("a node leads", || world.leader_of("raft"));
     let here = (dead + 1) % HUB;
-    // Parted first, so that the others don't elect one of them before the hub is back.
+    // Partition the others first, so that they elect no leader before the hub returns.
     world.part_others();
-    // A leader would tell the hub what it has missed, and leaderships move. A node without links gets no
+    // A leader would bring the hub up to date, and leaderships move. An isolated node gets no
     // votes, so once none leads, none will.
     (0..HUB).for_each(|at| world.wait_until_alone(at));
     eventually("no node leads", || world.leader_of("raft").is_none().then_some(()));

@@ -1,5 +1,4 @@
-//! The procedures of the manual work as it prints them: their commands are taken from the pages and run
-//! on real processes, so a command that changes there is tried as it is then.
+//! Extracts the manual's commands and runs them against real processes.
 //!
 //! A new `sh` block, on whatever page, belongs to one of the tests below or to [`NOT_RUN`].
 
@@ -108,17 +107,17 @@ fn a_container_starts_as_its_file_says() {
     }
 }
 
-/// What the tests do with the commands, and what the pages promise of them.
+/// Runs each procedure and checks its documented results.
 mod follow {
     use super::*;
 
-    /// The commands one by one, if there are as many as the test knows.
+    /// Returns the commands, of which there must be exactly `N`.
     fn lines<const N: usize>(commands: &[String]) -> [&str; N] {
         let lines: Vec<_> = commands.iter().map(String::as_str).collect();
         lines.try_into().unwrap_or_else(|lines| panic!("not {N} commands: {lines:#?}"))
     }
 
-    /// A command with what its reader puts in the place of a word.
+    /// Replaces the placeholder `word` with `value`.
     fn fill(line: &str, word: &str, value: &str) -> String {
         assert!(line.contains(word), "'{line}' has no {word}");
         line.replace(word, value)
@@ -128,7 +127,7 @@ mod follow {
         said.contains("healthy")
     }
 
-    /// Machines whose nodes have become a cluster as the manual says, with a key.
+    /// Forms a cluster as the manual describes, and writes a key.
     fn cluster<const N: usize>(names: [&str; N]) -> [Machine; N] {
         let form = commands("docs/clusters.md", "Form a cluster");
         let [serve, token, join, status] = lines(&form);
@@ -144,7 +143,7 @@ mod follow {
         machines
     }
 
-    /// A command that joins, with what `quorate cluster token` has printed.
+    /// Completes a join command from the output of `quorate cluster token`.
     fn join_with(printed: &str, join: &str) -> String {
         let words: Vec<_> = printed.split_whitespace().collect();
         let [.., "quorate", "serve", "--join", address, "--token", token] = words[..] else {
@@ -156,7 +155,7 @@ mod follow {
     pub(super) fn a_newcomer_starts_a_node(start: &[String]) {
         let [serve, test, set, get] = lines(start);
         assert_eq!(test, "cargo test --workspace", "the first tier, which `.ci/run` runs");
-        // It was built before.
+        // The binary is already built.
         let serve = &fill(serve, "cargo run --", "quorate");
         let mut machine = Machine::new("");
         machine.run(serve);
@@ -227,7 +226,7 @@ mod follow {
         machine.run_all(&["quorate serve", "quorate cluster init"]);
         machine.run("quorate space create cart --prefix cart:");
         machine.run("redis-cli set cart:1 old");
-        // A key that is just moving to its space counts at both ends.
+        // A migrating key counts at both the source and the target.
         machine.repeat("quorate space show cart", |said| !said.contains("moving"));
         machine.run(create);
         assert!(machine.run(verify).contains("serves 1 key"));
@@ -411,7 +410,7 @@ mod follow {
         let all = files.map(text).concat();
         let words = all.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let names = words.filter(|word| word.starts_with("quorate_"));
-        // Only nodes with certificates of their own, or that were told of a backup, have these.
+        // These metrics exist only with operator-supplied certificates or after a backup.
         let rare = ["quorate_certificate", "quorate_backup"];
         let source = text("crates/server/src/http/metrics.rs");
         let is_rare = |name: &str| {
@@ -440,7 +439,7 @@ mod follow {
         machine.run_all(&[authority, certificate, serve]);
         assert_eq!(machine.run(set), "OK");
         machine.run(&fill(&fill(certificate, "node.pem", "me.pem"), "node.key", "me.key"));
-        // What this machine trusts is not for tests to change.
+        // Tests must not change the system's trust store.
         machine.run("export SSL_CERT_FILE=ca.pem");
         for line in ask {
             machine.repeat(line, is_healthy);

@@ -15,7 +15,7 @@ fn directory() -> TempDir {
     TempDir::new().expect("a temporary directory")
 }
 
-/// A refusal to start ends with 1, and says what is wrong and what to do.
+/// Asserts that the start failed with exit code 1 and a message containing `words`.
 #[track_caller]
 fn assert_refused(exit: &Exit, words: &[&str]) {
     assert_eq!(exit.status.code(), Some(1), "{exit:?}");
@@ -46,7 +46,7 @@ fn what_many_clients_send_in_short_and_long_writes_executes_in_order_before_they
     let node = Node::start(data.path(), &[]);
     let connect = |_| TcpStream::connect(node.address).expect("it listens");
     let mut clients: Vec<TcpStream> = (0..CLIENTS).map(connect).collect();
-    // They all find a node that was busy, so that it reads them in one turn.
+    // Pause the node so that it reads all requests in one turn.
     node.signal(Signal::STOP);
     let (mut expected, mut len) = (String::new(), 0);
     for (round, bytes) in [1, 3_000, 2, 1, 70, 2_000, 1].into_iter().enumerate() {
@@ -86,7 +86,7 @@ fn a_directory_belongs_to_one_process() {
 }
 
 #[test]
-fn settings_that_make_no_sense_are_named() {
+fn invalid_settings_are_named() {
     let data = directory();
     let dir = directory();
     let file = dir.path().join("quorate.toml");
@@ -109,7 +109,7 @@ fn settings_that_make_no_sense_are_named() {
 }
 
 #[test]
-fn arguments_that_make_no_sense_are_named() {
+fn invalid_arguments_are_named() {
     let run = |args: &[&str]| {
         let output = quorate().args(args).output().expect("the binary starts");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -244,7 +244,7 @@ fn signals_and_shutdown_stop_in_order() {
     for (n, signal) in signals.into_iter().enumerate() {
         let mut client = node.client();
         assert_eq!(client.line("INCR starts").number(), Some(n as i64 + 1));
-        // Clients that wait for something do not hold it up.
+        // Blocked clients do not delay the shutdown.
         let mut waiting = node.client();
         waiting.queue(&["BLPOP", "nothing", "0"]);
         waiting.flush().expect("it listens");
@@ -300,7 +300,7 @@ fn a_node_that_nobody_listens_to_stops_in_order() {
 }
 
 #[test]
-fn a_node_that_is_to_outlive_its_terminal_does() {
+fn a_node_under_nohup_ignores_sighup() {
     let data = directory();
     // As nohup does.
     let (mut child, mut client) = start_by_shell("trap '' HUP;", data.path());
@@ -347,19 +347,19 @@ fn json_logs_are_json() {
 #[test]
 #[ignore = "needs root"]
 fn a_full_disk_stops_writes_and_nothing_else() {
-    // What is left is below the reserve, and takes what flushes there are.
+    // The free space is below the reserve, but enough for flushes.
     fill_disk("k", 16, 40 << 20);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_full_disk_does_not_need_room_for_flushes() {
+fn a_full_disk_needs_no_free_space_for_flushes() {
     fill_disk("{one}k", 200, 0);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_full_disk_has_room_again_once_keys_are_deleted() {
+fn deleting_keys_frees_a_full_disk() {
     const MEGABYTES: u32 = 512;
     const KEYS: u64 = 1200;
     let disk = SmallDisk::mount(MEGABYTES);
@@ -370,7 +370,7 @@ fn a_full_disk_has_room_again_once_keys_are_deleted() {
         assert_eq!(client.call(&["SET", &format!("k{n}"), &value]).bytes(), b"OK", "there is room");
     }
     eventually("the disk is full", || {
-        // The node may just have given back room, by a compaction.
+        // A compaction may have just freed space.
         disk.fill(50 << 20);
         client.call(&["SET", "k3", "1"]).text().starts_with("MISCONF").then_some(())
     });
@@ -379,7 +379,7 @@ fn a_full_disk_has_room_again_once_keys_are_deleted() {
     assert_eq!(client.line("EXPIRE k2 0").number(), Some(1));
     assert_eq!(client.line("DBSIZE").number(), Some(KEYS as i64 - 3));
     assert_eq!(client.line("FLUSHALL").bytes(), b"OK");
-    // Nobody makes room but the node itself.
+    // The node must free the space by itself.
     eventually("writes are accepted again", || {
         (client.call(&["SET", "more", "1"]).bytes() == b"OK").then_some(())
     });
@@ -409,7 +409,7 @@ fn a_node_whose_journal_may_be_short_takes_all_writes_and_stops_cleanly() {
         .filter_map(|entry| entry.ok()?.metadata().ok())
         .map(|metadata| metadata.len())
         .sum();
-    // Besides what writes wait for there are segments to be used again, and the current one.
+    // Allow for recycled segments and the current one on top of the limit.
     assert!(bytes < (64 + 400) << 20, "{bytes}");
     assert!(node.terminate().status.success());
 
@@ -435,7 +435,7 @@ fn fill_disk(prefix: &str, keys: u64, left: u64) {
     let value = "v".repeat(VALUE_BYTES);
     let mut acknowledged: Vec<u64> = Vec::new();
     let mut set = |client: &mut Client, n: u64| {
-        // The same keys again: the data stays small, and what fills the disk is the journal.
+        // Overwrite keys, so that the data stays small and the journal fills the disk.
         let reply =
             client.call(&["SET", &format!("{prefix}{}", n % keys), &format!("{n}:{value}")]);
         match reply.bytes() {
@@ -464,7 +464,7 @@ fn fill_disk(prefix: &str, keys: u64, left: u64) {
     assert_eq!(client.line(&strlen).number().map(|len| len > VALUE_BYTES as i64), Some(true));
     assert_eq!(client.line("GET nosuch").bytes(), b"");
 
-    // It stops and starts on a full disk as on any other.
+    // The node can stop and start on a full disk.
     assert!(node.terminate().status.success());
     let mut node = node.restart();
     let mut client = node.client();

@@ -28,7 +28,7 @@ fn shards_stay_down_until_their_region_has_a_node_or_recovery_is_forced() {
     for node in &mut lost {
         node.kill();
     }
-    // It refuses while the node still has links with the others.
+    // Recovery is rejected while the node still has links to the others.
     let text = eventually("the lost nodes are forgotten", || {
         let (is_done, text) = said(&us, "recover --yes");
         assert!(!is_done, "{text}");

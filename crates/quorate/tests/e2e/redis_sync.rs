@@ -1,5 +1,4 @@
-//! Whole data sets from and to Redis: `REPLICAOF` of a real server and of one that breaks off, RDB files
-//! that a real server loads.
+//! Full syncs with Redis: `REPLICAOF` against real and scripted servers, and RDB exports.
 
 use crate::support::filled::{check, content, fill};
 use crate::support::members::{Place, joined};
@@ -22,7 +21,7 @@ pub(crate) fn info(client: &mut Client, name: &str) -> String {
     line.unwrap_or_else(|| panic!("no {name} in {text}")).trim().to_owned()
 }
 
-/// Waits until a node has all that the server has that it follows.
+/// Waits until the node has caught up with its source.
 pub(crate) fn catch_up(source: &mut Client, client: &mut Client) {
     eventually("the offsets are equal", || {
         let is_up = info(client, "master_link_status") == "up";
@@ -71,7 +70,7 @@ fn a_real_redis_is_followed_and_left() {
     catch_up(&mut source, &mut client);
     check(&mut client, &content(&mut source));
     assert_eq!(info(&mut client, "quorate_left_out"), "0");
-    // The source knows how far this node is.
+    // The source knows this node's replication offset.
     eventually("the source is told", || {
         let told = info(&mut source, "slave0");
         let offset = info(&mut source, "master_repl_offset");
@@ -83,7 +82,7 @@ fn a_real_redis_is_followed_and_left() {
     assert_eq!(client.line("SET mine 1").bytes(), b"OK");
     assert_eq!(client.line("GET counter").bytes(), b"1");
 
-    // What is here goes only if somebody says so.
+    // Existing data is deleted only with `REPLACE`.
     let refused = client.line(&format!("REPLICAOF 127.0.0.1 {port}")).text();
     assert!(refused.contains("To delete them: REPLICAOF"), "{refused}");
     assert_eq!(client.line("GET mine").bytes(), b"1");
@@ -103,7 +102,7 @@ fn a_cluster_follows_a_real_redis() {
     let follow = format!("REPLICAOF 127.0.0.1 {}", redis.address.port());
     let reply = nodes[1].client().line(&follow);
     assert_eq!(reply.bytes(), b"OK", "{reply:?}");
-    // Every node tells how far the one is that follows.
+    // Every node reports the following node's offset.
     let mut client = nodes[2].client();
     catch_up(&mut source, &mut client);
     assert!(client.line("SET mine 1").text().starts_with("READONLY"));
@@ -126,7 +125,7 @@ fn a_cluster_follows_a_real_redis() {
     }
     assert_eq!(info(&mut client, "quorate_left_out"), "0");
 
-    // Without the node that follows the others stay as they are, until one begins anew.
+    // If the following node dies, the others stay read-only until one starts a resync.
     nodes[1].kill();
     eventually("the others notice", || {
         (info(&mut client, "master_link_status") == "down").then_some(())
@@ -146,7 +145,7 @@ fn a_cluster_follows_a_real_redis() {
     assert!(refused.contains("To delete them: REPLICAOF"), "{refused}");
     assert_eq!(client.line(&format!("{follow} REPLACE")).bytes(), b"OK");
     catch_up(&mut source, &mut client);
-    // Any node ends it.
+    // Any node can stop the replication.
     let mut other = nodes[0].client();
     assert_eq!(other.line("REPLICAOF NO ONE").bytes(), b"OK");
     check(&mut other, &content(&mut source));
@@ -170,7 +169,7 @@ fn a_password_counts_for_the_next_attempt() {
     eventually("the node is told what is missing", || {
         node.stderr().contains("masterauth").then_some(())
     });
-    // With a user that is not there it is refused once more.
+    // An unknown user fails authentication again.
     for line in ["masteruser nobody masterauth secret", "masteruser default"] {
         assert_eq!(client.line(&format!("CONFIG SET {line}")).bytes(), b"OK");
     }
@@ -178,13 +177,13 @@ fn a_password_counts_for_the_next_attempt() {
     assert_eq!(client.line("GET k").bytes(), b"v");
 }
 
-/// A server that says what the test wants.
+/// A scripted replication source.
 struct Source {
     stream: BufReader<TcpStream>,
 }
 
 impl Source {
-    /// The next connection, up to the words of `PSYNC`.
+    /// Accepts a connection and runs the handshake up to `PSYNC`, whose arguments it returns.
     fn accept(listener: &TcpListener) -> (Self, Vec<String>) {
         let (stream, _) = listener.accept().expect("the node connects");
         stream.set_read_timeout(Some(PATIENCE)).expect("a socket of ours");
@@ -237,7 +236,7 @@ fn a_broken_connection_goes_on_where_it_was() {
     client.line("FLUSHALL");
     assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");
 
-    // The file breaks off: nothing of it counts.
+    // A truncated file is discarded.
     let (mut source, words) = Source::accept(&listener);
     assert_eq!(words, ["PSYNC", "?", "-1"]);
     assert!(client.line("REPLICAOF NO ONE").is_error(), "nothing has arrived yet");
@@ -245,14 +244,14 @@ fn a_broken_connection_goes_on_where_it_was() {
     source.say(format!("+FULLRESYNC {id} 1000\r\n\n\n$500\r\nREDIS0011\0\x01x\x01y").as_bytes());
     drop(source);
 
-    // All of it, of unknown length, then half a transaction.
+    // A complete file of unknown length, then half a transaction.
     let (mut source, words) = Source::accept(&listener);
     assert_eq!(words, ["PSYNC", "?", "-1"]);
     let refused = client.line("REPLICAOF NO ONE").text();
     assert!(refused.contains("the full sync has not finished"), "{refused}");
     let mark = "m".repeat(40);
     source.say(format!("+FULLRESYNC {id} 1000\r\n\n$EOF:{mark}\r\n").as_bytes());
-    // One key should have expired: the source has not said so.
+    // One key is past its expiry, but the source has not deleted it.
     source.say(
         b"REDIS0011\xfc\x01\0\0\0\0\0\0\0\0\x01a\x011\xfe\x40\x63\0\x01b\x012\xff\0\0\0\0\0\0\0\0",
     );
@@ -283,13 +282,13 @@ fn a_broken_connection_goes_on_where_it_was() {
         + command("REPLCONF GETACK *").len();
     eventually("the source is told", || (source.request()[2] == end.to_string()).then_some(()));
     eventually("INFO has the new id", || (info(&mut client, "master_replid") == new).then_some(()));
-    // A key of database 99, and a command that is not here.
+    // A key in database 99, and an unsupported command.
     eventually("both are counted", || (info(&mut client, "quorate_left_out") == "2").then_some(()));
     let refused = client.line("REPLICAOF NO ONE").text();
     assert!(refused.contains("2 keys or commands were left out"), "{refused}");
     drop(source);
 
-    // The source has forgotten what came since.
+    // The source no longer has the backlog.
     let (mut source, _) = Source::accept(&listener);
     source.say(format!("+FULLRESYNC {id} 7\r\n$23\r\n").as_bytes());
     source.say(b"REDIS0011\0\x01c\x013\xff\0\0\0\0\0\0\0\0");
@@ -361,7 +360,7 @@ fn a_real_redis_loads_what_is_saved() {
     let saved = std::path::Path::new(&setting("dir")).join(setting("dbfilename"));
     assert_eq!(client.line("SAVE").bytes(), b"OK");
 
-    // It loads with a restart, and as a replica.
+    // Redis loads the data both at startup and as a replica.
     let loaded = redis.restart_with(&saved);
     check(&mut loaded.client(), &want);
     let other = Redis::start();
@@ -373,7 +372,7 @@ fn a_real_redis_loads_what_is_saved() {
     });
     check(&mut replica, &want);
 
-    // As backups are made from elsewhere.
+    // Fetch the file as remote backup scripts do.
     let copy = saved.with_file_name("copy.rdb");
     let output = std::process::Command::new("redis-cli")
         .args(["-p", &port.to_string(), "--rdb"])

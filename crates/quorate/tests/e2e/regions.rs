@@ -1,5 +1,5 @@
-//! Both sides of a cut: three regions, 80 ms apart there and back, share an eventual space. One is cut off,
-//! redis-py writes on both sides, and after the cut all hold the same (`clients/redis_py_regions.py`).
+//! Three regions with 80 ms round trips share an eventual space. redis-py writes on both sides of a
+//! partition, and the replicas must converge afterwards (`clients/redis_py_regions.py`).
 //!
 //! Needs root and `ip`, as each node has a network of its own.
 
@@ -22,14 +22,14 @@ const ONE_WAY: Duration = Duration::from_millis(40);
 
 #[test]
 #[ignore = "needs root, ip and redis-py"]
-fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
+fn both_sides_of_a_partition_accept_writes_and_converge() {
     let network = Network::new();
     let place = Place::new();
     let nodes = start(&network, &place);
     let create = ["space", "create", "shop", "--prefix", "shop:", "--consistency", "eventual"];
     let made = run(&nodes[0], &[&create[..], &["--shards", "2"]].concat());
     assert!(made.status.success(), "{made:?}");
-    // Three copies, none retired, and no keys that are still with the strong space.
+    // Three replicas, none retired, and no keys left in the strong space.
     wait_for_status(&nodes[0], "shop 3 0 0 ");
     wait_until_healthy(&nodes[0]);
     clients("together", &nodes);
@@ -47,7 +47,7 @@ fn both_sides_of_a_cut_take_writes_and_agree_afterwards() {
     wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 ");
 }
 
-/// A backup that is made during the cut has the writes of both sides.
+/// Checks that a backup taken during the partition has the writes of both sides.
 fn check_backup(nodes: &[Node], place: &Place) {
     let add = |at: usize, by: &str| nodes[at].client().line(&format!("INCRBY shop:kept {by}"));
     assert_eq!([add(0, "1").number(), add(ISLAND, "10").number()], [Some(1), Some(10)]);
@@ -96,7 +96,7 @@ fn clients(part: &str, nodes: &[Node]) {
 /// Waits until `quorate status` has these words, however many spaces are between them.
 fn wait_for_status(node: &Node, words: &str) {
     eventually(words, || {
-        // Each look starts a process, which the nodes compete with.
+        // Each poll starts a process, which competes with the nodes for CPU.
         std::thread::sleep(Duration::from_millis(100));
         let page = String::from_utf8_lossy(&run(node, &["status"]).stdout).into_owned();
         page.split_whitespace().collect::<Vec<_>>().join(" ").contains(words).then_some(())

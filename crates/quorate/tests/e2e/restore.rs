@@ -1,4 +1,4 @@
-//! `quorate restore`: nodes that start with the data of a backup, and keys that come back from one.
+//! `quorate restore`, into a data directory or a running node.
 
 use crate::support::archived::Archived;
 use crate::support::filled::{check, content, fill};
@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use tempfile::TempDir;
 
-/// Moments of backups, in milliseconds since 1970.
+/// Restore points, in Unix milliseconds.
 const FIRST: u64 = 1_798_142_400_000;
 const SECOND: u64 = FIRST + 60_000;
 
@@ -37,7 +37,7 @@ fn path(dir: &Path) -> &str {
 
 #[test]
 #[ignore = "long"]
-fn a_node_comes_back_as_it_was_at_a_moment() {
+fn a_node_is_restored_to_a_point_in_time() {
     let place = TempDir::new().expect("a temporary directory");
     let dir = |name: &str| place.path().join(name);
     let config = dir("spaces.toml");
@@ -72,7 +72,7 @@ fn a_node_comes_back_as_it_was_at_a_moment() {
     check(&mut new.client(), &want);
     assert_eq!(new.client().line("GET cart:1").text(), "first");
     assert_eq!(new.client().line("AUTH ann secret").text(), "OK");
-    // It goes on from there.
+    // The restored node accepts and persists writes.
     new.client().line("SET cart:1 third");
     let new = new.restart();
     assert_eq!(new.client().line("GET cart:1").text(), "third");
@@ -101,7 +101,7 @@ fn only_a_whole_backup_is_served_and_nothing_is_overwritten() {
     assert!(code == 1 && said.contains("is in the way"), "{said}");
     assert_eq!(std::fs::read(dir("original").join("node.json")).expect("a node's"), before);
 
-    // A piece is missing: what is there so far is no data of a node.
+    // A partial restore from a truncated backup must not be served.
     let series = std::fs::read_dir(backup.url()).expect("our directory");
     let series = series.map(|entry| entry.expect("a readable directory").path());
     let series = series.into_iter().find(|path| path.is_dir()).expect("a series");
@@ -160,7 +160,7 @@ fn backups_of_a_restored_node_are_not_those_of_the_original() {
         .filter(|name| !name.is_empty())
         .collect();
     assert_eq!(series.len(), 2, "{list}");
-    // A moment can be given as it is shown.
+    // A listed time is accepted verbatim.
     let shown = list.lines().next().and_then(|line| line.split("  ").nth(1)).expect("a moment");
     let (is_done, said) =
         restore(&["--series", series[0], "--to", shown, "--data", path(&dir("first"))]);
@@ -187,7 +187,7 @@ fn nothing_is_left_of_what_was_stopped() {
     node.kill();
     let backup = Archived::new(&[&dir("original")], FIRST);
     std::fs::create_dir(dir("scratch")).expect("our directory");
-    // Somebody who never answers a write.
+    // A server that never answers writes.
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let into = listener.local_addr().expect("it is bound").to_string();
     let mut child = quorate()
@@ -240,7 +240,7 @@ fn what_was_in_doubt_is_settled_as_after_a_power_failure() {
     }
     client.flush().expect("it takes them");
     (0..20_000).for_each(|_| drop(client.read().expect("it answers")));
-    // Keys on their way to the shards of a new space, and transactions over several shards.
+    // Mix a migration to a new space with cross-shard transactions.
     let mut others: Vec<Client> = (0..8).map(|_| node.client()).collect();
     for round in 0..50 {
         for (at, other) in others.iter_mut().enumerate() {
@@ -248,7 +248,7 @@ fn what_was_in_doubt_is_settled_as_after_a_power_failure() {
             other.queue(&["MSET", &a, &round.to_string(), &b, &round.to_string()]);
         }
     }
-    // The cluster may still be about to begin.
+    // The cluster may still be initializing.
     eventually("a space begins", || {
         let reply = node.client().line("QUORATE SPACE CREATE cart PREFIX cart:");
         (!reply.is_error()).then_some(())
@@ -273,7 +273,7 @@ fn what_was_in_doubt_is_settled_as_after_a_power_failure() {
 
 #[test]
 #[ignore = "long"]
-fn a_cluster_comes_back_as_another_one() {
+fn a_cluster_is_restored_as_a_new_cluster() {
     let place = Place::new();
     let first = place.start("a", &["--workers", "1", "--region", "eu"]);
     let key = token(&first, "");
@@ -293,7 +293,7 @@ fn a_cluster_comes_back_as_another_one() {
     assert!(said.contains("the cluster 'quorate' as of"), "{said}");
     assert!(said.contains("quorate cluster token") && said.contains("Space 'people'"), "{said}");
 
-    // The original runs again, and neither has anything to do with the other.
+    // The original and the restored cluster run independently.
     nodes.iter_mut().for_each(Node::start_again);
     let new = place.start("new", &["--workers", "1", "--region", "eu"]);
     check(&mut new.client(), &want);
@@ -323,7 +323,7 @@ fn a_cluster_comes_back_as_another_one() {
 }
 
 #[test]
-fn some_keys_come_back_into_a_node_that_runs() {
+fn selected_keys_are_restored_into_a_running_node() {
     let place = TempDir::new().expect("a temporary directory");
     let config = place.path().join("spaces.toml");
     let space = "[[space]]\nname = \"cart\"\nprefix = \"cart:\"\n";

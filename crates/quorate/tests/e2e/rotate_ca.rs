@@ -44,8 +44,8 @@ impl Stored {
     }
 }
 
-/// Whether the node `id` opens a link for a certificate that the authority of `signer` has signed.
-/// The client trusts the node's `current` authority, so any refusal is the node's.
+/// Returns whether node `id` accepts a certificate signed by the CA of `signer`. The client trusts
+/// the node's `current` CA, so any rejection is the node's.
 fn accepts(id: u64, current: &Stored, signer: &Stored) -> bool {
     let connect = || -> Result<_, Box<dyn std::error::Error>> {
         let ca_key = PrivatePkcs8KeyDer::from(signer.ca_key.clone()).into();
@@ -84,14 +84,14 @@ fn rotate(node: &Node) -> String {
 }
 
 /// The error of a rotation that has to fail.
-fn rotate_in_vain(node: &Node) -> String {
+fn rotation_error(node: &Node) -> String {
     let output = run(node, &["cluster", "rotate-ca", "--timeout", "1"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// The error of a node that must not be able to join.
-fn join_in_vain(place: &Place, token: &Token) -> String {
+fn join_error(place: &Place, token: &Token) -> String {
     let listen = free_address().to_string();
     let args = ["--join", &token.address, "--token", &token.token, "--peer-listen", &listen];
     let exit = run_to_end(free_address(), &place.data("refused"), &args);
@@ -129,11 +129,11 @@ fn a_rotation_under_load_fails_no_request_and_locks_out_the_old_key_and_tokens()
         assert!(!node.stderr().contains("current CA"), "a link was closed");
     }
 
-    assert!(join_in_vain(&place, &old_token).contains("rotate-ca"));
+    assert!(join_error(&place, &old_token).contains("rotate-ca"));
     // A token is a secret and a public fingerprint, which anybody can bring up to date.
     let new_token = token(&nodes[0], "");
     let spliced = format!("{}{}", &old_token.token[..32], &new_token.token[32..]);
-    let error = join_in_vain(&place, &Token { token: spliced, ..old_token });
+    let error = join_error(&place, &Token { token: spliced, ..old_token });
     assert!(error.contains("the token is not valid"), "{error}");
 
     nodes.iter_mut().for_each(|node| drop(node.kill()));
@@ -160,14 +160,14 @@ fn a_rotation_waits_for_stopped_nodes_and_continues_after_crashes() {
         let status = nodes[0].client().line("QUORATE CLUSTER ROTATE-CA STATUS");
         (status.items()[9].items().len() == 2).then_some(())
     });
-    let error = rotate_in_vain(&nodes[0]);
+    let error = rotation_error(&nodes[0]);
     assert!(error.contains("not started") && error.contains("'c', 'gateway'"), "{error}");
     assert_eq!(Stored::read(&place.data("a")).map.ca.generation, 0);
 
     // The command itself does not check the links, which is as if the nodes had stopped later.
     assert_eq!(nodes[0].client().line("QUORATE CLUSTER ROTATE-CA").number(), Some(1));
     eventually("only the stopped nodes are missing", || {
-        rotate_in_vain(&nodes[0])
+        rotation_error(&nodes[0])
             .contains("phase 'trust', waiting for 'c', 'gateway'")
             .then_some(())
     });
@@ -176,7 +176,7 @@ fn a_rotation_waits_for_stopped_nodes_and_continues_after_crashes() {
     nodes[..2].iter_mut().for_each(|node| drop(node.kill()));
     nodes.iter_mut().for_each(Node::start_again);
     eventually("only the gateway is missing", || {
-        rotate_in_vain(&nodes[2]).contains("phase 'trust', waiting for 'gateway'").then_some(())
+        rotation_error(&nodes[2]).contains("phase 'trust', waiting for 'gateway'").then_some(())
     });
 
     eventually("the gateway is removed", || {
@@ -190,7 +190,7 @@ fn a_rotation_waits_for_stopped_nodes_and_continues_after_crashes() {
     for &id in after.map.nodes.keys() {
         assert!(accepts(id, &after, &after) && !accepts(id, &after, &before), "node {id}");
     }
-    join_in_vain(&place, &during);
+    join_error(&place, &during);
     wait_until_healthy(&nodes[0]);
 }
 
@@ -198,7 +198,7 @@ fn a_rotation_waits_for_stopped_nodes_and_continues_after_crashes() {
 fn a_standalone_node_refuses_and_a_cluster_of_one_rotates() {
     let place = Place::new();
     let node = place.start("a", &ONE_WORKER);
-    assert!(rotate_in_vain(&node).contains("standalone"));
+    assert!(rotation_error(&node).contains("standalone"));
     token(&node, "");
     let before = Stored::read(&place.data("a"));
     assert!(rotate(&node).contains("join tokens are now invalid"));

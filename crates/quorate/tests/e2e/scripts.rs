@@ -1,4 +1,4 @@
-//! Scripts on Quorate and on a real Redis: replies and what they leave must be the same.
+//! Scripts must produce the same replies and data on Quorate and Redis.
 //!
 //! `QUORATE_SEED` is the first seed of the random scripts (1).
 
@@ -15,7 +15,7 @@ const SCRIPTS: u64 = 600;
 
 const KEYS: [&str; 4] = ["string", "list", "hash", "zset"];
 
-/// What a script is made of; `K` stands for a key and `N` for a small number.
+/// Statement templates: `K` is a key and `N` a small number.
 const STATEMENTS: &[&str] = &[
     "call('SET', K, N)",
     "call('SET', K, 'v' .. N)",
@@ -58,7 +58,7 @@ const STATEMENTS: &[&str] = &[
     "local none = nil; if N > 7 then put(none.field) end",
 ];
 
-/// A script of random statements; what they give is collected and returned.
+/// Generates a script that returns the results of random statements.
 fn script(seed: u64) -> String {
     let mut prng = Prng::new(seed);
     let strict = prng.below(2) == 0;
@@ -100,7 +100,7 @@ fn eval(client: &mut Client, script: &str) -> Value {
     client.call(&args)
 }
 
-/// What the keys of the scripts hold.
+/// Returns the contents of the scripts' keys.
 fn state(client: &mut Client) -> Vec<Value> {
     let mut held = Vec::new();
     for key in KEYS {
@@ -148,7 +148,7 @@ fn scripts_do_what_they_do_in_redis() {
     }
 }
 
-/// Files of cases in `tests/scripts`.
+/// Case files in `scripts/cases`.
 const CASES: [&str; 9] = [
     "syntax",
     "numbers",
@@ -163,7 +163,7 @@ const CASES: [&str; 9] = [
 
 /// Cases in which we differ from Redis.
 const DIFFERENT: [&str; 6] = [
-    // Ours begins elsewhere in each run.
+    // Quorate seeds each run differently.
     "math.random unseeded",
     // Redis has no `os` any more.
     "os.clock",

@@ -1,4 +1,4 @@
-//! What a start does with its password, its variables and the files in its directory.
+//! Startup handling of passwords, environment variables and existing files.
 
 use crate::support::members::{Place, run, token};
 use crate::support::node::{quorate, run_to_end};
@@ -22,7 +22,7 @@ fn file_of_redis() -> Vec<u8> {
     RdbWriter::new(&header).finish()
 }
 
-/// What the group or others have access to, at or below `path`.
+/// Returns the paths at or below `path` with group or other permissions.
 fn open_to_others(path: &Path) -> Vec<PathBuf> {
     let is_open = fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o077 != 0);
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
@@ -153,7 +153,7 @@ fn a_script_cannot_forge_a_log_line() {
 #[test]
 fn empty_variables_are_unset_and_a_tilde_is_the_home_directory() {
     let place = Place::new();
-    // Data of Redis ends the start, with a message that says which directory was meant.
+    // Redis data fails the start, and the error reveals the resolved directory.
     fs::create_dir_all(place.data("home/data/appendonlydir")).unwrap();
     let mut serve = quorate();
     serve.args(["serve", "--listen", &free_address().to_string()]).current_dir(place.data(""));

@@ -1,5 +1,4 @@
-//! Years of a cluster in minutes: nodes are killed, frozen and cut off, and join, are emptied and
-//! leave meanwhile, while clients write and note what became of each write.
+//! A soak test: crashes, pauses, partitions and membership changes under a checked write load.
 //!
 //! ```text
 //! QUORATE_SOAK_MINUTES=15 cargo test --test e2e soak -- --ignored --nocapture
@@ -17,23 +16,23 @@ use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The most nodes, and the fewest that are left when one may go.
+/// The bounds of the cluster size.
 const NODES_MAX: usize = 5;
 const NODES_MIN: usize = 3;
 
 /// Acknowledged writes between two rounds.
 const CALM_WRITES: u64 = 300;
 
-/// After this time the books are compared with what is there, and new ones begin.
+/// The interval at which the load is checked and restarted.
 const CHAPTER: Duration = Duration::from_secs(60);
 
-/// How long a trouble lasts at most, in milliseconds.
+/// The maximum duration of a fault, in milliseconds.
 const TROUBLE_MS_MAX: u64 = 4_000;
 
 /// Small enough for cold data to be served from disk.
 const MEMORY: &str = "256 MiB";
 
-/// What strikes a node, and passes.
+/// A transient node fault.
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
     Killed,
@@ -41,7 +40,7 @@ enum Trouble {
     CutOff,
 }
 
-/// What becomes of the cluster meanwhile.
+/// The membership change during a round.
 #[derive(Clone, Copy, Debug)]
 enum Growth {
     None,
@@ -91,7 +90,7 @@ impl Soak {
         self.nodes[at] = Some(Node::launch(place.client, launch));
     }
 
-    /// One round: perhaps a node comes or goes, and while that is under way something strikes.
+    /// Injects one fault, possibly while a node joins or leaves.
     fn round(&mut self, load: &Load) {
         let running = self.running().len();
         let growth = match self.random.below(3) {
@@ -179,7 +178,7 @@ impl Soak {
 
 #[test]
 #[ignore = "needs root and ip"]
-fn nothing_is_lost_whatever_comes() {
+fn random_faults_lose_no_acknowledged_write() {
     let network = Network::of(NODES_MAX);
     let lasts = Duration::from_secs(60 * number_from_env("QUORATE_SOAK_MINUTES").unwrap_or(1));
     let seed = seed();

@@ -1,4 +1,4 @@
-//! What an older release stored opens whole.
+//! Data stored by an older release must open intact.
 //!
 //! The older release is this build, or the binary of a released commit.
 

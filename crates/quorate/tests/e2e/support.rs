@@ -29,7 +29,7 @@ pub(crate) use released::released;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long anything may take that must happen: far beyond what it needs on a busy machine.
+/// The timeout for expected events, generous enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The seed of a run in which `QUORATE_SEED` is not set.
@@ -41,7 +41,7 @@ pub(crate) fn alone() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Polls until `done` gives something; panics after [`PATIENCE`].
+/// Polls until `done` returns `Some`. Panics after [`PATIENCE`].
 pub(crate) fn eventually<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {

@@ -12,7 +12,7 @@ use std::process::Output;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// Connects as somebody who trusts an authority, and shows a certificate if it has one.
+/// Connects with `authority` as the trusted CA and an optional client certificate.
 fn connect(
     node: &Node,
     dir: &Path,
@@ -45,7 +45,7 @@ fn connect(
     StreamOwned::new(connection, stream)
 }
 
-/// Says something, and that this was all; returns what is answered until the end.
+/// Sends `text` and `close_notify`, then reads until the connection closes.
 fn say(
     stream: &mut StreamOwned<ClientConnection, TcpStream>,
     text: &[u8],
@@ -74,7 +74,7 @@ fn one_port_speaks_tls_and_plain_text_and_a_new_certificate_needs_no_restart() {
     let data = dir.path().join("data");
     let node =
         Node::start(&data, &["--tls-cert", &path("node.pem"), "--tls-key", &path("node.key")]);
-    // More than a record, and more than a socket takes at once.
+    // Larger than a TLS record and a socket buffer.
     let value = "v".repeat(3_000_000);
     assert_eq!(node.client().call(&["SET", "big", &value]).bytes(), b"OK");
     let mut client = connect(&node, dir.path(), "ours", None);
@@ -123,7 +123,7 @@ fn a_node_can_want_tls_and_certificates_of_all_clients() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn who_speaks_tls_with_a_node_without_a_certificate_is_not_kept_waiting() {
+fn tls_fails_promptly_on_a_node_without_a_certificate() {
     let dir = TempDir::new().expect("a temporary directory");
     certificates(dir.path(), "ours", &[]);
     let node = Node::start(&dir.path().join("data"), &[]);

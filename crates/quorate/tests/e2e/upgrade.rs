@@ -1,4 +1,4 @@
-//! A cluster gets a newer release, a node at a time, while clients write.
+//! Rolling upgrades under load.
 //!
 //! The older release is this build held back with `--level`, or the binary of a released commit.
 
@@ -12,7 +12,7 @@ use std::path::Path;
 /// Acknowledged writes between two events.
 const CALM_WRITES: u64 = 300;
 
-/// What the older release can do.
+/// The feature level of the older release.
 const OLDER: [&str; 2] = ["--level", "1"];
 
 /// Writes keys that lie in several shards, which came with level 2.

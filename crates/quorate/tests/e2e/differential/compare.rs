@@ -1,8 +1,7 @@
 //! When two replies count as equal.
 //!
-//! They must be equal byte for byte, except where Redis promises less than its bytes say: orders
-//! of hashes and sets, random choices, clocks; and where the installed Redis is older than the
-//! one we follow. Every exception is listed here.
+//! Replies must match byte for byte, except for unspecified behaviour (hash and set order, random
+//! choices, clocks) and differences between Redis versions. Every exception is listed here.
 
 use super::generate::Words;
 use crate::support::Value;
@@ -11,22 +10,22 @@ use crate::support::Value;
 #[derive(Clone, Debug)]
 pub(crate) enum Rule {
     Exact,
-    /// In groups of so many elements, in any order.
+    /// Groups of the given size, in any order.
     Unordered(usize),
-    /// A cursor, then elements in groups of so many, in any order.
+    /// A cursor, then groups of the given size in any order.
     Scan(usize),
     /// `Scan` of pairs, and then `Doubles`.
     ScanDoubles,
     /// Only types and lengths: a random choice.
     Shape,
-    /// Numbers may differ by so much: they were read off clocks.
+    /// Clock-derived numbers, with the given tolerance.
     Near(i64),
     /// The time since an entry was delivered is not compared.
     Pending,
-    /// Fields that tell times, or how Redis is built, are not compared, nor consumers without
-    /// pending entries: 7.2 creates them when they are named, 7.0 when they get something.
+    /// Ignores times, Redis internals and consumers without pending entries: 7.2 creates a consumer
+    /// on first mention, 7.0 on first delivery.
     Information,
-    /// Words end at a NUL: Redis compares them with strcoll, which knows no other end.
+    /// Strings end at a NUL, because Redis compares them with `strcoll`.
     CString,
     /// 7.2 checks all arguments even if the key is missing, and then we may refuse what 7.0 takes.
     Stricter,
@@ -75,7 +74,7 @@ pub(crate) fn rule(words: &Words) -> Rule {
         // A consumer that 7.0 has not created yet, see `Information`.
         "XGROUP" if word(1) == "CREATECONSUMER" => Rule::Shape,
         "SORT" | "SORT_RO" => Rule::CString,
-        // The least count, whose absolute value is no number, became an error.
+        // Newer versions reject `i64::MIN`, whose absolute value overflows.
         "LREM" | "LPOS" => Rule::Stricter,
         name if name.starts_with('Z') || name.starts_with("BZ") => Rule::Doubles,
         "XINFO" => Rule::Information,
@@ -93,7 +92,7 @@ pub(crate) fn equal(rule: &Rule, ours: &Value, theirs: &Value) -> bool {
     }
     match rule {
         Rule::Near(distance) => match (integer(ours), integer(theirs)) {
-            // Below zero are Redis' words for "no key" and "no deadline".
+            // Negative values mean "no key" or "no TTL".
             (Some(a), Some(b)) => a >= 0 && b >= 0 && a.abs_diff(b) <= distance.unsigned_abs(),
             _ => false,
         },
@@ -130,7 +129,7 @@ fn integer(value: &Value) -> Option<i64> {
     matches!(value, Value::Line(b':', _)).then(|| value.number())?
 }
 
-/// What is left of a reply once its rule has made equal what counts as equal.
+/// Normalizes a reply according to its rule.
 fn canonical(rule: &Rule, value: Value) -> Value {
     match rule {
         Rule::Unordered(group) => sorted(value, *group),

@@ -5,7 +5,7 @@ use crate::support::{Client, Redis, Value};
 use quorate_data::testing::events_of_redis;
 use tempfile::TempDir;
 
-/// Somebody who listens to all events, and somebody who causes them.
+/// A subscriber to all events, and a client that triggers them.
 struct Listener {
     events: Client,
     client: Client,
@@ -33,7 +33,7 @@ impl Listener {
                 return events;
             }
             let (kind, name) = channel.split_once("@0__:").expect("a channel of events");
-            // The channel of the key comes first, and that of the event says the same.
+            // The keyspace message comes first, and the keyevent message must match it.
             match kind {
                 "__keyspace" => events.push(format!("{payload} {name}")),
                 _ => assert_eq!(events.last(), Some(&format!("{name} {payload}"))),

@@ -1,5 +1,5 @@
-//! `maxmemory` and `maxmemory-policy`: what a node and a real Redis answer, and which keys go. What
-//! takes memory differs, so each is told to give up about a quarter of what it has.
+//! Compares replies and evictions under `maxmemory` and `maxmemory-policy` with Redis. Memory use
+//! differs, so each server's limit is set to evict about a quarter of its data.
 
 use super::start_node;
 use crate::support::{Client, Redis, Value, eventually};
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 const KEYS: usize = 300;
 const VALUE_BYTES: usize = 2_000;
 
-/// So many are left at most when a quarter has gone.
+/// The maximum number of keys left after eviction.
 const LEFT_MAX: usize = 2 * KEYS * 4 / 5;
 
 /// Both must answer alike.
@@ -91,10 +91,10 @@ fn the_same_commands_need_memory_as_in_redis() {
     assert!(other.is_empty(), "{other:?}");
 }
 
-/// What became of the keys of a server that had too many.
+/// The result of exceeding the memory limit.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
-    /// Whether keys have gone that expire, and others.
+    /// Whether keys with a TTL, and keys without one, were evicted.
     went: [bool; 2],
     /// The reply to a further write, or what it begins with.
     write: String,
@@ -116,7 +116,7 @@ fn overfill(client: &mut Client, policy: &str, max: impl Fn(&mut Client) -> usiz
     assert_eq!(client.line(&set).bytes(), b"OK", "{set}");
     if policy != "noeviction" {
         eventually("enough keys have gone", || {
-            // Redis looks when a command comes.
+            // Redis evicts when it receives a command.
             let left = size(client);
             (left <= LEFT_MAX && number(client, "evicted_keys") == 2 * KEYS - left).then_some(())
         });
@@ -135,12 +135,12 @@ fn overfill(client: &mut Client, policy: &str, max: impl Fn(&mut Client) -> usiz
 
 #[test]
 #[ignore = "needs redis-server"]
-fn the_keys_go_that_go_in_redis() {
+fn eviction_policies_match_redis() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
     let node = start_node(&data);
     let (mut ours, mut theirs) = (node.client(), redis.client());
-    // It looks at so many keys to find the one that goes.
+    // More samples make Redis' eviction more accurate.
     theirs.line("CONFIG SET maxmemory-samples 64");
     let data_bytes = 2 * KEYS * VALUE_BYTES;
     for policy in [
@@ -157,7 +157,7 @@ fn the_keys_go_that_go_in_redis() {
         let want =
             overfill(&mut theirs, policy, |c| number(c, "used_memory") - data_bytes * 3 / 10);
         if policy == "noeviction" {
-            // Here the disk has what the memory has no room for.
+            // Quorate keeps data that exceeds its memory on disk.
             assert_eq!((&*want.write, &*got.write), ("OOM", "OK"));
             assert_eq!((want.went, got.went), ([false; 2], [false; 2]));
         } else {

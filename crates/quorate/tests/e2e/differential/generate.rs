@@ -18,11 +18,11 @@ const REPEATS_MAX: u64 = 3;
 /// The databases that sequences use.
 pub(crate) const DATABASES: [u8; 3] = [0, 1, 15];
 
-/// What a seed stands for.
+/// The commands generated from a seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Sequence {
     pub(crate) resp3: bool,
-    /// The one that it begins in.
+    /// The initial database.
     pub(crate) database: u8,
     pub(crate) steps: Vec<Step>,
 }
@@ -74,8 +74,8 @@ pub(crate) fn sequence(seed: u64) -> Sequence {
     Sequence { resp3, database, steps }
 }
 
-/// Half of the seeds, to which those do not belong that were kept before, use other databases than 0.
-/// Where the sequence begins.
+/// Makes half of the seeds, excluding the regression seeds, use databases other than 0. Returns the
+/// initial database.
 fn use_databases(seed: u64, steps: &mut [Step]) -> u8 {
     if ![0, 3].contains(&(seed % 4)) {
         return 0;

@@ -38,7 +38,7 @@ pub(crate) const FAMILIES: &[Family] = &[
     ("connection", CONNECTION),
 ];
 
-/// What fills the keyspace, in every sequence.
+/// Commands that populate the keyspace in every sequence.
 pub(crate) const FILLERS: &[&str] = &[
     "SET {k} {v}",
     "HSET {k} ({m} {v})+",
@@ -439,7 +439,7 @@ pub(crate) fn alphabet(name: &str) -> &'static [&'static str] {
 /// Too long for the compact encodings.
 const LONG: &str = "a-value-that-is-longer-than-what-the-compact-encodings-of-redis-hold-inline";
 
-/// What replaces an argument to make it bad.
+/// Replacements that make an argument invalid.
 pub(crate) const ODD_WORDS: &[&str] = &[
     "",
     "abc",

@@ -1,5 +1,4 @@
-//! Client-side caching: a node and a real Redis 7.2 must answer alike, and tell clients to forget the
-//! same.
+//! Client-side caching: a node and Redis 7.2 must send the same replies and invalidations.
 
 use super::start_node;
 use crate::support::{Client, Redis, Value};
@@ -119,7 +118,7 @@ impl Clients {
         Self { all, id }
     }
 
-    /// The reply to a command, and what all clients were sent besides.
+    /// Returns the reply to a command and the pushes that all clients received.
     fn run(&mut self, step: &str) -> Vec<Value> {
         let (who, line) = step.split_once(' ').expect("a client and its command");
         let at = ["a", "b", "c"].iter().position(|name| *name == who).expect("a client");
@@ -146,7 +145,7 @@ impl Clients {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn clients_forget_what_redis_7_2_has_them_forget() {
+fn invalidations_match_redis_7_2() {
     let redis = Redis::start();
     let data = TempDir::new().expect("a temporary directory");
     let node = start_node(&data);
@@ -154,11 +153,11 @@ fn clients_forget_what_redis_7_2_has_them_forget() {
     let mut theirs = Clients::new(|| redis.client());
     let mut wrong = Vec::new();
     for step in STEPS.lines() {
-        // Only what tells of the redirection has the id.
-        let records_story = step.contains("TRACKINGINFO") || step.contains("GETREDIR");
+        // Only replies that describe the redirection contain the client id.
+        let has_client_id = step.contains("TRACKINGINFO") || step.contains("GETREDIR");
         let show = |values: Vec<Value>, id: &str| {
             let text = format!("{values:?}");
-            if records_story { text.replace(&format!(":{id},"), ":$c,") } else { text }
+            if has_client_id { text.replace(&format!(":{id},"), ":$c,") } else { text }
         };
         let (got, expected) = (ours.run(step), theirs.run(step));
         let (got, expected) = (show(got, &ours.id), show(expected, &theirs.id));

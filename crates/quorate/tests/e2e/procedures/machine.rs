@@ -1,6 +1,6 @@
-//! Machines as the manual has them: all on this one, each with a folder and ports of its own.
+//! Emulates the manual's machines on one host, each with its own directory and ports.
 //!
-//! A printed command runs in `sh` as it is, but for this:
+//! Commands run verbatim in `sh`, with these exceptions:
 //!
 //! | what is printed | what it is here |
 //! |---|---|
@@ -32,19 +32,19 @@ const PORTS: [u16; 16] = [
     9121,
 ];
 
-/// Where a node serves clients unless it is told otherwise, and how far from there it waits for others.
+/// The default client port, and the offset of the peer port.
 pub(crate) const CLIENTS: u16 = 6379;
 const TO_PEERS: u16 = 1000;
 
-/// What runs before each command: variables of a terminal last.
+/// A command prefix that preserves shell variables between commands.
 const TERMINAL: &str = "set -a; [ ! -e .terminal ] || . ./.terminal;";
 
-/// Between two looks at what takes a while.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A machine with a terminal. Its nodes are killed when it is dropped.
 pub(crate) struct Machine {
-    /// What its node is called, if it has one.
+    /// The name of the machine's node, if any.
     name: String,
     folder: TempDir,
     ports: Vec<SocketAddr>,
@@ -74,7 +74,7 @@ impl Machine {
             let path = machine.path(directory).join("quorate");
             symlink(&binary, path).expect("a folder of ours");
         }
-        // There is no variable for its port. With -e it fails when it is answered an error.
+        // redis-cli has no environment variable for the port. `-e` makes error replies fail.
         let redis_cli = format!(
             "#!/bin/sh\nPATH=${{PATH#*:}}\nexec redis-cli -e -p {} \"$@\"\n",
             machine.address(CLIENTS).port()
@@ -85,7 +85,7 @@ impl Machine {
         machine
     }
 
-    /// Where a path of the manual is; others are relative to where the terminal is.
+    /// Maps a path in the manual to this machine's directory.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.folder.path().join(path.trim_start_matches('/'))
     }
@@ -96,7 +96,7 @@ impl Machine {
         self.ports[at.unwrap_or_else(|| panic!("PORTS lacks {port}"))]
     }
 
-    /// Text of the manual as it is on this machine.
+    /// Substitutes this machine's directories and ports in `text`.
     pub(crate) fn here(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for directory in DIRECTORIES {
@@ -125,7 +125,7 @@ impl Machine {
         self.attempt(line).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// The same for several.
+    /// Runs several commands, which must all succeed.
     pub(crate) fn run_all(&mut self, lines: &[impl AsRef<str>]) {
         for line in lines {
             self.run(line.as_ref());
@@ -145,7 +145,7 @@ impl Machine {
         panic!("'{line}' never prints what it should: {last:?}");
     }
 
-    /// Runs a printed command; the error is all that it says if it fails.
+    /// Runs a command. On failure, returns its output as the error.
     pub(crate) fn attempt(&mut self, line: &str) -> Result<String, String> {
         if line.starts_with("quorate serve") {
             self.serve(line);
@@ -211,7 +211,8 @@ impl Machine {
         });
     }
 
-    /// What `systemctl` does with the service `quorate`, whose user, limits and restarts are systemd's.
+    /// Emulates `systemctl` for the `quorate` service, ignoring its user, limits and restart
+    /// policy.
     fn systemctl(&mut self, verb: &str) {
         let value = |name| self.unit.lines().find_map(|line| line.strip_prefix(name));
         match verb {
@@ -236,7 +237,7 @@ impl Machine {
         &mut self.node(port).expect("a node was started there").child
     }
 
-    /// What the node at a port has printed and logged.
+    /// Returns the output and log of the node at `port`.
     pub(crate) fn output(&mut self, port: u16) -> String {
         said(&self.node(port).expect("a node was started there").output)
     }
@@ -246,20 +247,20 @@ impl Machine {
         self.child(port).id()
     }
 
-    /// Asks a node to stop, which it does well.
+    /// Stops a node and asserts a clean exit.
     pub(crate) fn terminate(&mut self, port: u16) {
         let process = Pid::from_child(self.child(port));
         kill_process(process, Signal::TERM).expect("a child that was not waited for");
         assert!(self.wait_for_end(port), "{}", self.output(port));
     }
 
-    /// Ends a node without a warning.
+    /// Sends SIGKILL to a node.
     pub(crate) fn kill(&mut self, port: u16) {
         self.child(port).kill().expect("a child of ours");
         self.wait_for_end(port);
     }
 
-    /// Waits until the node at a port, if there was one, has ended; whether that was well.
+    /// Waits for the node at `port`, if any, to exit. Returns whether the exit was clean.
     pub(crate) fn wait_for_end(&mut self, port: u16) -> bool {
         self.node(port).is_none_or(|node| {
             let ended = || node.child.try_wait().expect("a child of ours");

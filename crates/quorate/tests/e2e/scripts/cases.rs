@@ -17,7 +17,7 @@ impl Case {
     }
 }
 
-/// The cases of a file in `tests/scripts`.
+/// Reads a file in `scripts/cases`.
 pub(crate) fn read(file: &str) -> Vec<Case> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/scripts").join(file);
     let text = std::fs::read_to_string(path).expect("the file is there");

@@ -1,5 +1,5 @@
-//! A backup as an archiver would have written it, made from directories of nodes that do not run: in the
-//! layout of `backup/src/repository.rs`, neither compressed nor encrypted.
+//! Builds a backup from the directories of stopped nodes, in the layout of
+//! `backup/src/repository.rs`, without compression or encryption.
 
 use quorate_archive::{About, Checkpoint, Cut, Entry, Record, SpaceAbout};
 use quorate_base::codec::Reader;
@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 
-/// What begins the entries of a log that are its own: members, and pieces of long payloads.
+/// Tags of internal log entries: membership, and pieces of long payloads.
 const MEMBERS: u8 = 0xC0;
 const PIECE: u8 = 0xC1;
 
-/// A place with a backup.
+/// A temporary backup repository.
 pub(crate) struct Archived {
     place: TempDir,
     series: PathBuf,
@@ -40,7 +40,7 @@ impl Shard {
 }
 
 impl Archived {
-    /// Copies all tables of these nodes, whose directories are left alone, and makes a cut.
+    /// Copies the nodes' tables, without changing their directories, and records a consistent cut.
     pub(crate) fn new(nodes: &[&Path], time: Millis) -> Self {
         let place = TempDir::new().expect("a temporary directory");
         let head = r#"{ "format": 1, "id": "00000000000000000000000000000000" }"#;
@@ -64,7 +64,7 @@ impl Archived {
         archived
     }
 
-    /// Adds what the logs of these nodes have gained since, and a cut.
+    /// Appends the nodes' new log entries and a consistent cut.
     pub(crate) fn follow(&mut self, nodes: &[&Path], time: Millis) {
         let (about, shards) = read(nodes);
         self.cut(about, shards, time);
@@ -90,13 +90,13 @@ impl Archived {
         std::fs::write(self.series.join(name), object).expect("our directory");
     }
 
-    /// Where it is.
+    /// Returns the repository's path.
     pub(crate) fn url(&self) -> &str {
         self.place.path().to_str().expect("temporary directories have plain names")
     }
 }
 
-/// What nodes have of their shards: of each the newest.
+/// Reads the most up-to-date replica of each shard.
 fn read(nodes: &[&Path]) -> (About, BTreeMap<ShardId, Shard>) {
     let (mut about, mut shards) = (About::default(), BTreeMap::<ShardId, Shard>::new());
     for node in nodes {
@@ -158,7 +158,7 @@ fn read_node(data: &Path) -> (About, BTreeMap<ShardId, Shard>) {
     let options = Options { id, segment_bytes: 16 << 20, prepared_max: 16 };
     let (_, mut recovered) = Journal::open(disk, options).expect("a journal");
     let store = Store::open(data.join("store"), StoreOptions::default()).expect("a store");
-    // Alone, a node has all shards, and says nothing of those that nobody has used.
+    // A standalone node has all shards, but stores nothing for unused ones.
     let unused = about.spaces.iter().flat_map(|s| s.first_shard..s.first_shard + s.shards);
     let known = recovered.shards.iter().filter(|(_, shard)| !shard.state.is_empty());
     let mut ids: Vec<ShardId> = known.map(|(shard, _)| *shard).chain(unused).collect();

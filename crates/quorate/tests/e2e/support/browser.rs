@@ -4,7 +4,7 @@ use super::node::without_settings;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs one, which must pass. Its environment names the binary: `BINARY`.
+/// Runs a script, which must pass, with the binary's path in `BINARY`.
 pub(crate) fn run(script: &str, args: &[&str]) {
     let mut python = Command::new("python3");
     without_settings(&mut python)

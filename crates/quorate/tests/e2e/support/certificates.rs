@@ -1,10 +1,9 @@
-//! Certificates as the documentation says how to make them.
+//! Generates certificates as the manual describes.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Makes in `dir` `NAME.pem` and `NAME.key` of an authority, and of those whom it signs: for nodes on
-/// this machine.
+/// Creates `NAME.pem` and `NAME.key` in `dir` for a CA and for each local node in `names`.
 pub(crate) fn certificates(dir: &Path, authority: &str, names: &[&str]) {
     let openssl = |line: &str| {
         let output = Command::new("openssl")

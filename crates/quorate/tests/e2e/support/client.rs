@@ -1,5 +1,5 @@
-//! A RESP2 and RESP3 client that interprets nothing: equal values came as equal bytes. So they are
-//! values of their own: those of `quorate_resp` do not tell one null from another.
+//! A lossless RESP2 and RESP3 client: equal values imply equal bytes. It has its own value type
+//! because `quorate_resp` does not distinguish the kinds of null.
 
 use quorate_resp::{ReplyDecoder, Token, write_request};
 use std::fmt;
@@ -150,7 +150,7 @@ impl Client {
         self.read()
     }
 
-    /// The same where the server must answer.
+    /// Sends a command and reads its reply. Panics on an I/O error.
     pub(crate) fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Value {
         self.try_call(args).unwrap_or_else(|error| {
             let words: Vec<_> =
@@ -159,7 +159,7 @@ impl Client {
         })
     }
 
-    /// The same for a line of words.
+    /// Splits `line` at whitespace and sends it with [`Client::call`].
     pub(crate) fn line(&mut self, line: &str) -> Value {
         let words: Vec<&str> = line.split_whitespace().collect();
         self.call(&words)

@@ -25,7 +25,7 @@ impl SmallDisk {
         self.0.path()
     }
 
-    /// Takes room until so many bytes are left, or none.
+    /// Fills the disk until `left` bytes are free.
     pub(crate) fn fill(&self, left: u64) -> PathBuf {
         const PIECE: usize = 1 << 20;
         let path = self.path().join("ballast");

@@ -1,5 +1,4 @@
-//! Distance between nodes: a relay in front of a node's peer port holds back what passes. Unlike `netem` it
-//! needs nothing of the kernel.
+//! Adds latency with a relay in front of a peer port. Unlike `netem`, it needs no kernel support.
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
@@ -10,12 +9,12 @@ use std::sync::mpsc::{channel, sync_channel};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-/// Most bytes that are read at once, and how many such pieces are on their way.
+/// The maximum read size, and the maximum number of reads in flight.
 const PIECE_BYTES: usize = 64 << 10;
 const PIECES_MAX: usize = 1_024;
 
-/// Has connections to `outside` in a network namespace lead to `inside`, later by `delay` each way. It ends
-/// with the process.
+/// Forwards `outside` to `inside` in a network namespace, adding `delay` in each direction. Runs
+/// until the process exits.
 pub(crate) fn relay(namespace: &str, outside: SocketAddr, inside: SocketAddr, delay: Duration) {
     let namespace = File::open(format!("/run/netns/{namespace}")).expect("the namespace is there");
     let (listens, ready) = channel();
@@ -25,7 +24,7 @@ pub(crate) fn relay(namespace: &str, outside: SocketAddr, inside: SocketAddr, de
         let listener = TcpListener::bind(outside).expect("nobody else listens in the namespace");
         listens.send(()).expect("the test waits for it");
         for far in listener.incoming().flatten() {
-            // The node may not run.
+            // The node may be down.
             let Ok(near) = TcpStream::connect(inside) else { continue };
             pass(&far, &near, delay);
             pass(&near, &far, delay);
@@ -34,7 +33,7 @@ pub(crate) fn relay(namespace: &str, outside: SocketAddr, inside: SocketAddr, de
     ready.recv().expect("the relay listens");
 }
 
-/// Passes on what comes one way, until either end is closed.
+/// Forwards one direction until either end closes.
 fn pass(from: &TcpStream, to: &TcpStream, delay: Duration) {
     let [mut from, mut to] = [from, to].map(|end| end.try_clone().expect("a file is left"));
     let (sender, pieces) = sync_channel::<(Instant, Vec<u8>)>(PIECES_MAX);

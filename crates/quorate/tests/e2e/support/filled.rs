@@ -1,4 +1,4 @@
-//! Data of all types, and what shows that two servers have the same.
+//! Sample data of every type, and queries to compare it between servers.
 
 use super::{Client, Value};
 

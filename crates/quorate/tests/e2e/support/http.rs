@@ -1,4 +1,4 @@
-//! What a node serves over HTTP.
+//! A minimal HTTP client and metrics parser.
 
 use super::PATIENCE;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ pub(crate) fn send(address: SocketAddr, request: &[u8]) -> TcpStream {
     stream
 }
 
-/// Everything that comes until the connection is closed.
+/// Reads until the connection closes.
 pub(crate) fn rest(mut stream: TcpStream) -> String {
     let mut bytes = Vec::new();
     // A reset is an end as well.
@@ -29,7 +29,7 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> (u16, String, String) {
     (code, head.to_lowercase(), body.to_owned())
 }
 
-/// The samples by name and labels; panics where the text is not as Prometheus wants it.
+/// Returns the samples by name and labels. Panics on invalid Prometheus text.
 pub(crate) fn samples(text: &str) -> BTreeMap<String, f64> {
     let mut types: BTreeMap<&str, &str> = BTreeMap::new();
     let mut samples = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Clients that write, and books about what became of each write.
+//! A write load that records each outcome and checks it against the stored data.
 //!
 //! ```text
 //! acknowledged        it is there, once
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 /// Connections that write.
 const WRITERS: usize = 6;
 
-/// Writes that an impatient connection sends before it reads replies, at most.
+/// The maximum pipeline depth.
 const DEPTH_MAX: u64 = 8;
 
 /// Padding of values, in bytes at most: enough for tables to have many blocks.
@@ -34,14 +34,14 @@ const REPLY_PATIENCE: Duration = Duration::from_secs(8);
 /// How long a writer waits before it tries the next node.
 const RECONNECT: Duration = Duration::from_millis(10);
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq)]
 enum Fate {
-    /// It was executed; a number that was replied.
+    /// Executed, with the numeric reply.
     Acknowledged(i64),
-    /// It was not executed; what was said of it.
+    /// Not executed, with the error.
     Refused(String),
-    /// Its outcome was not known in time; its id.
+    /// Outcome unknown, with the request id.
     Unknown(String),
     /// The connection broke before there was a reply.
     NoReply,
@@ -90,11 +90,11 @@ impl Pulse {
     }
 }
 
-/// What a writer's keys begin with.
+/// A writer's key prefixes.
 struct Names {
-    /// Those it does not share.
+    /// The prefix of its private keys.
     own: String,
-    /// Those it shares with the other writers of its load.
+    /// The prefix shared by all writers of the load.
     shared: String,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Load {
     writers: Vec<JoinHandle<Writer>>,
 }
 
-/// One writer's books.
+/// One writer and its history.
 struct Writer {
     names: Names,
     writes: Vec<Write>,
@@ -114,13 +114,12 @@ struct Writer {
 }
 
 impl Load {
-    /// Starts writers, each of which begins at another node and goes on to the next when its
-    /// connection breaks.
+    /// Starts writers on different nodes. Each fails over when its connection breaks.
     pub(crate) fn start(addresses: &[SocketAddr], seed: u64) -> Self {
         Self::named("", addresses, seed)
     }
 
-    /// The same with keys that differ from those of other loads.
+    /// Starts writers whose keys include `name`, to keep loads apart.
     pub(crate) fn named(name: &str, addresses: &[SocketAddr], seed: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let pulse = Arc::new(Pulse {
@@ -145,7 +144,7 @@ impl Load {
                     if stop.load(Ordering::SeqCst) {
                         break;
                     }
-                    // The end of a connection is what this is about.
+                    // Broken connections are expected.
                     let _ = writer.write(*address, &stop, &pulse);
                     std::thread::sleep(RECONNECT);
                 }
@@ -156,7 +155,7 @@ impl Load {
         Self { stop, pulse, writers }
     }
 
-    /// Waits for so many more acknowledgements.
+    /// Waits for `more` further acknowledgements.
     pub(crate) fn wait_for(&self, more: u64) {
         let enough = self.pulse.acknowledged.load(Ordering::SeqCst) + more;
         eventually("the load gets its acknowledgements", || {
@@ -169,7 +168,7 @@ impl Load {
         self.pulse.gap_ms.swap(0, Ordering::SeqCst)
     }
 
-    /// Ends the writers and returns their books.
+    /// Stops the writers and returns their histories.
     pub(crate) fn stop(self) -> Books {
         self.stop.store(true, Ordering::SeqCst);
         let writers = self.writers.into_iter().map(JoinHandle::join);
@@ -201,7 +200,7 @@ impl Writer {
                 }
             }
             if refused {
-                // As a client does that was told that this node cannot serve it.
+                // Fail over to another node, as a real client would.
                 return Ok(());
             }
         }
@@ -237,7 +236,7 @@ fn command(names: &Names, kind: Kind, number: u64) -> Vec<String> {
     }
 }
 
-/// What the write with this number sets its key to.
+/// Returns the value of write `number`.
 fn value(number: u64) -> String {
     format!("{number}:{}", "x".repeat((number * 7919 % PADDING_MAX) as usize))
 }
@@ -256,10 +255,10 @@ fn fate(reply: &Value) -> Fate {
     }
 }
 
-/// What the writers know.
+/// The histories of all writers.
 pub(crate) struct Books(Vec<Writer>);
 
-/// How often something is there.
+/// The possible range of applied writes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bounds {
     least: u64,
@@ -267,7 +266,7 @@ struct Bounds {
 }
 
 impl Books {
-    /// Asks for the outcomes that are open, and compares the books with what is there.
+    /// Resolves unknown outcomes and checks the histories against the stored data.
     pub(crate) fn check(&mut self, client: &mut Client) {
         let mut counts = [0_u64; 4];
         let mut shared = Bounds::default();
@@ -304,7 +303,7 @@ impl Books {
         failed.map(|write| format!("{write:?}")).collect()
     }
 
-    /// No two clients may have been told the same number by a shared counter.
+    /// Checks that a shared counter never returned the same value twice.
     fn check_shared_replies(&self) {
         let writes = self.0.iter().flat_map(|writer| &writer.writes);
         let mut replies: Vec<i64> = writes
@@ -321,7 +320,7 @@ impl Books {
     }
 }
 
-/// Replaces an outcome that is not known by what the cluster says of it now.
+/// Resolves an unknown outcome by querying the cluster.
 fn resolve(client: &mut Client, write: &mut Write) {
     let Fate::Unknown(id) = &write.fate else { return };
     let reply = ask(client, &["QUORATE", "OUTCOME", id]);

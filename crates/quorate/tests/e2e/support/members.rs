@@ -20,7 +20,7 @@ impl Place {
         self.0.path().join(name)
     }
 
-    /// Starts a node with a port of its own for the others.
+    /// Starts a node with a free peer port.
     pub(crate) fn start(&self, name: &str, args: &[&str]) -> Node {
         let peer_listen = free_ports(1)[0].to_string();
         let own = ["--name", name, "--peer-listen", &peer_listen];
@@ -34,7 +34,7 @@ impl Place {
     }
 }
 
-/// What lets others in.
+/// A join token and the address to join at.
 pub(crate) struct Token {
     pub(crate) address: String,
     pub(crate) token: String,
@@ -61,8 +61,7 @@ pub(crate) fn run(node: &Node, args: &[&str]) -> Output {
     quorate().args(args).args(["--at", &at]).output().expect("the binary runs")
 }
 
-/// Waits until all is well as far as a node and those it knows say: every key has as many copies as
-/// it should.
+/// Waits until `quorate status` reports a healthy, fully replicated cluster.
 pub(crate) fn wait_until_healthy(node: &Node) {
     let mut page = String::new();
     let start = Instant::now();
@@ -77,7 +76,7 @@ pub(crate) fn wait_until_healthy(node: &Node) {
     panic!("the cluster does not become healthy:\n{page}");
 }
 
-/// Waits until a node that is drained holds nothing any more.
+/// Waits until a draining node has no replicas.
 pub(crate) fn wait_until_empty(node: &Node) {
     let (start, mut client) = (Instant::now(), node.client());
     while !client.line("QUORATE SHARDS").items().is_empty() {

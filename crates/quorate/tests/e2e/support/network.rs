@@ -1,4 +1,4 @@
-//! Some hosts on one machine: network namespaces, whose cables can be pulled.
+//! Emulates hosts and partitions with network namespaces.
 //!
 //! ```text
 //!  tests ── veth ── namespace 1 ── veth ─┐
@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The network; it is removed when this is dropped.
 pub(crate) struct Network {
-    /// Tells it from those of other processes.
+    /// Distinguishes this network from those of other processes.
     tag: u32,
     nodes: usize,
     /// Names and addresses derive from the process id, so a process has one network at a time.
@@ -51,7 +51,7 @@ impl Network {
         ip(&format!("link set {} down", self.peer_link(at))).expect("the link is there");
     }
 
-    /// The opposite.
+    /// Undoes [`Network::cut`].
     pub(crate) fn heal(&self, at: usize) {
         ip(&format!("link set {} up", self.peer_link(at))).expect("the link is there");
     }
@@ -61,7 +61,7 @@ impl Network {
         self.both_ways(a, b, "add");
     }
 
-    /// The opposite.
+    /// Undoes [`Network::part`].
     pub(crate) fn rejoin(&self, a: usize, b: usize) {
         self.both_ways(a, b, "del");
     }
@@ -125,7 +125,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // What does not exist cannot be removed, and what belongs to a namespace goes with it.
+        // Errors are ignored, since a link may not exist. Deleting a namespace deletes its links.
         for at in 0..self.nodes {
             let _ = ip(&format!("link del {}", self.peer_link(at)));
             let _ = ip(&format!("link del {}", self.client_link(at)));

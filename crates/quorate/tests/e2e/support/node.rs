@@ -33,7 +33,7 @@ pub(crate) struct Launch {
     pub(crate) args: Vec<String>,
 }
 
-/// How a process ended, and what it had said.
+/// The exit status and output of a process.
 #[derive(Debug)]
 pub(crate) struct Exit {
     pub(crate) status: ExitStatus,
@@ -41,15 +41,15 @@ pub(crate) struct Exit {
     pub(crate) stderr: String,
 }
 
-/// The binary under test, untouched by the settings of whoever runs the tests.
+/// Returns a command for the binary under test, without inherited `QUORATE_*` variables.
 pub(crate) fn quorate() -> Command {
     quorate_in(None, Path::new(QUORATE))
 }
 
-/// The same for any build of it, in a network namespace.
+/// Like [`quorate`], for any build and network namespace.
 pub(crate) fn quorate_in(namespace: Option<&str>, program: &Path) -> Command {
     let mut command = match namespace {
-        // It becomes the program, so that the child is the node.
+        // `ip` execs the program, so the child process is the node.
         Some(namespace) => {
             let mut command = Command::new("ip");
             command.args(["netns", "exec", namespace]).arg(program);
@@ -61,7 +61,7 @@ pub(crate) fn quorate_in(namespace: Option<&str>, program: &Path) -> Command {
     command
 }
 
-/// Keeps from a command what whoever runs the tests has set for Quorate.
+/// Removes inherited `QUORATE_*` variables from a command.
 pub(crate) fn without_settings(command: &mut Command) -> &mut Command {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("QUORATE_") {
@@ -71,7 +71,7 @@ pub(crate) fn without_settings(command: &mut Command) -> &mut Command {
     command
 }
 
-/// Whether a node answers there, if only that it wants more of its clients.
+/// Returns whether a node answers, even if only to demand a password or TLS.
 pub(crate) fn answers(address: SocketAddr) -> bool {
     let pong = Client::connect(address, PATIENCE).and_then(|mut client| client.try_call(&["PING"]));
     let known = ["PONG", "NOAUTH", "ERR this node accepts only TLS"];
@@ -121,7 +121,7 @@ pub(crate) fn run_to_end(address: SocketAddr, data: &Path, args: &[&str]) -> Exi
     Exit { status, stdout, stderr }
 }
 
-/// Kills what it holds.
+/// Kills the child on drop.
 struct Reaper(Child);
 
 impl Drop for Reaper {
@@ -144,7 +144,7 @@ impl Node {
         panic!("no port stayed free");
     }
 
-    /// The same at a given address.
+    /// Starts a node at `address` and waits until it answers.
     pub(crate) fn launch(address: SocketAddr, launch: Launch) -> Self {
         Self::try_launch(address, launch)
             .unwrap_or_else(|exit| panic!("the node did not start: {exit:?}"))
@@ -157,7 +157,7 @@ impl Node {
         node.wait_until_ready().map(|()| node)
     }
 
-    /// Ends when PING is answered, or when the process has ended.
+    /// Waits until the node answers PING or exits.
     fn wait_until_ready(&mut self) -> Result<(), Exit> {
         eventually("the node answers PING", || {
             if let Some(status) = self.child.try_wait().expect("a child of ours") {
@@ -176,12 +176,12 @@ impl Node {
         Client::connect(self.address, PATIENCE).expect("the node accepts connections")
     }
 
-    /// What it has said so far.
+    /// Returns the standard output so far.
     pub(crate) fn stdout(&self) -> String {
         said(self.output.path(), "stdout")
     }
 
-    /// The same for its log.
+    /// Returns the log so far.
     pub(crate) fn stderr(&self) -> String {
         said(self.output.path(), "stderr")
     }
@@ -192,19 +192,19 @@ impl Node {
         kill_process(pid, signal).expect("a child that was not waited for can be signalled");
     }
 
-    /// Ends it without a warning.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self) -> Exit {
         self.signal(Signal::KILL);
         self.wait()
     }
 
-    /// Asks it to stop.
+    /// Sends SIGTERM and waits for the exit.
     pub(crate) fn terminate(&mut self) -> Exit {
         self.signal(Signal::TERM);
         self.wait()
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     pub(crate) fn wait(&mut self) -> Exit {
         let status = eventually("the node ends", || {
             self.child.try_wait().expect("a child of ours can be waited for")
@@ -212,13 +212,13 @@ impl Node {
         self.exit(status)
     }
 
-    /// Starts it again at the same address, after it has ended.
+    /// Restarts a stopped node at the same address.
     pub(crate) fn start_again(&mut self) {
         self.child = self.launch.spawn(self.address, self.output.path());
         self.wait_until_ready().unwrap_or_else(|exit| panic!("the node did not start: {exit:?}"));
     }
 
-    /// Starts it again on the same data, after it has ended.
+    /// Restarts the node with the same data at a new address.
     pub(crate) fn restart(self) -> Self {
         let launch = self.launch.clone();
         drop(self);

@@ -1,4 +1,4 @@
-//! A cluster of processes.
+//! A static cluster of processes.
 
 use super::network::Network;
 use crate::support::client::{Client, Value};
@@ -48,7 +48,7 @@ impl Cluster {
         Self::start_at(ports.chunks(2).map(place).collect(), args)
     }
 
-    /// The same with each node in a namespace of its own.
+    /// Starts a cluster with each node in its own network namespace.
     pub(crate) fn start_in(network: &Network, args: &[&str]) -> Self {
         Self::start_at(network.places(), args)
     }
@@ -83,7 +83,7 @@ impl Cluster {
         self.dir.path().join(format!("data{}", at + 1))
     }
 
-    /// What a node has logged, over all its lives.
+    /// Returns a node's log across all restarts.
     pub(crate) fn log(&self, at: usize) -> String {
         let bytes = std::fs::read(self.dir.path().join(format!("log{}", at + 1)));
         String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
@@ -113,7 +113,7 @@ impl Cluster {
         leads(&mut self.client(at))
     }
 
-    /// Ends a node without a warning.
+    /// Sends SIGKILL to a node and waits for the exit.
     pub(crate) fn kill(&mut self, at: usize) {
         let mut child = self.nodes[at].child.take().expect("the node runs");
         child.kill().expect("a child of ours can be killed");
@@ -130,7 +130,7 @@ impl Cluster {
         assert!(status.success(), "node {} ended: {status:?}", at + 1);
     }
 
-    /// Waits until all replicas of a node, which has one worker, hold what they should.
+    /// Waits until all replicas of a single-worker node have caught up.
     pub(crate) fn wait_until_whole(&self, at: usize) {
         let mut client = self.client(at);
         let start = Instant::now();
@@ -155,26 +155,26 @@ impl Cluster {
         self.restart_with(at, &[]);
     }
 
-    /// The same with further settings.
+    /// Restarts a stopped node with extra arguments.
     pub(crate) fn restart_with(&mut self, at: usize, args: &[&str]) {
         self.spawn(at, args);
         self.wait_until_ready(at);
     }
 
-    /// Runs a node on its data with other settings than its own until it ends by itself.
+    /// Runs a node on its data directory with only `args`, until it exits.
     pub(crate) fn run_to_end(&self, at: usize, args: &[&str]) -> Exit {
         assert!(self.nodes[at].child.is_none(), "the node runs");
         node::run_to_end(self.nodes[at].place.client, &self.data(at), args)
     }
 
-    /// The list that every node has.
+    /// Returns the value for `--peers`.
     pub(crate) fn peers(&self) -> String {
         let peers = self.nodes.iter().enumerate();
         let peers = peers.map(|(at, node)| format!("{}={}", at + 1, node.place.peer));
         peers.collect::<Vec<_>>().join(",")
     }
 
-    /// Freezes a node, or lets it go on.
+    /// Sends a signal to a node.
     pub(crate) fn signal(&self, at: usize, signal: Signal) {
         let child = self.nodes[at].child.as_ref().expect("the node runs");
         kill_process(Pid::from_child(child), signal).expect("a child can be signalled");
@@ -229,7 +229,7 @@ impl Drop for Cluster {
     }
 }
 
-/// How many shards the node leads that a client is connected to.
+/// Returns the number of shards that the client's node leads.
 pub(crate) fn leads(client: &mut Client) -> usize {
     let shards = client.line("QUORATE SHARDS");
     shards.items().iter().filter(|line| line.text().ends_with("=leader")).count()
@@ -243,7 +243,7 @@ fn is_whole(line: &Value) -> bool {
     serves && fields["applied"] == fields["commit"] && fields["leader"] != "0"
 }
 
-/// The reply to something that may be asked twice; asks again while there is no leader.
+/// Sends an idempotent command, retrying on `NOQUORUM` and `UNKNOWN`.
 pub(crate) fn ask(client: &mut Client, args: &[&str]) -> Value {
     eventually("the cluster answers", || {
         let reply = client.call(args);
