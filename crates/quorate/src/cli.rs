@@ -13,7 +13,6 @@ mod spellings;
 
 pub(crate) use backup::{BackupArgs, BackupVerb};
 pub(crate) use completions::completions;
-pub(crate) use help::terminal_width;
 pub(crate) use restore::RestoreArgs;
 pub(crate) use sim::SimArgs;
 

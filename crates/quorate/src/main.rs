@@ -12,6 +12,7 @@ mod import;
 mod lab;
 mod restore;
 mod sim_command;
+mod tty;
 
 use quorate_base::text::printable_lines;
 use std::process::ExitCode;

@@ -2,7 +2,8 @@
 
 mod eventual;
 
-use crate::cli::{StatusArgs, terminal_width};
+use crate::cli::StatusArgs;
+use crate::tty::terminal_width;
 use quorate_client::args::At;
 use quorate_client::health::{Health, Problem, health, may_pass, problems};
 use quorate_client::survey::{Asked, Led, Survey};

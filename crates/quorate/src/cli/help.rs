@@ -4,6 +4,7 @@
 //! example and is printed verbatim, so that it can be pasted. clap would wrap both, so the text
 //! goes into the help template, which clap does not wrap. Braces in it must be paired and unnested.
 
+use crate::tty::terminal_width;
 use clap::Command;
 use quorate_client::environment;
 use quorate_client::terminal::wrap;
@@ -11,12 +12,6 @@ use quorate_client::terminal::wrap;
 /// The width of help in a pipe or a wide terminal.
 const FULL_WIDTH: usize = 100;
 const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}";
-
-/// Returns the number of columns of standard output, if it is a terminal.
-pub(crate) fn terminal_width() -> Option<usize> {
-    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
-    (size.ws_col > 0).then_some(usize::from(size.ws_col))
-}
 
 /// Returns the width at which help wraps.
 pub(super) fn width() -> usize {

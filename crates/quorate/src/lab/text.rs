@@ -21,7 +21,7 @@ pub(super) struct Text {
 impl Text {
     pub(super) fn for_stdout() -> Self {
         let stdout = std::io::stdout();
-        let columns = crate::cli::terminal_width().unwrap_or(usize::MAX);
+        let columns = crate::tty::terminal_width().unwrap_or(usize::MAX);
         let wants_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         Self {
             columns: columns.clamp(*COLUMNS.start(), *COLUMNS.end()),
