@@ -513,3 +513,11 @@ fn the_equivalence_load_awaits_the_events_of_its_own_writes_and_is_deterministic
     let options = Options { grows: true, load, faults_us, ..Options::default() };
     assert_sound(&twice(1_002_081_538_291, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn the_outcome_of_a_script_on_a_full_disk_is_judged_like_its_reply() {
+    let (load, faults_us) = (Some("equivalence"), 10 * SECOND);
+    let options = Options { grows: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(743_120_393_915, &options));
+}

@@ -2,7 +2,7 @@
 
 use super::generator::{Call, DATABASES};
 use super::reference::strings;
-use super::stream::{AUDITOR, Checked, Fate, Stream, show};
+use super::stream::{AUDITOR, Checked, Fate, Stream, is_partial, show};
 use super::table::{members, text};
 use crate::chance::one;
 use crate::load::wire::{Command, command};
@@ -68,6 +68,7 @@ impl Stream {
         };
         match (outcome.first().map(text).as_deref(), outcome.get(1)) {
             (Some("NOT-EXECUTED"), _) => self.count(|tally| &mut tally.outcomes),
+            (Some("EXECUTED"), Some(reply)) if is_partial(call, reply) => self.start_over().await?,
             // The reply to EXEC lacks those of the commands that its own node executes.
             (Some("EXECUTED"), Some(reply)) if !call.is("exec") => {
                 self.count(|tally| &mut tally.outcomes);

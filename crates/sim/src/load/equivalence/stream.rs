@@ -293,7 +293,7 @@ impl Stream {
             return Ok(Fate::Refused);
         }
         let fate = match Answer::from(reply.clone()) {
-            _ if call.is(SCRIPTS) && reports_full_disk(&reply) => Fate::Partial,
+            _ if is_partial(call, &reply) => Fate::Partial,
             // The reference aborts transactions too.
             Answer::Refused if !is_aborted(&reply) => Fate::Refused,
             Answer::Unknown(id) => {
@@ -458,6 +458,11 @@ impl Stream {
         let (now, call) = (self.cluster.now(), show(&call.args));
         self.history.push_back(format!("{now} µs, client {client}: {call} → {reply:.200}"));
     }
+}
+
+/// Whether a full disk rejected some commands of a script.
+pub(super) fn is_partial(call: &Call, reply: &Value) -> bool {
+    call.is(SCRIPTS) && reports_full_disk(reply)
 }
 
 fn reports_full_disk(reply: &Value) -> bool {
