@@ -406,8 +406,8 @@ impl Archiving<'_> {
             self.gaps = (gaps, Some(Instant::now()));
             let shards = count((gaps - reported) as usize, "shard");
             self.plan.say(&format!(
-                "copying {shards} again, as the log has moved on or another replica answers; points in \
-                 time until then cannot be restored"
+                "copying {shards} again because the log was truncated or the source replica \
+                 changed; points in time until then cannot be restored"
             ));
         }
         Ok(self.writer.last_cut())
@@ -484,7 +484,8 @@ impl Archiving<'_> {
             Ok(Found::OtherCluster(other)) => return Err(Ended::OtherCluster(other)),
             Ok(Found::OtherHistory) => {
                 return Err(Ended::Unusable(format!(
-                    "the nodes have no record of where {} ends, as after a rollback of their data",
+                    "the nodes have no record of where {} ends, as after an upgrade from 0.1.0 or \
+                     a rollback of their data",
                     self.writer.series()
                 )));
             }

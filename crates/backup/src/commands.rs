@@ -70,7 +70,7 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
         None => "archived by the running archiver".into(),
     };
     Ok(format!(
-        "{} has everything up to {} ago: {how}\nrestore it with: quorate restore {} --data DIR",
+        "{} is complete as of {} ago: {how}\nrestore it with: quorate restore {} --data DIR",
         done.series,
         age(ended.saturating_sub(done.cut)),
         shell_quote(&place.url),
@@ -83,7 +83,7 @@ pub fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
     eprintln!("quorate: archiving changes to {} every ten seconds until stopped", place.url);
     stop_on_signal(Arc::clone(&plan.stop)).map_err(|error| error.to_string())?;
     let done = archive(&plan).and_then(require_all_nodes)?;
-    Ok(format!("{} has everything up to {} ago", done.series, age(now().saturating_sub(done.cut))))
+    Ok(format!("{} is complete as of {} ago", done.series, age(now().saturating_sub(done.cut))))
 }
 
 fn require_all_nodes(done: Done) -> Result<Done, String> {

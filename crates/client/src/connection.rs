@@ -62,16 +62,33 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
     Err(Silence { why, refuses })
 }
 
+const LOGIN_REJECTED: &str = "authentication failed: check QUORATE_PASSWORD, and QUORATE_USER \
+                              unless you use the default user";
+
+/// Formats the failure at each address. A node that rejects the login is running, so `--at` is
+/// suggested only if none did.
+fn describe_failures(failed: &[(&str, String)]) -> String {
+    let mut parts = Vec::new();
+    for (node, why) in failed {
+        let lead = if why == LOGIN_REJECTED { "cannot log in to" } else { "no answer from" };
+        parts.push(format!("{lead} {node}: {why}"));
+    }
+    if failed.iter().all(|(_, why)| why != LOGIN_REJECTED) {
+        parts.push("specify a running node with --at HOST:PORT".to_owned());
+    }
+    parts.join("; ")
+}
+
 /// Sends a command to each node of `at` until one replies.
 pub fn ask_any(at: &At, args: &[&str], patience: Duration) -> Result<Value, String> {
     let mut failed = Vec::new();
     for node in &at.nodes {
         match command(at, node, args, patience) {
             Ok(reply) => return reply.map_err(|error| error.trim_start_matches("ERR ").to_owned()),
-            Err(why) => failed.push(format!("no answer from {node}: {why}")),
+            Err(why) => failed.push((node.as_str(), why)),
         }
     }
-    Err(format!("{}; specify a running node with --at HOST:PORT", failed.join("; ")))
+    Err(describe_failures(&failed))
 }
 
 /// Sends a command to the node at `address`. The outer error is a connection failure, and the inner
@@ -131,9 +148,7 @@ fn welcome(reply: Result<Value, String>) -> Result<(), String> {
     match reply {
         Ok(_) => Ok(()),
         Err(error) if error.starts_with("NOAUTH") || error.starts_with("WRONGPASS") => {
-            Err("authentication failed: set QUORATE_PASSWORD, and QUORATE_USER unless you use \
-                 the default user"
-                .into())
+            Err(LOGIN_REJECTED.into())
         }
         Err(error) if error.contains("only TLS") => {
             Err("it accepts only TLS: use --tls, or --cacert FILE".into())
@@ -161,10 +176,10 @@ impl Session {
         for node in &at.nodes {
             match Self::connect(at, node, patience) {
                 Ok(session) => return Ok(session),
-                Err(why) => failed.push(format!("no answer from {node}: {why}")),
+                Err(why) => failed.push((node.as_str(), why)),
             }
         }
-        Err(format!("{}; specify a running node with --at HOST:PORT", failed.join("; ")))
+        Err(describe_failures(&failed))
     }
 
     /// Connects to `address` with the TLS options of `at`.
@@ -228,7 +243,7 @@ fn connect(address: &str) -> Result<TcpStream, String> {
         return Err("expected HOST:PORT".into());
     }
     connect_now(address, CONNECT_PATIENCE).map_err(|error| match error.kind() {
-        ErrorKind::ConnectionRefused => "nothing listens there".into(),
+        ErrorKind::ConnectionRefused => "connection refused".into(),
         ErrorKind::TimedOut => format!("no connection in {} s", CONNECT_PATIENCE.as_secs()),
         _ => error.to_string(),
     })

@@ -156,7 +156,14 @@ pub(crate) enum ClusterVerb {
         name: Option<String>,
     },
     /// Alias of `quorate status`
-    Status,
+    Status {
+        /// List every shard
+        #[arg(long)]
+        shards: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Explain a shard's placement and its next planned change
     Explain {
         /// Shard number, from `quorate status --shards`
@@ -199,7 +206,7 @@ To replace a machine:
   quorate node drain OLD --wait   # move the old node's replicas away
   quorate node remove OLD         # stop it; then delete its data directory
 
-If the old node is dead, omit --wait and repeat the last command until it succeeds. A dead node \
+These steps also work if the old node is dead. However, a dead node \
 with replicas of eventual spaces cannot be drained: remove it with `quorate recover`.";
 
 /// The options of `quorate node`.
@@ -276,7 +283,7 @@ Examples:
   quorate space create people --prefix user: --regions eu-west,eu-north
   quorate space create likes --prefix like: --consistency eventual
   quorate space alter carts --replicas 3
-  quorate space drop carts --keep   # move its keys to the enclosing space
+  quorate space drop carts --keep   # move its keys to the parent space
 
 Existing keys stay available while they migrate. See docs/spaces.md.";
 
@@ -309,7 +316,7 @@ pub(crate) enum SpaceVerb {
         /// Initial number of shards [default: 4]
         #[arg(long, value_name = "N")]
         shards: Option<u32>,
-        /// Consistency model; cannot be altered later [default: that of the enclosing space]
+        /// Consistency model; cannot be altered later [default: that of the parent space]
         #[arg(long, value_enum)]
         consistency: Option<Consistency>,
         #[command(flatten)]
@@ -326,10 +333,10 @@ pub(crate) enum SpaceVerb {
     Drop {
         /// Space name
         name: String,
-        /// Move its keys to the enclosing space
+        /// Move its keys to the parent space
         #[arg(long, conflicts_with = "delete")]
         keep: bool,
-        /// Confirm the enclosing space's consistency; required if it differs
+        /// Confirm the parent space's consistency; required if it differs
         #[arg(
             long = "as",
             value_enum,

@@ -141,9 +141,9 @@ fn find(name: &str) -> Result<&'static Experiment, String> {
     let meant = ranked.filter(|(alike, _)| *alike >= ALIKE).max_by(|a, b| a.0.total_cmp(&b.0));
     let hint = match meant {
         Some((_, meant)) => format!("did you mean {meant}?"),
-        None => format!("there are {}", EXPERIMENTS.map(|it| it.name).join(", ")),
+        None => format!("expected one of {}", EXPERIMENTS.map(|it| it.name).join(", ")),
     };
-    Err(format!("there is no experiment {name:?}; {hint}"))
+    Err(format!("unknown experiment {name:?}; {hint}"))
 }
 
 fn settings(args: &LabArgs) -> Settings {

@@ -141,8 +141,8 @@ fn what_next(dir: &Path, about: &About, restored: &Restored) -> String {
     if restored.cluster.is_some() {
         let _ = write!(
             text,
-            "The directory holds a new one-node cluster:\n\n  quorate serve --data {dir}       \
-             starts it\n  quorate cluster token           adds more nodes"
+            "The directory holds a new one-node cluster. Start it:\n\n  quorate serve --data \
+             {dir}\n\nThen add nodes:\n\n  quorate cluster token"
         );
     } else if spaces.is_empty() {
         let _ = write!(text, "Start it:\n\n  quorate serve --data {dir}");

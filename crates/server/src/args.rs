@@ -76,7 +76,7 @@ pub struct ServeArgs {
     #[arg(long, value_enum)]
     pub(crate) durability: Option<Durability>,
 
-    /// Size limit of the default space, such as 512mb
+    /// Size limit of the default space, such as 512mb; enforced only with --eviction
     #[arg(long, value_name = "SIZE", value_parser = size_flag)]
     pub(crate) max_size: Option<u64>,
 

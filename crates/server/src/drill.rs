@@ -50,7 +50,9 @@ For a static cluster, use --node as before and list the copies' addresses in --p
 
 impl Copy {
     fn open(path: &Path) -> Result<Self, ServeError> {
-        let failed = |source| ServeError::DataDir { doing: "find", path: path.to_owned(), source };
+        let failed = |error: std::io::Error| {
+            ServeError::Config(format!("cannot find {}: {error}", path.display()))
+        };
         let path = path.canonicalize().map_err(failed)?;
         let lock = lock(&path)?;
         let identity = Identity::read(&path.join("node.json"))?;

@@ -38,7 +38,8 @@ pub(crate) enum ServeError {
     #[error("a restore into {} is running or was interrupted; to start it over, repeat `quorate \
          restore` with the same --data", .0.display())]
     Restoring(PathBuf),
-    #[error("{} is in the way: a restore needs an empty or new directory. Choose another with --data", .0.display())]
+    #[error("the directory is not empty (found {}): a restore needs an empty or new one. \
+             Choose another with --data", .0.display())]
     NotEmpty(PathBuf),
     #[error("the backup cannot be restored: {0}")]
     Backup(String),

@@ -508,7 +508,7 @@ impl Node {
             .map_err(ServeError::Thread)?;
         let name = runtime.block_on(self.accept_until_stop(listener));
         let name = name.map_err(ServeError::Thread)?;
-        tracing::info!("{name}: shutting down (send a signal to exit immediately)");
+        tracing::info!("{name}: shutting down (send another signal to exit immediately)");
         std::thread::spawn(move || {
             if runtime.block_on(signal(false)).is_ok() {
                 eprintln!("quorate: shutdown interrupted; acknowledged writes are in the journal");

@@ -150,7 +150,7 @@ impl Verified {
     /// Formats the restorable ranges and the problems.
     pub(crate) fn report(&self, now: Millis) -> String {
         let mut lines = vec![format!(
-            "read {} with {}",
+            "read {} ({})",
             terminal::count(usize::try_from(self.objects).unwrap_or(usize::MAX), "object"),
             terminal::bytes(self.bytes)
         )];
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(verified.restorable, [(101 * SECOND, 106 * SECOND)]);
         assert_eq!(verified.problems, [""; 0]);
         let report = verified.report(136 * SECOND);
-        assert!(report.starts_with("read 8 objects with "), "{report}");
+        assert!(report.starts_with("read 8 objects ("), "{report}");
         let end = "can be restored from 1970-01-01 00:01:41 UTC to 1970-01-01 00:01:46 UTC\nthe \
              latest restore point is 30 s old\n";
         assert!(report.ends_with(end), "{report}");

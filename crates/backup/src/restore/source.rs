@@ -118,7 +118,7 @@ impl Source {
             let first = usable().map(|((since, _), _)| since).min();
             return Err(match first {
                 Some(since) => {
-                    format!("the backups at {url} begin later: at {}", time::show(since))
+                    format!("{url}: the earliest restore point is {}", time::show(since))
                 }
                 None => format!("{url} has nothing that can be restored yet"),
             });

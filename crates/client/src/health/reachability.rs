@@ -138,6 +138,9 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
                 "other nodes can reach it: check the network between it and {}",
                 called(&[by])
             ),
+            None if asked.address.is_none() => {
+                "it may still be starting: retry in a few seconds".into()
+            }
             None => {
                 "other nodes can reach it: check the network between you and that address".into()
             }
@@ -162,12 +165,13 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) ->
         )
         .run("quorate recover"),
         Some(0) => problem("start it again, or remove it: it holds no replicas").run(remove),
-        _ if member.draining => problem("wait for its drain to finish, then remove it")
+        _ if member.draining => problem("remove it once it is drained, which needs a spare node")
             .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
             .run(remove),
         _ if member.gateway => problem("start it again, or remove it").run(remove),
         _ => problem(
-            "start it again, or check its log; if it is permanently lost, drain and remove it",
+            "start it again, or check its log; if it is permanently lost, add a node if none is \
+             spare, then drain and remove the lost one",
         )
         .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
         .run(remove),

@@ -29,7 +29,7 @@ fn lose(nodes: &mut [Value], lost: &[usize]) {
             }
         }
     }
-    lost.iter().for_each(|node| nodes[node - 1] = json!("nothing listens there"));
+    lost.iter().for_each(|node| nodes[node - 1] = json!("connection refused"));
 }
 
 fn commands(problems: &[Problem]) -> Vec<&str> {
@@ -49,7 +49,7 @@ fn a_node_that_does_not_answer_degrades() {
     let problems = problems(&survey(&nodes));
     let [problem] = &problems[..] else { panic!("{problems:?}") };
     assert_eq!((problem.health, &problem.nodes[..]), (Health::Degraded, &[3][..]));
-    let title = "node 3 at host3:6379 does not answer: nothing listens there (for 5 s)";
+    let title = "node 3 at host3:6379 does not answer: connection refused (for 5 s)";
     assert_eq!(problem.title(), title);
 }
 

@@ -35,8 +35,8 @@ fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
 pub(crate) fn cluster(args: &ClusterArgs) -> ExitCode {
     let at = &args.at;
     end(match &args.verb {
-        ClusterVerb::Status => {
-            return status(&StatusArgs { at: at.clone(), shards: false, json: false });
+        ClusterVerb::Status { shards, json } => {
+            return status(&StatusArgs { at: at.clone(), shards: *shards, json: *json });
         }
         ClusterVerb::Token { expires } => token(at, *expires),
         ClusterVerb::Init { name: None } => ask(at, &["QUORATE", "CLUSTER", "INIT"]).map(founded),
@@ -104,8 +104,8 @@ fn token(at: &At, expires: u64) -> Result<String, String> {
     let time = time(expires);
     let whom = if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
         format!(
-            "Only nodes on this machine reach this one (see --advertise and --peer-listen of \
-             `quorate serve --help`). They may join within {time}:"
+            "The peer port is reachable only from this machine (see --advertise and \
+             --peer-listen of `quorate serve --help`). The token is valid for {time}:"
         )
     } else {
         format!("Run this on each new machine within {time}:")

@@ -499,7 +499,7 @@ mod tests {
         assert!(stuck.iter().all(|stuck| !stuck.is_outside && !stuck.was_left_down));
         let text = forecast(
             &left,
-            &[("c".into(), "nothing listens there".into())],
+            &[("c".into(), "connection refused".into())],
             (&stuck, &[]),
             &EventualLoss::default(),
         );
@@ -517,7 +517,7 @@ mod tests {
         let copies = json!([{"node": 3, "state": "serving"}, {"node": 1, "state": "joining"}]);
         let all = nodes[1]["cluster"]["eventual"].as_array_mut().unwrap();
         all.push(json!({"shard": 5, "copies": copies}));
-        nodes[2] = json!("nothing listens there");
+        nodes[2] = json!("connection refused");
         let loss = find_eventual_loss(&survey(&nodes));
         assert_eq!(loss, EventualLoss { surviving: 1, empty: vec![5] });
         let text = forecast(&[], &[], (&[], &[]), &loss);

@@ -68,7 +68,10 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             words.extend(keep.then(|| "KEEP".to_owned()));
             words.extend(kept_as.map(|consistency| consistency.kind().name().to_owned()));
             words.extend(delete.then(|| "DELETE".to_owned()));
-            change(args, &words, format!("dropped space '{name}'"))
+            change(args, &words, format!("dropped space '{name}'")).map_err(|why| {
+                why.replace("DROP name KEEP to", "--keep to")
+                    .replace("DROP name DELETE", "--delete")
+            })
         }
     };
     end(done.map(|text| text.trim_end().to_owned()))

@@ -211,7 +211,7 @@ pub(crate) fn node_list(at: &At) -> Result<String, String> {
         row.push(cell(asked.address.as_deref().unwrap_or("?")));
         row
     };
-    let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">REPLICAS", "RELEASE", "ADDRESS"];
+    let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">COPIES", "RELEASE", "ADDRESS"];
     let width = terminal_width().unwrap_or(usize::MAX);
     let lines = folded(&titles, survey.nodes.iter().map(row).collect(), width);
     Ok(lines.iter().map(|line| line.show(false, usize::MAX)).collect::<Vec<_>>().join("\n"))
@@ -300,7 +300,7 @@ fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
         "CONSENSUS",
         ">SHARDS",
         ">SERVED",
-        ">MAX LAG",
+        ">MOST LAG",
         ">KEYS",
         ">IN MEMORY",
     ];
@@ -364,7 +364,7 @@ fn shards(survey: &Survey, width: usize) -> Vec<Line> {
         ">TERM",
         ">COMMITTED",
         ">APPLIED",
-        "REPLICA LAG",
+        "COPIES LACK",
         ">KEYS",
         ">MEMORY",
         ">REQUESTS",

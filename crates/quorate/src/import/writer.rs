@@ -206,7 +206,7 @@ impl<'a> Writer<'a> {
             } else if is_there(&error) && request.is_repeated {
                 self.took(request);
             } else if !(is_there(&error) && self.keep) {
-                let name = request.key.as_deref().unwrap_or(b"a library of functions");
+                let name = request.key.as_deref().unwrap_or(b"a function library");
                 self.report.leave(reason(&error), name, self.database);
             }
         }
@@ -269,7 +269,7 @@ fn is_there(error: &str) -> bool {
 /// Converts an error reply to a reason for the report.
 pub(super) fn reason(error: &str) -> &str {
     if is_there(error) {
-        return "exists here, and was kept (--replace overwrites)";
+        return "already exists (--replace overwrites)";
     } else if error.starts_with("EVENTUAL This RESTORE needs copies that agree") {
         return "in an eventual space, where another replica may have it (--replace writes it)";
     } else if error.starts_with("EVENTUAL This RESTORE needs one order") {

@@ -149,7 +149,7 @@ fn a_cluster_is_seen_whole_from_any_node_and_with_one_killed() {
     });
     let page = text(&output);
     assert_eq!(output.status.code(), Some(1), "{page}");
-    let said = format!("node 2 at {} does not answer: nothing listens there", addresses[1]);
+    let said = format!("node 2 at {} does not answer: connection refused", addresses[1]);
     assert!(page.contains(&said) && page.contains("→ start it again"), "{page}");
     assert!(page.contains("unreachable") && page.contains("down "), "{page}");
 
@@ -196,7 +196,7 @@ fn status_reports_why_a_node_is_unreachable() {
     assert_eq!(output.status.code(), Some(1));
     let page = text(&output);
     assert!(page.starts_with("✖ down: no node answers at"), "{page}");
-    assert!(page.contains("nothing listens there") && page.contains("--at"), "{page}");
+    assert!(page.contains("connection refused") && page.contains("--at"), "{page}");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("it is bound").to_string();
     let other = std::thread::spawn(move || {

@@ -166,7 +166,7 @@ fn a_node_that_requires_a_password_is_not_down() {
     let node = place.start("a", &["--workers", "1"]);
     assert_eq!(node.client().line("CONFIG SET requirepass secret").bytes(), b"OK");
     let page = page_with(&node, "runs at");
-    assert!(page.starts_with("▲ degraded") && page.contains("set QUORATE_PASSWORD"), "{page}");
+    assert!(page.starts_with("▲ degraded") && page.contains("check QUORATE_PASSWORD"), "{page}");
     let mut with = quorate();
     with.args(["status", "--at", &node.address.to_string()]).env("QUORATE_PASSWORD", "secret");
     assert!(succeed(&with.output().expect("the binary runs")).starts_with("● healthy"));

@@ -54,13 +54,13 @@ fn a_file_from_redis_is_imported() {
     let (code, text) = import(&node, &dump, &["--check"]);
     assert_eq!((code, node.client().line("DBSIZE").number()), (0, Some(0)), "{text}");
     let (code, text) = import(&node, &dump, &[]);
-    assert!(text.contains("imported: 15 keys, 1 library of functions"), "{text}");
+    assert!(text.contains("imported: 15 keys, 1 function library"), "{text}");
     assert_eq!(code, 0, "{text}");
     check(&mut node.client(), &want);
 
     // On a second import all keys exist, which is a failure by default.
     let (code, text) = import(&node, &dump, &[]);
-    assert!(code == 3 && text.contains("exists here, and was kept"), "{text}");
+    assert!(code == 3 && text.contains("already exists"), "{text}");
     assert!(text.contains("imported: 0 keys") && text.contains("long sorted"), "{text}");
     assert_eq!(import(&node, &dump, &["--keep"]).0, 0);
 
@@ -149,7 +149,7 @@ fn identical_functions_count_as_imported() {
     }
     let (_dir, path) = file(&[&library("return 2")]);
     let (code, text) = import(&node, &path, &[]);
-    assert!(code == 3 && text.contains("a library of functions"), "{text}");
+    assert!(code == 3 && text.contains("a function library"), "{text}");
     assert_eq!(node.client().line("FCALL f 0").number(), Some(1));
 }
 
@@ -177,7 +177,7 @@ fn other_file_formats_are_identified() {
     assert_eq!(node.client().line("DBSIZE").number(), Some(0));
     let output = quorate().args(["import", "--at", "127.0.0.1:1", "x"]).output();
     let (code, text) = said(&output.expect("the binary runs"));
-    assert!(code == 1 && text.contains("nothing listens there"), "{text}");
+    assert!(code == 1 && text.contains("connection refused"), "{text}");
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn invalid_options_are_rejected_with_the_cause() {
         ("elction", "did you mean election?"),
         ("paxos", "did you mean partial?"),
         ("two-generals", "did you mean lost-reply?"),
-        ("xyz", "there are crash, election"),
+        ("xyz", "expected one of crash, election"),
         ("--nodes 3", "<EXPERIMENT>"),
         ("crash --nodes 3", "--nodes does not apply to crash"),
         ("election --nodes 2", "takes 3 to 7 nodes"),

@@ -171,7 +171,7 @@ mod follow {
         let mut machine = Machine::new("");
         machine.run(serve);
         let printed = machine.run(token);
-        assert!(printed.contains("Only nodes on this machine"), "{printed}");
+        assert!(printed.contains("reachable only from this machine"), "{printed}");
         let join = join_with(&printed, join);
         for (port, data) in [(6380, "n2"), (6381, "n3")] {
             machine.run(&format!("{join} --listen 127.0.0.1:{port} --data {data}"));
@@ -396,7 +396,7 @@ mod follow {
         let elsewhere = fill(elsewhere, "host1:6379", &first.address(CLIENTS).to_string());
         let elsewhere = fill(&elsewhere, "host2:6379", &second.address(CLIENTS).to_string());
         let told = second.attempt(&elsewhere).expect_err("one of two nodes is gone");
-        assert!(told.contains("nothing listens there"), "{told}");
+        assert!(told.contains("connection refused"), "{told}");
         first.run("quorate serve");
         second.repeat(json, |said| said == "\"healthy\"");
         assert!(second.run(shards).contains("SHARD"));

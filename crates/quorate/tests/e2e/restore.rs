@@ -83,7 +83,7 @@ fn a_node_is_restored_to_a_point_in_time() {
     assert_eq!(last.client().line("GET cart:1").text(), "second");
 
     let (code, said) = restore(&backup, &["--data", path(&dir("x")), "--to", "1798142399"]);
-    assert!(code == 1 && said.contains("begin later: at 2026-12-24"), "{said}");
+    assert!(code == 1 && said.contains("earliest restore point is 2026-12-24"), "{said}");
     let (code, said) = restore(&backup, &["--data", path(&dir("x")), "--to", "soon"]);
     assert!(code == 1 && said.contains("invalid time 'soon'"), "{said}");
 }
@@ -98,7 +98,7 @@ fn only_a_whole_backup_is_served_and_nothing_is_overwritten() {
     let backup = Archived::new(&[&dir("original")], FIRST);
     let before = std::fs::read(dir("original").join("node.json")).expect("a node's");
     let (code, said) = restore(&backup, &["--data", path(&dir("original"))]);
-    assert!(code == 1 && said.contains("is in the way"), "{said}");
+    assert!(code == 1 && said.contains("is not empty"), "{said}");
     assert_eq!(std::fs::read(dir("original").join("node.json")).expect("a node's"), before);
 
     // A partial restore from a truncated backup must not be served.
@@ -344,7 +344,7 @@ fn selected_keys_are_restored_into_a_running_node() {
     let into = node.address.to_string();
     let (code, said) = restore(&backup, &["--into", &into, "--prefix", "cart:"]);
     assert!(code == 3 && said.contains("imported: 2 keys"), "{said}");
-    assert!(said.contains("exists here, and was kept") && said.contains("cart:1"), "{said}");
+    assert!(said.contains("already exists") && said.contains("cart:1"), "{said}");
     assert_eq!(client.line("GET cart:1").text(), "new");
     assert_eq!(client.line("LRANGE cart:2 0 -1").items().len(), 2);
     assert!(client.line("TTL cart:3").number().expect("a number") > 9_000);
