@@ -1,9 +1,9 @@
 //! A worker's thread: socket I/O and turns.
 //!
 //! One task per client reads its socket, and batches the input (`input_batch.rs`) or steps the
-//! worker. The *tail* task runs after all ready tasks: it passes the batch to the worker, ends the
-//! turn and executes the effects. The tasks share one thread, so a `RefCell` suffices; none is
-//! borrowed across an await.
+//! worker. The *tail* task, `end_turns`, runs after all ready tasks: it passes the batch to the
+//! worker, ends the turn and executes the effects. The tasks share one thread, so a `RefCell`
+//! suffices; none is borrowed across an await.
 
 use crate::allocator::{self, REGION_BYTES};
 use crate::backup_history::HistoryFile;

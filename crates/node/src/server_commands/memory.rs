@@ -11,7 +11,7 @@ use quorate_data::command::flag;
 pub(super) const COMMAND: ServerSpec =
     container("memory", SUBS, |worker, conn, args| run_sub(worker, conn, &COMMAND, args));
 
-/// These commands query other workers, which a transaction or script cannot wait for.
+/// DOCTOR and STATS query other workers, which a transaction or script cannot wait for.
 const ALONE: u32 = flag::NO_MULTI | flag::NOSCRIPT;
 
 const SUBS: &[ServerSpec] = &[

@@ -7,7 +7,7 @@ use crate::protocol::redis_sync::SourceFacts;
 
 const REFUSED: &str = "-READONLY You can't write against a read only replica.|";
 
-/// The outside of a node, as a client.
+/// Opens the runtime's trusted connection, which carries the Redis replication stream.
 fn outside(cluster: &mut Cluster, at: usize) -> u64 {
     let client = cluster.nodes[at].client();
     let worker = cluster.nodes[at].worker_of(client);

@@ -5,7 +5,7 @@ use quorate_client::address::{self, Address, LOOPBACK};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Nodes in a static cluster. Each replicates every shard, and each write waits for a majority.
+/// The most nodes in a static cluster. Each replicates every shard, and writes wait for a majority.
 const NODES_MAX: usize = 9;
 
 const DEFAULT_NAME: &str = "quorate";
@@ -15,7 +15,7 @@ const DEFAULT_NAME: &str = "quorate";
 pub(crate) struct ClusterSettings {
     pub(crate) name: String,
     pub(crate) node: NodeId,
-    /// `ID=HOST:PORT` of every node, separated by commas.
+    /// `ID=HOST:PORT` of every node, separated by commas or white space.
     pub(crate) peers: String,
     pub(crate) peer_listen: String,
     /// PEM files for peer TLS: certificate, key and CA.

@@ -128,6 +128,7 @@ impl<'a> Setup<'a> {
         nodes.grow_to(3)?;
         let create = "QUORATE SPACE CREATE keys PREFIX key: CONSISTENCY eventual";
         nodes.ask(0, &Vec::from_iter(create.split(' ')))?;
+        // Adds no node: waits for the cluster to converge with the new space.
         nodes.grow_to(3)?;
         Ok(Self::Eventual(nodes))
     }
