@@ -1,6 +1,6 @@
 //! `quorate restore --into`: copies keys from a backup to a running node.
 
-use super::trial::Trial;
+use super::trial::{ASK_NUMBERS, Trial, number_of};
 use super::walk::walk;
 use crate::cli::RestoreArgs;
 use crate::import::{Report, Writer};
@@ -9,15 +9,11 @@ use quorate_backup::restore::RestorePoint;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_data::database;
-use quorate_resp::Value;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// The exit code if something was left out.
 const LEFT_OUT: u8 = 3;
-
-/// Asks a node which database has which number, which `SWAPDB` changes.
-const ASK_NUMBERS: [&str; 3] = ["QUORATE", "ARCHIVE", "DATABASES"];
 
 /// How long the target may take to answer that.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -64,7 +60,7 @@ pub(super) fn copy_keys(
             let target = call(&mut Session::open(&at, PATIENCE)?, &ASK_NUMBERS)?;
             vec![(source, number_of(database, &target).unwrap_or(source))]
         }
-        None => trial.databases().into_iter().map(|number| (number, number)).collect(),
+        None => trial.databases(&mut client)?.into_iter().map(|number| (number, number)).collect(),
     };
     let copied = databases.into_iter().try_for_each(|(source, target)| {
         client.ask(&["SELECT", &source.to_string()])?;
@@ -88,13 +84,6 @@ fn spaces(trial: &Trial) -> Vec<(String, Vec<u8>)> {
         spaces.extend((1..database::DATABASES).map(space));
     }
     spaces
-}
-
-/// The current number of a database, from the reply to [`ASK_NUMBERS`].
-fn number_of(database: u8, reply: &Value) -> Option<u8> {
-    let Value::Bulk(digits) = reply else { return None };
-    let is_it = |digit: &u8| char::from(*digit).to_digit(16) == Some(database.into());
-    digits.iter().position(is_it)?.try_into().ok()
 }
 
 impl Wanted {

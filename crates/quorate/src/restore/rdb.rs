@@ -57,7 +57,7 @@ fn export(
         libraries.iter().for_each(|code| writer.library(code));
     }
     let mut keys = 0;
-    for database in trial.databases() {
+    for database in trial.databases(&mut client)? {
         client.ask(&["SELECT", &database.to_string()])?;
         let held = client.count()?;
         if held > 0 {

@@ -41,6 +41,9 @@ const REMOVALS_MAX: usize = 50;
 const ANSWER_BYTES_MAX: usize = 1 << 30;
 const READ_BYTES: usize = 64 << 10;
 
+/// Asks a node which database has which number, which `SWAPDB` changes.
+pub(super) const ASK_NUMBERS: [&str; 3] = ["QUORATE", "ARCHIVE", "DATABASES"];
+
 /// A temporary node. Dropping it kills the process and deletes its data.
 pub(super) struct Trial {
     pub(super) restored: Restored,
@@ -185,13 +188,23 @@ impl Trial {
 
     /// Returns the databases that may have keys. In a cluster, accessing an unused one would create
     /// shards.
-    pub(super) fn databases(&self) -> Vec<u8> {
+    pub(super) fn databases(&self, client: &mut Client) -> Result<Vec<u8>, String> {
         if self.restored.cluster.is_none() {
-            return (0..DATABASES).collect();
+            return Ok((0..DATABASES).collect());
         }
         let prefixes = self.restored.spaces.iter().map(|(_, prefix)| prefix);
-        [0].into_iter().chain(prefixes.filter_map(|prefix| database::of_prefix(prefix))).collect()
+        let used = [0].into_iter().chain(prefixes.filter_map(|prefix| database::of_prefix(prefix)));
+        let reply = client.ask(&ASK_NUMBERS)?;
+        let numbers: Option<Vec<u8>> = used.map(|database| number_of(database, &reply)).collect();
+        numbers.ok_or_else(|| "the restored node does not list its databases".into())
     }
+}
+
+/// The current number of a database, from the reply to [`ASK_NUMBERS`].
+pub(super) fn number_of(database: u8, reply: &Value) -> Option<u8> {
+    let Value::Bulk(digits) = reply else { return None };
+    let is_it = |digit: &u8| char::from(*digit).to_digit(16) == Some(database.into());
+    digits.iter().position(is_it)?.try_into().ok()
 }
 
 /// Returns two loopback addresses that were free when checked.
@@ -209,7 +222,7 @@ fn lost(error: &std::io::Error) -> String {
 pub(crate) fn try_out(moment: &RestorePoint) -> Result<u64, String> {
     let (trial, mut client) = Trial::start(moment)?;
     let mut keys = 0;
-    for database in trial.databases() {
+    for database in trial.databases(&mut client)? {
         client.ask(&["SELECT", &database.to_string()])?;
         keys += client.count()?;
     }

@@ -359,3 +359,23 @@ fn selected_keys_are_restored_into_a_running_node() {
     let (code, said) = restore(&backup, &["--into", &into, "--space", "x"]);
     assert!(code == 1 && said.contains("no space 'x'; its spaces are default, cart"), "{said}");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_database_that_was_swapped_with_an_unused_one_is_restored() {
+    let place = Place::new();
+    let mut node = place.start("a", &["--workers", "1"]);
+    token(&node, "");
+    wait_until_healthy(&node);
+    let mut client = node.client();
+    for line in ["SELECT 3", "SET k v", "SWAPDB 3 4"] {
+        assert_eq!(client.line(line).text(), "OK");
+    }
+    node.kill();
+    let backup = Archived::new(&[&place.data("a")], FIRST);
+    let target = place.start("b", &["--workers", "1"]);
+    restored(&backup, &["--prefix", "", "--into", &target.address.to_string()]);
+    let mut client = target.client();
+    client.line("SELECT 4");
+    assert_eq!(client.line("GET k").text(), "v");
+}
