@@ -556,6 +556,10 @@ impl Keyspace {
         };
         self.recorder.delete(key, true, dead);
         self.place_delete(place, key, true, dead);
+        if let Some(tracker) = self.interest.tracker() {
+            // Otherwise the target would report the expiry again once it serves the key.
+            tracker.note(key, false);
+        }
         // During a migration two shards have the key, and the one that serves it reports this.
         if !self.ownership.hides(place, key) {
             self.note_expired(key);

@@ -222,8 +222,7 @@ impl Interest {
         if wakes { self.expired(key) } else { self.note_change(key) }
     }
 
-    /// Wakes the waiters of an expired key. WATCH ignores expiry, and a migration target expires
-    /// the key itself.
+    /// Wakes the waiters of an expired key. WATCH ignores expiry.
     pub(crate) fn expired(&mut self, key: &[u8]) {
         self.note_change(key);
         if self.has_waiters(key) {
