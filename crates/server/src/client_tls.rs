@@ -159,7 +159,7 @@ impl Transport {
     }
 
     /// Decodes bytes from the socket. `bytes` must not be empty.
-    pub(crate) fn hear<'a>(
+    pub(crate) fn decode<'a>(
         &mut self,
         shown: Option<&ClientAcceptor>,
         bytes: &'a [u8],

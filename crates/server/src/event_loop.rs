@@ -91,7 +91,7 @@ struct Shared {
     /// Direct journal access, if this is the only worker.
     shortcut: Option<journal::Shortcut>,
     /// Frames sent to the journal thread and not yet persisted.
-    handed: Cell<usize>,
+    frames_in_flight: Cell<usize>,
     clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
     /// The session of each link, as last reported to the worker. Outgoing batches are tagged with
     /// it.
@@ -113,7 +113,7 @@ struct Shared {
 /// A client's socket and unsent output.
 struct Client {
     writer: OwnedWriteHalf,
-    speech: RefCell<Transport>,
+    transport: RefCell<Transport>,
     unsent: RefCell<Unsent>,
     /// The output grew large, so its memory should be released afterwards.
     is_long: Cell<bool>,
@@ -143,7 +143,7 @@ pub(crate) async fn run(
         clock,
         outlets,
         shortcut,
-        handed: Cell::new(0),
+        frames_in_flight: Cell::new(0),
         clients: RefCell::default(),
         sessions: RefCell::default(),
         effects: RefCell::default(),
@@ -249,7 +249,7 @@ impl Shared {
 
     /// Removes the turn's frame from `effects` if this worker may append it directly.
     fn take_lone_frame(&self, effects: &mut Vec<Effect>) -> Option<Frame> {
-        if self.shortcut.is_none() || self.handed.get() > 0 {
+        if self.shortcut.is_none() || self.frames_in_flight.get() > 0 {
             return None;
         }
         let is_frame = |effect: &Effect| matches!(effect, Effect::Persist(_));
@@ -281,7 +281,7 @@ impl Shared {
             Effect::Send { conn, bytes } => self.send(conn, bytes),
             Effect::Close { conn } => {
                 let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
-                let last = client.speech.borrow_mut().end();
+                let last = client.transport.borrow_mut().end();
                 self.transmit(conn, &client, last);
                 client.closing.set(true);
                 client.wake.notify_one();
@@ -293,7 +293,7 @@ impl Shared {
                 client.wake.notify_one();
             }
             Effect::Persist(frame) => {
-                self.handed.set(self.handed.get() + 1);
+                self.frames_in_flight.set(self.frames_in_flight.get() + 1);
                 let request = journal::Request::Append { worker: self.id, frame };
                 if self.outlets.journal.send(request).is_err() {
                     self.outlets.fatal.stop("the journal thread has exited");
@@ -380,11 +380,11 @@ impl Shared {
             Ok(socket) => std::net::TcpStream::from(socket),
             Err(error) => return tracing::warn!(%error, "cannot send the RDB file to a client"),
         };
-        let speech = client.speech.replace(Transport::Plain);
+        let transport = client.transport.replace(Transport::Plain);
         let (over, ends) = oneshot::channel();
         client.lent.set(Some(ends));
         client.wake.notify_one();
-        let receiver = Receiver { socket, speech, names, over };
+        let receiver = Receiver { socket, transport, names, over };
         self.ask_redis_sync(redis_sync::Request::Replicate(receiver));
     }
 
@@ -396,7 +396,7 @@ impl Shared {
 
     fn send(&self, conn: ConnId, bytes: Vec<u8>) {
         let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
-        let sealed = client.speech.borrow_mut().seal(bytes);
+        let sealed = client.transport.borrow_mut().seal(bytes);
         match sealed {
             Ok(bytes) => self.transmit(conn, &client, bytes),
             Err(error) => {
@@ -472,7 +472,7 @@ impl Shared {
             Input::Cut(on) => self.step(Event::Cut { on }),
             Input::Message { from, message } => self.step(Event::Message { from, message }),
             Input::Persisted(ticket) => {
-                self.handed.set(self.handed.get() - 1);
+                self.frames_in_flight.set(self.frames_in_flight.get() - 1);
                 self.step(Event::Persisted { ticket });
             }
             Input::Flushed(shard, mark) => self.step(Event::Flushed { shard, mark }),
@@ -558,7 +558,11 @@ impl Shared {
         let (reader, writer) = stream.into_split();
         let client = Rc::new(Client {
             writer,
-            speech: RefCell::new(if is_trusted { Transport::Plain } else { Transport::Undetected }),
+            transport: RefCell::new(if is_trusted {
+                Transport::Plain
+            } else {
+                Transport::Undetected
+            }),
             unsent: RefCell::default(),
             is_long: Cell::new(false),
             closing: Cell::new(false),
@@ -665,7 +669,8 @@ impl Shared {
             self.end(conn, client);
             return Poll::Ready(true);
         }
-        let heard = client.speech.borrow_mut().hear(self.outlets.shown.as_deref(), read.filled());
+        let heard =
+            client.transport.borrow_mut().decode(self.outlets.shown.as_deref(), read.filled());
         self.transmit(conn, client, heard.answer.into_owned());
         if !heard.commands.is_empty() {
             self.receive(conn, &heard.commands);
@@ -721,7 +726,7 @@ async fn give_back_later() {
 /// Disconnects a client that does not complete its TLS handshake in time.
 async fn cut_off_unless_open(client: Rc<Client>) {
     tokio::time::sleep(HANDSHAKE_PATIENCE).await;
-    if !client.speech.borrow().is_open() {
+    if !client.transport.borrow().is_open() {
         client.closing.set(true);
         client.wake.notify_one();
     }

@@ -31,7 +31,7 @@ impl Proposer<'_> {
         }
         self.forget_settled(shard);
         let keyspace = self.shards.db.shard(shard);
-        let (payload, meant) = (keyspace.take_batch(), keyspace.batch_index());
+        let (payload, expected_index) = (keyspace.take_batch(), keyspace.batch_index());
         let long_bytes = self.config.long_bytes;
         // A static cluster has no feature level, so each node must have reported its own.
         let all_know_pieces = match self.topology.cluster_map() {
@@ -44,7 +44,10 @@ impl Proposer<'_> {
             self.shards[shard].log.propose(payload)
         };
         let index = index.expect("commands execute only on the leader");
-        assert!(index == meant, "shard {shard}: expected entry {meant}, got {index}");
+        assert!(
+            index == expected_index,
+            "shard {shard}: expected entry {expected_index}, got {index}"
+        );
         self.shards.replica(shard).memory = index;
         self.shards.mark_ready(shard);
     }

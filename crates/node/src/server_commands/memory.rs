@@ -12,23 +12,23 @@ pub(super) const COMMAND: ServerSpec =
     container("memory", SUBS, |worker, conn, args| run_sub(worker, conn, &COMMAND, args));
 
 /// DOCTOR and STATS query other workers, which a transaction or script cannot wait for.
-const ALONE: u32 = flag::NO_MULTI | flag::NOSCRIPT;
+const NO_MULTI_OR_SCRIPT: u32 = flag::NO_MULTI | flag::NOSCRIPT;
 
 const SUBS: &[ServerSpec] = &[
-    command("doctor", 2, ALONE, |worker, conn, _| {
+    command("doctor", 2, NO_MULTI_OR_SCRIPT, |worker, conn, _| {
         worker.ask(conn, &Question::Memory { doctor: true });
     })
     .doc("", "Reports memory problems on this node."),
     MALLOC_STATS,
-    command("purge", 2, ALONE, |_, conn, _| conn.reply().ok())
+    command("purge", 2, NO_MULTI_OR_SCRIPT, |_, conn, _| conn.reply().ok())
         .doc("", "Does nothing: free memory is released automatically."),
-    command("stats", 2, ALONE, |worker, conn, _| {
+    command("stats", 2, NO_MULTI_OR_SCRIPT, |worker, conn, _| {
         worker.ask(conn, &Question::Memory { doctor: false });
     })
     .doc("", "Reports this node's memory usage."),
 ];
 
-const MALLOC_STATS: ServerSpec = command("malloc-stats", 2, ALONE, malloc_stats)
+const MALLOC_STATS: ServerSpec = command("malloc-stats", 2, NO_MULTI_OR_SCRIPT, malloc_stats)
     .doc("", "Says that the allocator keeps no statistics.");
 
 fn malloc_stats(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
@@ -86,10 +86,10 @@ fn findings(stats: &Stats, bytes_max: u64, process_bytes: Option<u64>) -> String
     const MIB: u64 = 1 << 20;
     let now = &stats.now;
     let mut found = Vec::new();
-    let elsewhere = now.shards - now.resident_shards;
-    if elsewhere > 0 {
+    let non_resident = now.shards - now.resident_shards;
+    if non_resident > 0 {
         found.push(format!(
-            "{elsewhere} of {} shards are not wholly in memory: commands may wait for the disk. \
+            "{non_resident} of {} shards are not wholly in memory: commands may wait for the disk. \
              More memory (--memory) helps if they are slow.",
             now.shards
         ));

@@ -2,8 +2,10 @@
 
 use super::{ServerSpec, command, container, help, run_sub};
 use crate::clients::conn::Conn;
+use crate::cluster::SpaceKind;
 use crate::protocol::message::Question;
 use crate::replication::replica::ReplicaView;
+use crate::shards::shard::log_kind;
 use crate::worker::Worker;
 use quorate_data::command::flag;
 use quorate_data::parse::is_word;
@@ -155,9 +157,11 @@ impl Worker {
                 _ if is_over => "over",
                 (true, _) => "catching-up",
                 (false, false) => "rebuilding",
-                (false, true) if replica.copy.is_some() => "copy",
-                (false, true) if replica.leads => "leader",
-                (false, true) => "follower",
+                (false, true) => match log_kind(&*self.shards[replica.shard].log) {
+                    SpaceKind::Eventual => "copy",
+                    SpaceKind::Strong if replica.leads => "leader",
+                    SpaceKind::Strong => "follower",
+                },
             };
             let ReplicaView { shard, leader, term, commit, memory, .. } = replica;
             let leader = leader.unwrap_or(0);

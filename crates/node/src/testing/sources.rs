@@ -8,7 +8,7 @@ use crate::protocol::redis_sync::SourceFacts;
 const REFUSED: &str = "-READONLY You can't write against a read only replica.|";
 
 /// Opens the runtime's trusted connection, which carries the Redis replication stream.
-fn outside(cluster: &mut Cluster, at: usize) -> u64 {
+fn trusted_client(cluster: &mut Cluster, at: usize) -> u64 {
     let client = cluster.nodes[at].client();
     let worker = cluster.nodes[at].worker_of(client);
     cluster.nodes[at].turn(worker, vec![Event::Trusted { conn: client }]);
@@ -34,7 +34,7 @@ fn a_cluster_follows_by_one_of_its_nodes() {
         let waiting = cluster.nodes[1].client();
         cluster.nodes[1].feed(waiting, b"BLPOP list 0\r\n");
         cluster.advance(100);
-        let source = (0, outside(&mut cluster, 0));
+        let source = (0, trusted_client(&mut cluster, 0));
         expect(&mut cluster, source, "REPLICAOF old 6379", "+OK|");
         cluster.advance(500);
         let unblocked = cluster.nodes[1].text(waiting);
@@ -72,7 +72,7 @@ fn a_cluster_follows_by_one_of_its_nodes() {
         let text = cluster.wait(1, client, "INFO replication", 1_000);
         assert!(text.contains(&format!("|quorate_followed_by:{name}|")), "{text}");
         // Another one ends it.
-        let other = (2, outside(&mut cluster, 2));
+        let other = (2, trusted_client(&mut cluster, 2));
         expect(&mut cluster, other, "REPLICAOF NO ONE", "+OK|");
         cluster.advance(500);
         let logged = &cluster.nodes[0].logged;
@@ -88,7 +88,7 @@ fn a_cluster_follows_by_one_of_its_nodes() {
 #[test]
 fn a_cluster_whose_follower_is_gone_says_so() {
     let mut cluster = cluster_of(3, 1);
-    let source = (0, outside(&mut cluster, 0));
+    let source = (0, trusted_client(&mut cluster, 0));
     expect(&mut cluster, source, "REPLICAOF old 6379", "+OK|");
     expect(&mut cluster, source, "SET a 1", "+OK|");
     tell(&mut cluster, 0, &SourceFacts { is_up: true, offset: 700, ..SourceFacts::default() });
@@ -99,7 +99,7 @@ fn a_cluster_whose_follower_is_gone_says_so() {
     check(&mut cluster, 1, "ROLE", "*5|$5|slave|$3|old|:6379|$7|connect|:0|");
     check(&mut cluster, 1, "SET a 2", REFUSED);
     // Another node starts over, which voids anything the first one still has in flight.
-    let other = (1, outside(&mut cluster, 1));
+    let other = (1, trusted_client(&mut cluster, 1));
     expect(&mut cluster, other, "REPLICAOF old 6379", "+OK|");
     expect(&mut cluster, other, "SET a 2", "+OK|");
     cluster.restart(0);

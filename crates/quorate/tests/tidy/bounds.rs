@@ -130,7 +130,7 @@ fn the_list_of_bounds_is_that_of_the_sources() {
     if std::env::var_os("QUORATE_BLESS").is_some() {
         std::fs::write(&page, format!("{before}{BEGIN}{list}{END}{after}")).unwrap();
     } else {
-        assert!(found == list, "write it anew with QUORATE_BLESS=1");
+        assert!(found == list, "regenerate it with QUORATE_BLESS=1");
     }
 }
 

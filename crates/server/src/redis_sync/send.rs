@@ -23,7 +23,7 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 /// A client connection borrowed from its worker.
 pub(crate) struct Receiver {
     pub(crate) socket: TcpStream,
-    pub(crate) speech: Transport,
+    pub(crate) transport: Transport,
     /// The client expects a replication id (`PSYNC`).
     pub(crate) names: bool,
     /// Dropping this makes the worker close the connection.
@@ -51,7 +51,7 @@ impl Receiver {
     }
 
     fn say(&mut self, bytes: &[u8]) -> bool {
-        let sealed = self.speech.seal(bytes.to_vec());
+        let sealed = self.transport.seal(bytes.to_vec());
         sealed.and_then(|bytes| self.socket.write_all(&bytes)).is_ok()
     }
 

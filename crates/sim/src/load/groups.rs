@@ -128,7 +128,7 @@ impl Groups {
             for _ in 0..1 + prng.below(self.options.pipeline_max.min(holds)) {
                 let holds = &mut self.holds[client];
                 let (stream, id) = holds.swap_remove(prng.below(holds.len() as u64) as usize);
-                let command = command!["XACK", key(stream), GROUP, shown(id)];
+                let command = command!["XACK", key(stream), GROUP, format_id(id)];
                 self.send(client, now_us, (stream, Act::Acknowledge(id)), &command, requests);
             }
             return;
@@ -178,10 +178,10 @@ fn judge(operations: &[Operation<Act, Response>], replies: &[Reply]) -> Result<(
     let group = Group { operations, pending, last };
     let ids: BTreeSet<Id> = entries.iter().map(|(id, _)| *id).collect();
     if let Some(id) = group.pending.keys().find(|id| !ids.contains(*id)) {
-        return Err(format!("{} is pending but not in the stream", shown(*id)));
+        return Err(format!("{} is pending but not in the stream", format_id(*id)));
     }
     let mut all = ids.into_iter();
-    all.try_for_each(|id| group.judge(id).map_err(|why| format!("entry {} {why}", shown(id))))
+    all.try_for_each(|id| group.judge(id).map_err(|why| format!("entry {} {why}", format_id(id))))
 }
 
 /// The history and final state of a consumer group.
@@ -257,7 +257,7 @@ fn key(stream: usize) -> String {
     format!("stream:{stream}")
 }
 
-fn shown((ms, seq): Id) -> String {
+fn format_id((ms, seq): Id) -> String {
     format!("{ms}-{seq}")
 }
 
