@@ -415,7 +415,7 @@ impl Archiver {
                 let marker = answer.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
                 match marker {
                     Some(marker) if self.phase == Phase::SendingMarker => {
-                        self.begin_cut(now, marker)
+                        self.begin_cut(now, marker);
                     }
                     _ => self.abandon_cut(now),
                 }

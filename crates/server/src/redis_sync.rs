@@ -137,7 +137,7 @@ impl RedisSyncThread {
                 self.reply(client, reply);
             }
             Request::SyncTask { client, task: SyncTask::Save { waits } } => {
-                self.save(client, waits)
+                self.save(client, waits);
             }
             Request::Table(table) => self.on_table(table),
             Request::NoCut(why) => {

@@ -42,7 +42,7 @@ pub(super) fn rebase(
     keyspace.load(place, key)?;
     let mut out = Recorder::default();
     out.set_eventual_header(eventual.me.expect(IS_EVENTUAL), |header| {
-        header.extend_from_slice(head)
+        header.extend_from_slice(head);
     });
     out.begin_eventual_batch();
     let entry = keyspace.index.get(place, key).filter(|entry| !entry.is_tomb());

@@ -527,7 +527,7 @@ impl Change {
                 map.forget_ended_replica_sets();
             }
             Self::ReplicaSet { shard, epoch, change } => {
-                map.change_replica_set(*shard, *epoch, *change)?
+                map.change_replica_set(*shard, *epoch, *change)?;
             }
             Self::MayFound(shard, node) => return map.may_found(*shard, *node),
             Self::Founded(shard, node) => return map.founded(*shard, *node),

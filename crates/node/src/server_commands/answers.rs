@@ -192,10 +192,10 @@ impl Worker {
                 match said.next() {
                     Some((_, why)) if why.is_empty() => conn.reply().ok(),
                     Some((_, why)) => {
-                        conn.error(&format!("ERR Shard {shard} was not recovered: {why}"))
+                        conn.error(&format!("ERR Shard {shard} was not recovered: {why}"));
                     }
                     None => {
-                        conn.error("ERR There is no such shard, or this node is not in a cluster")
+                        conn.error("ERR There is no such shard, or this node is not in a cluster");
                     }
                 }
             }

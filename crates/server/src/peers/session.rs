@@ -305,7 +305,7 @@ impl<'a> Session<'a> {
             match event {
                 LinkEvent::Up(node) => self.greet(node)?,
                 LinkEvent::MessageBatch(message_batch) if self.up.is_none() => {
-                    self.on_greeting(&message_batch)?
+                    self.on_greeting(&message_batch)?;
                 }
                 LinkEvent::MessageBatch(message_batch) => self.on_message_batch(&message_batch)?,
             }

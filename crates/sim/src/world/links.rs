@@ -126,7 +126,7 @@ impl World {
                 LinkEvent::Up(_) if self.clones.is_some() => self.greet(node, peer),
                 LinkEvent::Up(_) => self.on_up(node, peer, None),
                 LinkEvent::MessageBatch(message_batch) => {
-                    self.on_message_batch(node, peer, &message_batch)
+                    self.on_message_batch(node, peer, &message_batch);
                 }
             }
         }

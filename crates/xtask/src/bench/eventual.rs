@@ -164,10 +164,10 @@ impl<'a> Setup<'a> {
     fn set_partitioned(&self, is_partitioned: bool) {
         match self {
             Self::Eventual(nodes) => {
-                nodes.relays.iter().for_each(|relay| relay.set_partitioned(is_partitioned))
+                nodes.relays.iter().for_each(|relay| relay.set_partitioned(is_partitioned));
             }
             Self::Servers(_, relay) => {
-                relay.iter().for_each(|relay| relay.set_partitioned(is_partitioned))
+                relay.iter().for_each(|relay| relay.set_partitioned(is_partitioned));
             }
         }
     }

@@ -301,7 +301,7 @@ impl Worker {
                     batch,
                 ) {
                     Ok(own) => {
-                        own.into_iter().for_each(|own| self.replicator().log_merged(shard, own))
+                        own.into_iter().for_each(|own| self.replicator().log_merged(shard, own));
                     }
                     Err(_) if self.check_damage(shard) => return,
                     // The batch is malformed, so a retry would not help.
