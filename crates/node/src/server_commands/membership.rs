@@ -143,7 +143,7 @@ pub(super) fn node(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.ask_meta(conn, change, false);
 }
 
-/// `QUORATE RECOVER LIST` and `QUORATE RECOVER shard [ANEW] [FORCE]`.
+/// `QUORATE RECOVER LIST` and `QUORATE RECOVER shard [EMPTY] [FORCE]`.
 pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let shard = quorate_data::parse::integer(args[2]).and_then(|s| ShardId::try_from(s).ok());
     if shard.is_some() {
@@ -158,8 +158,9 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             return worker.ask(conn, &Question::Recovery);
         }
         ([], Some(shard)) => (shard, false),
-        ([word], Some(shard)) if is_word(word, "anew") => (shard, true),
-        _ => return conn.error("ERR QUORATE RECOVER expects LIST or shard [ANEW] [FORCE]"),
+        // Release 0.1.0 knows only the second spelling, so `quorate recover` sends that.
+        ([word], Some(shard)) if is_word(word, "empty") || is_word(word, "anew") => (shard, true),
+        _ => return conn.error("ERR QUORATE RECOVER expects LIST or shard [EMPTY] [FORCE]"),
     };
     let node = worker.links.node;
     match worker.topology.cluster_map().filter(|map| !is_forced && !map.region_allows(shard, node))

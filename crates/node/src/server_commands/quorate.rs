@@ -130,7 +130,7 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         ("NODE FORGET <node>", "Remove a permanently lost node and give up its replicas."),
         ("OUTCOME <id>", "Report whether a command that returned UNKNOWN <id> was executed."),
         (
-            "RECOVER LIST|<shard> [ANEW] [FORCE]",
+            "RECOVER LIST|<shard> [EMPTY] [FORCE]",
             "Restart a shard that has permanently lost its quorum; see quorate recover.",
         ),
         ("SEEN", "Return a token for this connection's reads and writes in eventual spaces."),

@@ -83,7 +83,7 @@ fn a_shard_is_recovered_outside_its_regions_only_by_force() {
         cluster.advance(3_000);
         assert_eq!(cluster.change(0, Change::Forget { node: "n2".into() }), ":0\r\n");
         cluster.advance(500);
-        let recover = format!("QUORATE RECOVER {shard} ANEW");
+        let recover = format!("QUORATE RECOVER {shard} EMPTY");
         let refused = ask(&mut cluster, 2, &recover);
         assert!(refused.contains("restricted to eu"), "{refused}");
         assert!(ask(&mut cluster, 2, "QUORATE RECOVER LIST").contains("restricted=1 allowed=0"));
