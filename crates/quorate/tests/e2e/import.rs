@@ -145,7 +145,7 @@ fn identical_functions_count_as_imported() {
     let (_dir, path) = file(&[&library("return 1"), b"\x00\x01a\x01v"]);
     for keys in ["1 key", "0 keys"] {
         let (code, text) = import(&node, &path, &["--keep"]);
-        assert!(code == 0 && text.contains(&format!("{keys}, 1 library")), "{text}");
+        assert!(code == 0 && text.contains(&format!("{keys}, 1 function library")), "{text}");
     }
     let (_dir, path) = file(&[&library("return 2")]);
     let (code, text) = import(&node, &path, &[]);
