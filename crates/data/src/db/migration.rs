@@ -498,6 +498,21 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_expires_after_it_was_sent_is_deleted_at_the_target() {
+        let mut source = Harness::new(1);
+        source.run("SET k v PX 100");
+        let limits = Limits { bytes: 1_000, loads: usize::MAX };
+        source.db.shard(0).interest().begin_change_tracking(limits.bytes);
+        let part = Part { prefix: Vec::new(), first: 0, last: 16_383 };
+        let (mut from, mut items) = (Some(0), Vec::new());
+        assert!(source.db.migrate_piece(0, &part, &mut from, limits, &mut Vec::new()).unwrap());
+        source.now += 200;
+        assert_eq!(source.change(0, |keyspace| keyspace.expire_due(10)), 1);
+        assert!(source.db.migrate_piece(0, &part, &mut from, limits, &mut items).unwrap());
+        assert!(matches!(item(&mut Reader::new(&items)), Some((b"k", Item::Absent))));
+    }
+
+    #[test]
     #[ignore = "long"]
     fn the_target_matches_the_source_under_concurrent_writes() {
         for seed in 0..400 {
