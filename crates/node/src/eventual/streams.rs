@@ -45,6 +45,8 @@ pub(crate) struct Peer {
     link: Option<u64>,
     /// The version vector that it has reported as durable.
     pub(crate) has: VersionVector,
+    /// What it had when it first subscribed on this link: the end of its backlog.
+    backlog_end: Option<VersionVector>,
     outflow: Option<Outflow>,
     pub(crate) inflow: Inflow,
     /// Its clock has been reported as far ahead.
@@ -95,7 +97,7 @@ impl Streams {
         for (id, node, link) in peers {
             let mut peer = known.remove(&id).unwrap_or_default();
             if peer.link != link {
-                peer.outflow = None;
+                (peer.outflow, peer.backlog_end) = (None, None);
                 peer.inflow = Inflow { round: peer.inflow.round, ..Inflow::default() };
             }
             (peer.node, peer.link) = (node, link);
@@ -156,8 +158,15 @@ impl Peer {
         self.outflow.is_some() && self.inflow.is_heard
     }
 
+    /// Whether a part of its backlog is still to come, for a replica that has merged `seen`. A third
+    /// replica may have relayed the backlog faster.
+    pub(crate) fn owes_backlog(&self, seen: &VersionVector) -> bool {
+        !self.inflow.had_all && !self.backlog_end.as_ref().is_some_and(|end| seen.covers(end))
+    }
+
     pub(crate) fn on_subscribe(&mut self, round: u64, hears: Vec<ReplicaId>, seen: &VersionVector) {
         self.has.join(seen);
+        self.backlog_end.get_or_insert_with(|| seen.clone());
         if self.outflow.as_ref().is_none_or(|outflow| outflow.round != round) {
             self.outflow =
                 Some(Outflow { round, hears, upto: 0, sent: 0, done: 0, had_all: false });
@@ -220,6 +229,12 @@ impl Inflow {
     /// Whether the stream has reached the end of the sender's log at least once.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.had_all
+    }
+
+    /// Whether every received batch is merged or waits for another stream. Under steady writes, the
+    /// faster of two streams always waits.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.waiting.is_empty() || self.early_since.is_some()
     }
 
     /// Returns the next batch to merge.
@@ -289,6 +304,33 @@ mod tests {
         confirm(&mut streams, 2);
         streams.follow([(2, 20, None), (3, 30, Some(2))].into_iter());
         assert_eq!(subscribe(&mut streams, 2_000), [(30, vec![])]);
+    }
+
+    /// Found by seed 783605099046 of `--eventual --reshape`.
+    #[test]
+    fn a_backlog_that_a_third_replica_relayed_is_not_awaited() {
+        let upto = |time: u64| {
+            // One entry, of replica 2.
+            let bytes = [&[1, 2][..], &time.to_le_bytes()].concat();
+            VersionVector::decode(&mut quorate_base::codec::Reader::new(&bytes)).unwrap()
+        };
+        let mut peer = Peer::default();
+        assert!(peer.owes_backlog(&upto(5)), "its end is unknown");
+        peer.on_subscribe(1, Vec::new(), &upto(5));
+        peer.on_subscribe(2, Vec::new(), &upto(9));
+        assert!(peer.owes_backlog(&upto(4)) && !peer.owes_backlog(&upto(5)));
+    }
+
+    /// Found by seed 783605098324 of `--eventual`.
+    #[test]
+    fn a_stream_that_waits_for_a_slower_one_is_drained() {
+        let mut inflow = Inflow::default();
+        inflow.begin_round(Vec::new());
+        inflow.on_batches(1, true, vec![Arc::new(vec![0]); 2]);
+        inflow.note_early(0);
+        assert!(inflow.is_drained());
+        inflow.take(1);
+        assert!(!inflow.is_drained());
     }
 
     #[test]

@@ -34,6 +34,14 @@ fn a_restored_backup_hides_keys_that_had_expired() {
 
 #[test]
 #[ignore = "long"]
+fn a_slow_link_does_not_suspend_eviction_after_the_catch_up() {
+    let options = Options { load: None, faults_us: 10 * SECOND, ..options() };
+    run_sound(783_605_098_324, &options);
+    run_sound(783_605_099_046, &Options { reshapes: true, ..options });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
     run_sound(718_796_738_892, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }

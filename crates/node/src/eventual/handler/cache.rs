@@ -89,7 +89,7 @@ impl Replicator<'_> {
     /// Suspends eviction before a peer's batches are merged, if they belong to its backlog.
     pub(super) fn before_batches(&mut self, shard: ShardId, from: ReplicaId) {
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        if own.streams.get(from).is_some_and(|peer| !peer.inflow.has_caught_up()) {
+        if own.streams.get(from).is_some_and(|peer| peer.owes_backlog(&own.durable)) {
             own.cache.fall_behind();
             self.tick_cache(shard);
         }
@@ -100,10 +100,9 @@ impl Replicator<'_> {
         let Some(own) = self.shards.local_replica(shard) else { return false };
         let rank = own.streams.iter().filter(|(id, _)| *id < own.id).count();
         let peers = own.streams.iter().map(|(_, peer)| peer);
-        let linked = Vec::from_iter(
-            peers.filter(|peer| self.links.is_up(peer.node)).map(|peer| &peer.inflow),
-        );
-        let is_current = linked.iter().all(|it| it.has_caught_up() && it.first().is_none());
+        let linked = Vec::from_iter(peers.filter(|peer| self.links.is_up(peer.node)));
+        let is_current =
+            linked.iter().all(|peer| !peer.owes_backlog(&own.durable) && peer.inflow.is_drained());
         // With a full disk a replica merges nothing, and does not see the cache grow.
         let is_stalled = !self.shards.is_open(shard) || self.disk.is_full && !linked.is_empty();
         let now = self.turn.now.mono;
