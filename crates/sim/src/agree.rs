@@ -253,6 +253,7 @@ mod tests {
         let view = ReplicaView {
             copy: None,
             migrating: false,
+            merged: None,
             shard: 0,
             leader: None,
             leads: false,

@@ -67,6 +67,7 @@ impl Worker {
     pub fn replicas(&self) -> Vec<ReplicaView> {
         let view = |slot: &crate::shards::shard::Shard| {
             let replica = slot.replica.as_ref().filter(|replica| replica.is_here())?;
+            let keyspace = self.shards.db.get(slot.id);
             Some(ReplicaView {
                 shard: slot.id,
                 leader: slot.log.leader(),
@@ -78,7 +79,8 @@ impl Worker {
                 serving: matches!(replica.phase, Phase::Serving),
                 voters: slot.log.members().voters,
                 copy: slot.log.copy().map(|name| name.id),
-                migrating: self.shards.db.get(slot.id).is_some_and(|it| !it.ownership().is_plain()),
+                migrating: keyspace.is_some_and(|it| !it.ownership().is_plain()),
+                merged: keyspace.and_then(Keyspace::eventual).map(|it| it.seen().clone()),
             })
         };
         self.shards.iter().filter_map(view).collect()

@@ -4,13 +4,19 @@ use super::World;
 use crate::EventualLoad;
 use crate::load::eventual::cache::CAPACITY_KEYS;
 use crate::queue::{Micros, SECOND};
+use quorate_base::ShardId;
+use quorate_data::eventual::VersionVector;
 use quorate_node::cluster::LEVEL;
+use quorate_node::cluster::replica_sets::EventualState;
 use std::collections::BTreeMap;
 
 /// How long a healthy node may hold more than the limit. Replicas take over eviction one after the
 /// other, so each adds to the time.
 const OVERSIZED_US_MAX: Micros = 3 * SECOND / 2;
 const PER_REPLICA_US: Micros = SECOND / 2;
+
+/// How long a catch-up may suspend eviction, as `docs/eventual.md` states.
+const CATCH_UP_US_MAX: Micros = 30 * SECOND;
 
 /// The nodes that hold more than the limit.
 #[derive(Debug, Default)]
@@ -19,7 +25,13 @@ pub(super) struct Oversized {
     /// The sessions of all links and the epochs of all shards. Eviction pauses after each change of
     /// these, while replicas catch up and choose an evictor.
     topology: Vec<u64>,
+    /// What each replica had merged at the last such change, and when that was.
+    backlogs: Merged,
+    changed_at: Micros,
 }
+
+/// The version vectors of the serving replicas, by shard and node.
+type Merged = BTreeMap<(ShardId, usize), VersionVector>;
 
 impl World {
     pub(super) fn watch_cache_size(&mut self) {
@@ -34,8 +46,13 @@ impl World {
         let links = processes.flat_map(|process| process.slots[0].sessions.values().copied());
         let topology = Vec::from_iter(links.chain(shards.map(|it| it.epoch)));
         if topology != self.oversized.topology {
-            self.oversized = Oversized { since: BTreeMap::new(), topology };
+            let (backlogs, changed_at) = (self.merged(), self.now);
+            self.oversized = Oversized { since: BTreeMap::new(), topology, backlogs, changed_at };
         }
+        if self.is_catching_up() {
+            return;
+        }
+        self.oversized.backlogs.clear();
         for node in 0..self.shape.nodes {
             let Some(keys) = self.cached_keys(node).filter(|keys| *keys > 3 * CAPACITY_KEYS / 2)
             else {
@@ -51,6 +68,37 @@ impl World {
                 ));
             }
         }
+    }
+
+    /// Whether a healthy replica lacks batches that a linked one had at the last change of topology.
+    fn is_catching_up(&self) -> bool {
+        let Oversized { backlogs, changed_at, .. } = &self.oversized;
+        if backlogs.is_empty() || self.now >= changed_at + CATCH_UP_US_MAX {
+            return false;
+        }
+        self.merged().iter().any(|(&(shard, node), merged)| {
+            let is_linked = |peer| self.net.end_of(node, peer).is_some_and(|end| end.up);
+            let mut peers = backlogs.range((shard, 0)..=(shard, usize::MAX));
+            self.machines[node].able_since.is_some()
+                && peers.any(|(&(_, peer), backlog)| is_linked(peer) && !merged.covers(backlog))
+        })
+    }
+
+    fn merged(&self) -> Merged {
+        let serves = |shard, node| {
+            let replicas = self.newest_map().and_then(|map| map.copies.get(&shard));
+            replicas
+                .is_some_and(|it| it.nodes(EventualState::Serving).any(|id| id == self.id(node)))
+        };
+        let mut merged = Merged::new();
+        for (node, machine) in self.machines.iter().enumerate() {
+            let slots = machine.process.iter().flat_map(|process| &process.slots);
+            for view in slots.flat_map(|slot| slot.worker.replicas()) {
+                let vector = view.merged.filter(|_| serves(view.shard, node));
+                merged.extend(vector.map(|vector| ((view.shard, node), vector)));
+            }
+        }
+        merged
     }
 
     /// Gives the evictors their usual time for the keys that the last migration or catch-up brought.

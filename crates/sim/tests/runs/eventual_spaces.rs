@@ -42,6 +42,12 @@ fn a_slow_link_does_not_suspend_eviction_after_the_catch_up() {
 
 #[test]
 #[ignore = "long"]
+fn a_cache_returns_to_its_limit_after_a_slow_catch_up() {
+    run_sound(48_470_766_637, &Options { load: None, faults_us: 10 * SECOND, ..options() });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
     run_sound(718_796_738_892, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }
