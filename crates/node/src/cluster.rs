@@ -21,6 +21,7 @@ pub mod elections;
 mod kind;
 pub(crate) mod known;
 pub mod layout;
+pub mod locality;
 pub mod regions;
 pub mod replica_sets;
 mod restored;
@@ -34,6 +35,7 @@ pub use change::{Candidate, Change};
 use crate::config::{Durability, SizeLimit};
 use ca::CaState;
 pub use kind::SpaceKind;
+use locality::Locality;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -50,7 +52,7 @@ pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 /// [`ClusterMap::level`] shows that every node supports it, that is, after the last node is
 /// upgraded. Until then any node can be rolled back. Each `*_LEVEL` constant is the level that
 /// introduces a feature.
-pub const LEVEL: u32 = 14;
+pub const LEVEL: u32 = 15;
 
 /// Commands and transactions may span several shards.
 pub(crate) const DISTRIBUTED_TXN_LEVEL: u32 = 2;
@@ -137,6 +139,9 @@ pub(crate) const SOURCE_DETAILS_LEVEL: u32 = 14;
 
 /// From this level on, a delayed request to join cannot bring a removed node back.
 pub const FENCED_JOIN_LEVEL: u32 = 14;
+
+/// Election timeouts and leases follow distance; spaces have a [`Locality`]; followers serve reads.
+pub const LOCALITY_LEVEL: u32 = 15;
 
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
@@ -277,6 +282,8 @@ pub struct Space {
     pub replicas: u8,
     /// Regions that its data may be in; empty for all.
     pub regions: Vec<String>,
+    /// Where its leaders and replicas are within those regions.
+    pub locality: Locality,
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
 }

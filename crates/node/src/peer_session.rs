@@ -1,7 +1,7 @@
 //! One session of a link between two nodes, without the socket: bytes in, message batches out.
 //!
 //! Between [`LinkEvent::Up`] and an error, message batches arrive complete, intact, in order and
-//! once. The transport usually ensures this; a lost, duplicated, reordered or corrupt frame ends
+//! once, except that heartbeats overtake queued data (`flow.rs`). The transport usually ensures this; a lost, duplicated, reordered or corrupt frame ends
 //! the session with an error. Errors are final: the driver closes the connection, notifies its
 //! workers and starts a new session.
 //!
@@ -27,25 +27,30 @@
 //! a stale hello cannot open a session.
 //!
 //! The caller passes in the time, in monotonic milliseconds. An idle side sends an empty frame
-//! every [`KEEPALIVE_MS`]; receiving nothing for [`SILENCE_MS`] ends the session.
+//! every [`KEEPALIVE_MS`]; receiving nothing for [`SILENCE_MS`] and three round trips ends the
+//! session. That is enough for TCP to retransmit a lost packet twice.
 
+mod flow;
 #[cfg(test)]
 mod tests;
 
 pub use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
+use flow::Flow;
+pub use flow::QUEUED_BYTES_MAX;
 use quorate_base::Millis;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
+use quorate_log::raft::ROUND_TRIP_MS_MAX;
 
 /// The link protocol version, which must match on both sides.
 pub const LINK_VERSION: u32 = 1;
 /// The keepalive interval of an idle link.
 pub const KEEPALIVE_MS: Millis = 50;
-/// A session ends after receiving nothing for this long.
+/// A session between near nodes ends after receiving nothing for this long.
 pub const SILENCE_MS: Millis = 300;
 /// A session ends when it is not up after this long.
-pub const HANDSHAKE_MS: Millis = 1_000;
+pub const HANDSHAKE_MS: Millis = 2_500;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"QLNK");
 const HEAD_BYTES: usize = 32;
@@ -94,6 +99,8 @@ pub enum LinkEvent {
     Up(NodeId),
     /// A message batch from the peer.
     MessageBatch(Vec<u8>),
+    /// The round trip to the peer, when it is first measured and whenever it changes.
+    RoundTrip(Millis),
 }
 
 /// Why a session ended. All errors but [`LinkError::Silent`] are caused by the peer or the network.
@@ -144,6 +151,8 @@ pub enum LinkError {
         /// The claimed bytes of its body.
         bytes: u64,
     },
+    /// More than [`QUEUED_BYTES_MAX`] waited to be sent.
+    Overflow,
 }
 
 impl std::fmt::Display for LinkError {
@@ -180,6 +189,9 @@ impl std::fmt::Display for LinkError {
                 write!(f, "node {found} should not connect here: does another node have that id?")
             }
             Self::Silent { silent_ms } => write!(f, "received nothing for {silent_ms} ms"),
+            Self::Overflow => {
+                write!(f, "the send queue overflowed: the peer or the network is too slow")
+            }
             Self::TooLong { bytes } => {
                 write!(f, "a frame of {bytes} bytes exceeds the limit of {MESSAGE_BATCH_BYTES_MAX}")
             }
@@ -198,6 +210,10 @@ pub struct Link {
     peer: Option<Peer>,
     up: bool,
     failed: Option<LinkError>,
+    started_at: Millis,
+    /// How long the handshake took, which is about one round trip.
+    handshake_ms: Millis,
+    flow: Flow,
 
     // Sending.
     sent: u64,
@@ -211,7 +227,6 @@ pub struct Link {
     heard_at: Millis,
     /// The peer has warned that it may be busy until this time.
     patient_until: Millis,
-    up_until: Millis,
 }
 
 /// The state derived from the peer's hello.
@@ -242,6 +257,9 @@ impl Link {
             peer: None,
             up: false,
             failed: None,
+            started_at: now,
+            handshake_ms: 0,
+            flow: Flow::default(),
             sent: 0,
             keepalive_at: None,
             received: 0,
@@ -249,7 +267,6 @@ impl Link {
             buffer: Vec::new(),
             heard_at: now,
             patient_until: 0,
-            up_until: now + HANDSHAKE_MS,
         }
     }
 
@@ -274,6 +291,12 @@ impl Link {
         out
     }
 
+    /// Starts measuring the round trip. An older peer takes a probe for a message batch, so this must
+    /// follow the exchange of process identities.
+    pub fn start_probing(&mut self, now: Millis) {
+        self.flow.start(now, self.handshake_ms);
+    }
+
     /// Consumes the next bytes of the stream, split anywhere, and appends the decoded events to
     /// `out`. Events appended before an error are valid. [`Link::tick`] may be due immediately
     /// afterwards.
@@ -291,15 +314,15 @@ impl Link {
         result.map_err(|error| self.fail(error))
     }
 
-    /// Returns the next frame to send. The link must be up, and `message_batch` must hold 1 to
-    /// [`MESSAGE_BATCH_BYTES_MAX`] bytes.
+    /// Sends a message batch of 1 to [`MESSAGE_BATCH_BYTES_MAX`] bytes on a link that is up. Returns the
+    /// frames that may leave now; [`Link::tick`] returns the rest later.
     pub fn seal(&mut self, now: Millis, message_batch: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEAD_BYTES + message_batch.len());
         self.seal_into(now, message_batch, &mut out);
         out
     }
 
-    /// Like [`Link::seal`], but appends the frame to `out`.
+    /// Like [`Link::seal`], but appends the frames to `out`.
     pub fn seal_into(&mut self, now: Millis, message_batch: &[u8], out: &mut Vec<u8>) {
         assert!(self.is_up(), "message batches are sent over links that are up");
         assert!(!message_batch.is_empty(), "a message batch must not be empty");
@@ -308,25 +331,30 @@ impl Link {
             "a message batch of {} bytes",
             message_batch.len()
         );
-        let peer = self.peer.expect("a link that is up has a peer");
-        self.put_frame(peer.out_key, message_batch, out);
-        self.keepalive_at = Some(now + KEEPALIVE_MS);
+        if self.flow.admit(message_batch) {
+            self.send(now, message_batch, out);
+        } else {
+            let urgent = self.flow.enqueue(message_batch);
+            if !urgent.is_empty() {
+                self.send(now, &urgent, out);
+            }
+        }
+        self.send_due(now, out);
     }
 
-    /// Advances time: appends a keepalive to `out` if one is due, and fails on a timeout.
+    /// Advances time: appends the frames that are due to `out`, and fails on a timeout.
     pub fn tick(&mut self, now: Millis, out: &mut Vec<u8>) -> Result<(), LinkError> {
         self.failed.map_or(Ok(()), Err)?;
-        let silent_ms = now.saturating_sub(self.heard_at);
-        if silent_ms >= SILENCE_MS && now >= self.patient_until
-            || (!self.up && now >= self.up_until)
-        {
+        if now >= self.times_out_at() {
+            let silent_ms = now.saturating_sub(self.heard_at);
             return Err(self.fail(LinkError::Silent { silent_ms }));
         }
-        if let Some(peer) = self.peer
-            && self.keepalive_at.is_some_and(|at| now >= at)
-        {
-            self.put_frame(peer.out_key, &[], out);
-            self.keepalive_at = Some(now + KEEPALIVE_MS);
+        if self.flow.has_overflowed() {
+            return Err(self.fail(LinkError::Overflow));
+        }
+        self.send_due(now, out);
+        if self.keepalive_at.is_some_and(|at| now >= at) {
+            self.send(now, &[], out);
         }
         Ok(())
     }
@@ -343,11 +371,16 @@ impl Link {
 
     /// Returns when [`Link::tick`] is next due, which is immediately after receiving a hello.
     pub fn next_deadline(&self) -> Millis {
-        let mut at = (self.heard_at + SILENCE_MS).max(self.patient_until);
+        let sends_at = self.keepalive_at.into_iter().chain(self.flow.deadline());
+        sends_at.fold(self.times_out_at(), Millis::min)
+    }
+
+    fn times_out_at(&self) -> Millis {
         if !self.up {
-            at = at.min(self.up_until);
+            return self.started_at + HANDSHAKE_MS;
         }
-        self.keepalive_at.map_or(at, |keepalive| keepalive.min(at))
+        let round_trip_ms = self.flow.round_trip_ms().unwrap_or(self.handshake_ms);
+        (self.heard_at + SILENCE_MS + 3 * round_trip_ms).max(self.patient_until)
     }
 
     /// Returns the peer's id, once its hello has arrived.
@@ -425,10 +458,11 @@ impl Link {
         self.received += 1;
         if !self.up {
             self.up = true;
+            self.handshake_ms = now.saturating_sub(self.started_at).min(ROUND_TRIP_MS_MAX);
             out.push(LinkEvent::Up(peer.node));
         }
         if !body.is_empty() {
-            out.push(LinkEvent::MessageBatch(body));
+            out.extend(self.flow.receive(now, body)?);
         }
         Ok(())
     }
@@ -475,6 +509,18 @@ impl Link {
     }
 
     // --- sending -----------------------------------------------------------------------------
+
+    fn send_due(&mut self, now: Millis, out: &mut Vec<u8>) {
+        while let Some(body) = self.flow.next_frame(now) {
+            self.send(now, &body, out);
+        }
+    }
+
+    fn send(&mut self, now: Millis, body: &[u8], out: &mut Vec<u8>) {
+        let peer = self.peer.expect("only the hello is sent before the peer's hello");
+        self.put_frame(peer.out_key, body, out);
+        self.keepalive_at = Some(now + KEEPALIVE_MS);
+    }
 
     fn put_frame(&mut self, key: u64, body: &[u8], out: &mut Vec<u8>) {
         let start = out.len();

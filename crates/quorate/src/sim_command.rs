@@ -154,6 +154,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         eventual: args.eventual,
         reshapes: args.reshape,
         copies: args.copies,
+        far: args.far,
         elections: args.consensus.map(Consensus::rule),
         load,
         shrink_max: if args.no_shrink { 0 } else { defaults.shrink_max },
@@ -270,6 +271,7 @@ fn command(args: &SimArgs, seed: u64) -> String {
         ("reshape", args.reshape),
         ("copies", args.copies),
         ("eventual", args.eventual),
+        ("far", args.far),
     ] {
         command += &if is_given { format!(" --{name}") } else { String::new() };
     }

@@ -483,6 +483,9 @@ impl Shared {
                 self.sessions.borrow_mut().insert(node, session);
                 self.step(Event::PeerUp { node });
             }
+            Input::PeerDistance { node, round_trip_ms } => {
+                self.step(Event::PeerDistance { node, round_trip_ms });
+            }
             Input::PeerDown(node) => {
                 self.sessions.borrow_mut().remove(&node);
                 self.step(Event::PeerDown { node });

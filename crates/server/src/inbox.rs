@@ -1,8 +1,8 @@
 //! Queues from the other threads to the workers.
 
 use crate::peers::Links;
-use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_base::{Millis, ShardId};
 use quorate_data::table::{Checkpoint, Table};
 use quorate_node::cluster::{Change, ClusterMap};
 use quorate_node::config::Cluster;
@@ -47,6 +47,10 @@ pub(crate) enum Input {
         session: u64,
     },
     PeerDown(NodeId),
+    PeerDistance {
+        node: NodeId,
+        round_trip_ms: Millis,
+    },
     /// A peer has rejected this process.
     TurnedAway(NodeId),
     /// Part of a message batch. Call [`Inboxes::took_peer_bytes`] after handling it.

@@ -26,6 +26,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_client::dial::{self, Name};
 use quorate_client::os::random;
+use quorate_node::peer_session::QUEUED_BYTES_MAX;
 use quorate_node::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
 use quorate_node::process_identity::Process;
 use session::{Broken, Session};
@@ -40,15 +41,13 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 
-/// Bytes that may wait for a peer besides the next message batch.
-const OUT_BYTES_MAX: usize = 64 << 20;
-
 /// Initial and maximum redial backoff; up to half of it is jitter.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Connect timeout. A lost SYN is retransmitted only after a second, so redialling is faster.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
+/// Connect timeout, above the longest supported round trip. A lost SYN is retransmitted only after
+/// a second, so redialling is faster.
+const CONNECT_PATIENCE: Duration = Duration::from_millis(700);
 
 /// TLS handshake timeout, with an allowance for busy machines.
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(2);
@@ -99,7 +98,8 @@ impl Outboxes {
             return;
         }
         let next = outgoing.message_batches.front().map_or(0, Vec::len);
-        if outgoing.bytes - next > OUT_BYTES_MAX || message_batch.len() > MESSAGE_BATCH_BYTES_MAX {
+        if outgoing.bytes - next > QUEUED_BYTES_MAX || message_batch.len() > MESSAGE_BATCH_BYTES_MAX
+        {
             *outgoing = Outgoing { overflowed: true, ..Outgoing::default() };
         } else {
             outgoing.bytes += message_batch.len();
@@ -503,7 +503,7 @@ mod tests {
             Self { inbox: receivers.remove(0), outboxes, observed, _dir: dir }
         }
 
-        /// Returns the next input, skipping pings.
+        /// Returns the next input, skipping pings and round trips.
         fn next(&mut self) -> Input {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
             let patience = Duration::from_secs(60);
@@ -512,7 +512,7 @@ mod tests {
                 loop {
                     let next = tokio::time::timeout(patience, self.inbox.recv());
                     let input = next.await.unwrap().unwrap();
-                    if !asks(&input) {
+                    if !asks(&input) && !matches!(input, Input::PeerDistance { .. }) {
                         return input;
                     }
                 }
@@ -612,10 +612,10 @@ mod tests {
         let outboxes = Outboxes::default();
         outboxes.of(2).outgoing().session = Some(1);
         // However large the next message batch is, it does not count.
-        outboxes.send(2, 1, vec![0; OUT_BYTES_MAX + 1]);
-        outboxes.send(2, 1, vec![0; OUT_BYTES_MAX / 2]);
-        outboxes.send(2, 1, vec![0; OUT_BYTES_MAX / 2 + 1]);
-        assert_eq!(waiting(&outboxes), (Some(1), 2 * OUT_BYTES_MAX + 2, false));
+        outboxes.send(2, 1, vec![0; QUEUED_BYTES_MAX + 1]);
+        outboxes.send(2, 1, vec![0; QUEUED_BYTES_MAX / 2]);
+        outboxes.send(2, 1, vec![0; QUEUED_BYTES_MAX / 2 + 1]);
+        assert_eq!(waiting(&outboxes), (Some(1), 2 * QUEUED_BYTES_MAX + 2, false));
         outboxes.send(2, 1, vec![0; 1]);
         assert_eq!(waiting(&outboxes), (None, 0, true));
         outboxes.send(2, 1, vec![0; 1]);

@@ -51,6 +51,7 @@ pub(crate) enum Input {
     /// The peer and the session.
     PeerUp(NodeId, u64),
     PeerDown(NodeId),
+    PeerDistance(NodeId, quorate_base::Millis),
     Peer(NodeId, Vec<u8>),
     Tick,
     Shutdown,

@@ -13,6 +13,7 @@ use crate::fault::Noise;
 use crate::queue::{MILLISECOND, Micros};
 use crate::shape::Shape;
 use crate::trace::{NoteKind, Trace};
+use crate::wan::Wan;
 use quorate_base::Prng;
 use quorate_node::peer_session::Link;
 use quorate_node::process_identity::Greeting;
@@ -88,6 +89,8 @@ pub(crate) struct Net {
     noise: Vec<Noise>,
     jitter: u64,
     link_bytes_us: u64,
+    regions: Vec<usize>,
+    wan: Option<Wan>,
     cuts_drop: bool,
     last_session: u64,
     prng: Prng,
@@ -110,6 +113,8 @@ impl Net {
             noise: Vec::new(),
             jitter: shape.knobs.jitter,
             link_bytes_us: shape.knobs.link_bytes_us,
+            regions: (0..nodes).map(region).collect(),
+            wan: shape.wan,
             cuts_drop: prng.below(2) == 0,
             last_session: 0,
             prng,
@@ -120,8 +125,19 @@ impl Net {
     }
 
     /// The most bytes of a frame in one packet.
-    pub(crate) fn segment_bytes(&self) -> usize {
-        if self.link_bytes_us == 0 { usize::MAX } else { (self.link_bytes_us * SEGMENT) as usize }
+    pub(crate) fn segment_bytes(&self, from: usize, to: usize) -> usize {
+        match self.bytes_us(from, to) {
+            0 => usize::MAX,
+            bytes_us => (bytes_us * SEGMENT) as usize,
+        }
+    }
+
+    fn bytes_us(&self, from: usize, to: usize) -> u64 {
+        self.wan_between(from, to).map_or(self.link_bytes_us, |wan| wan.bytes_us)
+    }
+
+    fn wan_between(&self, from: usize, to: usize) -> Option<Wan> {
+        self.wan.filter(|_| self.regions[from] != self.regions[to])
     }
 
     /// Sends a packet, and appends the resulting deliveries to `arrivals`.
@@ -142,8 +158,9 @@ impl Net {
         };
         let base = self.latency_us[from * self.nodes + to];
         let jitter = self.prng.below(base * self.jitter / 1_000 + 1);
+        let carried_us = (bytes as u64).checked_div(self.bytes_us(from, to)).unwrap_or(0);
+        let wan = self.wan_between(from, to);
         let lane = &mut self.lanes[from * self.nodes + to];
-        let carried_us = (bytes as u64).checked_div(self.link_bytes_us).unwrap_or(0);
         lane.free_us = lane.free_us.max(now) + carried_us;
         let mut at = lane.free_us + base + jitter + lane.extra_us;
         let is_frame = bytes > 0;
@@ -154,6 +171,9 @@ impl Net {
         }
         if ppm(&mut self.prng, noise.resend) {
             at += RESEND;
+        }
+        if wan.is_some_and(|wan| ppm(&mut self.prng, wan.loss_ppm)) {
+            at += Wan::retransmission_us(base);
         }
         if is_frame && ppm(&mut self.prng, noise.reorder) {
             at += between(&mut self.prng, 1, 5 * base);
@@ -220,7 +240,7 @@ impl Net {
 
     /// How long to wait before the next attempt.
     pub(crate) fn backoff(&mut self, node: usize, peer: usize) -> Micros {
-        let round_trip = 2 * self.latency_us[node * self.nodes + peer];
+        let round_trip = self.latency_us[node * self.nodes + peer] * (1_000 + self.jitter) / 500;
         let lane = &mut self.lanes[node * self.nodes + peer];
         let wait = lane.backoff_us.clamp(BACKOFF_MIN, BACKOFF_MAX);
         lane.backoff_us = 2 * wait;

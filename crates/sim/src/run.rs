@@ -40,6 +40,8 @@ pub struct Options {
     pub copies: bool,
     /// Clients use an eventual space in a growing cluster, with their own loads.
     pub eventual: bool,
+    /// Regions are up to 200 ms apart one way, on links that may be narrow and lose packets.
+    pub far: bool,
     /// How shards elect their leaders.
     pub elections: Option<ElectionRule>,
     /// The workload, one of [`crate::load::NAMES`], or of [`EventualLoad::NAMES`] in an eventual space.
@@ -66,6 +68,7 @@ impl Default for Options {
             reshapes: false,
             copies: false,
             eventual: false,
+            far: false,
             elections: None,
             load: None,
             shrink_max: 60,

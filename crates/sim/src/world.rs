@@ -15,6 +15,7 @@
 //! world/witness.rs       tracks eventual writes that were adopted or may be lost
 //! world/promptness.rs    checks that partitioned eventual replicas stay available
 //! world/cache.rs         checks the size limit of an eventual space
+//! world/stability.rs     checks that distance alone breaks nothing
 //! world/inspect.rs       periodic checks of all replicas
 //! world/sequential.rs    reports the cluster's state to a sequential load
 //! world/end.rs           the final liveness checks and replica comparison
@@ -35,6 +36,7 @@ mod promptness;
 mod recovery;
 mod rotation;
 mod sequential;
+mod stability;
 #[cfg(test)]
 mod tests;
 mod turn;

@@ -35,6 +35,8 @@ const MODES: &[Mode] = &[
     Mode { name: "grow", flags: "--grow" },
     Mode { name: "reshape", flags: "--reshape" },
     Mode { name: "copies", flags: "--copies" },
+    Mode { name: "far", flags: "--far" },
+    Mode { name: "far-reshape", flags: "--far --reshape" },
     Mode { name: "equivalence", flags: "--grow --load equivalence" },
     Mode { name: "equivalence-reshape", flags: "--reshape --load equivalence" },
     Mode { name: "eventual", flags: "--eventual" },

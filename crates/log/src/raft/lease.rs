@@ -1,8 +1,8 @@
 //! Leader leases, which let a leader answer reads without a round trip.
 //!
-//! A follower that hears from a leader promises not to vote for [`ELECTION_MS`], except in a
+//! A follower that hears from a leader promises not to vote for `ELECTION_MS`, except in a
 //! transfer by that leader. If a quorum answers a round that the leader started at time T, each
-//! member received it at T or later. So no other leader is elected before T + [`ELECTION_MS`], and
+//! member received it at T or later. So no other leader is elected before T + `ELECTION_MS`, and
 //! this leader knows every commit. The lease is shorter than that, because
 //!
 //! - clocks may run fast or slow by [`CLOCK_DRIFT_MAX_PERCENT`], at both ends, and
@@ -35,22 +35,38 @@
 //! too, but drops it when asked to campaign.
 //!
 //! Only reads depend on clocks. Commits never do.
+//!
+//! # Pace
+//!
+//! Between far voters all these times grow with the tick (`pace`), which replicas measure differently.
+//! So the leader's tick alone determines promise and lease. Its messages carry it, and its lease ends
+//! when it changes. A follower records a longer promise durably before it answers, and makes one of that
+//! length after a restart. If it loses the record, it does not vote before it has heard a leader again.
 
-use super::{ELECTION_MS, TICK_MS};
-use quorate_base::mutation::{Mutation, active};
+use super::{ELECTION_TICKS, TICK_MS};
+use quorate_base::mutation::{Mutation, PaceBug, active};
 use quorate_base::{Millis, Time};
 
 /// How much faster or slower than real time the clock of a node may run, in percent.
 pub const CLOCK_DRIFT_MAX_PERCENT: Millis = 5;
-/// How long after the start of a confirmed round a leader answers reads by itself.
-pub const LEASE_MS: Millis = ELECTION_MS * (100 - 2 * CLOCK_DRIFT_MAX_PERCENT) / 100 - 2 * TICK_MS;
+/// How long after the start of a confirmed round a leader of near voters answers reads by itself.
+pub const LEASE_MS: Millis = LEASE_TICKS * TICK_MS;
+
+const LEASE_TICKS: u64 = ELECTION_TICKS * (100 - 2 * CLOCK_DRIFT_MAX_PERCENT) / 100 - 2;
+
+/// How long after the last read a leader of far voters renews its lease.
+/// At the bound: the group may sleep, and the next read waits for a round trip.
+const RENEW_MS: Millis = 60_000;
 
 /// A leader's lease in its current term.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     /// The start of the latest round that a quorum answered.
     begun: Option<Time>,
+    length_ms: Millis,
     revoked: bool,
+    /// The lease is renewed until then, even without reads.
+    kept_until: Millis,
 }
 
 impl Lease {
@@ -59,16 +75,30 @@ impl Lease {
         *self = Self::default();
     }
 
-    /// Disables the lease for the rest of this term.
-    pub(super) fn revoke(&mut self) {
-        *self = Self { begun: None, revoked: true };
+    /// Ends the lease until the next round is confirmed.
+    pub(super) fn expire(&mut self) {
+        self.begun = None;
     }
 
-    /// Renews the lease: a quorum answered a round of this term that started at or after `begun`.
-    pub(super) fn confirm(&mut self, begun: Time) {
+    /// Disables the lease for the rest of this term.
+    pub(super) fn revoke(&mut self) {
+        *self = Self { revoked: true, ..Self::default() };
+    }
+
+    /// Renews the lease: a quorum answered a round of this term and pace that started at or after `begun`.
+    pub(super) fn confirm(&mut self, begun: Time, tick_ms: Millis) {
         if !self.revoked {
-            self.begun = Some(begun);
+            (self.begun, self.length_ms) = (Some(begun), LEASE_TICKS * tick_ms);
         }
+    }
+
+    /// Has the lease renewed in the background for [`RENEW_MS`].
+    pub(super) fn keep_renewing(&mut self, now: Time) {
+        self.kept_until = now.mono + RENEW_MS;
+    }
+
+    pub(super) fn is_kept(&self, now: Time) -> bool {
+        !self.revoked && now.mono < self.kept_until
     }
 
     /// Whether no other leader can have been elected before `now`.
@@ -79,17 +109,18 @@ impl Lease {
 
     /// Whether the lease holds by the monotonic clock but not by the wall clock.
     pub(super) fn hides_a_pause(&self, now: Time) -> bool {
-        let is_over = |begun: Time| !(begun.wall..begun.wall + LEASE_MS).contains(&now.wall);
+        let is_over = |begun: Time| !(begun.wall..begun.wall + self.length_ms).contains(&now.wall);
         self.lasts(now) && self.begun.is_some_and(is_over)
     }
 
-    /// Whether less than a third of a lease is left.
+    /// Whether it is time to renew the lease. A round to far voters takes up to a third of it.
     pub(super) fn is_short(&self, now: Time) -> bool {
-        self.begun.is_some_and(|begun| begun.mono + LEASE_MS * 2 / 3 < now.mono)
+        let thirds = if self.is_kept(now) { 1 } else { 2 };
+        self.begun.is_none_or(|begun| begun.mono + self.length_ms * thirds / 3 < now.mono)
     }
 
     fn lasts(&self, now: Time) -> bool {
-        self.begun.is_some_and(|begun| now.mono < begun.mono + LEASE_MS)
+        self.begun.is_some_and(|begun| now.mono < begun.mono + self.length_ms)
     }
 }
 
@@ -98,25 +129,45 @@ impl Lease {
 pub(super) struct Promise {
     /// `None` until the first tick, for a restarted replica that may have made a promise.
     until: Option<Millis>,
+    /// The pace in the state record. What is left of the promise is never longer than a new one at this pace.
+    tick_ms: Millis,
 }
 
 impl Promise {
     /// `fresh`: the replica has never been part of any term.
-    pub(super) fn new(fresh: bool) -> Self {
-        Self { until: fresh.then_some(0) }
+    pub(super) fn new(fresh: bool, recorded_tick_ms: Option<Millis>) -> Self {
+        let tick_ms = recorded_tick_ms.filter(|_| !active(Mutation::Pace(PaceBug::ForgetPromise)));
+        Self { until: fresh.then_some(0), tick_ms: tick_ms.unwrap_or(TICK_MS) }
     }
 
     /// Starts a restarted replica's promise at its first tick.
     pub(super) fn begin(&mut self, now: Millis) {
-        self.until.get_or_insert(now + ELECTION_MS);
+        self.until.get_or_insert(now + ELECTION_TICKS * self.tick_ms);
     }
 
-    /// Extends the promise after a message from a leader.
-    pub(super) fn renew(&mut self, now: Millis) {
-        self.until = self.until.max(Some(now + ELECTION_MS));
+    /// Extends the promise after a message from a leader with this pace. Returns whether the state record
+    /// must be rewritten.
+    pub(super) fn renew(&mut self, now: Millis, tick_ms: Millis) -> bool {
+        let until = Some(now + ELECTION_TICKS * tick_ms);
+        if until < self.until {
+            return false;
+        }
+        self.until = until;
+        std::mem::replace(&mut self.tick_ms, tick_ms) != tick_ms
     }
 
     pub(super) fn holds(&self, now: Millis) -> bool {
         self.until.is_none_or(|until| now < until)
+    }
+
+    /// Returns the ticks since the last message from a leader.
+    pub(super) fn age_ticks(&self, now: Millis) -> u64 {
+        let left_ms = self.until.map_or(Millis::MAX, |until| until.saturating_sub(now));
+        ELECTION_TICKS.saturating_sub(left_ms.div_ceil(self.tick_ms))
+    }
+
+    /// Returns the pace to record, unless it is the default.
+    pub(super) fn recorded_tick_ms(&self) -> Option<Millis> {
+        Some(self.tick_ms).filter(|tick_ms| *tick_ms != TICK_MS)
     }
 }

@@ -118,10 +118,13 @@ impl Conf {
         id: NodeId,
         leader: NodeId,
         shard: ShardId,
+        preferred: &[NodeId],
     ) -> Option<(u64, u64)> {
-        let line = || self.voters.iter().filter(|voter| **voter != leader);
-        let (place, count) = (line().position(|voter| *voter == id)?, line().count() as u64);
-        Some(((place as u64 + u64::from(shard)) % count, count - 1))
+        let mut line = Vec::from_iter(self.voters.iter().filter(|voter| **voter != leader));
+        let offset = (shard as usize).checked_rem(line.len())?;
+        line.rotate_right(offset);
+        line.sort_by_key(|voter| !preferred.contains(voter));
+        Some((line.iter().position(|voter| **voter == id)? as u64, line.len() as u64 - 1))
     }
 
     /// Whether the voters that satisfy `is_there` form a quorum.
@@ -309,7 +312,7 @@ impl RaftLog {
         let term = self.raft.term;
         self.raft.become_follower(term, 0);
         self.set_conf(index, Conf::of_voters(&[self.id]));
-        self.promise = Promise::new(true);
+        self.promise = Promise::new(true, None);
         self.campaign();
         Some(index)
     }
@@ -331,7 +334,15 @@ impl RaftLog {
         let is_sound = |id: &NodeId| !self.lost_peers.contains_key(id);
         peers
             .max_by_key(|(id, peer)| {
-                (peer.recent_active, is_sound(id), peer.matched, std::cmp::Reverse(**id))
+                let is_current = peer.state == raft::ProgressState::Replicate;
+                let is_preferred = is_current && self.pace.preferred.contains(id);
+                (
+                    peer.recent_active,
+                    is_sound(id),
+                    is_preferred,
+                    peer.matched,
+                    std::cmp::Reverse(**id),
+                )
             })
             .map(|(id, _)| *id)
     }

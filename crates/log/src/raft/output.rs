@@ -6,7 +6,7 @@ use super::restore::{State, encode_state};
 use super::{LONG_RETAINED_BYTES_MAX, RaftLog, Written, members, wire};
 use crate::{Body, Entry, Log, Outputs, Record};
 use quorate_base::Index;
-use quorate_base::mutation::{Mutation, active};
+use quorate_base::mutation::{Mutation, PaceBug, active};
 use quorate_base::rare::RarePath;
 use raft::StateRole;
 use raft::eraftpb::{Entry as EngineEntry, Message, MessageType};
@@ -76,6 +76,7 @@ impl RaftLog {
             knows_members: self.loss.as_ref().is_none_or(|loss| loss.knows_members),
             conf_index: self.conf_index,
             conf: None,
+            promise_tick_ms: self.promise.recorded_tick_ms(),
         };
         encode_state(&state, &self.conf)
     }
@@ -95,7 +96,7 @@ impl RaftLog {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgReadIndex);
         message.set_entries(vec![entry].into());
-        self.reads.begin(question, self.now);
+        self.reads.begin(question, self.now, self.pace_ms());
         self.call(message);
     }
 
@@ -113,12 +114,20 @@ impl RaftLog {
         for mut message in std::mem::take(&mut self.raft.msgs) {
             self.mark_answer(&mut message);
             self.mark_request(&mut message);
-            let Some(bytes) = wire::encode(&message, self.floor, self.raft.store()) else {
+            let Some(mut bytes) = wire::encode(&message, self.floor, self.raft.store()) else {
                 continue;
             };
+            if self.repeats_long_probe(&message, bytes.len()) {
+                continue;
+            }
+            wire::set_pace(&mut bytes, self.pace.own_ms);
             let waits = match message.get_msg_type() {
                 MessageType::MsgRequestVote | MessageType::MsgRequestVoteResponse => true,
                 MessageType::MsgAppendResponse => !active(Mutation::AckUnsynced),
+                MessageType::MsgHeartbeatResponse => {
+                    self.written.front().is_some_and(|first| first.seq <= self.promise_seq)
+                        && !active(Mutation::Pace(PaceBug::PromiseBeforeSync))
+                }
                 _ => false,
             };
             if all_durable || (term_is_durable && !waits) {

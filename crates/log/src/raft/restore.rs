@@ -3,8 +3,8 @@
 //! The engine's state in a [`Body::State`](crate::Body::State) record, numbers in varints:
 //!
 //! ```text
-//! format u8 = 2 │ flags u8 │ term │ vote │ commit │ life │ void │ bound term │ bound index │
-//! index of the members │ members
+//! format u8 = 3 │ flags u8 │ term │ vote │ commit │ life │ void │ bound term │ bound index │
+//! index of the members │ members │ pace of the lease promise
 //! ```
 //!
 //! The record is written when any field but `commit` changes, so `commit` is only a hint. Flags: 1
@@ -12,18 +12,21 @@
 //! is the incarnation, and `bound` is where the log may have ended before the loss (`lost`).
 //! Journal entries up to `void` are obsolete: a snapshot replaced them, or corruption exposed an
 //! older branch. The members are committed at their index and encoded as in `members`. Format 1 has
-//! only term, vote and commit.
+//! only term, vote and commit. Format 2 lacks the pace, and is still written at the default pace, so
+//! that older releases can read it until the cluster is upgraded.
 
 use super::members::{Conf, is_change};
+use super::pace::TICKS_MS;
 use super::store::Store;
 use crate::{Entry, RestoreError, Restored};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
-use quorate_base::{Index, Term};
+use quorate_base::{Index, Millis, Term};
 use raft::eraftpb::HardState;
 use raft::{RaftState, Storage};
 
-const STATE_FORMAT: u8 = 2;
+const STATE_FORMAT: u8 = 3;
+const STATE_FORMAT_2: u8 = 2;
 const STATE_FORMAT_1: u8 = 1;
 const LOST: u8 = 1;
 const FORGOT_VOTES: u8 = 2;
@@ -44,6 +47,8 @@ pub(super) struct State {
     pub(super) conf_index: Index,
     /// `None` in records of format 1.
     pub(super) conf: Option<Conf>,
+    /// `None` at the default pace.
+    pub(super) promise_tick_ms: Option<Millis>,
 }
 
 /// The initial state of a log.
@@ -209,7 +214,7 @@ fn catch_up_members(
 
 pub(super) fn encode_state(state: &State, conf: &Conf) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
-    out.push(STATE_FORMAT);
+    out.push(if state.promise_tick_ms.is_some() { STATE_FORMAT } else { STATE_FORMAT_2 });
     out.push(
         u8::from(state.lost) * LOST
             + u8::from(state.forgot_votes) * FORGOT_VOTES
@@ -222,6 +227,7 @@ pub(super) fn encode_state(state: &State, conf: &Conf) -> Vec<u8> {
     }
     put_varint(&mut out, state.conf_index);
     conf.encode(&mut out);
+    state.promise_tick_ms.into_iter().for_each(|tick_ms| put_varint(&mut out, tick_ms));
     out
 }
 
@@ -229,7 +235,7 @@ pub(super) fn decode_state(bytes: &[u8]) -> Option<State> {
     let mut reader = Reader::new(bytes);
     let format = reader.u8()?;
     let flags = match format {
-        STATE_FORMAT => reader.u8().filter(|flags| *flags < 2 * MISSED_MEMBERS)?,
+        STATE_FORMAT | STATE_FORMAT_2 => reader.u8().filter(|flags| *flags < 2 * MISSED_MEMBERS)?,
         STATE_FORMAT_1 => 0,
         _ => return None,
     };
@@ -237,11 +243,14 @@ pub(super) fn decode_state(bytes: &[u8]) -> Option<State> {
     let mut state = State { term, vote, commit, ..State::default() };
     (state.lost, state.forgot_votes) = (flags & LOST != 0, flags & FORGOT_VOTES != 0);
     state.knows_members = flags & MISSED_MEMBERS == 0;
-    if format == STATE_FORMAT {
+    if format != STATE_FORMAT_1 {
         (state.life, state.void) = (reader.varint()?, reader.varint()?);
         state.bound = (reader.varint()?, reader.varint()?);
         state.conf_index = reader.varint()?;
         state.conf = Some(Conf::decode(&mut reader)?);
+    }
+    if format == STATE_FORMAT {
+        state.promise_tick_ms = Some(reader.varint().filter(|ms| TICKS_MS.contains(ms))?);
     }
     reader.is_empty().then_some(state)
 }

@@ -9,7 +9,7 @@
 //!
 //! A sleeping follower cannot detect a failed leader, so the node must:
 //! [`Log::peer_gone`](crate::Log::peer_gone) wakes that peer's followers with a full election
-//! timeout. A sleeping leader wakes too, because it may be the partitioned one, and sleeps again if
+//! timeout, or a part of it in a slowly paced group. A sleeping leader wakes too, because it may be the partitioned one, and sleeps again if
 //! the remaining peers form a quorum. A peer is back when it sends a message or starts a new
 //! session ([`Log::link_reset`](crate::Log::link_reset), which must therefore not follow
 //! `peer_gone` for the same disconnect). A sleeping leader then wakes and brings it up to date.
@@ -20,11 +20,11 @@
 //! `tick` and the node's progress reports do not wake it.
 
 use super::wire::{Own, encode_own};
-use super::{HEARTBEAT_MS, RaftLog, TICK_MS};
+use super::{ELECTION_TICKS, HEARTBEAT_MS, RaftLog, TICK_MS};
 use crate::Log;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, Term};
+use quorate_base::{Index, Millis, Term};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
@@ -68,13 +68,18 @@ impl RaftLog {
         self.sleep.gone.contains(&peer)
     }
 
-    pub(super) fn lose_peer(&mut self, peer: NodeId) {
+    pub(super) fn lose_peer(&mut self, now: Millis, peer: NodeId) {
         if !self.is_gone(peer) {
             self.sleep.gone.push(peer);
         }
         if self.raft.leader_id == peer || self.leading.is_some() {
             self.reached.mark_if(self.sleep.asleep, RarePath::WokenByLoss);
             self.wake();
+        }
+        if self.raft.leader_id == peer && self.pace_ms() > TICK_MS {
+            // The link took several round trips to time out, which count towards the election timeout.
+            let silent_ticks = self.promise.age_ticks(now).min(ELECTION_TICKS * 3 / 4);
+            self.raft.election_elapsed = self.raft.election_elapsed.max(silent_ticks as usize);
         }
     }
 

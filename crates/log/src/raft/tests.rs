@@ -5,6 +5,7 @@ mod elections;
 mod forgotten;
 mod guards;
 mod links;
+mod pace;
 mod scenarios;
 mod world;
 

@@ -10,7 +10,7 @@ use crate::distributed_txn::order::{Departed, take_in_order};
 use crate::distributed_txn::read_set::{ActiveReadSet, Outcome};
 use crate::distributed_txn::resharded::Parted;
 use crate::distributed_txn::script_batches::ScriptQueues;
-use crate::gateway::{REQUEST_MS, is_same_client};
+use crate::gateway::{REQUEST_MS, extra_timeout_ms, is_same_client};
 use crate::links::Links;
 use crate::protocol::ids::{ConnId, WorkerId, home};
 use crate::protocol::message::{Message, Requested, TransactionRequest};
@@ -32,6 +32,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::events::Classes;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
+use quorate_log::raft::FAR_MS;
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -319,7 +320,7 @@ impl Transaction {
     /// parallel saves a commit each. After a conflict the retry prepares them in order.
     fn next_to_prepare(&mut self, shard: ShardId) -> Vec<(ShardId, bool)> {
         let Stage::Preparing(preparing) = &mut self.stage else { return Vec::new() };
-        if self.orderly || self.what.division.whole.is_none() {
+        if self.orderly {
             return vec![(shard, true)];
         }
         std::iter::once(shard).chain(preparing.left.drain(..)).map(|shard| (shard, false)).collect()
@@ -548,7 +549,7 @@ impl Worker {
                     let follow = transactions.behind.extract_if(.., of_it);
                     return transactions.moved.extend(follow);
                 }
-                Next::Look | Next::Name if self.turn.now.mono >= transaction.what.until => {
+                Next::Look | Next::Name if self.driver().is_late(&transaction.what) => {
                     let text = "TRYAGAIN timed out on conflicting commands or unreachable \
                          nodes; the command was not executed";
                     Next::Answer(transaction.what.timeout_reply(text))
@@ -610,7 +611,7 @@ impl Worker {
         }
         for mut what in take_in_order(&mut self.cluster.transactions.moved) {
             let origin = what.origin;
-            if self.turn.now.mono >= what.until {
+            if self.driver().is_late(&what) {
                 let text = "TRYAGAIN keys of this command are migrating to another shard; it \
                      was not executed";
                 self.turn.replies.push((origin, what.timeout_reply(text)));
@@ -707,6 +708,12 @@ pub(crate) struct Driver<'a> {
 }
 
 impl Driver<'_> {
+    /// Whether a transaction has timed out. Distance does not extend a blocking command's own timeout.
+    pub(crate) fn is_late(&self, what: &TransactionRequest) -> bool {
+        let round_trip_ms = if what.timeout_reply.is_some() { 0 } else { self.links.farthest_ms() };
+        self.turn.now.mono >= what.until.saturating_add(extra_timeout_ms(round_trip_ms))
+    }
+
     fn read_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         if transaction.looks > 0 {
             self.turn.mark(RarePath::MultiShardReadRetried);
@@ -839,6 +846,8 @@ impl Driver<'_> {
                 if transaction.what.division.whole.is_some() {
                     return transaction.retry_after_conflict();
                 }
+                // Among near nodes, locking in turn is cheaper than risking another conflict.
+                transaction.orderly = transaction.patient || self.links.farthest_ms() < FAR_MS;
                 transaction.patient = true;
                 Next::Name
             }

@@ -51,12 +51,13 @@ impl Worker {
     /// Executes a part and rolls it back, keeping its effects and locks until the decision.
     pub(crate) fn prepare(
         &mut self,
-        shard: ShardId,
+        asked: PendingRequest,
         proto: Proto,
         id: TransactionId,
         exec: bool,
         part: &Part,
     ) -> Done {
+        let shard = asked.shard;
         self.shards.touch(&mut self.turn, shard);
         let refused = |reply| Done { reply, changed: true, observed: 0 };
         if self.has_watched_changed(shard, &part.watched) {
@@ -78,7 +79,8 @@ impl Worker {
                 return refused(replies::error(&quorate_data::Error::from(problem).to_string()));
             }
         };
-        self.participant().expect_settling(shard, id);
+        let round_trip_ms = self.links.farthest_ms();
+        self.participant().expect_settling(asked, id, round_trip_ms);
         let mut reply = vec![HELD];
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
         Done { reply, changed: true, observed: 0 }

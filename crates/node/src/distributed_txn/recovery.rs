@@ -2,11 +2,14 @@
 //!
 //! The coordinator's leader sends each committed decision to the participants until all have
 //! settled it, then drops it with the next entry or after a delay. A participant that stays
-//! prepared for [`PATIENCE_MS`] queries the coordinator, since the gateway may have failed. A new
-//! leader resumes both duties from the shard's state.
+//! prepared for [`PATIENCE_MS`] queries the coordinator, since the gateway may have failed. The query
+//! aborts an undecided transaction, so in a far cluster it is put off while the gateway stays linked.
+//! A new leader resumes both duties from the shard's state.
 
 mod worker;
 
+use crate::links::Links;
+use crate::protocol::request::ReplyTo;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
@@ -38,16 +41,34 @@ pub(crate) struct Duties {
     settled: Vec<RequestId>,
     forget_at: Option<Millis>,
     /// When to query the coordinator of each prepared transaction.
-    ask: VecDeque<(Millis, TransactionId)>,
+    ask: VecDeque<(Millis, TransactionId, Option<Grace>)>,
     /// The `NOLOOP` clients that made prepared changes.
     pub(crate) authors: BTreeMap<TransactionId, Author>,
+}
+
+/// How long a transaction may stay prepared while its gateway is linked.
+#[derive(Clone, Copy, Debug)]
+struct Grace {
+    gateway: ReplyTo,
+    until: Millis,
+}
+
+impl Grace {
+    /// Whether the query can wait for another [`PATIENCE_MS`].
+    fn lasts(&self, now: Millis, links: &Links) -> bool {
+        let is_linked = match self.gateway {
+            ReplyTo::Here(_) => true,
+            ReplyTo::Peer { node, link, .. } => links.session(node) == Some(link),
+        };
+        is_linked && now < self.until
+    }
 }
 
 impl Duties {
     /// Returns when the next duty is due.
     pub(crate) fn deadline(&self) -> Option<Millis> {
         let again = self.again.front().map(|(at, ..)| *at);
-        let ask = self.ask.front().map(|(at, _)| *at);
+        let ask = self.ask.front().map(|(at, ..)| *at);
         [again, ask, self.forget_at].into_iter().flatten().min()
     }
 }

@@ -131,6 +131,13 @@ pub enum Event<'a> {
         /// The peer.
         node: NodeId,
     },
+    /// The round trip to a peer was measured for the first time, or has changed. Sent to every worker.
+    PeerDistance {
+        /// The peer.
+        node: NodeId,
+        /// The round trip without queueing.
+        round_trip_ms: quorate_base::Millis,
+    },
     /// A peer rejected a link because it knows another process of this node; see
     /// [`crate::process_identity`]. This holds until [`Event::PeerUp`]. Sent to every worker.
     TurnedAway {

@@ -11,7 +11,8 @@
 //! Nodes may have different numbers of workers, so most messages are addressed to a shard, which
 //! the receiving node maps to its home; answers are addressed to the worker that asked. [`split`]
 //! divides a batch among the workers, and gives backup markers (`archive.rs`) to all of them. The
-//! runtime frames, checksums and transports batches, and preserves their order while a link lasts.
+//! runtime frames, checksums and transports batches, and preserves their order while a link lasts;
+//! only urgent messages ([`split_urgent`]) may overtake others.
 
 pub(crate) mod answer;
 pub(crate) mod delivery;
@@ -87,6 +88,23 @@ pub fn ping(stamp: u64) -> Vec<u8> {
 pub fn says_busy(message_batch: &[u8]) -> bool {
     let mut reader = Reader::new(message_batch);
     std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == [message::BUSY])
+}
+
+/// Splits a message batch into the messages that may overtake earlier ones, and the rest.
+pub(crate) fn split_urgent(message_batch: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let (mut urgent, mut bulk) = (Vec::new(), Vec::with_capacity(message_batch.len()));
+    let (mut reader, mut rest) = (Reader::new(message_batch), message_batch);
+    while let Some((_, body)) = next(&mut reader) {
+        let is_urgent = match body {
+            [message::LOG, bytes @ ..] => quorate_log::raft::is_urgent(bytes),
+            _ => body == [message::BUSY],
+        };
+        let (message, after) = rest.split_at(rest.len() - reader.rest().len());
+        if is_urgent { &mut urgent } else { &mut bulk }.extend_from_slice(message);
+        rest = after;
+    }
+    bulk.extend_from_slice(rest);
+    (urgent, bulk)
 }
 
 /// Reads the next message of a batch. Returns `None` at the end or on malformed input.

@@ -73,7 +73,9 @@ impl Worker {
         let space = space.map(|space| space.id);
         let new =
             New { origin, proto, body, id, authority, swaps_known, writes, blocks, spec, space };
-        if self.shards.gateway(shard).admit(&mut self.turn, new) {
+        let gateway = self.shards.gateway(shard);
+        gateway.set_distance(self.links.farthest_ms());
+        if gateway.admit(&mut self.turn, new) {
             self.pump_requests(shard);
             self.keep_timing_requests(shard);
         }

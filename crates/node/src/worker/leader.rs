@@ -224,7 +224,7 @@ impl Worker {
                 self.finish(asked, done);
             }
             Body::Prepare { id, exec, part, .. } => {
-                let done = self.prepare(shard, proto, id, exec, &part);
+                let done = self.prepare(asked, proto, id, exec, &part);
                 self.finish(asked, done);
             }
             Body::Decide { part, plan, replies, .. } => {

@@ -13,6 +13,7 @@ use crate::protocol::message::Requested;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{PeerMessage, Refusal};
 use crate::protocol::shard_event::ShardEventKind;
+use crate::replication::pace;
 use crate::replication::replica::{Phase, ReplicaView};
 use crate::server_commands::ask::EarlyQuestions;
 use crate::worker::Worker;
@@ -140,6 +141,7 @@ impl Worker {
             self.shards.replica(shard).deadline = None;
             self.proposer().propose_one(shard);
             if self.shards.hosts(shard) {
+                pace::update(&mut self.shards, &self.topology, &self.links, shard);
                 self.shards[shard].log.tick(self.turn.latest);
             }
             self.drain(shard);

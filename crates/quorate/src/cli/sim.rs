@@ -69,6 +69,9 @@ pub(crate) struct SimArgs {
     /// Start clones of nodes alongside the originals, as when testing a backup
     #[arg(long, conflicts_with_all = ["grow", "reshape"])]
     pub(crate) copies: bool,
+    /// Put regions up to 200 ms apart one way, on narrow links that lose packets
+    #[arg(long)]
+    pub(crate) far: bool,
     /// Comma-separated faults to allow [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) faults: Option<Vec<String>>,

@@ -1,6 +1,7 @@
 //! A session: one connection of a link to a peer.
 
 use super::{Outbox, Shared, Stranger};
+use crate::inbox::Input;
 use crate::tls::{LinkTrust, Tls};
 use crate::wire::Wire;
 use quorate_base::Millis;
@@ -61,8 +62,6 @@ pub(super) enum Broken {
     CannotNote(NodeId, std::io::Error),
     #[error("the peer reconnected")]
     Replaced,
-    #[error("the send queue overflowed: the peer or the network is too slow")]
-    Overflow,
     #[error("invalid message batch: do all nodes run the same release?")]
     Malformed,
     #[error("the peer was removed from the cluster")]
@@ -237,7 +236,11 @@ impl<'a> Session<'a> {
         while self.out.len() - self.written < GATHER_BYTES {
             let mut outgoing = up.outbox.outgoing();
             if outgoing.session != Some(up.session) {
-                return Err(if outgoing.overflowed { Broken::Overflow } else { Broken::Replaced });
+                return Err(if outgoing.overflowed {
+                    LinkError::Overflow.into()
+                } else {
+                    Broken::Replaced
+                });
             }
             let Some(message_batch) = outgoing.message_batches.pop_front() else { break };
             outgoing.bytes -= message_batch.len();
@@ -308,6 +311,10 @@ impl<'a> Session<'a> {
                     self.on_greeting(&message_batch)?;
                 }
                 LinkEvent::MessageBatch(message_batch) => self.on_message_batch(&message_batch)?,
+                LinkEvent::RoundTrip(round_trip_ms) => {
+                    let node = self.link.peer().expect("a link that is up has a peer");
+                    self.shared.inboxes.send_all(|| Input::PeerDistance { node, round_trip_ms });
+                }
             }
         }
         self.events = events;
@@ -373,6 +380,7 @@ impl<'a> Session<'a> {
         noted.map_err(|error| Broken::CannotNote(node, error))?;
         self.greeting = None;
         self.stranger = None;
+        self.link.start_probing(self.now());
         let outbox = self.shared.outboxes.of(node);
         let session = self.shared.on_up(node, process, &outbox);
         self.up = Some(Up { node, session, outbox, listed_at: self.now(), trust });

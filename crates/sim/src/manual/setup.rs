@@ -124,6 +124,7 @@ impl Setup {
             regions: (0..nodes).collect(),
             latency_us: self.nodes.iter().map(from).collect::<Result<_, String>>()?,
             clients: 0,
+            wan: None,
             knobs: self.knobs(),
             kinds: Vec::new(),
             sites: self.nodes.clone(),

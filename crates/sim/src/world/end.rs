@@ -32,6 +32,7 @@ impl World {
             self.clients.stopping = true;
         }
         self.run_until(end + LAST_MAX + CALM);
+        self.check_stability();
         self.place_all();
         self.end_sequential();
         self.answer_all();

@@ -124,6 +124,10 @@ impl World {
         for event in events {
             match event {
                 LinkEvent::Up(_) if self.clones.is_some() => self.greet(node, peer),
+                LinkEvent::RoundTrip(ms) => {
+                    let id = self.id(peer);
+                    self.deliver_all(node, || Input::PeerDistance(id, ms));
+                }
                 LinkEvent::Up(_) => self.on_up(node, peer, None),
                 LinkEvent::MessageBatch(message_batch) => {
                     self.on_message_batch(node, peer, &message_batch);
@@ -155,6 +159,7 @@ impl World {
         }
         let Some(end) = self.net.end(node, peer) else { return };
         end.up = true;
+        end.link.start_probing(self.machines[node].clock.read(self.now).mono);
         let session = end.session;
         self.net.connected(node, peer);
         self.deliver_all(node, || Input::PeerUp(id, session));
@@ -208,10 +213,15 @@ impl World {
             return;
         }
         let frame = end.link.seal(now, message_batch);
-        if frame.len() <= self.net.segment_bytes() {
-            return self.transmit(node, peer, session, Payload::Frame(frame));
+        self.transmit_frames(node, peer, session, frame);
+    }
+
+    fn transmit_frames(&mut self, node: usize, peer: usize, session: u64, frames: Vec<u8>) {
+        let segment_bytes = self.net.segment_bytes(node, peer);
+        if (1..=segment_bytes).contains(&frames.len()) {
+            return self.transmit(node, peer, session, Payload::Frame(frames));
         }
-        for segment in frame.chunks(self.net.segment_bytes()) {
+        for segment in frames.chunks(segment_bytes) {
             self.transmit(node, peer, session, Payload::Frame(segment.to_vec()));
         }
     }
@@ -234,9 +244,7 @@ impl World {
         }
         let mut bytes = Vec::new();
         let (session, result) = (end.session, end.link.tick(now, &mut bytes));
-        if !bytes.is_empty() {
-            self.transmit(node, peer, session, Payload::Frame(bytes));
-        }
+        self.transmit_frames(node, peer, session, bytes);
         match result {
             Ok(()) => self.plan_link_tick(node, peer),
             Err(_) => {
@@ -328,6 +336,7 @@ fn broken_by(error: LinkError) -> Option<RarePath> {
         LinkError::Cluster { .. }
         | LinkError::Version { .. }
         | LinkError::Node { .. }
+        | LinkError::Overflow
         | LinkError::Silent { .. } => None,
     }
 }

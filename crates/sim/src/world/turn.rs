@@ -280,6 +280,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::Throttled(on) => Event::Throttled { on },
         Input::PeerUp(node, _) => Event::PeerUp { node },
         Input::PeerDown(node) => Event::PeerDown { node },
+        Input::PeerDistance(node, round_trip_ms) => Event::PeerDistance { node, round_trip_ms },
         Input::Tick => Event::Tick,
         Input::Shutdown => Event::Shutdown,
         Input::Change(ticket, change) => Event::Change { ticket, change },
@@ -311,6 +312,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
         Input::Throttled(on) => trace.add([15, u64::from(*on)]),
         Input::PeerUp(node, session) => trace.add([9, *node, *session]),
         Input::PeerDown(node) => trace.add([10, *node]),
+        Input::PeerDistance(node, ms) => trace.add([40, *node, *ms]),
         Input::Peer(node, bytes) => {
             trace.add([11, *node]);
             trace.add_bytes(bytes);

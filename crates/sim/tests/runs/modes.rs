@@ -45,6 +45,11 @@ fn a_static_cluster_and_the_same_run_again() {
 }
 
 #[test]
+fn a_cluster_in_far_regions() {
+    check(&Options { far: true, ..small() });
+}
+
+#[test]
 fn a_static_cluster_beside_clones_of_its_nodes() {
     check(&Options { copies: true, ..small() });
 }

@@ -11,7 +11,7 @@ use quorate_base::mutation::{ElectionGuard, set};
 const NOW: Millis = ELECTION_MS;
 
 /// Asserts that `scenario` passes normally and fails with `bug`.
-fn needs(bug: Mutation, scenario: fn()) {
+pub(super) fn needs(bug: Mutation, scenario: fn()) {
     scenario();
     set(Some(bug));
     let ended_well = std::panic::catch_unwind(scenario).is_ok();
@@ -69,7 +69,7 @@ impl Group {
         for _ in 0..10 {
             for log in &mut self.logs {
                 // Time passes.
-                log.promise = Promise::new(true);
+                log.promise = Promise::new(true, None);
                 log.raft.election_elapsed = ELECTION_TICKS as usize;
             }
             self.logs[at].campaign();

@@ -2,15 +2,16 @@
 
 use crate::cluster::ENDS_SETTLED_LEVEL;
 use crate::distributed_txn::participant::Participant;
-use crate::distributed_txn::recovery::{AGAIN_MS, Duties, FORGET_MS, PATIENCE_MS};
+use crate::distributed_txn::recovery::{AGAIN_MS, Duties, FORGET_MS, Grace, PATIENCE_MS};
 use crate::executor::Done;
+use crate::gateway::REQUEST_ROUND_TRIPS;
 use crate::protocol::peer::message::Body;
-use crate::protocol::request::InternalRequest;
+use crate::protocol::request::{InternalRequest, PendingRequest};
 use crate::replication::proposer::Proposer;
 use crate::worker::Worker;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, ShardId};
+use quorate_base::{Index, Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::{RequestId, RequestState};
 use std::collections::{BTreeSet, VecDeque};
@@ -40,13 +41,17 @@ impl Worker {
             again.push((id, to));
         }
         let mut asked = Vec::new();
-        while let Some((_, id)) = duties.ask.pop_front_if(|(at, _)| *at <= now) {
-            asked.push(id);
+        while let Some((_, id, grace)) = duties.ask.pop_front_if(|(at, ..)| *at <= now) {
+            asked.push((id, grace));
         }
         agreed.into_iter().for_each(|id| self.send_decision(shard, id));
         again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
-        for id in asked {
+        for (id, grace) in asked {
             if !self.shards.db.get(shard).is_some_and(|keyspace| keyspace.is_prepared(id)) {
+                continue;
+            }
+            self.shards.replica(shard).duties.ask.push_back((now + PATIENCE_MS, id, grace));
+            if grace.is_some_and(|grace| grace.lasts(now, &self.links)) {
                 continue;
             }
             self.turn.mark(RarePath::FateAsked);
@@ -61,7 +66,6 @@ impl Worker {
                     Body::RequestState(id.request),
                 );
             }
-            self.participant().expect_settling(shard, id);
         }
         if self.shards.replica(shard).duties.forget_at.is_some_and(|at| at <= now) {
             self.shards.touch(&mut self.turn, shard);
@@ -107,11 +111,18 @@ impl Worker {
 
 impl Participant<'_> {
     /// Schedules a query to the coordinator of a prepared transaction.
-    pub(crate) fn expect_settling(&mut self, shard: ShardId, id: TransactionId) {
+    pub(crate) fn expect_settling(
+        &mut self,
+        asked: PendingRequest,
+        id: TransactionId,
+        round_trip_ms: Millis,
+    ) {
+        let PendingRequest { shard, reply_to: gateway, .. } = asked;
+        let until = self.turn.now.mono + REQUEST_ROUND_TRIPS * round_trip_ms;
         let at = self.turn.now.mono + PATIENCE_MS;
         let author = self.shards.db.author();
         let duties = &mut self.shards.replica(shard).duties;
-        duties.ask.push_back((at, id));
+        duties.ask.push_back((at, id, Some(Grace { gateway, until })));
         duties.authors.extend(author.map(|author| (id, author)));
     }
 
@@ -126,7 +137,7 @@ impl Participant<'_> {
     fn take_up_transactions(&mut self, shard: ShardId) {
         let at = self.turn.now.mono + PATIENCE_MS;
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-        let ask: VecDeque<_> = keyspace.prepared().map(|id| (at, id)).collect();
+        let ask: VecDeque<_> = keyspace.prepared().map(|id| (at, id, None)).collect();
         let mut fresh: Vec<(Index, RequestId)> =
             keyspace.decisions().map(|(id, decided)| (decided.index, id)).collect();
         fresh.sort_unstable();

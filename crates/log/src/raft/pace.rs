@@ -1,0 +1,122 @@
+//! Scales a group's timeouts to the distance between its voters.
+//!
+//! Every timeout is a number of ticks, and the *pace* is the length of a tick. A replica picks it so
+//! that an election timeout lasts [`ROUND_TRIPS`] round trips to its farthest voter. A leader's messages
+//! carry its pace, and its followers tick at least as slowly. `lease` argues why replicas may disagree.
+
+use super::{ELECTION_TICKS, RaftLog, TICK_MS};
+use crate::Proximity;
+use quorate_base::ids::NodeId;
+use quorate_base::{Index, Millis};
+use raft::ProgressState;
+use raft::eraftpb::Message;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// Nodes with at least this round trip between them count as far apart.
+pub const FAR_MS: Millis = 10;
+
+/// The longest round trip that timeouts follow.
+/// At the bound: they stop growing, and farther nodes may lose links and leaders.
+pub const ROUND_TRIP_MS_MAX: Millis = 600;
+
+/// Round trips per election timeout.
+const ROUND_TRIPS: u64 = 4;
+
+const SLOWEST_TICK_MS: Millis = ROUND_TRIPS * ROUND_TRIP_MS_MAX / ELECTION_TICKS;
+
+/// The valid paces.
+pub(super) const TICKS_MS: RangeInclusive<Millis> = TICK_MS..=SLOWEST_TICK_MS;
+
+/// An append that probes a far follower is not repeated with every heartbeat if it is longer than this.
+const LONG_PROBE_BYTES: usize = 32 << 10;
+
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// The tick that fits this replica's own measurements.
+    pub(super) own_ms: Millis,
+    /// The tick of the last leader that it heard.
+    pub(super) leader_ms: Millis,
+    /// Whether some voter is far away.
+    pub(super) is_far: bool,
+    pub(super) preferred: Vec<NodeId>,
+    /// For each follower, the position of the last long probe and when it may be repeated.
+    long_probes: BTreeMap<NodeId, (Index, Millis)>,
+    /// The members that are far away, learners included.
+    far_members: Vec<NodeId>,
+}
+
+impl Pace {
+    pub(super) fn new(leader_ms: Millis) -> Self {
+        Self {
+            own_ms: TICK_MS,
+            leader_ms,
+            is_far: false,
+            preferred: Vec::new(),
+            long_probes: BTreeMap::new(),
+            far_members: Vec::new(),
+        }
+    }
+}
+
+impl RaftLog {
+    /// Returns the length of a tick before any backoff.
+    pub(super) fn pace_ms(&self) -> Millis {
+        match self.leading {
+            Some(_) => self.pace.own_ms,
+            None => self.pace.own_ms.max(self.pace.leader_ms),
+        }
+    }
+
+    pub(super) fn update_pace(&mut self, of: &dyn Fn(NodeId) -> Proximity) {
+        let (mut round_trip_ms, mut preferred) = (0, Vec::new());
+        self.pace.far_members.clear();
+        for (&id, _) in self.raft.prs().iter() {
+            let member = of(id);
+            self.pace.far_members.extend((member.round_trip_ms >= FAR_MS).then_some(id));
+            if self.conf.votes(id) {
+                round_trip_ms = member.round_trip_ms.max(round_trip_ms);
+                preferred.extend(member.is_preferred.then_some(id));
+            }
+        }
+        self.pace.is_far = round_trip_ms >= FAR_MS;
+        if preferred != self.pace.preferred {
+            self.pace.preferred = preferred;
+            self.reset_election_timeout();
+        }
+        let tick_ms = (ROUND_TRIPS * round_trip_ms).div_ceil(ELECTION_TICKS);
+        let tick_ms = tick_ms.clamp(TICK_MS, SLOWEST_TICK_MS);
+        if std::mem::replace(&mut self.pace.own_ms, tick_ms) != tick_ms && self.leading.is_some() {
+            // A lease counts only if all heartbeats since its round began have asked for one length.
+            self.lease.expire();
+            self.reads.restart();
+            self.note_activity();
+        }
+    }
+
+    /// Whether this append of `bytes` repeats a long probe that is probably still queued. On a narrow link
+    /// the copies would arrive faster than they drain.
+    pub(super) fn repeats_long_probe(&mut self, append: &Message, bytes: usize) -> bool {
+        let is_probed = |peer: &raft::Progress| peer.state == ProgressState::Probe;
+        if bytes <= LONG_PROBE_BYTES
+            || !self.pace.far_members.contains(&append.to)
+            || !self.raft.prs().get(append.to).is_some_and(is_probed)
+        {
+            return false;
+        }
+        let now = self.now.mono;
+        self.pace.long_probes.retain(|_, (_, until)| now < *until);
+        let last = self.pace.long_probes.get(&append.to);
+        let repeats = last.is_some_and(|(index, _)| *index == append.index);
+        if !repeats {
+            let until = now + ELECTION_TICKS * SLOWEST_TICK_MS;
+            self.pace.long_probes.insert(append.to, (append.index, until));
+        }
+        repeats
+    }
+
+    /// Allows all probes again, because earlier ones may be lost.
+    pub(super) fn forget_long_probes(&mut self) {
+        self.pace.long_probes.clear();
+    }
+}

@@ -1,0 +1,33 @@
+//! Passes to each log how far away its voters are, and which of them should lead.
+
+use crate::cluster::LOCALITY_LEVEL;
+use crate::links::Links;
+use crate::shards::Shards;
+use crate::topology::Topology;
+use quorate_base::ShardId;
+use quorate_log::Proximity;
+
+/// Updates all logs, including sleeping ones, after a round trip has changed.
+pub(crate) fn update_all(shards: &mut Shards, topology: &Topology, links: &Links) {
+    for shard in shards.ids() {
+        if shards.hosts(shard) {
+            update(shards, topology, links, shard);
+            shards.mark_ready(shard);
+        }
+    }
+}
+
+/// Updates one log. This precedes each tick, because the voters and the cluster map change too.
+pub(crate) fn update(shards: &mut Shards, topology: &Topology, links: &Links, shard: ShardId) {
+    let map = topology.cluster_map();
+    let is_supported = match map {
+        Some(map) => map.level >= LOCALITY_LEVEL,
+        None => links.reachable().all(|it| links.supports(it, LOCALITY_LEVEL, None) != Some(false)),
+    };
+    let preferred = map.and_then(|map| map.space_of(shard)?.locality.leaders.region());
+    let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());
+    shards[shard].log.set_proximity(&|node| Proximity {
+        round_trip_ms: links.round_trip_ms(node).filter(|_| is_supported).unwrap_or(0),
+        is_preferred: preferred.is_some() && region_of(node) == preferred,
+    });
+}
