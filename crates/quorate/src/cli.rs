@@ -21,6 +21,7 @@ use quorate_client::args::{
     At, Consensus, Consistency, Durability, SplitTransactions, UnsafeCommands, regions_flag,
     seconds_flag, size_flag,
 };
+use quorate_node::cluster::locality::{Leaders, parse_readers, parse_stale};
 use quorate_server::{DrillArgs, ServeArgs, eviction_flag};
 use std::path::PathBuf;
 
@@ -378,6 +379,29 @@ pub(crate) struct SpaceOptions {
     /// Whether an eventual space executes a transaction over several shards, shard by shard
     #[arg(long, value_enum)]
     pub(crate) split_transactions: Option<SplitTransactions>,
+    /// Where its shards are led: a region, `follow` (where requests come from) or `any`
+    #[arg(long, value_name = "REGION", value_parser = Leaders::parse)]
+    pub(crate) leaders: Option<Leaders>,
+    /// Comma-separated regions of its voting replicas, or `any`
+    #[arg(long, value_name = "REGION,...", value_parser = regions_flag)]
+    pub(crate) voters: Option<String>,
+    /// Comma-separated regions that get a non-voting replica of each shard, or `none`
+    #[arg(long, value_name = "REGION,...", value_parser = readers_flag)]
+    pub(crate) readers: Option<String>,
+    /// Staleness bound for reads from the nearest replica, such as 2s, or `off`
+    #[arg(long, value_name = "DURATION", value_parser = stale_flag)]
+    pub(crate) stale: Option<String>,
+    /// Connections that --stale applies to: those that sent READONLY, or all
+    #[arg(long, value_name = "CONNECTIONS", value_parser = ["readonly", "all"], ignore_case = true)]
+    pub(crate) stale_for: Option<String>,
+}
+
+fn readers_flag(text: &str) -> Result<String, &'static str> {
+    parse_readers(text).map(|_| text.to_owned())
+}
+
+fn stale_flag(text: &str) -> Result<String, &'static str> {
+    parse_stale(text).map(|_| text.to_owned())
 }
 
 const IMPORT_HELP: &str = "\

@@ -2,10 +2,11 @@
 
 use super::ca::{self, CaChange, ROTATION_LEVEL};
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
 use super::{
-    ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, Member,
-    SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
+    ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, LOCALITY_LEVEL,
+    Member, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -36,6 +37,9 @@ const OF_CONSISTENCY: u8 = 47;
 
 /// Tags the split-transactions flag that may precede an encoded space change.
 const OF_TRANSACTIONS: u8 = 51;
+
+/// Tags the locality settings that may precede an encoded space change.
+const OF_LOCALITY: u8 = 53;
 
 /// The reply to a change that arrives before the first map exists.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -183,6 +187,10 @@ impl Change {
                 out.extend([OF_TRANSACTIONS, u8::from(splits)]);
             }
         }
+        if let Some(locality) = self.locality() {
+            out.push(OF_LOCALITY);
+            locality.encode(out);
+        }
         match self {
             Self::ReplicaSet { shard, epoch, change } => {
                 put_numbers(out, 48, [u64::from(*shard), *epoch]);
@@ -298,6 +306,11 @@ impl Change {
             consistency.splits_transactions = Some(reader.u8()? != 0);
             kind = reader.u8()?;
         }
+        let mut locality = NewLocality::default();
+        if kind == OF_LOCALITY {
+            locality = NewLocality::decode(reader)?;
+            kind = reader.u8()?;
+        }
         let mut change = match kind {
             1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
             kind @ (2 | 52) => Self::Admit {
@@ -341,10 +354,10 @@ impl Change {
             50 => Self::DiscardSpace(text(reader)?),
             _ => return None,
         };
-        let said = (elections, size, consistency);
+        let said = (elections, size, consistency, locality);
         match &mut change {
-            Self::AlterSpace(it) => (it.elections, it.size, it.consistency) = said,
-            Self::CreateSpace(it) => (it.elections, it.size, it.consistency) = said,
+            Self::AlterSpace(it) => (it.elections, it.size, it.consistency, it.locality) = said,
+            Self::CreateSpace(it) => (it.elections, it.size, it.consistency, it.locality) = said,
             _ if said != Default::default() => return None,
             _ => {}
         }
@@ -381,12 +394,23 @@ impl Change {
         (consistency != NewConsistency::default()).then_some(consistency)
     }
 
+    /// Returns the locality settings that the change sets, if any.
+    fn locality(&self) -> Option<&NewLocality> {
+        let locality = match self {
+            Self::CreateSpace(new) => &new.locality,
+            Self::AlterSpace(altered) => &altered.locality,
+            _ => return None,
+        };
+        (*locality != NewLocality::default()).then_some(locality)
+    }
+
     /// Returns the feature level that the change requires.
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
+            _ if self.locality().is_some() => LOCALITY_LEVEL,
             _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
                 SPLIT_TRANSACTIONS_LEVEL
             }

@@ -1,6 +1,7 @@
 //! Encoding of the cluster map. `cluster.rs` describes the layout.
 
 use super::ca::CaState;
+use super::locality::{Leaders, Locality};
 use super::replica_sets::ReplicaSet;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
@@ -276,6 +277,16 @@ impl Space {
         if self.splits_transactions {
             put_number(out, 17, 1);
         }
+        let Locality { leaders, voters, readers, stale_ms, stale_for_all } = &self.locality;
+        if *leaders != Leaders::Any {
+            put(out, 18, leaders.name().as_bytes());
+        }
+        voters.iter().for_each(|region| put(out, 19, region.as_bytes()));
+        readers.iter().for_each(|region| put(out, 20, region.as_bytes()));
+        stale_ms.iter().for_each(|ms| put_number(out, 21, *ms));
+        if *stale_for_all {
+            put_number(out, 22, 1);
+        }
         put_others(out, &self.other);
     }
 
@@ -309,6 +320,11 @@ impl Space {
                 15 => space.allows_unsafe = number::<u64>(bytes)? != 0,
                 16 => space.discards = number::<u64>(bytes)? != 0,
                 17 => space.splits_transactions = number::<u64>(bytes)? != 0,
+                18 => space.locality.leaders = Leaders::parse(&text(bytes)?).ok()?,
+                19 => space.locality.voters.push(text(bytes)?),
+                20 => space.locality.readers.push(text(bytes)?),
+                21 => space.locality.stale_ms = Some(number(bytes)?),
+                22 => space.locality.stale_for_all = number::<u64>(bytes)? != 0,
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

@@ -16,6 +16,7 @@
 //!
 //! A shard takes part in one such change at a time; a conflicting change is rejected.
 
+use super::locality::NewLocality;
 use super::replica_sets::ReplicaSet;
 use super::{ClusterMap, Space, SpaceKind};
 use crate::config::{Durability, SizeLimit};
@@ -68,6 +69,8 @@ pub struct NewSpace {
     pub shards: u32,
     /// The consistency options.
     pub consistency: NewConsistency,
+    /// Where its leaders and replicas are, and its staleness bound.
+    pub locality: NewLocality,
 }
 
 /// Changes to a space's settings. Unset fields keep their values.
@@ -87,6 +90,8 @@ pub struct AlteredSpace {
     pub regions: Option<Vec<String>>,
     /// The consistency options. The kind cannot change.
     pub consistency: NewConsistency,
+    /// Where its leaders and replicas are, and its staleness bound.
+    pub locality: NewLocality,
 }
 
 /// The consistency options of a new or altered space.
@@ -252,7 +257,7 @@ impl ClusterMap {
         nodes.map(|(id, _)| *id)
     }
 
-    fn check_regions(&self, regions: &[String]) -> Result<(), String> {
+    pub(super) fn check_regions(&self, regions: &[String]) -> Result<(), String> {
         if self.nodes_in(regions).next().is_some() {
             return Ok(());
         }
@@ -291,7 +296,7 @@ impl ClusterMap {
         self.check_regions(&regions)?;
         let kind = new.consistency.kind.unwrap_or(around.kind);
         new.consistency.check(kind, new.elections)?;
-        let space = Space {
+        let mut space = Space {
             name: new.name.clone(),
             prefix: new.prefix.clone(),
             shards: new.shards,
@@ -305,6 +310,8 @@ impl ClusterMap {
             regions,
             ..Space::default()
         };
+        space.locality = around.locality.inherited_by(&space, &new.locality);
+        space.locality = new.locality.of(&space, self)?;
         let space = self.add_space(space)?;
         let (places, id) = (space.places(), space.id);
         self.add_migrations(&new.prefix, &around.places(), &places);
@@ -317,7 +324,7 @@ impl ClusterMap {
         let id: SpaceId = last.checked_add(1).ok_or("ERR the cluster has run out of space ids")?;
         let first = self.next_shard();
         (self.last_space, self.last_shard) = (id, first + space.shards - 1);
-        let nodes: Vec<NodeId> = self.nodes_in(&space.regions).collect();
+        let nodes = self.founders_for(&space, |_| true);
         for shard in first..first + space.shards {
             self.founders.insert(shard, nodes[shard as usize % nodes.len()]);
             if space.kind == SpaceKind::Eventual {
@@ -326,6 +333,19 @@ impl ClusterMap {
         }
         self.spaces.push(Space { id, first, ..space });
         Ok(self.spaces.last().expect("it was just added"))
+    }
+
+    /// Returns the usable nodes that suit a new shard of `space` best: those where it should be led,
+    /// or else where it should vote, or else where its data may be.
+    pub(crate) fn founders_for(
+        &self,
+        space: &Space,
+        is_usable: impl Fn(&NodeId) -> bool,
+    ) -> Vec<NodeId> {
+        let leaders = space.locality.leaders.region().map(|region| vec![region.to_owned()]);
+        let choices = leaders.as_deref().into_iter().chain([space.voter_regions(), &space.regions]);
+        let mut choices = choices.map(|it| Vec::from_iter(self.nodes_in(it).filter(&is_usable)));
+        choices.find(|nodes| !nodes.is_empty()).unwrap_or_default()
     }
 
     /// Creates the space of a database, with the settings of the default space. No migration is
@@ -342,10 +362,10 @@ impl ClusterMap {
             name.push('_');
         }
         let prefix = database::marker(number).to_vec();
-        let Space { kind, elections, durability, replicas, regions, .. } = default;
+        let Space { kind, elections, durability, replicas, regions, locality, .. } = default;
         let (shards, preparing) = (DATABASE_SHARDS, true);
         let like_default =
-            Space { kind, elections, durability, replicas, regions, ..Space::default() };
+            Space { kind, elections, durability, replicas, regions, locality, ..Space::default() };
         self.add_space(Space { name, prefix, shards, preparing, ..like_default })?;
         Ok(0)
     }
@@ -384,6 +404,7 @@ impl ClusterMap {
             self.check_regions(regions)?;
             self.spaces[at].regions.clone_from(regions);
         }
+        self.spaces[at].locality = altered.locality.of(&self.spaces[at], self)?;
         if let Some(durability) = altered.durability {
             self.spaces[at].durability = durability;
         }
@@ -611,16 +632,16 @@ fn check_replicas(replicas: u8) -> Result<(), String> {
 
 // --- encoding ------------------------------------------------------------------------------------
 
-fn put_texts(out: &mut Vec<u8>, texts: &[String]) {
+pub(super) fn put_texts(out: &mut Vec<u8>, texts: &[String]) {
     put_varint(out, texts.len() as u64);
     texts.iter().for_each(|text| put_bytes(out, text.as_bytes()));
 }
 
-fn text(reader: &mut Reader<'_>) -> Option<String> {
+pub(super) fn text(reader: &mut Reader<'_>) -> Option<String> {
     String::from_utf8(reader.bytes()?.to_vec()).ok()
 }
 
-fn texts(reader: &mut Reader<'_>) -> Option<Vec<String>> {
+pub(super) fn texts(reader: &mut Reader<'_>) -> Option<Vec<String>> {
     let count = usize::try_from(reader.varint()?).ok()?;
     if count > reader.rest().len() {
         return None;
@@ -689,6 +710,7 @@ impl NewSpace {
             regions: texts(reader)?,
             shards: reader.varint()?.try_into().ok()?,
             consistency: NewConsistency::default(),
+            locality: NewLocality::default(),
         })
     }
 }

@@ -22,6 +22,11 @@ pub fn parse(text: &str) -> Result<Vec<String>, &'static str> {
     }
 }
 
+/// Whether a restriction to `regions` allows `region`. The empty list allows all.
+pub fn allows(regions: &[String], region: &str) -> bool {
+    regions.is_empty() || regions.iter().any(|allowed| allowed == region)
+}
+
 impl KnownMap {
     /// The regions that a shard's data must stay in; empty if it may be anywhere. A shard that is
     /// being merged away belongs to no space, and has the regions of the one that gets its keys.

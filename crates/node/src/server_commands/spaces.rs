@@ -3,6 +3,7 @@
 use crate::clients::conn::Conn;
 use crate::cluster::known::KnownMap;
 use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use crate::cluster::locality::{Leaders, NewLocality, parse_readers, parse_stale};
 use crate::cluster::{Change, DISCARD_LEVEL, SpaceKind, elections, regions};
 use crate::config::Durability;
 use crate::protocol::event::Effect;
@@ -15,6 +16,7 @@ use quorate_data::eviction::Eviction;
 use quorate_data::parse::{integer, is_word};
 use quorate_data::place::SpaceShards;
 use quorate_log::ElectionRule;
+use std::collections::BTreeSet;
 
 /// The default shard count of a new space.
 const SHARDS: u32 = 4;
@@ -22,10 +24,14 @@ const SHARDS: u32 = 4;
 const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
                      [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
-                     [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse], \
+                     [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
+                     [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
+                     [STALE duration|OFF] [STALE-FOR READONLY|ALL], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
                      [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
+                     [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
+                     [STALE duration|OFF] [STALE-FOR READONLY|ALL] \
                      and DROP name [KEEP [strong|eventual]|DELETE]";
 
 /// `QUORATE SPACE verb …`.
@@ -63,6 +69,7 @@ struct Options {
     shards: Option<u32>,
     size: NewSize,
     consistency: NewConsistency,
+    locality: NewLocality,
 }
 
 fn options_of(words: &[&[u8]]) -> Result<Options, String> {
@@ -113,11 +120,34 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
             let names =
                 regions::parse(text).map_err(|why| format!("ERR invalid REGIONS: {why}"))?;
             options.regions = Some(names);
+        } else if is_word(word, "leaders") {
+            options.locality.leaders = Some(parsed("LEADERS", value, Leaders::parse)?);
+        } else if is_word(word, "voters") {
+            options.locality.voters = Some(parsed("VOTERS", value, regions::parse)?);
+        } else if is_word(word, "readers") {
+            options.locality.readers = Some(parsed("READERS", value, parse_readers)?);
+        } else if is_word(word, "stale") {
+            options.locality.stale_ms = Some(parsed("STALE", value, parse_stale)?.unwrap_or(0));
+        } else if is_word(word, "stale-for") {
+            options.locality.stale_for_all = Some(match value {
+                _ if is_word(value, "readonly") => false,
+                _ if is_word(value, "all") => true,
+                _ => return Err("ERR STALE-FOR must be readonly or all".into()),
+            });
         } else {
             return Err(USAGE.into());
         }
     }
     Ok(options)
+}
+
+fn parsed<T>(
+    option: &str,
+    value: &[u8],
+    parse: fn(&str) -> Result<T, &'static str>,
+) -> Result<T, String> {
+    let text = std::str::from_utf8(value).map_err(|_| "it is not UTF-8");
+    text.and_then(parse).map_err(|why| format!("ERR invalid {option}: {why}"))
 }
 
 fn is_allowed(option: &str, value: &[u8]) -> Result<bool, String> {
@@ -133,10 +163,10 @@ fn name_of(name: &[u8]) -> String {
 }
 
 fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
-    let Some(prefix) = options.prefix else {
+    let Some(prefix) = options.prefix.clone() else {
         return conn.error("ERR A space needs a PREFIX, which selects its keys");
     };
-    log_empty_regions(worker, options.regions.as_deref());
+    log_empty_regions(worker, &options);
     let new = NewSpace {
         name: name_of(name),
         prefix,
@@ -147,6 +177,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         regions: options.regions.unwrap_or_default(),
         shards: options.shards.unwrap_or(SHARDS),
         consistency: options.consistency,
+        locality: options.locality,
     };
     change(worker, conn, Change::CreateSpace(Box::new(new)));
 }
@@ -158,17 +189,27 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
              merge automatically",
         );
     }
-    log_empty_regions(worker, options.regions.as_deref());
-    let Options { replicas, durability, elections, regions, size, consistency, .. } = options;
+    log_empty_regions(worker, &options);
+    let Options { replicas, durability, elections, regions, size, consistency, locality, .. } =
+        options;
     let name = name_of(name);
-    let altered =
-        AlteredSpace { name, replicas, durability, elections, size, regions, consistency };
+    let altered = AlteredSpace {
+        name,
+        replicas,
+        durability,
+        elections,
+        size,
+        regions,
+        consistency,
+        locality,
+    };
     change(worker, conn, Change::AlterSpace(Box::new(altered)));
 }
 
 /// A region without nodes is allowed, since nodes may join later, but it may well be a typing error.
-fn log_empty_regions(worker: &mut Worker, regions: Option<&[String]>) {
-    for region in regions.unwrap_or_default() {
+fn log_empty_regions(worker: &mut Worker, options: &Options) {
+    let lists = [&options.regions, &options.locality.voters, &options.locality.readers];
+    for region in BTreeSet::from_iter(lists.into_iter().flatten().flatten()) {
         let named = std::slice::from_ref(region);
         if worker.topology.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none()) {
             let text = format!("region '{region}' has no node that can hold data");
@@ -263,7 +304,7 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     let map = worker.topology.cluster_map();
     let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
     let mut reply = conn.reply();
-    reply.map(13 + usize::from(whole));
+    reply.map(18 + usize::from(whole));
     let mut text = |name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
         reply.bulk(value);
@@ -302,6 +343,17 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     }
     reply.bulk(b"split-transactions");
     reply.bulk(if settings.splits_transactions { b"allow" } else { b"refuse" });
+    let locality = space.map(|space| space.locality.clone()).unwrap_or_default();
+    for (name, value) in [
+        ("leaders", locality.leaders.name()),
+        ("voters", &locality.voters.join(",")),
+        ("readers", &locality.readers.join(",")),
+        ("stale", &locality.stale_ms.map_or("off".into(), |ms| format!("{ms}ms"))),
+        ("stale-for", if locality.stale_for_all { "all" } else { "readonly" }),
+    ] {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value.as_bytes());
+    }
 }
 
 /// Returns a space's migration state.

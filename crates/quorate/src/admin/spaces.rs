@@ -56,7 +56,8 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             if words.len() == 2 {
                 return end(Err(
                     "specify at least one of --replicas, --durability, --max-size, --eviction, \
-                     --consensus, --regions, --unsafe-commands, --split-transactions"
+                     --consensus, --regions, --unsafe-commands, --split-transactions, --leaders, \
+                     --voters, --readers, --stale, --stale-for"
                         .into(),
                 ));
             }
@@ -159,6 +160,11 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
         regions,
         unsafe_commands,
         split_transactions,
+        leaders,
+        voters,
+        readers,
+        stale,
+        stale_for,
     } = options;
     let replicas = replicas.map(|n| ("REPLICAS", n.to_string()));
     let durability = durability.map(|d| ("DURABILITY", format!("{d:?}").to_lowercase()));
@@ -171,7 +177,15 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
     let split =
         split_transactions.map(|how| ("SPLIT-TRANSACTIONS", format!("{how:?}").to_lowercase()));
     let given = [replicas, durability, size, eviction, consensus, regions, unsafe_commands, split];
-    given.into_iter().flatten().flat_map(|(word, value)| [word.to_owned(), value]).collect()
+    let locality = [
+        leaders.as_ref().map(|leaders| ("LEADERS", leaders.name().to_owned())),
+        voters.clone().map(|names| ("VOTERS", names)),
+        readers.clone().map(|names| ("READERS", names)),
+        stale.clone().map(|bound| ("STALE", bound)),
+        stale_for.clone().map(|whom| ("STALE-FOR", whom)),
+    ];
+    let given = given.into_iter().chain(locality).flatten();
+    given.flat_map(|(word, value)| [word.to_owned(), value]).collect()
 }
 
 /// Asks the first of the nodes that answers.
