@@ -102,8 +102,8 @@ pub(crate) struct LocalReplica {
 pub(crate) enum Leaving {
     /// It serves until this time, so that gateways can switch replicas without losing a reply.
     Open(Millis),
-    /// It has logged its last write at this index.
-    Closed(Index),
+    /// It has logged its last write at this index, and waits until this time for all others to have it.
+    Closed(Index, Millis),
 }
 
 impl EventualShard {

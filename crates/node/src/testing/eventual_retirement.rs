@@ -3,9 +3,10 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::eventual::{
-    SHARD, ask, at_once, cluster_with, config, everywhere, has_told, places, settle, until,
+    SHARD, ask, at_once, cluster_with, config, everywhere, has_told, map, places, settle, until,
 };
 use crate::cluster::replica_sets::EventualState;
+use crate::cluster::replica_sets::ReplicaSetChange::Leave;
 use crate::cluster::{Change, MERGE_RULES_LEVEL};
 use crate::config::Config;
 use crate::protocol::shard_event::ShardEventKind;
@@ -93,6 +94,40 @@ fn the_token_of_a_forgotten_node_does_not_wait_for_its_lost_writes() {
     cluster.change(0, Change::Forget { node: "3".into() });
     settle(&mut cluster);
     everywhere(&mut cluster, &after, "+OK|");
+}
+
+/// Found by seed 329863632620 of `--eventual`.
+#[test]
+fn writes_that_a_removed_replica_rescues_replace_no_later_ones() {
+    let mut cluster = cluster_with(5, config(1), "SHARDS 1 REPLICAS 3");
+    let [leaving, lost, apart] = places(&cluster, SHARD, EventualState::Serving)[..] else {
+        panic!("three replicas")
+    };
+    let other = (0..5).find(|at| ![leaving, lost, apart].contains(at)).unwrap();
+    cluster.isolate(apart, true);
+    at_once(&mut cluster, leaving, "MSET e:k older e:rescued v", "+OK|");
+    cluster.advance(1_000);
+    at_once(&mut cluster, apart, "SET e:k later", "+OK|");
+    let replicas = &map(&cluster).copies[&SHARD];
+    let (epoch, id) = (replicas.epoch, replicas.at(leaving as u64 + 1).unwrap().name.id);
+    cluster.change(other, Change::ReplicaSet { shard: SHARD, epoch, change: Leave(id) });
+    ask(&mut cluster, other, "QUORATE SPACE ALTER e REPLICAS 2");
+    // The replica loses its membership, and its node stops before it has dropped the data.
+    cluster.delay(lost, leaving, 100);
+    let is_member = |it: &Cluster| map(it).copies[&SHARD].members().any(|it| it.name.id == id);
+    assert!((0..1_000).any(|_| {
+        cluster.advance(10);
+        !is_member(&cluster)
+    }));
+    cluster.crash(leaving);
+    cluster.crash(lost);
+    cluster.isolate(apart, false);
+    cluster.change(other, Change::Forget { node: (lost + 1).to_string() });
+    cluster.advance(3_000);
+    cluster.restart(leaving);
+    settle(&mut cluster);
+    assert!(has_told(&cluster, ShardEventKind::WritesAdopted));
+    everywhere(&mut cluster, "MGET e:k e:rescued", "*2|$5|later|$1|v|");
 }
 
 #[test]

@@ -5,8 +5,9 @@
 //! ──────────────────────────────────────────────────────────────────────────────────────────────────
 //! joining               fetches the nearest replica's table and later batches; then: ready
 //! serving               executes requests and creates batches
-//! leaving               serves briefly; once another replica has all its writes: gone
-//! retired, or unlisted  offers its unreplicated writes to the primary for adoption; then drops it
+//! leaving               serves briefly; gone once all others have its writes, or retired if only some do
+//! retired               offers the writes that the others lack to the primary for adoption; then drops it
+//! unlisted              offers only the writes of retired replicas
 //! ```
 //!
 //! The node periodically compares its state with the map, and repeats its request to the meta group
@@ -32,7 +33,7 @@ use quorate_data::clock;
 use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
 use quorate_log::ReplicaName;
 
-/// How long a leaving replica continues to serve.
+/// How long a leaving replica continues to serve, and then waits for all others to have its writes.
 const GRACE_MS: Millis = 2_000;
 
 /// The retry interval for requests to the meta group or the primary.
@@ -175,18 +176,24 @@ impl Worker {
             Leaving::Open(until) if now < until && is_whole => {}
             Leaving::Open(_) => {
                 self.set_open(shard, false);
-                let last = Leaving::Closed(self.shards[shard].log.last_index());
+                let last = Leaving::Closed(self.shards[shard].log.last_index(), now + GRACE_MS);
                 self.shards.local_replica_mut(shard).expect("it was just here").leaving =
                     Some(last);
             }
-            Leaving::Closed(index) => {
+            Leaving::Closed(index, until) => {
                 let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
                 let stays = |it: &&Listed| it.state == EventualState::Serving;
                 let has_all = |other: &Listed| {
                     self.eventual_view().has_changes_upto(shard, other.name.id, index)
                 };
-                if copies.members().filter(stays).any(has_all) {
+                let staying = || copies.members().filter(stays);
+                let Some(holder) = staying().find(|it| has_all(it)) else { return };
+                if staying().all(has_all) {
                     self.ask_meta_for(shard, ReplicaSetChange::Gone(listed.name.id));
+                } else if now >= until {
+                    // If the holder is lost, adoption needs the timestamps that retirement keeps.
+                    let change = ReplicaSetChange::Retire(listed.name.id, holder.name.id);
+                    self.ask_meta_for(shard, change);
                 }
             }
         }
@@ -262,11 +269,16 @@ impl Worker {
             return;
         }
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
-        let is_copy = |id: ReplicaId| copies.members().any(|it| it.name.id == id);
+        let is_retired = self.shards.listed(shard).is_some();
+        // Timestamps are kept only for retired replicas. Without them a write could replace a later one.
+        let is_adoptable = |author: ReplicaId| {
+            copies.get(author).map_or(is_retired, |it| it.state == EventualState::Retired)
+        };
         // Tokens and sessions also name a retired replica's batches that change nothing.
-        let offers_all = adopts && self.shards.listed(shard).is_some();
-        let lacks =
-            |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && !is_copy(dot.replica);
+        let offers_all = adopts && is_retired;
+        let lacks = |dot: Dot, changes| {
+            (changes || offers_all) && !seen.has(dot) && is_adoptable(dot.replica)
+        };
         let has_successor =
             copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Joining);
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
