@@ -23,7 +23,10 @@ pub const ROUND_TRIP_MS_MAX: Millis = 600;
 /// Round trips per election timeout.
 const ROUND_TRIPS: u64 = 4;
 
-const SLOWEST_TICK_MS: Millis = ROUND_TRIPS * ROUND_TRIP_MS_MAX / ELECTION_TICKS;
+/// The election timeout at the slowest pace. Every lease is shorter.
+pub const ELECTION_MS_MAX: Millis = ROUND_TRIPS * ROUND_TRIP_MS_MAX;
+
+const SLOWEST_TICK_MS: Millis = ELECTION_MS_MAX / ELECTION_TICKS;
 
 /// The valid paces.
 pub(super) const TICKS_MS: RangeInclusive<Millis> = TICK_MS..=SLOWEST_TICK_MS;
@@ -109,7 +112,7 @@ impl RaftLog {
         let last = self.pace.long_probes.get(&append.to);
         let repeats = last.is_some_and(|(index, _)| *index == append.index);
         if !repeats {
-            let until = now + ELECTION_TICKS * SLOWEST_TICK_MS;
+            let until = now + ELECTION_MS_MAX;
             self.pace.long_probes.insert(append.to, (append.index, until));
         }
         repeats

@@ -27,6 +27,7 @@ use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::SwapReady;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_log::raft::ELECTION_MS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a worker checks on a pending swap.
@@ -36,7 +37,7 @@ const CHECK_MS: Millis = 2;
 const REPEAT_MS: Millis = 200;
 
 /// How long a swap waits for absent nodes: longer than any read lease.
-const ABSENT_MS: Millis = 1_000;
+const ABSENT_MS: Millis = ELECTION_MS_MAX;
 
 /// How long the leader of the meta group waits until all workers are ready.
 /// At the bound: the swap is aborted (`TRYAGAIN`).
