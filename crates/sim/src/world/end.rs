@@ -2,6 +2,7 @@
 //! their replicas are compared.
 
 use super::faults::LAST_MAX;
+use super::stability::FIRST_ELECTIONS_US;
 use super::{What, World};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
@@ -24,6 +25,8 @@ const STOP_MAX: Micros = 20 * SECOND;
 impl World {
     /// Runs with faults until `end`, then heals the cluster and makes the final checks.
     pub(crate) fn run(&mut self, end: Micros) {
+        self.run_until(end.min(FIRST_ELECTIONS_US));
+        let deposed_at_first = self.deposed_leaders();
         self.run_until(end);
         self.heal();
         if self.shape.eventual.is_some() {
@@ -32,7 +35,7 @@ impl World {
             self.clients.stopping = true;
         }
         self.run_until(end + LAST_MAX + CALM);
-        self.check_stability();
+        self.check_stability(deposed_at_first);
         self.place_all();
         self.end_sequential();
         self.answer_all();
