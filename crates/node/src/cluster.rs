@@ -284,6 +284,8 @@ pub struct Space {
     pub regions: Vec<String>,
     /// Where its leaders and replicas are within those regions.
     pub locality: Locality,
+    /// If its leaders follow requests: the region that each shard's come from, where known.
+    pub origins: BTreeMap<ShardId, String>,
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
 }

@@ -16,9 +16,12 @@
 //! dropped, so no step runs twice or out of order. None of this state is durable: a new leader of
 //! the meta group collects reports and plans again.
 
+mod catch_up;
 mod eventual;
 mod input;
 pub(crate) mod leader_balance;
+mod meta_group;
+pub(crate) mod origins;
 pub(crate) mod sizing;
 pub(crate) mod slow_node;
 pub(crate) mod split_point;
@@ -27,7 +30,7 @@ pub(crate) use input::{Reports, state};
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::replica_sets::Listed;
-use crate::cluster::{Change, ClusterMap, META_VOTERS, SPLIT_POINT_LEVEL, SpaceKind};
+use crate::cluster::{Change, ClusterMap, SPLIT_POINT_LEVEL, SpaceKind};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::executor::Done;
@@ -39,7 +42,9 @@ use crate::protocol::message::Message;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::placement::{Order, Report};
+use crate::scheduler::catch_up::near;
 use crate::scheduler::leader_balance::{Balance, Wary};
+use crate::scheduler::meta_group::{Standing, next_members, wanted_voters};
 use crate::scheduler::sizing::{Calm, limits};
 use crate::scheduler::slow_node::Slowness;
 use crate::shards::Shards;
@@ -48,8 +53,9 @@ use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
-use quorate_base::{Index, Millis, ShardId};
-use quorate_log::{Follower, Log, Members};
+use quorate_base::mutation::NodeGuard;
+use quorate_base::{Millis, ShardId};
+use quorate_log::Members;
 use quorate_placement::{Action, Cause, Explanation, Stuck, explain, plan};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
@@ -75,8 +81,9 @@ const STEP_MS: Millis = 5_000;
 /// A leader reports at least this often.
 const REPORT_MS: Millis = 10_000;
 
-/// A replica that lacks no more entries than this has caught up.
-const NEAR: Index = 256;
+/// [`ORDERED_MS`] and [`STEP_MS`] grow by this many of the longest round trips. A step may take an
+/// order, a new leader's first commit, the two commits of a joint change and a report.
+const STEP_ROUND_TRIPS: u64 = 8;
 
 /// A size or load is reported again when it changed by more than an eighth.
 const CHANGE_SHARE: u64 = 8;
@@ -85,10 +92,10 @@ const CHANGE_SHARE: u64 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Moving {
     reports: BTreeMap<ShardId, Report>,
-    /// Steps in progress, with their start times.
+    /// Steps in progress, with their deadlines.
     steps: BTreeMap<ShardId, (Order, Millis)>,
-    /// The voter that each learner will replace.
-    seats: BTreeMap<(ShardId, NodeId), NodeId>,
+    /// The learners that are to vote, unlike readers, and the voter that each will replace.
+    seats: BTreeMap<(ShardId, NodeId), Option<NodeId>>,
     /// Unreachable nodes, and since when.
     pub(crate) gone: BTreeMap<NodeId, Millis>,
     /// Nodes that gave up a leadership unasked, or failed to accept one.
@@ -164,8 +171,8 @@ impl Moving {
     /// Drops steps that are done or have timed out.
     fn give_up_steps(&mut self, map: &KnownMap, now: Millis) {
         let Self { steps, resigned, seats, reports, .. } = self;
-        steps.retain(|_, (order, since)| {
-            let is_under_way = is_under_way(order, *since, now, map);
+        steps.retain(|_, (order, until)| {
+            let is_under_way = is_under_way(order, *until, now, map);
             if let Action::Transfer { to, .. } = order.action
                 && !is_under_way
             {
@@ -226,13 +233,13 @@ fn is_done(order: &Order, report: &Report) -> bool {
 
 /// Whether a step is still pending. A split or merge is done once the map shows it; from then on
 /// the map tracks its migration.
-fn is_under_way(order: &Order, since: Millis, now: Millis, map: &KnownMap) -> bool {
+fn is_under_way(order: &Order, until: Millis, now: Millis, map: &KnownMap) -> bool {
     let is_done = match order.action {
         Action::Split { at } => map.slots(order.shard).is_none_or(|(_, last)| last < at),
         Action::Merge { with } => map.slots(with).is_none(),
         _ => false,
     };
-    !is_done && now < since + STEP_MS
+    !is_done && now < until
 }
 
 impl Worker {
@@ -240,7 +247,8 @@ impl Worker {
 
     /// Executes an order, unless the shard has changed since it was planned.
     pub(crate) fn on_order(&mut self, order: Order) {
-        self.carry_out_order(order, self.turn.now.mono + ORDERED_MS);
+        let lasts_ms = ORDERED_MS + STEP_ROUND_TRIPS * farthest_ms(&self.links);
+        self.carry_out_order(order, self.turn.now.mono + lasts_ms);
     }
 
     /// Executes an order, and checks its progress frequently until `until`.
@@ -253,8 +261,15 @@ impl Worker {
         }
         let mut members = slot.log.members();
         let Members { voters, learners, .. } = &mut members;
+        let Some(map) = self.topology.cluster_map() else { return };
         match action {
-            Action::AddReplica { node, .. } => learners.push(node),
+            Action::AddReplica { node, .. } | Action::AddReader { node } => learners.push(node),
+            // The order predates a change of the space's settings.
+            Action::Promote { node } | Action::Replace { new: node, .. }
+                if map.only_reads(shard, node) && NodeGuard::ReaderStaysLearner.is_on() =>
+            {
+                return;
+            }
             Action::Promote { node } => {
                 learners.retain(|learner| *learner != node);
                 voters.push(node);
@@ -263,6 +278,10 @@ impl Worker {
                 learners.retain(|learner| *learner != new);
                 voters.retain(|voter| *voter != old);
                 voters.push(new);
+                // As a reader it keeps serving its region, which then needs no snapshot.
+                if old != self.links.node && map.only_reads(shard, old) {
+                    learners.push(old);
+                }
             }
             Action::Remove { node } => {
                 learners.retain(|learner| *learner != node);
@@ -390,11 +409,20 @@ impl Worker {
         let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
         let moving = &mut dynamic.moving;
         let Some(leader) = moving.reports.get(&shard).map(|report| report.leader) else { return };
-        if let Action::AddReplica { node, instead_of: Some(old) } = order.action {
-            moving.seats.insert((shard, node), old);
+        if let Action::AddReplica { node, instead_of } = order.action {
+            moving.seats.insert((shard, node), instead_of);
+            if moving.reports[&shard].members.learners.contains(&node) {
+                // It was a reader, so the shard's membership stays the same.
+                moving.soon.get_or_insert(now + SOON_MS);
+                return;
+            }
         }
-        moving.steps.insert(shard, (order, now));
+        let until = now + STEP_MS + STEP_ROUND_TRIPS * farthest_ms(&self.links);
+        moving.steps.insert(shard, (order, until));
         match order.action {
+            Action::AddReader { node } => {
+                moving.seats.remove(&(shard, node));
+            }
             Action::Split { at } => {
                 moving.calm.on_split(shard, at, now);
                 return self.submit_change(Change::Split { shard, at, founder: leader });
@@ -416,17 +444,16 @@ impl Worker {
         }
     }
 
-    /// Places the meta group's own replicas: at most [`META_VOTERS`] voters, in as many zones as
-    /// possible.
+    /// Places the meta group's own replicas.
     fn plan_meta(&mut self, meta: ShardId, map: &ClusterMap) {
         // Propose this turn's map changes first, because the steps below may end this leadership.
         self.proposer().propose_one(meta);
-        let slot = &self.shards[meta];
+        let slot = &mut self.shards[meta];
         let members = slot.log.members();
         if !members.outgoing.is_empty() {
             return;
         }
-        let near = near(&*slot.log);
+        let near = near(slot, &self.links, self.turn.now.mono);
         let (epoch, now) = (slot.log.members_index(), self.turn.now.mono);
         let Some(dynamic) = &self.cluster.dynamic else { return };
         let gone = |node: NodeId, ms: Millis| {
@@ -440,30 +467,19 @@ impl Worker {
         // Draining must not shrink the group, unless the spaces ask for fewer replicas too.
         let asked = map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
         let wanted = wanted.max(members.voters.len().min(asked).min(3));
-        let mut nodes: Vec<NodeId> = map.nodes.keys().copied().filter(|node| may(*node)).collect();
-        let voting = members.voters.iter().copied().filter(|node| stays(*node));
-        let voting: Vec<NodeId> = voting.collect();
-        // The voters in a node's failure domain. A node without a zone is its own domain.
-        let crowd = |node: NodeId| {
-            let zone = |id: NodeId| {
-                let member = map.nodes.get(&id).filter(|member| !member.zone.is_empty());
-                member.map(|member| (&member.region, &member.zone)).ok_or(id)
-            };
-            voting.iter().filter(|voter| zone(**voter) == zone(node)).count()
-        };
-        nodes.sort_by_key(|node| crowd(*node));
-        // A voter in the fullest zone yields to a node whose zone has at least two fewer.
-        let spare = nodes.iter().find(|node| !voting.contains(node) && !gone(**node, 0));
-        let fullest = voting.iter().max_by_key(|node| (crowd(**node), **node != self.links.node));
-        let yields = fullest.filter(|node| {
-            voting.len() >= wanted && spare.is_some_and(|spare| crowd(*spare) + 2 <= crowd(**node))
-        });
+        let voting = Vec::from_iter(members.voters.iter().copied().filter(|node| stays(*node)));
+        let is_spare = |node: &NodeId| may(*node) && !voting.contains(node) && !gone(*node, 0);
+        let spare = Vec::from_iter(map.nodes.keys().copied().filter(is_spare));
+        let yields = meta_group::crowded_voter(map, &voting, &spare, self.links.node);
+        let yields = yields.filter(|_| voting.len() >= wanted);
         let standing = |node: NodeId| Standing {
-            stays: stays(node) && yields != Some(&node),
+            stays: stays(node) && yields != Some(node),
             here: node == self.links.node || !gone(node, 0),
             near: node == self.links.node || near.contains(&node),
         };
-        let next = next_members(&members, wanted, standing, nodes.iter().copied());
+        let kept = all(&members).filter(|node| standing(*node).stays).collect();
+        let next =
+            next_members(&members, wanted, standing, meta_group::newcomers(map, kept, &spare));
         let Some(next) = next else { return };
         let slot = &mut self.shards[meta];
         if !next.voters.contains(&self.links.node) {
@@ -496,7 +512,7 @@ impl Worker {
             Some(StuckStatus {
                 node: stuck.node,
                 space: space.name.clone(),
-                regions: space.regions.clone(),
+                regions: space.voter_regions().to_vec(),
                 copies: stuck.replicas,
                 cause: match stuck.cause {
                     Cause::Gone => StuckCause::Gone,
@@ -524,6 +540,8 @@ impl Worker {
     /// Explains a shard's placement as text. Returns `None` unless this worker leads the meta
     /// group.
     pub fn explanation(&self, shard: ShardId) -> Option<String> {
+        // A former leader may have received late reports.
+        self.cluster.dynamic.as_ref()?.moving.since?;
         match self.explain_shard(shard) {
             Ok(explanation) => explanation.map(|explanation| explanation.to_string()),
             Err(invalid) => Some(invalid),
@@ -542,7 +560,7 @@ impl Worker {
             }
             (Ok(None), SpaceKind::Strong) if Some(shard) == self.shards.db.map().meta() => reply.error(
                 b"ERR The meta group is not placed like other shards: it has up to five voters, \
-                  on nodes that hold data, in as many zones as there are",
+                  on nodes that hold data, in as many regions and zones as there are",
             ),
             (Ok(None), SpaceKind::Strong) => reply.error(
                 b"ERR No leader of this shard has reported yet, or there is no such shard; `quorate \
@@ -598,6 +616,7 @@ impl Scheduler<'_> {
             return;
         };
         let commands = slot.commands;
+        let mut near = near(slot, self.links, now);
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         let reported = &mut replica.reported;
         if !slot.log.is_leader() && replica_set.is_none() {
@@ -605,7 +624,7 @@ impl Scheduler<'_> {
             return *reported = None;
         }
         let load = replica.meter.load(commands, now, self.config.load_window_ms);
-        let near = near(&*slot.log).into_iter().chain([self.links.node]).collect();
+        near.push(self.links.node);
         // Exclude migrated keys that are not deleted yet.
         let bytes = self.shards.db.get(shard).and_then(|keyspace| {
             let (keys, held) = (keyspace.keys(), keyspace.keys_held().max(1));
@@ -691,69 +710,7 @@ impl Scheduler<'_> {
     }
 }
 
-/// Returns the followers that are nearly caught up and able to vote.
-pub(crate) fn near(log: &dyn Log) -> Vec<NodeId> {
-    let last = log.last_index();
-    let is_near = |f: &Follower| f.can_vote && f.matched > 0 && f.matched + NEAR >= last;
-    log.followers().into_iter().filter(is_near).map(|follower| follower.node).collect()
-}
-
-/// Returns the desired number of meta group voters for this many eligible nodes.
-fn wanted_voters(nodes: usize) -> usize {
-    let odd = if nodes.is_multiple_of(2) { nodes.saturating_sub(1) } else { nodes };
-    odd.clamp(1, META_VOTERS)
-}
-
-/// A node's suitability for the meta group.
-struct Standing {
-    /// It may have a replica.
-    stays: bool,
-    /// It is reachable.
-    here: bool,
-    /// Its replica is nearly caught up.
-    near: bool,
-}
-
-/// Returns the next membership on the way to `wanted` voters, or `None` if no change is due.
-fn next_members(
-    members: &Members,
-    wanted: usize,
-    standing: impl Fn(NodeId) -> Standing,
-    nodes: impl Iterator<Item = NodeId>,
-) -> Option<Members> {
-    let keep = |node: &NodeId| standing(*node).stays;
-    let mut voters: Vec<NodeId> = members.voters.iter().copied().filter(keep).collect();
-    let learners: Vec<NodeId> = members.learners.iter().copied().filter(keep).collect();
-    let ready = |node: &NodeId| {
-        let standing = standing(*node);
-        standing.near && standing.here
-    };
-    // Add all learners first and promote them together, so that the number of voters is never even
-    // in between.
-    let missing = wanted.saturating_sub(voters.len());
-    let mut next = Members { learners: learners.clone(), ..Members::default() };
-    let here = |node: &NodeId| standing(*node).here;
-    let newcomers = nodes
-        .filter(|node| !voters.contains(node) && !learners.contains(node) && here(node))
-        .take(missing.saturating_sub(learners.len()));
-    next.learners.extend(newcomers);
-    let promoted: Vec<NodeId> = learners.iter().copied().filter(ready).take(missing).collect();
-    if promoted.len() == missing {
-        voters.truncate(wanted);
-        voters.extend(&promoted);
-        next.learners.retain(|node| !promoted.contains(node));
-        if missing == 0 || voters.len() == wanted {
-            next.learners.clear();
-        }
-        next.voters = voters;
-    } else {
-        next.voters.clone_from(&members.voters);
-    }
-    // The new membership must have a live majority.
-    let alive = next.voters.iter().filter(|node| **node != 0 && ready(node)).count();
-    for list in [&mut next.voters, &mut next.learners] {
-        list.sort_unstable();
-    }
-    let changed = (&next.voters, &next.learners) != (&members.voters, &members.learners);
-    (changed && alive * 2 > next.voters.len()).then_some(next)
+/// Returns the longest round trip to a reachable node.
+fn farthest_ms(links: &Links) -> Millis {
+    links.reachable().filter_map(|node| links.round_trip_ms(node)).max().unwrap_or(0)
 }

@@ -3,8 +3,8 @@
 //!
 //! [`Links`] tracks which nodes are reachable.
 
+use crate::cluster::SpaceKind;
 use crate::cluster::known::KnownMap;
-use crate::cluster::{Member, SpaceKind};
 use crate::config::Config;
 use crate::links::Links;
 use crate::protocol::ids::WorkerId;
@@ -46,6 +46,10 @@ impl Topology {
             map: map.map(|map| Arc::new(KnownMap::new(Arc::new((**map).clone())))),
             has_eventual: false,
         }
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
     }
 
     /// Returns whether this node belongs to a cluster, static or dynamic.
@@ -127,11 +131,7 @@ impl Topology {
     pub(crate) fn voters_wanted(&self, shard: ShardId) -> Option<usize> {
         let map = self.cluster_map()?;
         let space = map.space_of(shard)?;
-        let may_hold = |member: &&Member| {
-            let is_allowed = space.regions.is_empty() || space.regions.contains(&member.region);
-            member.weight > 0 && !member.draining && is_allowed
-        };
-        let most = map.nodes.values().filter(may_hold).count().min(usize::from(space.replicas));
+        let most = map.nodes_in(space.voter_regions()).count().min(usize::from(space.replicas));
         Some(match space.kind {
             SpaceKind::Strong => most.saturating_sub(usize::from(most.is_multiple_of(2))),
             SpaceKind::Eventual => most,

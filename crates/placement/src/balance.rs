@@ -11,7 +11,7 @@
 //! own `P`. Balancing replicas never worsens their spread, and a leadership transfer moves no
 //! replica. Each move therefore lowers (crowding, `P` of replicas, `P` of leaders)
 //! lexicographically, and as there are finitely many placements, balancing terminates. The band
-//! provides hysteresis.
+//! provides hysteresis. Pinned leaders (`leaders.rs`) have a third `P`, which ranks after crowding.
 
 use crate::moves::{Action, Urgency};
 use crate::planner::{HOLDS, LEADS, Planner, leader_weights_of, weights_of};
@@ -22,50 +22,9 @@ const CANDIDATES_MAX: usize = 4;
 /// Movable shards of a node that are examined before the best one so far is chosen.
 const SHARDS_MAX: usize = 64;
 /// Smaller changes of `P` may be rounding errors.
-const IMPROVEMENT_MIN: f64 = 1e-9;
+pub(crate) const IMPROVEMENT_MIN: f64 = 1e-9;
 
 impl Planner<'_> {
-    /// Transfers leaderships to the space's preferred region, if the shard has a replica there.
-    pub(crate) fn prefer_leaders(&mut self) {
-        for shard in 0..self.state.shards.len() {
-            if !self.is_movable(shard) {
-                continue;
-            }
-            let Some((region, leader)) = self.leader_region(shard).zip(self.leader(shard)) else {
-                continue;
-            };
-            if self.sites[leader].region == region {
-                continue;
-            }
-            let fit = self.fit_to_lead(shard, leader);
-            let there = fit.filter(|site| self.sites[*site].region == region);
-            let Some(to) = there.min_by_key(|site| (self.led(*site, 0).to_bits(), *site)) else {
-                continue;
-            };
-            let admitted = self
-                .admit(shard, Urgency::Leader)
-                .and_then(|()| self.admit_transfers_of(leader))
-                .and_then(|()| self.admit_transfers_of(to));
-            if let Err(obstacle) = admitted {
-                self.record_obstacle(shard, Urgency::Leader, obstacle);
-                continue;
-            }
-            let why = if self.rules_of(shard).follows_load {
-                format!("most of its {} requests/s come from", self.shard(shard).load)
-            } else {
-                format!("space {} prefers leaders in", self.space(shard).name)
-            };
-            let reason = format!(
-                "{why} region {}, but the leader, {}, is in region {}",
-                self.regions[region],
-                self.node_label(leader),
-                self.regions[self.sites[leader].region]
-            );
-            let action = Action::Transfer { from: self.id(leader), to: self.id(to) };
-            self.issue(shard, Urgency::Leader, action, reason);
-        }
-    }
-
     /// Balances leaders, which costs little, and then replicas.
     pub(crate) fn balance(&mut self) {
         let led = self.by_site(|planner, shard, site| planner.leader(shard) == Some(site));
@@ -115,7 +74,7 @@ impl Planner<'_> {
             if !self.is_movable(shard) || self.admit(shard, Urgency::Balance).is_err() {
                 continue;
             }
-            let region = self.leader_region(shard);
+            let region = self.home_region(shard);
             let is_home = |site: usize| region == Some(self.sites[site].region);
             for to in self.fit_to_lead(shard, from) {
                 let gap = self.led(from, measure) - self.led(to, measure);
@@ -140,7 +99,7 @@ impl Planner<'_> {
     }
 
     /// Voters of `shard` that could lead instead of `leader` and are not about to leave.
-    fn fit_to_lead(&self, shard: usize, leader: usize) -> impl Iterator<Item = usize> {
+    pub(crate) fn fit_to_lead(&self, shard: usize, leader: usize) -> impl Iterator<Item = usize> {
         let fit = self.members(shard).filter(move |(site, replica)| {
             let at = &self.sites[*site];
             let is_fit = at.alive && at.takes && !at.resigned;
@@ -149,7 +108,7 @@ impl Planner<'_> {
         fit.map(|(site, _)| site)
     }
 
-    fn led(&self, site: usize, measure: usize) -> f64 {
+    pub(crate) fn led(&self, site: usize, measure: usize) -> f64 {
         let at = &self.sites[site];
         at.leads[measure] / (at.weight.max(1.0) * self.lead_means[measure])
     }
@@ -257,21 +216,18 @@ impl Planner<'_> {
         if zone == from_zone {
             return true;
         }
-        // The other replicas stay, so only the pairs at the old and the new location matter.
-        let (mut old, mut new) = ((0, 0), (0, 0));
-        let leaders = self.rules_of(shard).leaders;
-        let mut is_led_elsewhere = false;
-        for (site, _) in self.members(shard).filter(|(site, _)| *site != from) {
-            let at = &self.sites[site];
-            old = (
-                old.0 + usize::from(at.zone == from_zone),
-                old.1 + usize::from(at.region == from_region),
-            );
-            new = (new.0 + usize::from(at.zone == zone), new.1 + usize::from(at.region == region));
-            is_led_elsewhere |= leaders == Some(at.region);
+        // Otherwise this and the balancing of pinned leaders could undo each other.
+        if region != from_region && self.home_region(shard) == Some(from_region) {
+            return false;
         }
-        let lacks = |region| leaders.is_some_and(|leaders| leaders != region) && !is_led_elsewhere;
-        let (old, new) = ((old.0, lacks(from_region), old.1), (new.0, lacks(region), new.1));
+        // The other replicas stay, so only the pairs at the old and the new location matter.
+        let pairs = |region: usize, zone: usize| {
+            let others = self.members(shard).filter(|(site, _)| *site != from);
+            others.map(|(site, _)| &self.sites[site]).fold((0, 0), |sum, at| {
+                (sum.0 + usize::from(at.region == region), sum.1 + usize::from(at.zone == zone))
+            })
+        };
+        let (old, new) = (pairs(from_region, from_zone), pairs(region, zone));
         self.rules_of(shard).allowed[region] && new <= old
     }
 
@@ -280,6 +236,7 @@ impl Planner<'_> {
     fn may_leave(&self, shard: usize, site: usize) -> bool {
         self.is_movable(shard)
             && (self.leader(shard) != Some(site) || self.shard(shard).replicas.len() == 1)
+            && self.pinned_site(shard) != Some(site)
             && self.admit_copy(shard, Urgency::Balance).is_ok()
     }
 
@@ -372,7 +329,7 @@ impl BySite {
 
 /// Returns the change in `P` when `weights` move between two nodes, each given as its totals and
 /// its weight.
-fn change_of<const N: usize>(
+pub(crate) fn change_of<const N: usize>(
     weights: &[f64; N],
     (from, from_weight): (&[f64; N], f64),
     (to, to_weight): (&[f64; N], f64),

@@ -48,14 +48,21 @@ impl Planner<'_> {
         Err(Obstacle::NoEligibleNode { zones: self.refusals_if_watched(shard, below.is_some()) })
     }
 
-    /// Whether a node has a replica of `shard`.
+    /// Returns the nodes of `region` that could take a replica of `shard`.
+    pub(crate) fn free_nodes(&self, shard: usize, region: usize) -> impl Iterator<Item = usize> {
+        let zones = self.zones.iter().filter(move |zone| zone.region == region);
+        let sites = zones.flat_map(|zone| &zone.emptiest).map(|(_, site)| *site);
+        sites.filter(move |site| self.has_free_space(shard, *site) && !self.holds(shard, *site))
+    }
+
+    /// Whether a node has a voter or a learner of `shard`.
     pub(crate) fn holds(&self, shard: usize, site: usize) -> bool {
         self.members(shard).any(|(at, _)| at == site)
     }
 
-    /// Whether the node has more free space than a replica of `shard` needs.
+    /// Whether the node has more free space than a replica of `shard` needs, or has its data.
     pub(crate) fn has_free_space(&self, shard: usize, site: usize) -> bool {
-        self.sites[site].free > self.shard(shard).bytes
+        self.sites[site].free > self.shard(shard).bytes || self.has_reader(shard, site)
     }
 
     /// Returns why each zone was rejected, if this shard is being explained. `strict` means that

@@ -275,7 +275,16 @@ mod tests {
             available_bytes: 1 << 40,
         };
         let (name, leader) = ("carts".into(), LeaderPreference::Anywhere);
-        let space = Space { id: 1, name, replicas, regions: Vec::new(), leader, shards_min: 1 };
+        let space = Space {
+            id: 1,
+            name,
+            replicas,
+            regions: Vec::new(),
+            voters: Vec::new(),
+            readers: Vec::new(),
+            leader,
+            shards_min: 1,
+        };
         let nodes = (1..).zip(regions).map(node).collect();
         State { now: 1 << 30, nodes, spaces: vec![space], shards: Vec::new() }
     }

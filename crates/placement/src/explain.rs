@@ -4,7 +4,7 @@ use crate::limits::Limits;
 use crate::moves::{Action, Move, Urgency};
 use crate::obstacle::Obstacle;
 use crate::planner::Planner;
-use crate::state::{Health, Invalid, LeaderPreference, Name, Role, Shard, State};
+use crate::state::{Health, Invalid, LeaderPreference, Name, Replica, Role, Shard, State};
 use crate::text::{bytes, counted, named, seconds};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -56,6 +56,8 @@ pub struct Placed {
     pub faults: Vec<String>,
     /// The node's replicas, bytes and load per unit of weight, each in percent of the mean.
     pub fullness_percent: [f64; 3],
+    /// Whether it is a reader.
+    pub is_reader: bool,
 }
 
 /// A change that is due but blocked.
@@ -128,7 +130,12 @@ fn concerns(planned: &Move, shard: ShardId) -> bool {
 impl Planner<'_> {
     fn placed(&self, shard: usize) -> Vec<Placed> {
         let of = self.shard(shard);
-        let placed = self.members(shard).map(|(site, replica)| {
+        let readers = of.readers.iter().map(|reader| {
+            let (node, role) = (reader.node, Role::Learner { instead_of: None });
+            Replica { node, role, caught_up: reader.caught_up }
+        });
+        let placed = of.replicas.iter().cloned().chain(readers).map(|replica| {
+            let site = self.site_of(replica.node);
             let node = self.state.nodes.get(site);
             let name = |part: fn(&crate::Node) -> &Name| {
                 node.map_or_else(|| Name::from(""), |node| part(node).clone())
@@ -141,20 +148,16 @@ impl Planner<'_> {
                 votes: replica.votes(),
                 leads: of.leader == Some(replica.node),
                 caught_up: replica.caught_up,
-                faults: self.faults(shard, site, of, replica),
+                faults: self.faults(shard, site, of, &replica),
                 fullness_percent: self.percent_of_mean(site),
+                is_reader: self.has_reader(shard, site),
             }
         });
         placed.collect()
     }
 
-    fn faults(
-        &self,
-        shard: usize,
-        site: usize,
-        of: &Shard,
-        replica: &crate::Replica,
-    ) -> Vec<String> {
+    fn faults(&self, shard: usize, site: usize, of: &Shard, replica: &Replica) -> Vec<String> {
+        let is_reader = self.has_reader(shard, site);
         let mut faults = Vec::new();
         match self.state.nodes.get(site) {
             None => faults.push("its node is no longer a member".to_owned()),
@@ -172,15 +175,18 @@ impl Planner<'_> {
                             .into(),
                     );
                 }
-                if !self.is_allowed(shard, site) {
-                    faults.push(format!("region {} is not allowed", named(&node.region)));
+                if !is_reader && !self.is_allowed(shard, site) {
+                    faults
+                        .push(format!("region {} is not allowed for voters", named(&node.region)));
                 }
             }
         }
         if !replica.caught_up {
             faults.push("it is still catching up".to_owned());
         }
-        if let Role::Learner { instead_of } = replica.role {
+        if let Role::Learner { instead_of } = replica.role
+            && !is_reader
+        {
             faults.push(match instead_of {
                 Some(old) => format!("it will replace the voter on node {old}"),
                 None => "it will be promoted to voter".to_owned(),
@@ -220,6 +226,15 @@ impl Planner<'_> {
         if !space.regions.is_empty() {
             because.push(format!("its data may only be in {}", space.regions.join(", ")));
         }
+        if !space.voters.is_empty() {
+            because.push(format!("its voters may only be in {}", space.voters.join(", ")));
+        }
+        if !space.readers.is_empty() {
+            let regions = space.readers.join(", ");
+            because.push(format!(
+                "each of these regions gets a reader unless it has a voter: {regions}"
+            ));
+        }
         let wish = match &space.leader {
             LeaderPreference::Anywhere => "its leader may be anywhere".to_owned(),
             LeaderPreference::Region(region) => format!("its leader should be in region {region}"),
@@ -240,7 +255,34 @@ impl Planner<'_> {
             },
         );
         because.push(format!("{wish}; {leads}"));
+        let unmet = self.why_led_elsewhere(shard);
+        because.extend(unmet.map(|why| format!("it is led from another region: {why}")));
         because
+    }
+
+    fn why_led_elsewhere(&self, shard: usize) -> Option<&'static str> {
+        let region = match &self.space(shard).leader {
+            LeaderPreference::Anywhere => return None,
+            LeaderPreference::Region(region) => region,
+            LeaderPreference::FollowLoad => self.shard(shard).origin.as_ref()?,
+        };
+        let is_there = |site: usize| self.regions[self.sites[site].region] == *region;
+        let leader = self.leader(shard).filter(|leader| !is_there(*leader))?;
+        let takes = |site: usize| is_there(site) && self.sites[site].takes;
+        let voters = || self.members(shard).filter(|(site, it)| it.votes() && takes(*site));
+        Some(if !(0..self.sites.len()).any(takes) {
+            "the preferred one has no node that is alive and not draining"
+        } else if voters().next().is_none() {
+            "the preferred one has no usable voter yet"
+        } else if voters().all(|(site, _)| self.sites[site].resigned) {
+            "the voters in the preferred one recently gave up their leaderships"
+        } else if !self.fit_to_lead(shard, leader).any(is_there) {
+            "the voters in the preferred one are catching up"
+        } else if self.shard(shard).migrating {
+            "a transfer would restart its migration"
+        } else {
+            "a transfer is due"
+        })
     }
 }
 
@@ -278,6 +320,7 @@ impl fmt::Display for Placed {
         let role = match (self.leads, self.votes) {
             (true, _) => "leader",
             (false, true) => "voter",
+            (false, false) if self.is_reader => "reader",
             (false, false) => "learner",
         };
         let [replicas, data, load] = self.fullness_percent;

@@ -22,8 +22,8 @@
 //! ```
 
 use crate::{
-    Action, Health, Invalid, LeaderPreference, Limits, Move, Name, Node, Plan, Replica, Role,
-    Shard, Space, State, Urgency,
+    Action, Health, Invalid, LeaderPreference, Limits, Move, Name, Node, Plan, Reader, Replica,
+    Role, Shard, Space, State, Urgency,
 };
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
@@ -83,7 +83,7 @@ impl World {
             contents.insert(space.id, prefix_sums(|slot| slots[usize::from(slot)]));
         }
         // Replicas may name forgotten nodes, whose ids must not be reused.
-        let holders = state.shards.iter().flat_map(|shard| &shard.replicas).map(|r| r.node);
+        let holders = state.shards.iter().flat_map(nodes_of);
         let next_node =
             state.nodes.iter().map(|node| node.id).chain(holders).max().unwrap_or(0) + 1;
         let next_shard = state.shards.last().map_or(0, |shard| shard.id + 1);
@@ -118,6 +118,8 @@ impl World {
             name: format!("s{id}").into(),
             replicas,
             regions: Vec::new(),
+            voters: Vec::new(),
+            readers: Vec::new(),
             leader: LeaderPreference::Anywhere,
             shards_min: u32::MAX,
         });
@@ -145,6 +147,7 @@ impl World {
             last: slots.1,
             epoch: 1,
             replicas: nodes.iter().map(voter).collect(),
+            readers: Vec::new(),
             leader: nodes.first().copied(),
             bytes: 0,
             load: 0,
@@ -183,8 +186,8 @@ impl World {
     pub fn account(&mut self) {
         let mut used = vec![0; self.state.nodes.len()];
         for shard in &self.state.shards {
-            for replica in &shard.replicas {
-                if let Some(at) = self.node_at(replica.node) {
+            for node in nodes_of(shard) {
+                if let Some(at) = self.node_at(node) {
                     used[at] += shard.bytes;
                 }
             }
@@ -261,6 +264,9 @@ impl World {
         if self.state.shards[at].leader.is_none_or(|leader| !self.is_alive(leader)) {
             return;
         }
+        let mut readers = std::mem::take(&mut self.state.shards[at].readers);
+        readers.iter_mut().for_each(|reader| reader.caught_up |= self.is_alive(reader.node));
+        self.state.shards[at].readers = readers;
         for replica in 0..self.state.shards[at].replicas.len() {
             if self.is_alive(self.state.shards[at].replicas[replica].node) {
                 let replica = &mut self.state.shards[at].replicas[replica];
@@ -288,7 +294,14 @@ impl World {
         let is_done = !matches!(action, Action::Transfer { .. });
         self.state.shards[at].epoch += u64::from(is_done);
         match action {
+            Action::AddReader { node } => {
+                self.state.shards[at].readers.push(Reader { node, caught_up: false });
+                self.charge(node, self.state.shards[at].bytes as i64);
+            }
             Action::AddReplica { node, instead_of } => {
+                if has_reader(&self.state.shards[at], node) {
+                    self.drop_replica(at, node);
+                }
                 let role = Role::Learner { instead_of };
                 let learner = Replica { node, role, caught_up: false };
                 self.state.shards[at].replicas.push(learner);
@@ -315,6 +328,7 @@ impl World {
     fn drop_replica(&mut self, at: usize, node: NodeId) {
         let shard = &mut self.state.shards[at];
         shard.replicas.retain(|replica| replica.node != node);
+        shard.readers.retain(|reader| reader.node != node);
         if shard.leader == Some(node) {
             let next = shard.voters().next();
             shard.leader = next;
@@ -423,6 +437,14 @@ impl World {
             Action::AddReplica { node, .. } => {
                 takes(node)
                     && !holds(shard, node)
+                    && self.has_quorum(shard)
+                    && (self.node(node).available_bytes >= shard.bytes || has_reader(shard, node))
+            }
+            Action::AddReader { node } => {
+                self.is_alive(node)
+                    && !self.node(node).draining
+                    && self.space_of(shard.space).readers.contains(&self.node(node).region)
+                    && nodes_of(shard).all(|other| other != node)
                     && self.has_quorum(shard)
                     && self.node(node).available_bytes >= shard.bytes
             }
@@ -585,7 +607,8 @@ impl World {
     /// Returns the bytes of replicas that are being added to `node` but use no space yet.
     fn incoming(&self, node: NodeId) -> u64 {
         let comes = |shard: &&Shard| match shard.under_way {
-            Some(Action::AddReplica { node: to, .. }) => to == node,
+            Some(Action::AddReplica { node: to, .. }) => to == node && !has_reader(shard, node),
+            Some(Action::AddReader { node: to }) => to == node,
             _ => false,
         };
         self.state.shards.iter().filter(comes).map(|shard| shard.bytes).sum()
@@ -624,11 +647,10 @@ impl World {
         self.state.node(node).is_some_and(|node| node.health == Health::Alive)
     }
 
-    /// Whether the shard's space allows the node's region.
+    /// Whether the shard's space allows voters in the node's region.
     pub fn is_allowed(&self, shard: &Shard, node: NodeId) -> bool {
         let space = self.space_of(shard.space);
-        let region = |node: &Node| space.regions.is_empty() || space.regions.contains(&node.region);
-        self.state.node(node).is_some_and(region)
+        self.state.node(node).is_some_and(|node| space.may_vote_in(&node.region))
     }
 
     fn space_of(&self, space: SpaceId) -> &Space {
@@ -674,6 +696,14 @@ fn prefix_sums(of: impl Fn(u16) -> (u64, u64)) -> Vec<(u64, u64)> {
         Some(*sum)
     });
     std::iter::once((0, 0)).chain(sums).collect()
+}
+
+fn nodes_of(shard: &Shard) -> impl Iterator<Item = NodeId> {
+    shard.replicas.iter().map(|it| it.node).chain(shard.readers.iter().map(|it| it.node))
+}
+
+fn has_reader(shard: &Shard, node: NodeId) -> bool {
+    shard.readers.iter().any(|reader| reader.node == node)
 }
 
 fn holds(shard: &Shard, node: NodeId) -> bool {

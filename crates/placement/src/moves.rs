@@ -70,12 +70,17 @@ pub struct Move {
 /// A change to a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Adds a learner.
+    /// Adds a learner. A reader on that node becomes the learner, and keeps its data.
     AddReplica {
         /// The learner's node.
         node: NodeId,
         /// The voter that it will replace. The caller records it in [`crate::Role::Learner`].
         instead_of: Option<NodeId>,
+    },
+    /// Adds a reader.
+    AddReader {
+        /// The reader's node.
+        node: NodeId,
     },
     /// Promotes a caught-up learner to voter.
     Promote {
@@ -98,7 +103,7 @@ pub enum Action {
         /// The new leader.
         to: NodeId,
     },
-    /// Removes a replica.
+    /// Removes a voter, a learner or a reader.
     Remove {
         /// The replica's node.
         node: NodeId,
@@ -130,12 +135,14 @@ pub enum Urgency {
     Surplus,
     /// A learner added for a less urgent reason has caught up or is no longer needed.
     Finish,
+    /// The leader is not in the region it should be in.
+    Leader,
+    /// A reader is missing, misplaced or surplus.
+    Readers,
     /// Replicas needlessly share a zone or region.
     Spread,
     /// The shard is too big or too hot.
     Split,
-    /// The leader is not in the region it should be in.
-    Leader,
     /// Nodes have more or less than their share.
     Balance,
     /// Neighbours are so small that one shard would do.
@@ -158,6 +165,7 @@ impl fmt::Display for Urgency {
             Self::Drain => "drain",
             Self::Surplus => "surplus",
             Self::Finish => "finish",
+            Self::Readers => "readers",
             Self::Spread => "spread",
             Self::Split => "split",
             Self::Leader => "leader preference",
@@ -176,6 +184,7 @@ impl fmt::Display for Action {
             Self::AddReplica { node, instead_of: Some(old) } => {
                 write!(f, "add a replica on node {node}, to replace the one on node {old}")
             }
+            Self::AddReader { node } => write!(f, "add a reader on node {node}"),
             Self::Promote { node } => write!(f, "promote the learner on node {node}"),
             Self::Replace { old, new } => {
                 write!(f, "replace the voter on node {old} with the learner on node {new}")

@@ -90,6 +90,11 @@ pub enum Obstacle {
         /// Why not, zone by zone; only [`crate::explain`] fills it in.
         zones: Vec<ZoneRefusal>,
     },
+    /// No node of a reader region can take a reader.
+    NoReaderNode {
+        /// The region.
+        region: Name,
+    },
     /// A shard of one slot cannot be split.
     OneSlot,
     /// The shard's size and load are unknown after a recent migration.
@@ -210,6 +215,10 @@ impl fmt::Display for Obstacle {
                 }
                 Ok(())
             }
+            Self::NoReaderNode { region } => write!(
+                f,
+                "region {region} has no node that is alive, is not draining and has enough free space"
+            ),
             Self::OneSlot => f.write_str("the shard has a single hash slot and cannot be split"),
             Self::Unsettled => {
                 f.write_str("the shard's size and load are not known yet after a recent migration")
@@ -230,7 +239,10 @@ impl fmt::Display for ZoneRefusal {
         let (zone, region, why) = (named(&self.zone), named(&self.region), &self.why);
         match why {
             Refusal::RegionNotAllowed => {
-                write!(f, "zone {zone} is in region {region}, which the space does not allow")
+                write!(
+                    f,
+                    "zone {zone} is in region {region}, which the space does not allow for voters"
+                )
             }
             Refusal::NoUsableNode => {
                 write!(f, "zone {zone} has no node that is alive and not draining")

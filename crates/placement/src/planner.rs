@@ -14,6 +14,7 @@ mod index;
 use crate::limits::Limits;
 use crate::moves::{Action, Move, Plan, Stuck, Urgency};
 use crate::obstacle::Obstacle;
+use crate::readers::ReaderCount;
 use crate::state::{Invalid, Name, Replica, Shard, Space, State};
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +49,8 @@ pub(crate) struct Site {
     pub(crate) holds: [f64; HOLDS],
     /// Totals of the shards that it leads, by measure.
     pub(crate) leads: [f64; LEADS],
+    /// Its readers, which the other totals exclude.
+    pub(crate) readers: ReaderCount,
 }
 
 /// Nodes that fail together.
@@ -63,7 +66,7 @@ pub(crate) struct Zone {
 /// The planner's view of a space.
 #[derive(Debug)]
 pub(crate) struct SpaceRules {
-    /// By region.
+    /// By region: whether voters may be there.
     pub(crate) allowed: Vec<bool>,
     pub(crate) wanted: usize,
     /// The preferred leader region, if it is the same for all shards.
@@ -76,12 +79,12 @@ pub(crate) struct SpaceRules {
 /// How badly replicas are spread. Compared lexicographically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Crowding {
-    /// Pairs of replicas in the same zone.
-    pub(crate) zone_pairs: usize,
     /// Whether no replica is in the region that leaders should be in.
     pub(crate) no_leader: bool,
     /// Pairs of replicas in the same region.
     pub(crate) region_pairs: usize,
+    /// Pairs of replicas in the same zone.
+    pub(crate) zone_pairs: usize,
 }
 
 /// The state of a planning round.
@@ -175,6 +178,7 @@ impl<'a> Planner<'a> {
     pub(crate) fn finish(mut self) -> Plan {
         self.plan.moving = self.moving_shards;
         self.plan.stuck = self.stuck;
+        self.plan.moves.sort_by_key(|planned| planned.urgency);
         self.plan
     }
 
@@ -231,9 +235,14 @@ impl<'a> Planner<'a> {
         let rules = self.rules_of(shard);
         if rules.follows_load {
             let origin = self.shard(shard).origin.as_ref()?;
-            return self.regions.iter().position(|region| region == origin);
+            return self.region_named(origin).filter(|region| rules.allowed[*region]);
         }
         rules.leaders
+    }
+
+    /// Returns the region with this name, if it has a node.
+    pub(crate) fn region_named(&self, name: &Name) -> Option<usize> {
+        self.regions[..self.regions.len() - 1].binary_search(name).ok()
     }
 
     /// Formats a node for messages.
@@ -255,7 +264,7 @@ impl<'a> Planner<'a> {
             crowding = self.crowd(crowding, &sites[..at], self.sites[*site].zone);
         }
         let is_there = |region| sites.iter().any(|site| self.sites[*site].region == region);
-        crowding.no_leader = self.rules_of(shard).leaders.is_some_and(|region| !is_there(region));
+        crowding.no_leader = self.leader_region(shard).is_some_and(|region| !is_there(region));
         crowding
     }
 
@@ -263,7 +272,7 @@ impl<'a> Planner<'a> {
     pub(crate) fn crowding_with(&self, shard: usize, sites: &[usize], zone: usize) -> Crowding {
         let mut crowding = self.crowd(self.crowding(shard, sites), sites, zone);
         let region = self.zones[zone].region;
-        crowding.no_leader &= self.rules_of(shard).leaders != Some(region);
+        crowding.no_leader &= self.leader_region(shard) != Some(region);
         crowding
     }
 
@@ -296,6 +305,7 @@ impl<'a> Planner<'a> {
                 }
                 self.count_copy(at, site);
             }
+            Action::AddReader { node } => self.count_reader(at, self.site_of(node), false),
             Action::Transfer { from, to } => {
                 for (node, times) in [(from, -1.0), (to, 1.0)] {
                     let site = self.site_of(node);
@@ -329,6 +339,11 @@ impl<'a> Planner<'a> {
     pub(crate) fn record_obstacle(&mut self, shard: usize, urgency: Urgency, obstacle: Obstacle) {
         // A permanent obstacle to a non-urgent move must not exclude the shard from balancing.
         self.troubled[shard] |= obstacle.is_transient() || !urgency.is_deferrable();
+        self.note_obstacle(shard, urgency, obstacle);
+    }
+
+    /// Records an obstacle that does not keep later rules from moving the shard.
+    pub(crate) fn note_obstacle(&mut self, shard: usize, urgency: Urgency, obstacle: Obstacle) {
         if !self.counted[shard] {
             self.counted[shard] = true;
             if obstacle.is_transient() {
@@ -353,7 +368,7 @@ pub(crate) fn leader_weights_of(shard: &Shard) -> [f64; LEADS] {
     [1.0, shard.load as f64]
 }
 
-fn add<const N: usize>(sums: &mut [f64; N], weights: &[f64; N], times: f64) {
+pub(crate) fn add<const N: usize>(sums: &mut [f64; N], weights: &[f64; N], times: f64) {
     for (sum, weight) in sums.iter_mut().zip(weights) {
         *sum += weight * times;
     }

@@ -1,5 +1,5 @@
-//! Repair: keeps each shard at its replication factor, in allowed regions, spread over zones, and
-//! off nodes that are gone or draining.
+//! Repair: keeps each shard at its replication factor, in allowed regions, spread over regions and
+//! then zones, and off nodes that are gone or draining.
 //!
 //! Each shard gets its next step independently. The purpose of an earlier step is visible in the
 //! state (a learner names the voter that it will replace), so a new leader of the meta group
@@ -23,7 +23,7 @@ use quorate_base::ids::NodeId;
 use std::cmp::Reverse;
 
 /// A shard's next move with its reason, or the obstacle to it.
-type Step = Result<Option<(Action, String)>, Obstacle>;
+pub(crate) type Step = Result<Option<(Action, String)>, Obstacle>;
 
 /// A shard's replicas, classified by health.
 struct Diagnosis {
@@ -330,6 +330,12 @@ impl Planner<'_> {
                 if !diagnosis.leaving.is_empty() && !self.eligible_node_may_return(shard) {
                     return self.swap_in_learner(shard, urgency, diagnosis, learner, old);
                 }
+                // Nor need a move that has begun, or the preferred leader region, wait for nodes.
+                let old = old.filter(|old| diagnosis.voters.contains(&self.site_of(*old)));
+                let old = old.or_else(|| self.yields_to_leader(shard, diagnosis, learner));
+                if old.is_some() && diagnosis.leaving.is_empty() {
+                    return self.swap_in_learner(shard, urgency, diagnosis, learner, old);
+                }
                 return Err(Obstacle::WouldBeEven { voters: count, wanted, zones });
             }
             (found, _) => found?,
@@ -340,6 +346,25 @@ impl Planner<'_> {
             self.choice_reason(&kept, site)
         );
         Ok(Some((Action::AddReplica { node: self.id(site), instead_of: None }, text)))
+    }
+
+    /// Returns the voter to replace, if `learner` would be the first in the preferred leader region.
+    fn yields_to_leader(
+        &self,
+        shard: usize,
+        diagnosis: &Diagnosis,
+        learner: usize,
+    ) -> Option<NodeId> {
+        let lacks_leader = |sites: &[usize]| self.crowding(shard, sites).no_leader;
+        if !lacks_leader(&diagnosis.voters) || lacks_leader(&[learner]) {
+            return None;
+        }
+        let old = diagnosis.voters.iter().min_by_key(|old| {
+            let kept = Vec::from_iter(diagnosis.voters.iter().copied().filter(|it| it != *old));
+            // A key that depended on the leader would change with the transfer that follows.
+            self.crowding(shard, &kept)
+        });
+        old.map(|old| self.id(*old))
     }
 
     /// Whether an eligible node is unreachable but may return.
@@ -497,12 +522,12 @@ impl Planner<'_> {
             self.place(old),
             self.in_zone(&kept, site) + 1,
             self.place(site),
-            if crowding.zone_pairs < now.zone_pairs {
-                "fewer replicas share a zone"
-            } else if crowding.no_leader != now.no_leader {
+            if crowding.no_leader != now.no_leader {
                 "the preferred leader region gets a replica"
-            } else {
+            } else if crowding.region_pairs < now.region_pairs {
                 "the replicas span more regions"
+            } else {
+                "fewer replicas share a zone"
             }
         );
         let action = Action::AddReplica { node: self.id(site), instead_of: Some(self.id(old)) };
@@ -552,7 +577,7 @@ impl Planner<'_> {
         from: usize,
         may: impl Fn(usize) -> bool,
     ) -> Option<usize> {
-        let region = self.leader_region(shard);
+        let region = self.home_region(shard);
         let others = diagnosis.sound.iter().copied().filter(|site| *site != from && may(*site));
         others.min_by_key(|site| {
             let at = &self.sites[*site];

@@ -138,6 +138,8 @@ impl Planner<'_> {
         a.last.checked_add(1) == Some(b.first)
             && a.may_merge
             && b.may_merge
+            // One of them would be led far from its clients.
+            && self.leader_region(left).zip(self.leader_region(right)).is_none_or(|(a, b)| a == b)
             && a.bytes.saturating_add(b.bytes) <= self.limits.merge_bytes
             && a.load.saturating_add(b.load) <= self.limits.merge_load
     }
@@ -154,7 +156,7 @@ impl Planner<'_> {
     }
 
     /// Returns the sites of the shard's voters once the moves in progress complete.
-    fn future(&self, shard: usize) -> Vec<usize> {
+    pub(crate) fn future(&self, shard: usize) -> Vec<usize> {
         let mut leaving: Vec<NodeId> = Vec::new();
         let mut sites: Vec<usize> = self.members(shard).map(|(site, _)| site).collect();
         for (_, replica) in self.members(shard) {

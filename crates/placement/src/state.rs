@@ -79,6 +79,10 @@ pub struct Space {
     pub replicas: u8,
     /// Regions that its data may be in; empty means all.
     pub regions: Vec<Name>,
+    /// Regions that its voters may be in, among `regions`; empty means all of those.
+    pub voters: Vec<Name>,
+    /// Regions, among `regions`, that get a [`Reader`] of each shard that has no voter there.
+    pub readers: Vec<Name>,
     /// Where its leaders should be.
     pub leader: LeaderPreference,
     /// Its shards are not merged to fewer than this.
@@ -90,9 +94,10 @@ pub struct Space {
 pub enum LeaderPreference {
     /// Wherever they balance best.
     Anywhere,
-    /// In this region, where one replica is kept if the zones allow it.
+    /// In this region, which gets a voter of each shard.
     Region(Name),
-    /// In the region that most requests come from ([`Shard::origin`]), if a replica is there.
+    /// In the region that most requests come from ([`Shard::origin`]), which gets a voter. Without
+    /// an origin, the leader stays in its region.
     FollowLoad,
 }
 
@@ -109,8 +114,10 @@ pub struct Shard {
     pub last: u16,
     /// Grows with each change of its slots or replicas; a move names the epoch it was planned for.
     pub epoch: u64,
-    /// Its replicas, at most one on a node.
+    /// Its voters and future voters, at most one on a node.
     pub replicas: Vec<Replica>,
+    /// Its readers, on other nodes.
+    pub readers: Vec<Reader>,
     /// The leader, if known.
     pub leader: Option<NodeId>,
     /// Bytes of one replica.
@@ -149,6 +156,15 @@ pub struct Replica {
     pub caught_up: bool,
 }
 
+/// A replica that receives the log to serve reads, and counts in no quorum.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    /// The node that holds it.
+    pub node: NodeId,
+    /// Whether it has nearly all log entries, according to the leader.
+    pub caught_up: bool,
+}
+
 /// Whether a replica votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -159,6 +175,13 @@ pub enum Role {
         /// The voter that it will replace, from [`Action::AddReplica`].
         instead_of: Option<NodeId>,
     },
+}
+
+impl Space {
+    /// Whether its voters may be in `region`.
+    pub fn may_vote_in(&self, region: &Name) -> bool {
+        [&self.regions, &self.voters].iter().all(|list| list.is_empty() || list.contains(region))
+    }
 }
 
 impl Replica {
@@ -225,7 +248,9 @@ impl State {
             return Err(format!("invalid slot range {} to {}", shard.first, shard.last));
         }
         for (at, replica) in shard.replicas.iter().enumerate() {
-            if shard.replicas[..at].iter().any(|other| other.node == replica.node) {
+            if shard.replicas[..at].iter().any(|other| other.node == replica.node)
+                || shard.readers.iter().any(|reader| reader.node == replica.node)
+            {
                 return Err(format!("two replicas on node {}", replica.node));
             }
         }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 use quorate_base::ids::NodeId;
 use quorate_placement::model::World;
-use quorate_placement::{Health, LeaderPreference, Node, Shard, explain, plan};
+use quorate_placement::{Health, LeaderPreference, Node, Shard, Urgency, explain, plan};
 use std::collections::BTreeMap;
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
@@ -55,6 +55,8 @@ enum Event {
     Replicas(usize, u8),
     Regions(usize, Vec<usize>),
     Origin(usize, usize),
+    /// The regions of a space's voters and readers.
+    Locality(usize, Vec<usize>, Vec<usize>),
 }
 
 fn regions() -> impl Strategy<Value = Vec<usize>> {
@@ -110,6 +112,8 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (at(), 1u8..6).prop_map(|(at, replicas)| Event::Replicas(at, replicas)),
         1 => (at(), regions()).prop_map(|(at, regions)| Event::Regions(at, regions)),
         1 => (at(), 0usize..3).prop_map(|(at, region)| Event::Origin(at, region)),
+        2 => (at(), regions(), proptest::sample::subsequence(vec![0, 1, 2], 0..=3))
+            .prop_map(|(at, voters, readers)| Event::Locality(at, voters, readers)),
     ]
 }
 
@@ -233,6 +237,10 @@ fn apply(world: &mut World, event: &Event) {
         Event::Fill(at, bytes, load, hot) => fill(world, at % spaces, *bytes, *load, *hot),
         Event::Replicas(at, replicas) => world.state.spaces[at % spaces].replicas = *replicas,
         Event::Regions(at, regions) => world.state.spaces[at % spaces].regions = names(regions),
+        Event::Locality(at, voters, readers) => {
+            let space = &mut world.state.spaces[at % spaces];
+            (space.voters, space.readers) = (names(voters), names(readers));
+        }
         Event::Origin(at, region) if shards > 0 => {
             world.state.shards[at % shards].origin = Some(REGIONS[*region].into());
         }
@@ -300,12 +308,35 @@ fn check_rest(world: &World) {
             .expect("a valid state")
             .expect("the shard exists");
         let faults = faults(world, shard);
-        let explained = explanation.problems.iter().any(|problem| !problem.obstacle.is_transient());
+        check_readers(world, shard);
+        let mut problems = explanation.problems.iter().filter(|it| it.urgency != Urgency::Readers);
+        let explained = problems.any(|problem| !problem.obstacle.is_transient());
         assert!(
             faults.is_empty() || explained,
             "shard {} has unexplained faults {faults:?}:\n{explanation}",
             shard.id
         );
+    }
+}
+
+/// Asserts that a shard that can change has a reader exactly where it needs one.
+fn check_readers(world: &World, shard: &Shard) {
+    let alive = |id: NodeId| world.state.node(id).filter(|node| node.health == Health::Alive);
+    if shard.leader.is_none()
+        || 2 * shard.voters().filter_map(alive).count() <= shard.voters().count()
+    {
+        return;
+    }
+    assert!(shard.readers.iter().all(|it| alive(it.node).is_some_and(|node| !node.draining)));
+    for region in names(&[0, 1, 2]) {
+        let is_there = |id: NodeId| alive(id).is_some_and(|node| node.region == region);
+        let is_wanted = world.state.space(shard.space).expect("known").readers.contains(&region);
+        let readers = shard.readers.iter().filter(|it| is_there(it.node)).count();
+        assert!(readers <= usize::from(is_wanted), "{region}: {shard:?}");
+        let has_node =
+            world.state.nodes.iter().any(|it| is_there(it.id) && !it.draining && it.weight > 0);
+        let is_covered = readers == 1 || shard.replicas.iter().any(|it| is_there(it.node));
+        assert!(is_covered || !is_wanted || !has_node, "{region}: {shard:?}");
     }
 }
 
@@ -334,7 +365,10 @@ fn faults(world: &World, shard: &Shard) -> Vec<String> {
     let pairs = |voters: &[NodeId]| {
         let of =
             |at: usize| voters[..at].iter().filter(|v| place(**v) == place(voters[at])).count();
-        (0..voters.len()).map(of).sum::<usize>()
+        let in_region =
+            |at: usize| voters[..at].iter().filter(|v| place(**v).0 == place(voters[at]).0).count();
+        let all = 0..voters.len();
+        (all.clone().map(in_region).sum::<usize>(), all.map(of).sum::<usize>())
     };
     for other in &world.state.nodes {
         let takes = other.health == Health::Alive

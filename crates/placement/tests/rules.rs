@@ -1023,3 +1023,134 @@ fn wrong_input_is_refused_with_what_is_wrong() {
     });
     assert_eq!(no_voter, "shard 0: no replica votes");
 }
+
+// --- locality ---------------------------------------------------------------------------------------
+
+#[test]
+fn regions_count_before_zones() {
+    let eu = [("eu", "a", 1), ("eu", "b", 1), ("eu", "c", 1)];
+    let mut world = World::new(&[&eu[..], &[("us", "a", 2), ("ap", "a", 2)]].concat());
+    let space = world.space(5);
+    world.shard(space, ALL, &[1, 2, 3, 4, 6]);
+    world.settle(10);
+    assert_eq!(world.state.shards[0].voters().filter(|node| *node <= 3).count(), 2);
+}
+
+#[test]
+fn leaders_are_balanced_within_their_region_although_it_has_one_voter_of_each_shard() {
+    let mut world = World::new(&[("eu", "a", 1), ("us", "a", 1), ("ap", "a", 1)]);
+    let space = world.space(3);
+    world.state.spaces[0].leader = LeaderPreference::Region("eu".into());
+    world.shards(space, 12);
+    world.settle(20);
+    let nodes = [1, world.join("eu", "a"), world.join("eu", "b")];
+    world.settle(60);
+    let led = |node| world.state.shards.iter().filter(|s| s.leader == Some(node)).count();
+    assert_eq!(nodes.map(led), [4, 4, 4]);
+}
+
+#[test]
+fn the_preferred_region_gets_the_only_voter_of_two_nodes() {
+    let mut world = World::new(&[("eu", "a", 1), ("us", "a", 1)]);
+    let space = world.space(3);
+    world.state.spaces[0].leader = LeaderPreference::Region("us".into());
+    world.shard(space, ALL, &[1]);
+    world.settle(10);
+    assert_eq!((world.state.shards[0].leader, world.state.shards[0].replicas.len()), (Some(2), 2));
+}
+
+#[test]
+fn a_preferred_leader_waits_for_its_own_node_only() {
+    let mut world = World::new(&[("eu", "a", 1), ("us", "a", 1), ("ap", "a", 1)]);
+    let space = world.space(3);
+    world.state.spaces[0].leader = LeaderPreference::Region("us".into());
+    world.shard(space, ALL, &[1, 2, 3]);
+    world.lose(3);
+    assert_eq!(only(&world).action, Action::Transfer { from: 1, to: 2 });
+    world.node_mut(2).resigned = true;
+    none(&world);
+    let text = explain(&world.state, &world.limits, 0).unwrap().unwrap().to_string();
+    assert!(text.contains("the voters in the preferred one recently gave up"), "{text}");
+}
+
+#[test]
+fn following_leaders_stay_without_an_origin_and_bring_a_voter_to_one() {
+    let mut world = World::new(&[("eu", "a", 1), ("us", "a", 1), ("ap", "a", 1)]);
+    let space = world.space(3);
+    world.state.spaces[0].leader = LeaderPreference::FollowLoad;
+    world.shards(space, 6);
+    world.state.shards.iter_mut().for_each(|shard| shard.leader = Some(1));
+    none(&world);
+    let far = world.join("sa", "a");
+    world.state.shards.iter_mut().for_each(|shard| shard.origin = Some("sa".into()));
+    world.settle(40);
+    assert!(world.state.shards.iter().all(|shard| shard.leader == Some(far)));
+}
+
+/// Six shards with voters on nodes 1 to 4 in eu, and readers on node 5 in us and node 6 in ap.
+fn with_readers() -> World {
+    let mut world = World::new(&[("eu", "a", 4), ("us", "a", 1), ("ap", "a", 1)]);
+    let space = world.space(3);
+    world.shards(space, 6);
+    world.state.spaces[0].voters = vec!["eu".into()];
+    world.state.spaces[0].readers = vec!["eu".into(), "us".into(), "ap".into()];
+    world.settle(60);
+    assert!(world.state.shards.iter().all(|shard| shard.voters().all(|node| node <= 4)));
+    assert_eq!([1, 5, 6].map(|node| readers_on(&world, node)), [0, 6, 6]);
+    assert!(plan(&world.state, &world.limits).expect("a valid state").is_at_rest());
+    world
+}
+
+fn readers_on(world: &World, node: u64) -> usize {
+    world.state.shards.iter().flat_map(|shard| &shard.readers).filter(|it| it.node == node).count()
+}
+
+#[test]
+fn readers_are_balanced_and_drained_without_a_gap() {
+    let mut world = with_readers();
+    let new = world.join("us", "b");
+    world.settle(20);
+    assert_eq!([5, new].map(|node| readers_on(&world, node)), [3, 3]);
+    world.node_mut(5).draining = true;
+    while !world.round().is_empty() {
+        assert!(world.state.shards.iter().all(|shard| shard.readers.len() >= 2));
+    }
+    assert_eq!([5, new].map(|node| readers_on(&world, node)), [0, 6]);
+    world.node_mut(new).draining = true;
+    world.settle(20);
+    assert_eq!(readers_on(&world, new), 0, "the last node of a reader region can be drained");
+    assert_eq!(obstacles(&world, 0), [Obstacle::NoReaderNode { region: "us".into() }]);
+}
+
+#[test]
+fn unreachable_readers_delay_no_repair_and_no_split() {
+    let mut world = with_readers();
+    world.lose(5);
+    world.lose(6);
+    world
+        .state
+        .shards
+        .iter_mut()
+        .flat_map(|it| &mut it.readers)
+        .for_each(|it| it.caught_up = false);
+    world.node_mut(1).draining = true;
+    world.fill(0, |_| (MIB / 4, 0));
+    world.settle(60);
+    assert!(world.state.shards.iter().all(|shard| shard.voters().all(|it| (2..=4).contains(&it))));
+    assert_eq!((world.state.shards.len(), readers_on(&world, 5)), (12, 12));
+}
+
+#[test]
+fn a_lost_voter_is_replaced_on_a_readers_node_only_if_that_region_may_vote() {
+    let mut world = with_readers();
+    for node in [1, 2] {
+        world.lose(node);
+        world.wait(5 * MINUTE);
+        world.settle(40);
+    }
+    assert!(world.state.shards.iter().all(|shard| shard.voters().all(|node| node <= 4)));
+    world.state.spaces[0].voters.push("us".into());
+    world.settle(40);
+    assert!(world.state.shards.iter().all(|shard| shard.voters().all(|it| (3..=5).contains(&it))));
+    assert_eq!([5, 6].map(|node| readers_on(&world, node)), [0, 6]);
+}

@@ -165,6 +165,13 @@ pub enum Change {
     },
     /// Starts or advances a rotation of the certificate authority.
     Ca(CaChange),
+    /// Records where the requests for a shard come from, if its leader follows them.
+    SetOrigin {
+        /// The shard.
+        shard: ShardId,
+        /// The region.
+        region: String,
+    },
 }
 
 /// A node that asks to join the cluster.
@@ -199,6 +206,10 @@ impl Change {
             Self::Ca(change) => {
                 out.push(49);
                 change.encode(out);
+            }
+            Self::SetOrigin { shard, region } => {
+                put_numbers(out, 54, [u64::from(*shard)]);
+                put_bytes(out, region.as_bytes());
             }
             Self::Found(map) => {
                 out.push(1);
@@ -352,6 +363,7 @@ impl Change {
             },
             49 => Self::Ca(CaChange::decode(reader)?),
             50 => Self::DiscardSpace(text(reader)?),
+            54 => Self::SetOrigin { shard: id(reader)?, region: text(reader)? },
             _ => return None,
         };
         let said = (elections, size, consistency, locality);
@@ -408,6 +420,7 @@ impl Change {
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
+            Self::SetOrigin { .. } => LOCALITY_LEVEL,
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
             _ if self.locality().is_some() => LOCALITY_LEVEL,
@@ -558,6 +571,7 @@ impl Change {
             Self::FoundElsewhere(shard, node) => return map.found_elsewhere(*shard, *node),
             Self::SetShardBytes(bytes) => map.shard_bytes_max = *bytes,
             Self::SetShardLoad(load) => map.shard_load_max = *load,
+            Self::SetOrigin { shard, region } => map.set_origin(*shard, region),
         }
         Ok(0)
     }

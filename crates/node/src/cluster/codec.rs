@@ -287,6 +287,12 @@ impl Space {
         if *stale_for_all {
             put_number(out, 22, 1);
         }
+        for (shard, region) in &self.origins {
+            let mut bytes = Vec::new();
+            put_varint(&mut bytes, u64::from(*shard));
+            bytes.extend_from_slice(region.as_bytes());
+            put(out, 23, &bytes);
+        }
         put_others(out, &self.other);
     }
 
@@ -325,6 +331,10 @@ impl Space {
                 20 => space.locality.readers.push(text(bytes)?),
                 21 => space.locality.stale_ms = Some(number(bytes)?),
                 22 => space.locality.stale_for_all = number::<u64>(bytes)? != 0,
+                23 => {
+                    let mut reader = Reader::new(bytes);
+                    space.origins.insert(reader.varint()?.try_into().ok()?, text(reader.rest())?);
+                }
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

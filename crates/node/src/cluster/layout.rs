@@ -405,6 +405,7 @@ impl ClusterMap {
             self.spaces[at].regions.clone_from(regions);
         }
         self.spaces[at].locality = altered.locality.of(&self.spaces[at], self)?;
+        self.spaces[at].prune_origins();
         if let Some(durability) = altered.durability {
             self.spaces[at].durability = durability;
         }
@@ -483,6 +484,7 @@ impl ClusterMap {
         ranges.push((at, new));
         ranges.sort_unstable();
         self.spaces[space].ranges = ranges;
+        self.spaces[space].inherit_origin(shard, new);
         let prefix = std::mem::take(&mut places.prefix);
         self.add_migration(shard, new, Part { prefix, first: at, last });
         Ok(i64::from(new))
@@ -500,6 +502,7 @@ impl ClusterMap {
             return Err(format!("ERR shard {right} does not follow shard {left}"));
         }
         self.spaces[space].ranges = places.ranges().filter(|(_, other)| *other != right).collect();
+        self.spaces[space].inherit_origin(right, left);
         let prefix = std::mem::take(&mut places.prefix);
         self.add_migration(right, left, Part { prefix, first, last: end });
         Ok(0)
@@ -576,6 +579,7 @@ impl ClusterMap {
             if places.has(shard) {
                 let renamed = |(slot, other)| (slot, if other == shard { new } else { other });
                 space.ranges = places.ranges().map(renamed).collect();
+                space.inherit_origin(shard, new);
             }
         }
         // Migrations that involve the old shard restart under new ids.

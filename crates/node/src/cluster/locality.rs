@@ -3,7 +3,8 @@
 use super::layout::{put_texts, text, texts};
 use super::{ClusterMap, Space, SpaceKind, regions};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
-use quorate_base::{Millis, units};
+use quorate_base::{Millis, ShardId, units};
+use std::collections::BTreeSet;
 
 /// A staleness bound.
 /// At the bound: a longer one is rejected.
@@ -99,7 +100,34 @@ pub fn parse_stale(text: &str) -> Result<Option<Millis>, &'static str> {
     }
 }
 
+impl ClusterMap {
+    pub(super) fn set_origin(&mut self, shard: ShardId, region: &str) {
+        if let Some(space) = self.spaces.iter_mut().find(|space| space.places().has(shard)) {
+            space.origins.insert(shard, region.to_owned());
+            space.prune_origins();
+        }
+    }
+}
+
 impl Space {
+    /// Passes the origin of `from` to a shard that has taken slots from it, unless that has its own.
+    pub(super) fn inherit_origin(&mut self, from: ShardId, to: ShardId) {
+        if let Some(region) = self.origins.get(&from).cloned() {
+            self.origins.entry(to).or_insert(region);
+            self.prune_origins();
+        }
+    }
+
+    /// Drops the origins of former shards, and those that the settings rule out.
+    pub(super) fn prune_origins(&mut self) {
+        let follows = self.locality.leaders == Leaders::Follow;
+        let shards: BTreeSet<ShardId> = self.places().shards().collect();
+        let voters = self.voter_regions().to_vec();
+        self.origins.retain(|shard, region| {
+            follows && shards.contains(shard) && regions::allows(&voters, region)
+        });
+    }
+
     /// Returns the regions that its voters may be in; empty for all.
     pub fn voter_regions(&self) -> &[String] {
         if self.locality.voters.is_empty() { &self.regions } else { &self.locality.voters }

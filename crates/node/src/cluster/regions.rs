@@ -1,8 +1,10 @@
 //! Parsing and enforcement of a space's region restrictions.
 
+use super::Space;
 use super::known::KnownMap;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_log::Members;
 
 /// Parses names separated by commas. `any` gives the empty list, which allows all regions; nothing
 /// else does, so that an unset shell variable cannot lift a restriction.
@@ -28,12 +30,43 @@ pub fn allows(regions: &[String], region: &str) -> bool {
 }
 
 impl KnownMap {
-    /// The regions that a shard's data must stay in; empty if it may be anywhere. A shard that is
-    /// being merged away belongs to no space, and has the regions of the one that gets its keys.
+    /// The regions that a shard's data must stay in; empty if it may be anywhere.
     pub(crate) fn regions_of(&self, shard: ShardId) -> &[String] {
+        self.settings_of(shard).map_or(&[], |space| &space.regions)
+    }
+
+    /// The regions that a shard's voters must be in; empty if they may be anywhere.
+    pub(crate) fn voter_regions_of(&self, shard: ShardId) -> &[String] {
+        self.settings_of(shard).map_or(&[], Space::voter_regions)
+    }
+
+    /// The region that a shard should be led in: its space's choice, or its requests' origin.
+    pub(crate) fn leader_region(&self, shard: ShardId) -> Option<&str> {
+        let space = self.space_of(shard)?;
+        space.locality.leaders.region().or_else(|| Some(space.origins.get(&shard)?))
+    }
+
+    /// Returns the learners that are in the shard's reader regions.
+    pub(crate) fn readers_among(&self, shard: ShardId, members: &Members) -> Vec<NodeId> {
+        members.learners.iter().copied().filter(|it| self.is_in_reader_region(shard, *it)).collect()
+    }
+
+    pub(crate) fn is_in_reader_region(&self, shard: ShardId, node: NodeId) -> bool {
+        let known = self.settings_of(shard).zip(self.nodes.get(&node));
+        known.is_some_and(|(space, member)| space.locality.readers.contains(&member.region))
+    }
+
+    /// Whether `node` may have a reader of the shard, but no voter.
+    pub(crate) fn only_reads(&self, shard: ShardId, node: NodeId) -> bool {
+        self.is_in_reader_region(shard, node)
+            && !allows(self.voter_regions_of(shard), &self.nodes[&node].region)
+    }
+
+    /// A shard that is being merged away belongs to no space, and has the settings of the one that
+    /// gets its keys.
+    fn settings_of(&self, shard: ShardId) -> Option<&Space> {
         let target = || self.moving.iter().find(|migration| migration.from == shard);
-        let space = self.space_of(shard).or_else(|| self.space_of(target()?.to));
-        space.map_or(&[], |space| &space.regions)
+        self.space_of(shard).or_else(|| self.space_of(target()?.to))
     }
 
     /// Whether `node` is in a region that may hold the shard.
@@ -45,14 +78,15 @@ impl KnownMap {
     /// Whether a shard's regions have too few nodes for the replicas that its space asks for, so that
     /// keys from shard `source` must not wait for them.
     pub(crate) fn regions_limit_replicas(&self, shard: ShardId, source: ShardId) -> bool {
-        let Some(space) = self.space_of(shard).filter(|space| !space.regions.is_empty()) else {
+        let Some(space) = self.space_of(shard).filter(|space| !space.voter_regions().is_empty())
+        else {
             return false;
         };
         // Splits and merges are automatic, so a draining node must not make them lose replicas.
-        let counts_draining = self.regions_of(source) == space.regions;
+        let counts_draining = self.voter_regions_of(source) == space.voter_regions();
         let nodes = self.nodes.values().filter(|member| {
             let is_usable = member.weight > 0 && (counts_draining || !member.draining);
-            is_usable && space.regions.contains(&member.region)
+            is_usable && space.voter_regions().contains(&member.region)
         });
         nodes.count() < usize::from(space.replicas)
     }

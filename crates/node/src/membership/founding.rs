@@ -21,7 +21,7 @@
 //! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
-use crate::cluster::Change;
+use crate::cluster::{Change, Space};
 use crate::membership::Membership;
 use crate::protocol::parts::number_of;
 use crate::protocol::peer::message::Body;
@@ -67,8 +67,8 @@ impl Worker {
                 || moving.gone.get(node).is_some_and(|since| now >= since + FOUNDER_GONE_MS)
         };
         let may = |shard: ShardId| -> Vec<NodeId> {
-            let regions = map.space_of(shard).map_or(&[][..], |space| &space.regions);
-            map.nodes_in(regions).filter(|node| !is_gone(node)).collect()
+            let anywhere = Space::default();
+            map.founders_for(map.space_of(shard).unwrap_or(&anywhere), |node| !is_gone(node))
         };
         let waiting = map.founders.iter().filter(|(_, node)| is_gone(node));
         let mut waiting = waiting.map(|(&shard, _)| (shard, may(shard)));

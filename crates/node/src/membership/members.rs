@@ -29,6 +29,7 @@ use crate::protocol::request::{Args, Origin};
 use crate::protocol::request_ids::RequestIds;
 use crate::replication::replica::Replica;
 use crate::scheduler::Moving;
+use crate::scheduler::origins;
 use crate::script::functions;
 use crate::topology::Topology;
 use crate::worker::Worker;
@@ -158,6 +159,12 @@ impl Worker {
                 self.tick_database(shard);
                 self.tick_migrations(shard);
                 self.scheduler().report(shard);
+                let window = self.config.load_window_ms;
+                if let Some(change) =
+                    origins::tick(&mut self.shards, &self.topology, shard, now, window)
+                {
+                    self.submit_change(change);
+                }
                 self.end_if_over(shard);
             }
         }

@@ -3,11 +3,12 @@
 use super::{Moving, all};
 use crate::cluster::SpaceKind;
 use crate::cluster::known::KnownMap;
+use crate::cluster::locality::Leaders;
 use crate::protocol::peer::placement::Report;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
 use quorate_log::Members;
-use quorate_placement::{Health, LeaderPreference, Node, Role, Space, State};
+use quorate_placement::{Health, LeaderPreference, Node, Reader, Role, Space, State};
 use std::collections::BTreeMap;
 
 /// The free space assumed for a node that has not reported any. A full disk rejects writes itself.
@@ -45,12 +46,19 @@ pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State
         used_bytes: used.get(&id).copied().unwrap_or(0),
         available_bytes: disks_free.get(&id).copied().unwrap_or(UNREPORTED_BYTES),
     });
+    let names = |regions: &[String]| regions.iter().map(|region| region.as_str().into()).collect();
     let spaces = map.spaces.iter().map(|space| Space {
         id: space.id,
         name: space.name.as_str().into(),
         replicas: space.replicas,
-        regions: space.regions.iter().map(|region| region.as_str().into()).collect(),
-        leader: LeaderPreference::Anywhere,
+        regions: names(&space.regions),
+        voters: names(&space.locality.voters),
+        readers: names(&space.locality.readers),
+        leader: match &space.locality.leaders {
+            Leaders::Any => LeaderPreference::Anywhere,
+            Leaders::Follow => LeaderPreference::FollowLoad,
+            Leaders::Region(region) => LeaderPreference::Region(region.as_str().into()),
+        },
         shards_min: space.shards,
     });
     let shards = moving.reports.values();
@@ -74,8 +82,14 @@ fn shard(
     };
     let Members { voters, learners, .. } = &report.members;
     let voters = voters.iter().map(|node| replica(*node, Role::Voter));
+    // The log knows only learners. Where both readers and voters may be, the seats tell them apart.
+    let (readers, learners): (Vec<NodeId>, Vec<NodeId>) = learners.iter().partition(|&&node| {
+        let has_seat = moving.seats.contains_key(&(shard, node));
+        map.only_reads(shard, node) || map.is_in_reader_region(shard, node) && !has_seat
+    });
+    let reader = |node| Reader { node, caught_up: report.near.contains(&node) };
     let learners = learners.iter().map(|node| {
-        let instead_of = moving.seats.get(&(shard, *node)).copied();
+        let instead_of = moving.seats.get(&(shard, *node)).copied().flatten();
         let instead_of = instead_of.filter(|old| report.members.voters.contains(old));
         replica(*node, Role::Learner { instead_of })
     });
@@ -97,10 +111,11 @@ fn shard(
         last: slots.1,
         epoch: report.epoch,
         replicas: voters.chain(learners).collect(),
+        readers: readers.into_iter().map(reader).collect(),
         leader: (leads && !moving.gone.contains_key(&report.leader)).then_some(report.leader),
         bytes: report.bytes,
         load: report.load,
-        origin: None,
+        origin: space.origins.get(&shard).map(|region| region.as_str().into()),
         cut: report.cut,
         unsettled: map.is_moving(shard) || !moving.calm.is_known(shard, now, load_window),
         lumped: moving.calm.is_lumped(map, shard, (report.bytes, report.load)),

@@ -102,7 +102,7 @@ impl Worker {
         }
         self.proposer().propose_one(shard);
         let slot = &mut self.shards[shard];
-        if near(&*slot.log).contains(&from) {
+        if near(slot, &self.links, self.turn.now.mono).contains(&from) {
             slot.log.transfer(from);
             self.turn.mark(RarePath::TransferForBalance);
             self.turn.report_shard_event(shard, ShardEventKind::LeadershipTransferred, Some(from));

@@ -16,6 +16,8 @@
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
+use crate::scheduler::catch_up::LogRate;
+use crate::scheduler::origins::Origins;
 use crate::scheduler::split_point;
 use quorate_base::{Millis, ShardId};
 use quorate_placement::Limits;
@@ -47,6 +49,9 @@ pub(crate) struct Meter {
     cut: Option<u16>,
     /// The samples of the current window.
     requests: split_point::Requests,
+    pub(super) log_rate: LogRate,
+    /// Present if the space's leaders follow its requests.
+    pub(super) origins: Option<Box<Origins>>,
 }
 
 impl Meter {

@@ -20,12 +20,12 @@ fn cluster_in(regions: &[&str]) -> Cluster {
     cluster
 }
 
-fn join(cluster: &mut Cluster, region: &str) -> usize {
+pub(super) fn join(cluster: &mut Cluster, region: &str) -> usize {
     let member = Cluster::member(cluster.nodes.len() as u64 + 1);
     cluster.join_as(0, 1, Member { region: region.into(), ..member })
 }
 
-fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster) -> bool) {
+pub(super) fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster) -> bool) {
     for _ in 0..600 {
         if is_true(cluster) {
             return;
@@ -35,7 +35,7 @@ fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster) -> bool) 
     panic!("never happened: {what}");
 }
 
-fn ask(cluster: &mut Cluster, at: usize, line: &str) -> String {
+pub(super) fn ask(cluster: &mut Cluster, at: usize, line: &str) -> String {
     let client = cluster.nodes[at].client();
     cluster.wait(at, client, line, 6_000)
 }

@@ -17,6 +17,7 @@ use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request
 use crate::protocol::peer::{Address, MESSAGE_BATCH_BYTES_MAX};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
+use crate::scheduler::origins;
 use crate::script::functions;
 use crate::stats::calls::Caller;
 use crate::turn::Turn;
@@ -70,6 +71,7 @@ impl Worker {
         proto: Proto,
         body: Body,
     ) -> Result<(), Refusal> {
+        origins::note(&mut self.shards, &self.topology, self.turn.now.mono, &asked, &body);
         let comes_again = |other: &ReplyTo| other.is_at_or_after(asked.reply_to);
         self.cancel_waiters(asked.shard, comes_again, Cancel::Gone);
         self.serve(asked, proto, body)

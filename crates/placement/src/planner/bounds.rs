@@ -115,7 +115,7 @@ impl Planner<'_> {
     /// Whether a shard counts towards the limit of changing shards. A surplus, even number of
     /// voters counts, as another removal follows. Learners that wait for a second learner, a leader
     /// or a quorum do not: they may wait for long and must not block other shards.
-    pub(super) fn is_moving(&self, at: usize) -> bool {
+    pub(crate) fn is_moving(&self, at: usize) -> bool {
         let shard = self.shard(at);
         if shard.under_way.is_some() || !self.has_quorum(at) {
             return shard.under_way.is_some();

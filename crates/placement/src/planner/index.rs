@@ -1,6 +1,7 @@
 //! Builds dense indexes of nodes, zones, regions, spaces, replicas and shards.
 
 use super::{Crowding, HOLDS, LEADS, Planner, Site, SpaceRules, Zone};
+use crate::readers::ReaderCount;
 use crate::state::{Health, Invalid, LeaderPreference, Name};
 use quorate_base::ids::NodeId;
 use std::collections::BTreeSet;
@@ -42,6 +43,7 @@ impl Planner<'_> {
                 transfers: 0,
                 holds: [0.0; HOLDS],
                 leads: [0.0; LEADS],
+                readers: ReaderCount::default(),
             });
         }
         self.sites.push(unknown_site(0, zones.len(), regions.len()));
@@ -65,22 +67,27 @@ impl Planner<'_> {
         self.starts.push(0);
         for shard in &state.shards {
             for replica in &shard.replicas {
-                let mut site = self.site_of(replica.node);
-                if self.sites[site].id != replica.node {
-                    site = self.sites.len();
-                    self.unknown.insert(replica.node, site);
-                    self.sites.push(unknown_site(
-                        replica.node,
-                        self.zones.len() - 1,
-                        self.regions.len() - 1,
-                    ));
-                }
+                let site = self.index_site(replica.node);
                 self.replica_sites.push(site as u32);
+            }
+            for reader in &shard.readers {
+                self.index_site(reader.node);
             }
             self.starts.push(self.replica_sites.len() as u32);
             let space = state.spaces.binary_search_by_key(&shard.space, |space| space.id);
             self.space_index.push(space.expect("the state was checked") as u32);
         }
+    }
+
+    /// Returns the site of a node, which is added if the node is unknown.
+    fn index_site(&mut self, node: NodeId) -> usize {
+        let site = self.site_of(node);
+        if self.sites[site].id == node {
+            return site;
+        }
+        self.unknown.insert(node, self.sites.len());
+        self.sites.push(unknown_site(node, self.zones.len() - 1, self.regions.len() - 1));
+        self.sites.len() - 1
     }
 
     /// Returns the site of a node, or the placeholder if the node is entirely unknown.
@@ -94,13 +101,12 @@ impl Planner<'_> {
     pub(super) fn index_spaces(&mut self) {
         for space in &self.state.spaces {
             let allowed: Vec<bool> = (0..self.regions.len() - 1)
-                .map(|at| space.regions.is_empty() || space.regions.contains(&self.regions[at]))
+                .map(|at| space.may_vote_in(&self.regions[at]))
                 .chain([false])
                 .collect();
             let leaders = match &space.leader {
                 LeaderPreference::Region(name) => {
-                    let region = self.regions[..self.regions.len() - 1].binary_search(name).ok();
-                    region.filter(|region| allowed[*region])
+                    self.region_named(name).filter(|region| allowed[*region])
                 }
                 LeaderPreference::Anywhere | LeaderPreference::FollowLoad => None,
             };
@@ -165,6 +171,7 @@ fn unknown_site(id: NodeId, zone: usize, region: usize) -> Site {
         transfers: 0,
         holds: [0.0; HOLDS],
         leads: [0.0; LEADS],
+        readers: ReaderCount::default(),
     }
 }
 

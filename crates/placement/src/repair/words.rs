@@ -19,7 +19,10 @@ impl Planner<'_> {
 
     pub(super) fn may_return(&self, diagnosis: &Diagnosis) -> Obstacle {
         let gone = diagnosis.voters.iter().find(|site| !self.sites[**site].alive);
-        let site = *gone.expect("a voter is unreachable");
+        self.node_may_return(*gone.expect("a voter is unreachable"))
+    }
+
+    pub(crate) fn node_may_return(&self, site: usize) -> Obstacle {
         Obstacle::MayReturn {
             node: self.id(site),
             gone_ms: self.gone_ms(site).unwrap_or(0),
@@ -63,7 +66,7 @@ impl Planner<'_> {
                 format!("{name} has been gone {gone}; {alive} of {voters} voters are alive{risk}")
             }
             Some(Cause::Region) => format!(
-                "{name} is in region {}, which space {} does not allow",
+                "{name} is in region {}, which space {} does not allow for voters",
                 named(&self.regions[self.sites[site].region]),
                 self.space(shard).name
             ),

@@ -1,5 +1,7 @@
 //! `quorate space`: a wrapper around `QUORATE SPACE`.
 
+mod placement;
+
 use super::end;
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
 use quorate_base::text::{printable, shell_quote};
@@ -8,7 +10,7 @@ use quorate_client::connection::ask_any;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{Cell, cell, table};
 use quorate_node::cluster::elections::name_of;
-use quorate_node::cluster::regions;
+use quorate_node::cluster::{locality, regions};
 use quorate_node::status::MemberStatus;
 use serde_json::Value;
 use std::process::ExitCode;
@@ -31,7 +33,12 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         SpaceVerb::List => {
             ask(args, &["LIST"]).map(|spaces| list(&spaces) + promised(args, &spaces))
         }
-        SpaceVerb::Show { name } => ask(args, &["SHOW", name]).map(|space| show(&space)),
+        SpaceVerb::Show { name } => {
+            ask(args, &["SHOW", name]).map(|space| match is_eventual(&space) {
+                true => show(&space),
+                false => show(&space) + &placement::describe(&space, &Survey::take(&args.at)),
+            })
+        }
         SpaceVerb::Create { name, prefix, shards, consistency, options } => {
             let mut words =
                 vec!["CREATE".to_owned(), name.clone(), "PREFIX".into(), prefix.clone()];
@@ -91,8 +98,14 @@ fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
 
 /// Returns warnings if a space needs more nodes than are available.
 fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
-    let regions = options.regions.as_deref().and_then(|text| regions::parse(text).ok());
-    if let Some(regions) = regions.filter(|regions| !regions.is_empty()) {
+    let readers = options.readers.as_deref().and_then(|text| locality::parse_readers(text).ok());
+    let readers = readers.map(|it| region_warnings(Survey::take(&args.at).members(), &it, 0, None));
+    missing_voters(args, name, options) + &readers.unwrap_or_default()
+}
+
+fn missing_voters(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
+    let lists = options.voters.iter().chain(&options.regions);
+    if let Some(regions) = lists.flat_map(|text| regions::parse(text)).find(|it| !it.is_empty()) {
         // The change has succeeded, so a failed query only loses a warning.
         let replicas = options.replicas.map(u64::from);
         let replicas = replicas.or_else(|| ask(args, &["SHOW", name]).ok()?["replicas"].as_u64());
@@ -215,6 +228,11 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
                         .into(),
                 );
             }
+            Err(why) if lacks_locality(&why, &words) => {
+                return Err("that node runs a release without --leaders, --voters, --readers and \
+                            --stale; upgrade all nodes first"
+                    .into());
+            }
             answer => return answer.map(|_| done),
         }
     }
@@ -230,11 +248,19 @@ fn is_too_old(error: &str, words: &[&str]) -> bool {
     names_kind && error.contains("QUORATE SPACE has LIST") && !error.contains("CONSISTENCY")
 }
 
+/// Returns whether the error is the usage text of a release without locality settings.
+fn lacks_locality(error: &str, words: &[&str]) -> bool {
+    let mut options = words[2..].iter().step_by(2);
+    options.any(|word| LOCALITY.contains(&word.to_lowercase().as_str()))
+        && error.contains("QUORATE SPACE has LIST")
+        && !error.contains("LEADERS")
+}
+
 fn field(space: &Value, name: &str) -> String {
     match &space[name] {
         // Older releases have only strong spaces, and omit the field.
         Value::Null if name == "consistency" => "strong".into(),
-        _ if name == "consensus" && is_eventual(space) => "-".into(),
+        _ if (name == "consensus" || LOCALITY.contains(&name)) && is_eventual(space) => "-".into(),
         Value::String(text) => printable(text),
         Value::Null => String::new(),
         other => other.to_string(),
@@ -260,12 +286,21 @@ const TITLES: [&str; 9] = [
 /// Fields that `show` prints and `list` omits.
 const OF_CACHES: [&str; 2] = ["maxsize", "eviction"];
 
+/// Fields of strong spaces. `list` has a column for each one that some space sets.
+const LOCALITY: [&str; 5] = ["leaders", "voters", "readers", "stale", "stale-for"];
+const LOCALITY_DEFAULTS: [&str; 5] = ["any", "", "", "off", "readonly"];
+
 fn list(spaces: &Value) -> String {
+    let set = LOCALITY.into_iter().zip(LOCALITY_DEFAULTS).filter(|(title, default)| {
+        let mut spaces = spaces.as_array().into_iter().flatten();
+        spaces.any(|space| space[title].as_str().is_some_and(|value| value != *default))
+    });
+    let titles = Vec::from_iter(TITLES.into_iter().chain(set.map(|(title, _)| title)));
     let row = |space: &Value| -> Vec<Cell> {
-        TITLES.iter().map(|title| cell(field(space, title))).collect()
+        titles.iter().map(|title| cell(field(space, title))).collect()
     };
     let rows = spaces.as_array().into_iter().flatten().map(row).collect();
-    table(&TITLES, rows).iter().map(|line| line.show(false, WIDTH) + "\n").collect()
+    table(&titles, rows).iter().map(|line| line.show(false, WIDTH) + "\n").collect()
 }
 
 fn show(space: &Value) -> String {
@@ -275,6 +310,8 @@ fn show(space: &Value) -> String {
     // Not part of the width: scripts may match the other lines with their spacing.
     let has_split = is_eventual(space) && !space["split-transactions"].is_null();
     let titles = titles.chain(has_split.then_some("split-transactions"));
+    let locality = LOCALITY.into_iter().filter(|it| !is_eventual(space) && !space[it].is_null());
+    let titles = titles.chain(locality);
     let facts = titles.map(|title| format!("{title:<width$} {}\n", field(space, title)));
     let slots = space["slots"].as_array().into_iter().flatten().map(|range| {
         let shard = range[2].to_string();

@@ -1,7 +1,8 @@
 //! Three regions with 80 ms round trips share an eventual space. redis-py writes on both sides of a
 //! partition, and the replicas must converge afterwards (`clients/redis_py_regions.py`).
 //!
-//! Needs root and `ip`, as each node has a network of its own.
+//! That needs root and `ip`, as each node has a network of its own. A second test places the leaders,
+//! voters and readers of a strong space.
 
 use crate::support::distance::relay;
 use crate::support::members::{Place, run, token, wait_until_healthy};
@@ -45,6 +46,51 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
     clients("healed", &nodes);
     // Nor is any key unsettled.
     wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 ");
+}
+
+#[test]
+#[ignore = "long"]
+fn leaders_voters_and_readers_are_placed_and_survive_a_restore_and_a_recovery() {
+    let place = Place::new();
+    let mut eu = place.start("eu", &["--region", "eu", "--shards", "2"]);
+    let invitation = token(&eu, "");
+    let [us, _ap] = ["us", "ap"].map(|name| place.join(name, &invitation, &["--region", name]));
+    wait_until_healthy(&eu);
+    let succeed = |line: &str| {
+        let output = run(&us, &Vec::from_iter(line.split(' ')));
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    succeed("space alter default --leaders ap");
+    wait_for(&us, &["space", "show", "default"], "leaders by region: ap 2 voters");
+
+    let made = succeed(
+        "space create prices --prefix price: --shards 2 --replicas 1 --voters eu \
+         --readers us,ap,sa --stale 2s",
+    );
+    assert!(made.contains("region 'sa' has no node"), "{made}");
+    let show = ["space", "show", "prices"];
+    wait_for(&us, &show, "state settled");
+    wait_for(&us, &show, "voters by region: eu 2 readers by region: ap 2, us 2");
+    wait_for(&us, &show, "2 of 2 shards lack a reader in sa; usable nodes there: 0");
+    wait_for(&us, &["cluster", "explain", "3"], ": reader;");
+    assert_eq!(us.client().line("INCR price:1").number(), Some(1));
+
+    let (url, data) = (place.data("backup"), place.data("restored"));
+    succeed(&format!("backup create {}", url.display()));
+    let restored = quorate().arg("restore").arg(&url).arg("--data").arg(&data).output();
+    assert!(restored.as_ref().is_ok_and(|it| it.status.success()), "{restored:?}");
+    let restored = place.start("restored", &[]);
+    wait_for(&restored, &["space", "list"], "settled any eu us,ap,sa 2000ms");
+
+    eu.kill();
+    eventually("it recovers", || {
+        run(&us, &["recover", "--yes"]);
+        (us.client().line("GET price:1").text() == "1").then_some(())
+    });
+    for node in [&us, &restored] {
+        assert_eq!(eventually("it serves", || node.client().line("INCR price:1").number()), 2);
+    }
 }
 
 /// Checks that a backup taken during the partition has the writes of both sides.
@@ -93,12 +139,16 @@ fn clients(part: &str, nodes: &[Node]) {
     assert!(output.status.success(), "{part}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Waits until `quorate status` has these words, however many spaces are between them.
 fn wait_for_status(node: &Node, words: &str) {
+    wait_for(node, &["status"], words);
+}
+
+/// Waits until a command prints these words, however many spaces are between them.
+fn wait_for(node: &Node, command: &[&str], words: &str) {
     eventually(words, || {
         // Each poll starts a process, which competes with the nodes for CPU.
         std::thread::sleep(Duration::from_millis(100));
-        let page = String::from_utf8_lossy(&run(node, &["status"]).stdout).into_owned();
+        let page = String::from_utf8_lossy(&run(node, command).stdout).into_owned();
         page.split_whitespace().collect::<Vec<_>>().join(" ").contains(words).then_some(())
     });
 }

@@ -1,12 +1,15 @@
 //! A cluster that starts as one node. Others join one at a time, and are drained, undrained and
 //! removed. Meanwhile shards split and merge, and spaces are created and dropped.
 
+mod locality;
+
 use super::{What, World};
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
 use crate::trace::NoteKind;
+use locality::{holding_in, regions_of, space_with_locality};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_drivers::membership::Call;
@@ -46,6 +49,7 @@ enum Step {
 #[derive(Debug)]
 pub(crate) struct Growth {
     pub(super) prng: Prng,
+    locality_prng: Prng,
     /// How long a node must be unreachable before its replicas are replaced.
     pub(crate) repair_after_ms: Millis,
     step: Step,
@@ -65,6 +69,7 @@ impl Growth {
             repair_after_ms: magnitude(&mut prng, 500, 20_000),
             pause: magnitude(&mut prng, 50 * MILLISECOND, pause_max),
             prng,
+            locality_prng: part(seed, 83),
             step: Step::Open(1),
             asked: None,
             last_ticket: FIRST_TICKET,
@@ -85,7 +90,7 @@ impl World {
         }
         growth.asked = None;
         let step = growth.step;
-        if let Some(change) = self.urgent_change() {
+        if let Some(change) = self.urgent_change().or_else(|| self.draw_locality()) {
             return self.ask_change(change);
         } else if self.operator_rests() {
             return self.plan_growth();
@@ -175,7 +180,7 @@ impl World {
     fn calm_down(&self) -> Option<Change> {
         let map = self.newest_map()?;
         match (map.shard_bytes_max, map.shard_load_max) {
-            (0, 0) => self.undrain_if_needed(),
+            (0, 0) => self.undrain_if_needed().or_else(|| self.widen_voters_if_needed()),
             (0, _) => Some(Change::SetShardLoad(0)),
             _ => Some(Change::SetShardBytes(0)),
         }
@@ -277,10 +282,10 @@ impl World {
         if self.growth.is_none() {
             return;
         }
-        let end = self.now + PLACED_MAX;
+        let (start, end) = (self.now, self.now + PLACED_MAX);
         while self.violation.is_none() {
             self.announce_addresses();
-            let Some(wrong) = self.misplaced() else { return };
+            let Some(wrong) = self.misplaced(self.now - start) else { return };
             if self.now >= end {
                 return self.violate(format!(
                     "placement: incomplete after {} s without faults: {wrong}{}",
@@ -293,14 +298,13 @@ impl World {
     }
 
     /// Returns why placement is incomplete, if it is.
-    fn misplaced(&self) -> Option<String> {
+    fn misplaced(&self, waited: Micros) -> Option<String> {
         let growth = self.growth.as_ref()?;
         if growth.step != Step::Other {
             return Some(format!("not all nodes have joined: {:?}", growth.step));
         }
         let map = self.newest_map()?;
-        let holding: Vec<NodeId> =
-            map.nodes.iter().filter(|(_, m)| holds_data(m)).map(|(id, _)| *id).collect();
+        let holding = holding_in(map, &[]);
         let wanted = if holding.len() >= 3 { 3 } else { 1 };
         if map.level < LEVEL {
             return Some(format!("the cluster is still at feature level {}", map.level));
@@ -323,7 +327,13 @@ impl World {
             let wanted =
                 self.replicas_wanted(map, shard).map_or(wanted, |it| it.min(holding.len()));
             let misplaced = holders.iter().any(|node| !holding.contains(node));
-            let crowded = zones(map, &holders) < zones(map, &holding).min(wanted);
+            let space = space_with_locality(map, shard);
+            if let Some(unmet) = space.and_then(|it| self.unmet_locality(map, it, shard, waited)) {
+                return Some(format!("{unmet}: {}", self.migrations(shard)));
+            }
+            let eligible = holding_in(map, space.map_or(&[], |space| space.voter_regions()));
+            let crowded = zones(map, &holders) < zones(map, &eligible).min(wanted)
+                || regions_of(map, &holders).len() < regions_of(map, &eligible).len().min(wanted);
             (misplaced || crowded || holders.len() < wanted).then(|| {
                 format!(
                     "shard {shard} is on {holders:?}, and the data nodes are {holding:?}: {}",

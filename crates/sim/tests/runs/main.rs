@@ -2,6 +2,7 @@
 
 mod eventual_spaces;
 mod lab;
+mod locality;
 mod manual;
 mod modes;
 mod sweeps;

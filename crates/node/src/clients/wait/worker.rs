@@ -122,7 +122,13 @@ impl Worker {
         let (index, nodes) =
             self.replicator().count_caught_up_replicas(asked.shard, index).unwrap_or_else(|| {
                 let index = if index == 0 { self.shards.latest_index(asked.shard) } else { index };
-                let followers = self.shards[asked.shard].log.followers();
+                let log = &self.shards[asked.shard].log;
+                let mut followers = log.followers();
+                if let Some(map) = self.topology.cluster_map() {
+                    // No failover can use a reader's copy.
+                    let readers = map.readers_among(asked.shard, &log.members());
+                    followers.retain(|follower| !readers.contains(&follower.node));
+                }
                 (index, followers.iter().filter(|follower| follower.matched >= index).count())
             });
         let mut reply = Vec::new();

@@ -73,6 +73,8 @@ pub(super) fn put_order(out: &mut Vec<u8>, order: &Order) {
     put_varint(out, order.epoch);
     let (kind, numbers): (u8, &[NodeId]) = match &order.action {
         Action::AddReplica { node, instead_of } => (1, &[*node, instead_of.unwrap_or(0)]),
+        // To the shard's leader, a reader is a learner like any other.
+        Action::AddReader { node } => (1, &[*node, 0]),
         Action::Promote { node } => (2, &[*node]),
         Action::Replace { old, new } => (3, &[*old, *new]),
         Action::Transfer { from, to } => (4, &[*from, *to]),

@@ -1,0 +1,106 @@
+//! Chooses the members of the meta group, spread over regions first and zones second.
+
+use crate::cluster::{ClusterMap, META_VOTERS};
+use quorate_base::ids::NodeId;
+use quorate_log::Members;
+
+/// Returns the most crowded voter that one of the `spare` nodes would replace with a better spread.
+/// The leader `own` goes last.
+pub(super) fn crowded_voter(
+    map: &ClusterMap,
+    voters: &[NodeId],
+    spare: &[NodeId],
+    own: NodeId,
+) -> Option<NodeId> {
+    let replaceable = voters.iter().filter_map(|&voter| {
+        let others = Vec::from_iter(voters.iter().copied().filter(|other| *other != voter));
+        let now = crowding(map, &others, voter);
+        let improves = spare.iter().any(|node| crowding(map, &others, *node) < now);
+        improves.then_some((now, voter != own, voter))
+    });
+    replaceable.max().map(|(.., voter)| voter)
+}
+
+/// Yields the `spare` nodes in the order in which they best extend `members`.
+pub(super) fn newcomers(
+    map: &ClusterMap,
+    mut members: Vec<NodeId>,
+    spare: &[NodeId],
+) -> impl Iterator<Item = NodeId> {
+    std::iter::from_fn(move || {
+        let left = spare.iter().copied().filter(|node| !members.contains(node));
+        let best = left.min_by_key(|node| crowding(map, &members, *node))?;
+        members.push(best);
+        Some(best)
+    })
+}
+
+/// Counts the `others` in a node's region and in its zone. A node without a zone shares none.
+fn crowding(map: &ClusterMap, others: &[NodeId], node: NodeId) -> (usize, usize) {
+    let own = &map.nodes[&node];
+    let region = others.iter().map(|other| &map.nodes[other]).filter(|it| it.region == own.region);
+    (
+        region.clone().count(),
+        region.filter(|it| !own.zone.is_empty() && it.zone == own.zone).count(),
+    )
+}
+
+/// Returns the desired number of meta group voters for this many eligible nodes.
+pub(super) fn wanted_voters(nodes: usize) -> usize {
+    let odd = if nodes.is_multiple_of(2) { nodes.saturating_sub(1) } else { nodes };
+    odd.clamp(1, META_VOTERS)
+}
+
+/// A node's suitability for the meta group.
+pub(super) struct Standing {
+    /// It may have a replica.
+    pub(super) stays: bool,
+    /// It is reachable.
+    pub(super) here: bool,
+    /// Its replica is nearly caught up.
+    pub(super) near: bool,
+}
+
+/// Returns the next membership on the way to `wanted` voters, or `None` if no change is due.
+pub(super) fn next_members(
+    members: &Members,
+    wanted: usize,
+    standing: impl Fn(NodeId) -> Standing,
+    nodes: impl Iterator<Item = NodeId>,
+) -> Option<Members> {
+    let keep = |node: &NodeId| standing(*node).stays;
+    let mut voters: Vec<NodeId> = members.voters.iter().copied().filter(keep).collect();
+    let learners: Vec<NodeId> = members.learners.iter().copied().filter(keep).collect();
+    let ready = |node: &NodeId| {
+        let standing = standing(*node);
+        standing.near && standing.here
+    };
+    // Add all learners first and promote them together, so that the number of voters is never even
+    // in between.
+    let missing = wanted.saturating_sub(voters.len());
+    let mut next = Members { learners: learners.clone(), ..Members::default() };
+    let here = |node: &NodeId| standing(*node).here;
+    let newcomers = nodes
+        .filter(|node| !voters.contains(node) && !learners.contains(node) && here(node))
+        .take(missing.saturating_sub(learners.len()));
+    next.learners.extend(newcomers);
+    let promoted: Vec<NodeId> = learners.iter().copied().filter(ready).take(missing).collect();
+    if promoted.len() == missing {
+        voters.truncate(wanted);
+        voters.extend(&promoted);
+        next.learners.retain(|node| !promoted.contains(node));
+        if missing == 0 || voters.len() == wanted {
+            next.learners.clear();
+        }
+        next.voters = voters;
+    } else {
+        next.voters.clone_from(&members.voters);
+    }
+    // The new membership must have a live majority.
+    let alive = next.voters.iter().filter(|node| **node != 0 && ready(node)).count();
+    for list in [&mut next.voters, &mut next.learners] {
+        list.sort_unstable();
+    }
+    let changed = (&next.voters, &next.learners) != (&members.voters, &members.learners);
+    (changed && alive * 2 > next.voters.len()).then_some(next)
+}
