@@ -37,7 +37,7 @@ use crate::worker::log_outputs::ClusterParts;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::text::shell_quote;
-use quorate_base::{Index, Millis, ShardId};
+use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::commands::in_database;
 use quorate_data::keyspace::Expiry;
 use quorate_resp::{Proto, Reply};
@@ -58,6 +58,9 @@ pub(crate) const NEVER: u64 = u64::MAX;
 pub(crate) struct Dynamic {
     /// The meta group may have a newer map that has not been announced yet.
     untold: bool,
+    /// The map as of a log entry, to announce once that commits. Between far regions there may
+    /// always be a later entry in flight, so the map in memory is never known to be committed.
+    proposed: Option<(Term, Index, ClusterMap)>,
     /// The first map, or a repaired one, is on its way to the meta group.
     founding: bool,
     /// Set while this worker leads a meta group that has lost the map.
@@ -95,6 +98,7 @@ impl Dynamic {
     pub(crate) fn new() -> Self {
         Self {
             untold: true,
+            proposed: None,
             founding: false,
             repair: None,
             meta_leader: None,
@@ -221,28 +225,12 @@ impl Worker {
     }
 
     /// Broadcasts a new map after the meta group's log has been drained, if this node leads the
-    /// group and all its changes are committed.
+    /// group and the map is committed.
     pub(crate) fn check_map(&mut self, shard: ShardId) {
         if self.shards.db.map().meta() != Some(shard) {
             return;
         }
-        let leads = self.shards.is_primary(shard);
-        let slot = &self.shards[shard];
-        let agreed = !self.shards.has_changes(shard)
-            && slot
-                .replica
-                .as_ref()
-                .is_some_and(|r| r.memory <= self.shards.commits[shard as usize]);
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        if !leads {
-            dynamic.untold = true;
-            return;
-        }
-        if !agreed || !std::mem::take(&mut dynamic.untold) {
-            return;
-        }
-        // The next change of the map reports an unreadable table.
-        let Ok(Some(map)) = self.membership().read_map() else { return };
+        let Some(map) = self.membership().take_committed_map(shard) else { return };
         let bytes = map.encode();
         let old = self.links.nodes.clone();
         self.adopt_map(map);
@@ -508,6 +496,30 @@ impl Worker {
 }
 
 impl Membership<'_> {
+    /// On the meta group's leader: returns a committed map that has not been announced yet.
+    fn take_committed_map(&mut self, meta: ShardId) -> Option<ClusterMap> {
+        let dynamic = self.dynamic.as_mut()?;
+        let (slot, commit) = (&self.shards[meta], self.shards.commits[meta as usize]);
+        let (term, memory) = (slot.log.term(), slot.replica.as_ref()?.memory);
+        let leads = self.shards.is_primary(meta);
+        if !leads || dynamic.proposed.as_ref().is_some_and(|(of, ..)| *of != term) {
+            (dynamic.untold, dynamic.proposed) = (true, None);
+        }
+        let committed = dynamic.proposed.take_if(|(_, index, _)| *index <= commit);
+        let may_read = leads && dynamic.proposed.is_none() && !self.shards.has_changes(meta);
+        // The next change of the map reports an unreadable table.
+        if may_read
+            && std::mem::take(&mut dynamic.untold)
+            && let Ok(Some(map)) = self.read_map()
+        {
+            if memory <= commit {
+                return Some(map);
+            }
+            self.dynamic.as_mut()?.proposed = Some((term, memory, map));
+        }
+        committed.map(|(.., map)| map)
+    }
+
     /// Passes the meta group's reply to the runtime.
     pub(crate) fn on_changed(&mut self, ticket: u64, reply: Vec<u8>) {
         if ticket != FOUNDING {

@@ -309,3 +309,20 @@ fn a_far_learner_of_a_busy_shard_is_promoted() {
     });
     assert!(is_promoted, "{:?}", cluster.nodes[0].workers[0].migrations(shard));
 }
+
+#[test]
+fn a_map_is_announced_once_committed_although_later_changes_are_in_flight() {
+    let mut cluster = cluster_in(&["eu", "us", "ap"]);
+    for (a, b) in [(0, 1), (0, 2), (1, 2)] {
+        cluster.set_round_trip(a, b, 400);
+    }
+    cluster.advance(5_000);
+    let leader = cluster.leader(META).unwrap();
+    for sent in 1..=30 {
+        let client = cluster.nodes[leader].client();
+        cluster.run(leader, client, &format!("QUORATE SPACE ALTER default STALE {sent}"));
+        cluster.advance(100);
+    }
+    let announced = map(&cluster).spaces[0].locality.stale_ms;
+    assert!(matches!(announced, Some(20..=27)), "{announced:?}");
+}
