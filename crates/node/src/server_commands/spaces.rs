@@ -304,7 +304,11 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     let map = worker.topology.cluster_map();
     let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
     let mut reply = conn.reply();
-    reply.map(18 + usize::from(whole));
+    let has_locality = match settings.kind {
+        SpaceKind::Strong => true,
+        SpaceKind::Eventual => false,
+    };
+    reply.map(13 + usize::from(whole) + 5 * usize::from(has_locality));
     let mut text = |name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
         reply.bulk(value);
@@ -343,6 +347,9 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     }
     reply.bulk(b"split-transactions");
     reply.bulk(if settings.splits_transactions { b"allow" } else { b"refuse" });
+    if !has_locality {
+        return;
+    }
     let locality = space.map(|space| space.locality.clone()).unwrap_or_default();
     for (name, value) in [
         ("leaders", locality.leaders.name()),
