@@ -52,7 +52,7 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
 #[ignore = "long"]
 fn leaders_voters_and_readers_are_placed_and_survive_a_restore_and_a_recovery() {
     let place = Place::new();
-    let mut eu = place.start("eu", &["--region", "eu", "--shards", "2"]);
+    let mut eu = place.start("eu", &["--region", "eu"]);
     let invitation = token(&eu, "");
     let [us, _ap] = ["us", "ap"].map(|name| place.join(name, &invitation, &["--region", name]));
     wait_until_healthy(&eu);
@@ -62,7 +62,7 @@ fn leaders_voters_and_readers_are_placed_and_survive_a_restore_and_a_recovery() 
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     succeed("space alter default --leaders ap");
-    wait_for(&us, &["space", "show", "default"], "leaders by region: ap 2 voters");
+    wait_for(&us, &["space", "show", "default"], "leaders by region: ap 16 voters");
 
     let made = succeed(
         "space create prices --prefix price: --shards 2 --replicas 1 --voters eu \
@@ -73,7 +73,9 @@ fn leaders_voters_and_readers_are_placed_and_survive_a_restore_and_a_recovery() 
     wait_for(&us, &show, "state settled");
     wait_for(&us, &show, "voters by region: eu 2 readers by region: ap 2, us 2");
     wait_for(&us, &show, "2 of 2 shards lack a reader in sa; usable nodes there: 0");
-    wait_for(&us, &["cluster", "explain", "3"], ": reader;");
+    let page = succeed("space show prices");
+    let shard = page.split_whitespace().skip_while(|word| *word != "shard").nth(1).unwrap();
+    wait_for(&us, &["cluster", "explain", shard], ": reader;");
     assert_eq!(us.client().line("INCR price:1").number(), Some(1));
 
     let (url, data) = (place.data("backup"), place.data("restored"));
