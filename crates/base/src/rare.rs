@@ -231,6 +231,16 @@ rare_paths! {
     TransactionVoid, "transaction given up by a question",
         "A query aborted an undecided transaction.";
 
+    StaleBehind, "bounded read found its replica behind",
+        "A replica did not apply the index that a bounded read needed in time.";
+    StaleLocked, "bounded read found a locked key",
+        "A distributed transaction sent a bounded read to the leader.";
+    StaleExpired, "bounded read found an expired key",
+        "A replica left it to the leader to decide whether a key had expired.";
+    StaleUncommitted, "bounded read found an uncommitted write",
+        "A bounded read at the leader had to wait for a commit.";
+    StaleMigrating, "bounded read found a migration",
+        "A migration or a new cluster map sent a bounded read to the leader.";
     LinkDamaged, "link broken by damage",
         "A frame between two nodes failed its checksum.";
     LongMessage, "long message in pieces",

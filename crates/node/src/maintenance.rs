@@ -4,6 +4,7 @@ pub(crate) mod eviction;
 pub(crate) mod read_ahead;
 
 use crate::clients::conn::Conn;
+use crate::cluster::SpaceKind;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::executor::keys_of;
@@ -355,8 +356,19 @@ impl Worker {
 
     /// Loads more of the values that requests wait for. Returns false if there are none.
     fn load_wanted(&mut self, interval_over: bool) -> bool {
-        // Loading pauses during a leadership transfer.
-        let is_here = |k: &&Keyspace| k.has_wanted() && self.shards.may_execute(k.shard());
+        // Loading pauses during a leadership transfer. Followers load for bounded reads.
+        let may_load = |shard| {
+            self.shards.may_execute(shard)
+                || match self.shards.kind(shard) {
+                    SpaceKind::Strong => {
+                        self.shards.hosts(shard)
+                            && self.shards.is_serving(shard)
+                            && !self.shards[shard].log.is_leader()
+                    }
+                    SpaceKind::Eventual => false,
+                }
+        };
+        let is_here = |k: &&Keyspace| k.has_wanted() && may_load(k.shard());
         let wanted: Vec<ShardId> =
             self.shards.db.iter().filter(is_here).map(Keyspace::shard).collect();
         let count = wanted.len();

@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 pub(crate) mod metrics;
 pub(crate) mod spikes;
+pub(crate) mod stale;
 
 use crate::histogram::Histogram;
 use quorate_base::Millis;
@@ -38,6 +39,8 @@ pub struct Stats {
     pub latency: Histogram,
     /// Commands blocked now.
     pub blocked: u64,
+    /// Who answered the reads with a staleness bound.
+    pub stale_reads: stale::StaleCounts,
     /// Gauges, filled in on request.
     pub now: Gauges,
 }
@@ -98,6 +101,7 @@ impl Stats {
         self.memory_peak_bytes += other.memory_peak_bytes;
         self.latency.add(&other.latency);
         self.blocked += other.blocked;
+        self.stale_reads.add(&other.stale_reads);
         let (now, other) = (&mut self.now, &other.now);
         now.clients += other.clients;
         now.subscribers += other.subscribers;

@@ -14,6 +14,8 @@
 
 pub(crate) mod rights;
 
+use crate::stale_reads::setting::Setting;
+use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use ring::digest::SHA256;
 use std::collections::BTreeMap;
@@ -28,6 +30,9 @@ const USERS_BYTES_MAX: usize = 1 << 20;
 
 /// Hexadecimal digits of a SHA-256.
 const DIGEST_LEN: usize = 64;
+
+/// The prefix of the rule that sets a staleness bound.
+const STALE: &[u8] = b"stale=";
 
 /// All users by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +50,8 @@ pub(crate) struct User {
     /// A command is allowed if any selector allows it. The first holds the rules outside
     /// parentheses.
     pub(crate) selectors: Vec<Selector>,
+    /// The staleness bound of its reads.
+    pub(crate) stale_ms: Option<Millis>,
 }
 
 /// Permissions for a set of commands, keys and channels.
@@ -189,6 +196,11 @@ impl Change {
         }
     }
 
+    /// Whether the change has a `stale=` rule, which older releases cannot parse.
+    pub(crate) fn sets_staleness(&self) -> bool {
+        matches!(self, Self::Set(_, rules) if rules.iter().any(|rule| rule.to_ascii_lowercase().starts_with(STALE)))
+    }
+
     /// Applies the change; on an error nothing has changed.
     pub(crate) fn apply(self, users: &mut Users) -> Result<(), String> {
         match self {
@@ -260,6 +272,9 @@ impl User {
             (b"nopass", _) => (self.any_password, self.digests) = (true, Vec::new()),
             (b"resetpass", _) => (self.any_password, self.digests) = (false, Vec::new()),
             (b"reset", _) => *self = Self::new(&self.name),
+            (lower, _) if lower.starts_with(STALE) => {
+                self.stale_ms = Setting::parse(&rule[STALE.len()..])?.bound_ms();
+            }
             (b"clearselectors", _) => self.selectors.truncate(1),
             (_, [b'>', password @ ..]) => self.add_digest(digest(password)),
             (_, [b'#', text @ ..]) => self.add_digest(digest_of(text)?),
@@ -301,6 +316,7 @@ impl User {
         rules.extend(
             others.iter().map(|other| [b"(", &other.rules().join(&b' ')[..], b")"].concat()),
         );
+        rules.extend(self.stale_ms.map(|ms| [STALE, format!("{ms}ms").as_bytes()].concat()));
         rules
     }
 

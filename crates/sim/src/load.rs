@@ -17,8 +17,8 @@
 //!
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
-//! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`
-//! and `backups`.
+//! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
+//! `backups` and `stale`.
 
 mod backups;
 mod blobs;
@@ -33,6 +33,7 @@ mod model;
 mod players;
 mod queues;
 mod scans;
+pub(crate) mod stale;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -197,6 +198,8 @@ pub struct Options {
     /// Whether scans with cursors that encode a space's rank must be complete. True if spaces do
     /// not change.
     pub ranked_walks: bool,
+    /// Until when `stale` creates and drops a space of its own, in µs.
+    pub reshapes_until_us: u64,
     /// The bound on each key's search.
     pub search: crate::check::Search,
 }
@@ -213,13 +216,14 @@ impl Default for Options {
             blob_bytes_max: 64 << 10,
             ask_outcomes: false,
             ranked_walks: true,
+            reshapes_until_us: 0,
             search: crate::check::Search::default(),
         }
     }
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 17] = [
+pub const NAMES: [&str; 18] = [
     "registers",
     "counters",
     "lists",
@@ -237,6 +241,7 @@ pub const NAMES: [&str; 17] = [
     "blobs",
     "backups",
     "equivalence",
+    "stale",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -286,6 +291,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `backups` | transfers between accounts, an archiver | each restored cut has the same sum |
 /// | `blobs` | SET APPEND GET, RPUSH LRANGE, RENAME; some values are big | linearizable; every byte |
 /// | `equivalence` | any command of the command table, one at a time | replies, messages and data against a standalone node |
+/// | `stale` | GET with staleness bounds; INCR, also across shards; TTL extensions | the bound; own writes; monotonic reads; only committed values |
 pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
     fn keyed<K: keyed::Kind + 'static>(kind: K, options: Options) -> Box<dyn Load> {
         play(keyed::Keyed::new(kind, options), &options)
@@ -307,6 +313,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "mixed" => play(mixed::Mixed::new(options), &options),
         "backups" => play(backups::Backups::new(options), &options),
         "equivalence" => Box::new(equivalence::Equivalence::new(options)),
+        "stale" => play(stale::Stale::new(options), &options),
         "outcomes" => {
             keyed(kinds::ListKind::new("outcome"), Options { ask_outcomes: true, ..options })
         }

@@ -181,7 +181,10 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "equivalence" => shape.fit_one_stream(seed, options),
         _ => {}
     }
-    let faults = schedule(seed, &shape, options.faults_us);
+    let mut faults = schedule(seed, &shape, options.faults_us);
+    if !options.eventual && draw_load(seed, &shape, options) == "stale" {
+        load::stale::add_stalls(seed, &shape, options.faults_us, &mut faults);
+    }
     let focus = options.focus.or_else(|| faults.iter().map(|it| it.at).max()).unwrap_or(0);
     let trace =
         if options.records_story { Trace::with_story_around(focus) } else { Trace::default() };
@@ -248,8 +251,17 @@ fn run_once(
 fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
     // With clock jumps the error is unbounded, so a key could expire at any time.
     let fits = |name: &&str| *name != "expiry" || !shape.kinds.contains(&Kind::Clock);
-    let apart =
-        ["spans", "together", "waits", "groups", "scans", "blobs", "backups", "equivalence"];
+    let apart = [
+        "spans",
+        "together",
+        "waits",
+        "groups",
+        "scans",
+        "blobs",
+        "backups",
+        "equivalence",
+        "stale",
+    ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();
     let drawn = match one(&mut part(seed, 5), &names) {
@@ -262,6 +274,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "sets" if options.grows && part(seed, 90).below(2) == 0 => "equivalence",
         "registers" if part(seed, 57).below(3) == 0 => "backups",
         "mixed" if part(seed, 52).below(3) == 0 => "blobs",
+        "registers" | "expiry" | "sets" if part(seed, 143).below(4) == 0 => "stale",
         name => name,
     };
     options.load.unwrap_or(drawn)
@@ -280,6 +293,7 @@ fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) ->
         tolerance_us: 3 * SECOND,
         blob_bytes_max: 5 << 20,
         ranked_walks: !options.reshapes,
+        reshapes_until_us: if options.grows { options.faults_us } else { 0 },
         ..load::Options::default()
     };
     if let Some(load) = shape.eventual_load() {

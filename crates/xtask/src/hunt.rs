@@ -39,6 +39,8 @@ const MODES: &[Mode] = &[
     Mode { name: "far-reshape", flags: "--far --reshape" },
     Mode { name: "equivalence", flags: "--grow --load equivalence" },
     Mode { name: "equivalence-reshape", flags: "--reshape --load equivalence" },
+    Mode { name: "stale", flags: "--load stale" },
+    Mode { name: "stale-reshape", flags: "--far --reshape --load stale" },
     Mode { name: "eventual", flags: "--eventual" },
     Mode { name: "eventual-reshape", flags: "--eventual --reshape" },
 ];

@@ -22,6 +22,7 @@ pub(crate) mod message;
 pub(crate) mod placement;
 pub mod proof;
 pub(crate) mod scope;
+pub(crate) mod stale;
 
 pub use gist::{Gist, Says, gists};
 

@@ -106,6 +106,14 @@ impl Origin {
         }
     }
 
+    /// Returns the client and the reply id of a request that comes directly from a client.
+    pub(crate) fn reply_id(self) -> Option<(ConnId, u64)> {
+        match self {
+            Self::Slot { conn, slot } | Self::Remote { conn, slot, .. } => Some((conn, slot)),
+            _ => None,
+        }
+    }
+
     /// Translates an origin on worker `one` to its equivalent on worker `other`.
     pub(crate) fn seen_from(self, one: WorkerId, other: WorkerId) -> Self {
         let (worker, conn, slot) = match self {

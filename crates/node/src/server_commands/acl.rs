@@ -101,7 +101,7 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         return conn.reply().null();
     };
     let mut reply = conn.reply();
-    reply.map(6);
+    reply.map(6 + usize::from(user.stale_ms.is_some()));
     reply.bulk(b"flags");
     let flags = user.flags();
     reply.set(flags.len());
@@ -116,6 +116,10 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     for other in others {
         reply.map(3);
         describe(&mut reply, other);
+    }
+    if let Some(ms) = user.stale_ms {
+        reply.bulk(b"stale");
+        reply.bulk(format!("{ms}ms").as_bytes());
     }
 }
 
@@ -312,6 +316,7 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             ("LIST", "Show all users as rules."),
             ("LOG [<count>|RESET]", "Show or clear the log of denied commands and logins."),
             ("SETUSER <username> [<rule> ...]", "Create or modify a user."),
+            ("SETUSER <username> stale=<duration>|off", "Set how stale the user's reads may be."),
             ("USERS", "List all usernames."),
             ("WHOAMI", "Return the user of this connection."),
         ],

@@ -474,6 +474,7 @@ mod tests {
             ("quorate|seen", &["slow", "connection"]),
             ("quorate|shards", usual),
             ("quorate|space", admin),
+            ("quorate|stale", &["slow", "connection"]),
             ("quorate|status", usual),
         ];
         known.extend(own.map(|(name, categories)| (name, categories.to_vec())));

@@ -36,11 +36,16 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         .categories(&["connection"])
         .doc("", "Enables redirects for this connection."),
     command("readonly", 1, ANY | flag::FAST, |worker, conn, _| {
+        conn.staleness.is_readonly = worker.topology.in_cluster();
         set_redirects(worker, conn, Redirects::Writes);
     })
     .categories(&["connection"])
-    .doc("", "Disables redirects for this connection's reads."),
+    .doc(
+        "",
+        "Disables redirects for this connection's reads, and accepts a space's staleness bound.",
+    ),
     command("readwrite", 1, ANY | flag::FAST, |worker, conn, _| {
+        conn.staleness.is_readonly = false;
         set_redirects(worker, conn, Redirects::All);
     })
     .categories(&["connection"])

@@ -212,6 +212,7 @@ fn reset(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply_mode = ReplyMode::On;
     (conn.no_evict, conn.no_touch, conn.one_slot) = (false, false, false);
     conn.redirects = Redirects::Never;
+    (conn.staleness.own, conn.staleness.is_readonly) = (None, false);
     worker.authenticator().log_out(conn);
     conn.reply().simple("RESET");
 }

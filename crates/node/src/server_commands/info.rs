@@ -10,6 +10,7 @@ use crate::protocol::message::{InfoNumbers, Question};
 use crate::stats::calls::CallCounts;
 use crate::stats::{Rates, Stats};
 use crate::status::RuntimeFacts;
+use crate::status::{Fallback, StaleReadsStatus};
 use crate::worker::Worker;
 use quorate_base::text::{printable, printable_field};
 use quorate_data::database::DATABASES;
@@ -226,6 +227,13 @@ fn stats(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "total_forks", 0);
     line(out, "tracking_total_keys", stats.now.tracking.1);
     line(out, "total_error_replies", stats.errors);
+    let stale = StaleReadsStatus::new(&stats.stale_reads, None);
+    line(out, "stale_reads_local", stale.local);
+    line(out, "stale_reads_nearer", stale.nearer);
+    line(out, "stale_reads_leader", stale.leader);
+    for &reason in Fallback::ALL {
+        line(out, &format!("stale_reads_leader_{}", reason.name()), stale.count(reason));
+    }
 }
 
 fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {

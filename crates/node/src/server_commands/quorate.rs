@@ -6,6 +6,7 @@ use crate::cluster::SpaceKind;
 use crate::protocol::message::Question;
 use crate::replication::replica::ReplicaView;
 use crate::shards::shard::log_kind;
+use crate::stale_reads::setting::Setting;
 use crate::worker::Worker;
 use quorate_data::command::flag;
 use quorate_data::parse::is_word;
@@ -64,6 +65,7 @@ const SUBS: &[ServerSpec] = &[
         .doc("", "Lists this node's replicas with their leader, term, commit index and state."),
     command("space", -3, ADMIN, super::spaces::space)
         .doc("action [arg...]", "Lists, shows, creates, alters or drops spaces."),
+    STALE,
     command("status", 2, ANY | flag::IN_PAUSE, |worker, conn, _| {
         worker.ask(conn, &Question::Status);
     })
@@ -91,6 +93,33 @@ fn cross_slot(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         word if is_word(word, "refuse") => true,
         word if is_word(word, "allow") => false,
         _ => return conn.error("ERR Expected REFUSE or ALLOW"),
+    };
+    conn.reply().ok();
+}
+
+const STALE: ServerSpec = command("stale", -2, ANY, stale).categories(&["connection"]).doc(
+"[milliseconds|OFF|DEFAULT]", "Sets or shows how stale this connection's reads may be, so that the nearest replica can answer.");
+
+/// `QUORATE STALE [milliseconds|OFF|DEFAULT]`.
+fn stale(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    conn.staleness.own = match args[2..] {
+        [] => {
+            let shown = match conn.staleness.setting() {
+                Some(Setting::Within(ms)) => ms.to_string(),
+                Some(Setting::Off) => "off".into(),
+                None => "default".into(),
+            };
+            return conn.reply().bulk(shown.as_bytes());
+        }
+        [word] if is_word(word, "default") => None,
+        [word] => match Setting::parse(word) {
+            Ok(setting) => Some(setting),
+            Err(why) => {
+                let word = word[..word.len().min(64)].escape_ascii();
+                return conn.error(&format!("ERR invalid staleness bound '{word}': {why}"));
+            }
+        },
+        _ => return conn.error("ERR wrong number of arguments for 'quorate|stale' command"),
     };
     conn.reply().ok();
 }
@@ -142,6 +171,18 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         (
             "SPACE ALTER <name> <option> <value> ... | DROP <name> [KEEP [STRONG|EVENTUAL]|DELETE]",
             "Change a space's settings, or drop it.",
+        ),
+        (
+            "SPACE CREATE|ALTER ... LEADERS <region>|FOLLOW|ANY VOTERS <regions> READERS <regions>",
+            "Place a space's leaders, voters and non-voting replicas.",
+        ),
+        (
+            "SPACE CREATE|ALTER ... STALE <duration>|OFF STALE-FOR READONLY|ALL",
+            "Let the nearest replica answer a space's reads, for READONLY connections or all.",
+        ),
+        (
+            "STALE [<milliseconds>|<duration>|OFF|DEFAULT]",
+            "Set or show how stale this connection's reads may be; overrides user and space.",
         ),
         ("STATUS", "Report this node's status: peers, shards, load, memory, journal and disk."),
     ];

@@ -4,6 +4,7 @@
 //! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
 //! meaning. Readers skip unknown fields and use defaults for those that an older node omits.
 
+use super::StaleReadsStatus;
 use crate::cluster::replica_sets::EventualState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
@@ -71,6 +72,8 @@ pub struct NodeStatus {
     pub rare_paths: Vec<RarePathStatus>,
     /// The cluster rejects this process, because it knows another one of the same node.
     pub turned_away: bool,
+    /// Reads with a staleness bound, in all spaces.
+    pub stale_reads: StaleReadsStatus,
 }
 
 /// Progress reported by `quorate backup`.
@@ -331,6 +334,8 @@ pub struct SpaceStatus {
     pub eviction: String,
     /// Requests from this node's clients; counted only in a cluster.
     pub traffic: TrafficStatus,
+    /// Reads with a staleness bound.
+    pub stale_reads: StaleReadsStatus,
 }
 
 /// Requests of a node's own clients to the shards of a space, since the node started.

@@ -287,6 +287,7 @@ impl Commands {
         };
         match body {
             Body::Command(args) => visit(args),
+            Body::Stale(read) => visit(&read.args),
             Body::Exec { watched, commands } => {
                 commands.iter().for_each(&mut visit);
                 watched.iter().for_each(|(key, ..)| look(key));

@@ -10,8 +10,9 @@ use crate::protocol::peer::answer::{ELSEWHERE, MORE_KEYS, MOVED};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
 use crate::protocol::replies::{forgotten, no_quorum};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
-use crate::worker::Worker;
+use crate::stats::calls::Caller;
 use crate::worker::command::Command;
+use crate::worker::{Worker, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
@@ -63,19 +64,13 @@ impl Worker {
                 SpaceKind::Strong => Body::Deliver(delivery),
                 SpaceKind::Eventual => return self.deliver_to_primary(shard, origin, delivery),
             },
+            Body::Stale(read) => return self.stale_reader().admit(shard, origin, proto, read),
             body => body,
         };
-        let (flags, spec) = self.facts_of(&body);
-        let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
-        let authority = self.redis_sync.authority().number;
-        let swaps_known = self.swapping.swaps_known();
-        let space = origin.client().and_then(|_| self.shards.db.map().space_of_shard(shard));
-        let space = space.map(|space| space.id);
-        let new =
-            New { origin, proto, body, id, authority, swaps_known, writes, blocks, spec, space };
-        let gateway = self.shards.gateway(shard);
-        gateway.set_distance(self.links.farthest_ms());
-        if gateway.admit(&mut self.turn, new) {
+        if self.shards.replica(shard).stale.has_reads() {
+            stale_reads::enqueue_earlier(self, shard, origin, &body);
+        }
+        if enqueue(self, shard, origin, proto, body, id) {
             self.pump_requests(shard);
             self.keep_timing_requests(shard);
         }
@@ -94,7 +89,11 @@ impl Worker {
             Body::Exec { commands, .. } => {
                 (commands.iter().map(of).fold(0, |all, flags| all | flags & flag::WRITES), None)
             }
-            Body::Watch(_) | Body::Explain(_) | Body::Look { .. } => (0, None),
+            Body::Stale(_)
+            | Body::Probe
+            | Body::Watch(_)
+            | Body::Explain(_)
+            | Body::Look { .. } => (0, None),
             Body::Open(_)
             | Body::Outcome(_)
             | Body::Change(_)
@@ -198,6 +197,8 @@ impl Worker {
         if self.shards.gateway(shard).on_opened(ticket) {
             return self.pump_requests(shard);
         }
+        let has_unsent = matches!(reply.first(), Some(&(MOVED | MORE_KEYS)))
+            && stale_reads::enqueue_later(self, shard, ticket);
         if reply.first() == Some(&ELSEWHERE) {
             self.resend(shard, ticket, &reply);
         } else if reply == [MOVED] && self.driver().divide_request(shard, ticket) {
@@ -206,7 +207,12 @@ impl Worker {
             self.widen_request(shard, ticket, &reply);
         } else {
             self.shards.gateway(shard).on_answer(&mut self.turn, shard, ticket, reply);
-            return self.keep_timing_requests(shard);
+            if !has_unsent {
+                return self.keep_timing_requests(shard);
+            }
+        }
+        if has_unsent {
+            self.pump_requests(shard);
         }
         self.shards.mark_ready(shard);
     }
@@ -346,5 +352,36 @@ impl Worker {
                 }
             }
         }
+    }
+}
+
+/// Adds a request to its shard's gateway without sending it. Returns false if it was rejected.
+#[inline]
+pub(super) fn enqueue(
+    worker: &mut Worker,
+    shard: ShardId,
+    origin: Origin,
+    proto: Proto,
+    body: Body,
+    id: Option<RequestId>,
+) -> bool {
+    let (flags, spec) = worker.facts_of(&body);
+    let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
+    let authority = worker.redis_sync.authority().number;
+    let swaps_known = worker.swapping.swaps_known();
+    let space = origin.client().and_then(|_| worker.shards.db.map().space_of_shard(shard));
+    let space = space.map(|space| space.id);
+    let new = New { origin, proto, body, id, authority, swaps_known, writes, blocks, spec, space };
+    let gateway = worker.shards.gateway(shard);
+    gateway.set_distance(worker.links.farthest_ms());
+    gateway.admit(&mut worker.turn, new)
+}
+
+/// Returns the client behind a request at worker `here`, for the slow log.
+pub(super) fn caller(here: WorkerId, origin: Origin) -> Option<Caller> {
+    match origin {
+        Origin::Slot { conn, .. } => Some(Caller::Client(here, conn)),
+        Origin::Remote { worker, conn, .. } => Some(Caller::Client(worker, conn)),
+        _ => None,
     }
 }

@@ -13,6 +13,7 @@ use crate::migration::Migrator;
 use crate::notify::Notifier;
 use crate::replication::proposer::Proposer;
 use crate::scheduler::Scheduler;
+use crate::stale_reads::handler::StaleReader;
 use crate::users::rights::Authenticator;
 use crate::worker::Worker;
 
@@ -178,6 +179,18 @@ impl Worker {
             shards: &mut self.shards,
             links: &mut self.links,
             dynamic: &mut self.cluster.dynamic,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn stale_reader(&mut self) -> StaleReader<'_> {
+        StaleReader {
+            config: &self.config,
+            topology: &self.topology,
+            turn: &mut self.turn,
+            shards: &mut self.shards,
+            links: &mut self.links,
+            stats: &mut self.metrics.stats,
         }
     }
 

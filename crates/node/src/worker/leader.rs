@@ -181,6 +181,14 @@ impl Worker {
         match body {
             Body::Command(args) => self.serve_command(asked, proto, &args),
             Body::Part { args, .. } => self.serve_command(asked, proto, &args),
+            Body::Stale(read) => self.serve_command(asked, proto, &read.args),
+            Body::Probe => {
+                self.stale_reader().subscribe(shard, asked.reply_to);
+                self.finish(
+                    asked,
+                    Done { reply: b"+OK\r\n".to_vec(), changed: false, observed: 0 },
+                );
+            }
             Body::Exec { watched, commands } => match self.check_commands(&commands) {
                 Ok(()) => {
                     self.expect_wanted(&asked, commands.iter().map(Args::first));
@@ -340,11 +348,7 @@ impl Worker {
     /// Returns the requesting client if it is connected to this node.
     fn caller_of(&mut self, asked: &PendingRequest) -> Option<Caller> {
         let ReplyTo::Here(ticket) = asked.reply_to else { return None };
-        match self.shards.gateway(asked.shard).origin(ticket)? {
-            Origin::Slot { conn, .. } => Some(Caller::Client(self.id, conn)),
-            Origin::Remote { worker, conn, .. } => Some(Caller::Client(worker, conn)),
-            _ => None,
-        }
+        super::forwarding::caller(self.id, self.shards.gateway(asked.shard).origin(ticket)?)
     }
 
     /// Retries a blocked request.
@@ -597,6 +601,10 @@ impl Worker {
         match reply_to {
             ReplyTo::Here(ticket) => {
                 match self.shards.kind(shard) {
+                    SpaceKind::Strong if self.shards.replica(shard).stale.is_active() => {
+                        let position = self.stale_reader().position(shard);
+                        self.stale_reader().on_answer(shard, (ticket, &reply), Some(position));
+                    }
                     SpaceKind::Strong => {}
                     SpaceKind::Eventual => {
                         self.shards.eventual_mut(shard).note_local_answer(self.links.node);
@@ -609,7 +617,8 @@ impl Worker {
                     self.replicator().send_seen(shard, node, link);
                     let fits = reply.len() < MESSAGE_BATCH_BYTES_MAX - ANSWER_BYTES;
                     let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
-                    let message = PeerMessage::Answer { ticket, reply };
+                    let message =
+                        self.stale_reader().answer_message(shard, (node, link), ticket, reply);
                     self.links.post_in_order(node, Address::Shard(shard), message);
                 }
             }
@@ -675,6 +684,8 @@ fn is_about_keys(commands: &Commands, body: &Body) -> bool {
         }
         Body::Exec { .. }
         | Body::Watch(_)
+        | Body::Stale(_)
+        | Body::Probe
         | Body::Look { .. }
         | Body::Prepare { .. }
         | Body::Decide { .. } => true,

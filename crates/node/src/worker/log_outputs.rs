@@ -16,7 +16,7 @@ use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::pace;
 use crate::replication::replica::{Phase, ReplicaView};
 use crate::server_commands::ask::EarlyQuestions;
-use crate::worker::Worker;
+use crate::worker::{Worker, stale_reads};
 use crate::{config, journal};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
@@ -179,6 +179,9 @@ impl Worker {
             for shard in ready {
                 self.ask_for_reads(shard);
                 self.drain(shard);
+                if self.shards.replica(shard).stale.is_active() {
+                    stale_reads::settle(self, shard);
+                }
             }
             self.run_jobs();
             if self.turn.touched.is_empty() && self.shards.ready.is_empty() {
@@ -225,7 +228,10 @@ impl Worker {
         let log = if replica.is_here() { slot.log.next_deadline() } else { None };
         let offer = replica.offers.front().map(|offer| offer.until);
         let wanted = [log, replica.gateway.deadline(), ask_at, replica.duties.deadline(), offer];
-        let wanted = wanted.into_iter().flatten().min();
+        // Bounded reads are handled at the end of a turn, so another tick within it would spin.
+        let stale =
+            replica.stale.deadline(&replica.gateway).map(|at| at.max(self.turn.now.mono + 1));
+        let wanted = wanted.into_iter().flatten().chain(stale).min();
         let old = replica.deadline;
         if wanted == old {
             return;
@@ -276,6 +282,10 @@ impl Worker {
         self.tick_damage(shard);
         // Followers flush too.
         self.maintainer().flush_if_due(shard);
+        let applied = self.shards.applied(shard);
+        if self.shards.replica(shard).stale.may_resume(applied) {
+            self.shards.mark_ready(shard);
+        }
         self.set_deadline(shard);
     }
 

@@ -11,7 +11,7 @@ use crate::protocol::peer::{self, Address, BUSY_MS};
 use crate::replication::replica::LongEntry;
 use crate::replication::snapshot::note_queue_progress;
 use crate::status::PeerAbout;
-use crate::worker::Worker;
+use crate::worker::{Worker, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -197,7 +197,13 @@ impl Worker {
                 self.drain(shard);
             }
             PeerMessage::Request(request) => self.on_request_of(from, shard, request),
-            PeerMessage::Answer { ticket, reply } => self.answered(shard, ticket, reply),
+            PeerMessage::Answer { ticket, reply } => {
+                if self.shards.replica(shard).stale.is_active() {
+                    self.stale_reader().on_answer(shard, (ticket, &reply), None);
+                }
+                self.answered(shard, ticket, reply);
+            }
+            PeerMessage::Stale(message) => stale_reads::on_message(self, from, shard, message),
             PeerMessage::Refused { round, ticket, why } => {
                 self.refused(shard, Some(from), round, ticket, why);
             }

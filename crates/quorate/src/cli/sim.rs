@@ -28,7 +28,7 @@ Loads: registers, counters, lists, sets, transfers, spans (transfers between sha
 (scripts over two shards), expiry, queues, waits (queues in several shards), groups (stream \
 consumers), scans (SCAN during writes), mixed, outcomes, blobs (values of several MiB), backups \
 (each is restored), equivalence (any command on a growing cluster, compared with a standalone \
-node).
+node), stale (reads with bounded staleness).
 
 Examples:
   quorate sim                                        # 100 seeds, all faults

@@ -33,6 +33,7 @@ mod rotate_ca;
 mod scripts;
 mod settings;
 mod soak;
+mod stale_reads;
 mod stored_data;
 mod support;
 mod tls;

@@ -2,6 +2,7 @@
 
 use super::eventual::EventualMessage;
 use super::message::{Body, PeerMessage};
+use super::stale::StaleMessage;
 use super::{Address, next};
 use quorate_base::codec::Reader;
 use quorate_base::{ShardId, Term};
@@ -66,7 +67,9 @@ fn says(message: &PeerMessage) -> Option<Says> {
         PeerMessage::Log(bytes) => log_says(bytes)?,
         PeerMessage::Request(request) if matches!(request.body, Body::Outcome(_)) => Says::Outcome,
         PeerMessage::Request(_) => Says::Request,
-        PeerMessage::Answer { .. } => Says::Answer,
+        PeerMessage::Answer { .. } | PeerMessage::Stale(StaleMessage::Answer { .. }) => {
+            Says::Answer
+        }
         PeerMessage::Chunk(_) => Says::Snapshot,
         PeerMessage::Eventual(EventualMessage::Batches { batches, .. }) if !batches.is_empty() => {
             Says::Changes

@@ -23,6 +23,7 @@ impl PeerMessage {
             | Self::Request(_)
             | Self::Answer { .. }
             | Self::Chunk(_)
+            | Self::Stale(_)
             | Self::Eventual(_) => Scope::OneShard,
             Self::Publish { .. }
             | Self::Events(_)

@@ -1,0 +1,31 @@
+//! The number of unanswered requests of each client.
+
+use crate::protocol::ids::ConnId;
+use crate::protocol::request::Origin;
+use std::collections::btree_map::{BTreeMap, Entry};
+
+#[derive(Default)]
+pub(super) struct ClientCounts(BTreeMap<ConnId, usize>);
+
+impl ClientCounts {
+    pub(super) fn add(&mut self, origin: Origin) {
+        if let Some((client, _)) = origin.reply_id() {
+            *self.0.entry(client).or_default() += 1;
+        }
+    }
+
+    pub(super) fn remove(&mut self, origin: Origin) {
+        if let Some((client, _)) = origin.reply_id()
+            && let Entry::Occupied(mut count) = self.0.entry(client)
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    pub(super) fn contains(&self, client: ConnId) -> bool {
+        self.0.contains_key(&client)
+    }
+}

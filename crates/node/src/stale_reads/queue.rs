@@ -1,0 +1,57 @@
+//! One client's bounded reads of one shard, in pipeline order.
+//!
+//! Reads wait while the client has requests at the leader. That costs no time, since replies leave in
+//! order, whereas following those requests would keep a busy pipeline at the leader forever. The
+//! waiting reads then form a *batch*, which one replica answers from one state. A later request for the
+//! leader takes the reads before it along, so that it cannot overtake them.
+//!
+//! The client's `OWED_BYTES_MAX` bounds the queue.
+
+use crate::protocol::ids::ConnId;
+use crate::protocol::peer::stale::{Needs, StaleRead};
+use crate::protocol::request::Origin;
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_resp::Proto;
+use std::collections::VecDeque;
+
+/// How long a bounded read waits for its client's earlier requests.
+/// At the bound: it follows them to the leader.
+const PIPELINE_MS: Millis = 1_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pub(super) reads: VecDeque<Queued>,
+    pub(super) batch: Option<Batch>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Queued {
+    pub(crate) origin: Origin,
+    pub(crate) proto: Proto,
+    pub(crate) read: StaleRead,
+    pub(super) since: Millis,
+}
+
+/// The first reads of a queue, once they are assigned to a replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Batch {
+    pub(super) id: u64,
+    pub(super) len: usize,
+    pub(super) needs: Needs,
+    pub(super) node: NodeId,
+    pub(super) until: Millis,
+}
+
+impl Queue {
+    pub(super) fn deadline(&self) -> Option<Millis> {
+        let first = self.reads.front()?;
+        Some(self.batch.map_or(first.since + PIPELINE_MS, |batch| batch.until))
+    }
+
+    /// Counts the reads that the client sent before the request with this reply id.
+    pub(super) fn count_before(&self, reply_id: u64) -> usize {
+        let is_before = |(_, id): (ConnId, u64)| id < reply_id;
+        self.reads.partition_point(|read| read.origin.reply_id().is_some_and(is_before))
+    }
+}

@@ -1,0 +1,87 @@
+//! Which staleness bound applies to a connection, and which commands it covers.
+
+use crate::cluster::SpaceKind;
+use crate::cluster::locality::STALE_MS_MAX;
+use crate::topology::Topology;
+use quorate_base::{Millis, ShardId, units};
+use quorate_data::command::flag;
+use quorate_data::{Spec, database};
+
+/// A connection's sources of a bound, in order of precedence.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Staleness {
+    /// Set by `QUORATE STALE`.
+    pub(crate) own: Option<Setting>,
+    pub(crate) user_ms: Option<Millis>,
+    /// The connection has sent `READONLY`, and so accepts the bound of a space.
+    pub(crate) is_readonly: bool,
+}
+
+/// The argument of `QUORATE STALE` or of the ACL rule `stale=`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    Off,
+    Within(Millis),
+}
+
+impl Setting {
+    /// A bound of 0 allows no staleness, and so means `Off`.
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, &'static str> {
+        match units::duration_ms(&String::from_utf8_lossy(text), Some(1)) {
+            _ if text.eq_ignore_ascii_case(b"off") => Ok(Self::Off),
+            Ok(0) => Ok(Self::Off),
+            Ok(ms @ ..=STALE_MS_MAX) => Ok(Self::Within(ms)),
+            _ => Err("expected OFF, milliseconds or a duration such as 2s, of at most 1h"),
+        }
+    }
+
+    pub(crate) fn bound_ms(self) -> Option<Millis> {
+        match self {
+            Self::Off => None,
+            Self::Within(ms) => Some(ms),
+        }
+    }
+}
+
+impl Staleness {
+    /// Returns the setting that overrides those of spaces.
+    pub(crate) fn setting(self) -> Option<Setting> {
+        self.own.or(self.user_ms.map(Setting::Within))
+    }
+}
+
+/// Returns the bound of a connection's reads in a shard.
+#[inline]
+pub(crate) fn bound_ms(
+    topology: &Topology,
+    staleness: &Staleness,
+    shard: ShardId,
+) -> Option<Millis> {
+    let bound_ms = match staleness.setting() {
+        Some(setting) => setting.bound_ms()?,
+        None => {
+            let map = topology.cluster_map()?;
+            let mut space = map.space_of(shard)?;
+            if space.database() > 0 {
+                space = map.spaces.iter().find(|space| space.prefix.is_empty())?;
+            }
+            let applies = space.locality.stale_for_all || staleness.is_readonly;
+            space.locality.stale_ms.filter(|_| applies)?
+        }
+    };
+    match topology.kind(shard) {
+        SpaceKind::Strong => Some(bound_ms),
+        SpaceKind::Eventual => None,
+    }
+}
+
+/// Whether a follower can execute a command.
+pub(crate) fn is_eligible(spec: &Spec, args: &[&[u8]]) -> bool {
+    const EXCLUDED: u32 =
+        flag::WRITES | flag::COUNTS_AS_WRITE | flag::BLOCKING | flag::SCRIPT | flag::INTERNAL;
+    spec.flags & (flag::READONLY | EXCLUDED) == flag::READONLY
+        // These exist for the access statistics, which the leader keeps.
+        && !matches!(spec.name, "object" | "touch")
+        // Reading an escaped key may rename it.
+        && args.iter().all(|arg| database::unescape(arg).len() == arg.len())
+}

@@ -1,0 +1,192 @@
+//! Connects reads with bounded staleness (`stale_reads.rs`) to the gateway, the log and the executor.
+
+use crate::cluster::SpaceKind;
+use crate::executor::{Mode, keys_of};
+use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
+use crate::protocol::peer::message::Body;
+use crate::protocol::peer::stale::{Fallback, Needs, Served, StaleMessage};
+use crate::protocol::request::{Args, InternalRequest, Origin};
+use crate::stale_reads::handler::Step;
+use crate::stale_reads::queue::Queued;
+use crate::stale_reads::setting::is_eligible;
+use crate::stats::calls::Caller;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use crate::worker::forwarding::{caller, enqueue};
+use quorate_base::ids::NodeId;
+use quorate_base::{Index, ShardId, Term};
+use quorate_data::command::KeyPositions;
+use quorate_resp::Proto;
+
+/// Bytes of replies to one batch of bounded reads, unless the last one is longer.
+/// At the bound: the other reads form the next batch.
+const SERVED_BYTES_MAX: usize = 1 << 20;
+
+/// Answers or forwards a shard's bounded reads at the end of a turn, after its log was drained.
+pub(super) fn settle(worker: &mut Worker, shard: ShardId) {
+    if worker.stale_reader().update(shard) {
+        worker.stale_reader().expect_probe(shard);
+        let origin =
+            Origin::InternalRequest { worker: worker.id, internal: InternalRequest::Nothing };
+        worker.on_client_request(shard, origin, Proto::Resp2, Body::Probe);
+    }
+    for client in worker.stale_reader().clients(shard) {
+        loop {
+            let rest = match worker.stale_reader().next_step(shard, client) {
+                Step::Wait => break,
+                Step::Forward(reads) => reads,
+                Step::Execute(origin, needs, reads) => {
+                    let served = execute(worker, shard, needs, &reads, caller(worker.id, origin));
+                    worker.stale_reader().complete(shard, client, served)
+                }
+            };
+            forward(worker, shard, rest);
+        }
+    }
+    for asked in worker.stale_reader().take_peer_batches(shard) {
+        let served = execute(worker, shard, asked.batch.needs, &asked.batch.reads, None);
+        worker.stale_reader().answer_peer(shard, &asked, served);
+    }
+    worker.stale_reader().report_uses(shard);
+    worker.set_deadline(shard);
+}
+
+/// Moves the reads that a request must not overtake to the gateway, without sending them yet.
+pub(super) fn enqueue_earlier(worker: &mut Worker, shard: ShardId, origin: Origin, body: &Body) {
+    let (clients, reply_id) = match (origin.reply_id(), body) {
+        (Some((client, reply_id)), _) => (vec![client], reply_id),
+        // A part of a command over all shards does not name its client.
+        (None, Body::Part { .. }) => (worker.stale_reader().clients(shard), u64::MAX),
+        // A distributed transaction begins only once its client has all earlier replies.
+        (None, _) => return,
+    };
+    for client in clients {
+        let reads = worker.stale_reader().take_before(shard, client, reply_id);
+        enqueue_all(worker, shard, reads);
+    }
+}
+
+/// Moves the reads behind a request to the gateway before it becomes a distributed transaction, which
+/// checks there what follows it. Returns whether there were any.
+pub(super) fn enqueue_later(worker: &mut Worker, shard: ShardId, ticket: u64) -> bool {
+    let origin = worker.shards.gateway(shard).origin(ticket);
+    let Some((client, _)) = origin.and_then(Origin::reply_id) else { return false };
+    let reads = worker.stale_reader().take_before(shard, client, u64::MAX);
+    enqueue_all(worker, shard, reads)
+}
+
+pub(super) fn on_message(worker: &mut Worker, from: NodeId, shard: ShardId, message: StaleMessage) {
+    match worker.shards.kind(shard) {
+        SpaceKind::Strong => {}
+        SpaceKind::Eventual => return,
+    }
+    match message {
+        StaleMessage::Answer { ticket, reply, position } => {
+            worker.stale_reader().on_answer(shard, (ticket, &reply), Some(position));
+            worker.answered(shard, ticket, reply);
+            learn_commit(worker, shard, (position.commit, position.term));
+        }
+        StaleMessage::Read(batch) => {
+            learn_commit(worker, shard, batch.commit);
+            worker.stale_reader().on_peer_batch(shard, from, batch);
+        }
+        StaleMessage::Served { client, id, served } => {
+            if worker.stale_reader().awaits(shard, client, id, from) {
+                let rest = worker.stale_reader().complete(shard, client, served);
+                forward(worker, shard, rest);
+                worker.shards.mark_ready(shard);
+            }
+        }
+        StaleMessage::Used(reads) if worker.shards.may_execute(shard) => {
+            worker.shards.touch(&mut worker.turn, shard);
+            if worker.shards.db.shard(shard).apply_reads(&reads).is_err() {
+                worker.check_damage(shard);
+            }
+        }
+        StaleMessage::Used(_) => {}
+    }
+}
+
+/// Lets a follower apply an entry without waiting for the leader's next heartbeat.
+fn learn_commit(worker: &mut Worker, shard: ShardId, (index, term): (Index, Term)) {
+    if worker.shards.is_serving(shard) && index > worker.shards.commits[shard as usize] {
+        worker.proposer().propose_one(shard);
+        worker.shards[shard].log.learn_commit(index, term);
+        worker.drain(shard);
+    }
+}
+
+fn forward(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) {
+    if enqueue_all(worker, shard, reads) {
+        worker.pump_requests(shard);
+    }
+}
+
+fn enqueue_all(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) -> bool {
+    let mut has_any = false;
+    for Queued { origin, proto, read, .. } in reads {
+        has_any |= enqueue(worker, shard, origin, proto, Body::Command(read.args), None);
+    }
+    has_any
+}
+
+/// Executes reads on the local replica, up to the first that it cannot answer.
+fn execute(
+    worker: &mut Worker,
+    shard: ShardId,
+    needs: Needs,
+    reads: &[(Proto, Args)],
+    caller: Option<Caller>,
+) -> Served {
+    let mut served = Served { applied: worker.shards.applied(shard), ..Served::default() };
+    let mut bytes = 0;
+    worker.stale_reader().record_uses(shard);
+    for read in reads {
+        match execute_one(worker, shard, needs, read, caller) {
+            Ok(reply) => {
+                bytes += reply.len();
+                served.replies.push(reply);
+            }
+            Err(reason) => served.fallback = Some(reason),
+        }
+        if served.fallback.is_some() || bytes >= SERVED_BYTES_MAX {
+            break;
+        }
+    }
+    if worker.shards.is_serving(shard) && worker.check_damage(shard) {
+        return Served { fallback: Some(Fallback::Behind), ..Served::default() };
+    }
+    served
+}
+
+fn execute_one(
+    worker: &mut Worker,
+    shard: ShardId,
+    needs: Needs,
+    (proto, args): &(Proto, Args),
+    caller: Option<Caller>,
+) -> Result<Vec<u8>, Fallback> {
+    let args = args.slices();
+    // Another node may run another release.
+    let spec = match worker.commands.get(args[0]) {
+        Some(command @ Command::Data(spec))
+            if command.accepts(args.len())
+                && is_eligible(spec, &args)
+                && spec.key_positions(&args, &mut KeyPositions::new())
+                && worker.shards.db.map().meta() != Some(shard) =>
+        {
+            spec
+        }
+        _ => return Err(Fallback::Ineligible),
+    };
+    let keys = keys_of(spec, &args);
+    worker.stale_reader().check(shard, needs, &keys)?;
+    if !worker.maintainer().want_all(shard, &keys) {
+        return Err(Fallback::Loading);
+    }
+    let (done, _) = worker.execute_in(shard, *proto, spec, &args, Mode::default(), caller);
+    assert!(!done.changed, "shard {shard}: the read-only command {} has written", spec.name);
+    worker.stale_reader().check_committed(shard, done.observed)?;
+    let fits_message = done.reply.len() < MESSAGE_BATCH_BYTES_MAX / 2;
+    if fits_message { Ok(done.reply) } else { Err(Fallback::Ineligible) }
+}
