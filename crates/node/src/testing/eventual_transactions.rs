@@ -33,7 +33,7 @@ fn a_space_that_opts_in_splits_transactions_also_in_a_partition() {
     let mut cluster = cluster_with(3, config(2), "SHARDS 2 UNSAFE-COMMANDS allow");
     assert!(exec(&mut cluster, 2, &TWO_SHARDS).starts_with("-CROSSSLOT"));
     everywhere(&mut cluster, "QUORATE SPACE ALTER e SPLIT-TRANSACTIONS allow", ":0|");
-    assert!(ask(&mut cluster, 2, "QUORATE SPACE SHOW e").contains("split-transactions|$5|allow|"));
+    assert!(ask(&mut cluster, 2, "QUORATE SPACE SHOW e").ends_with("split-transactions|$5|allow|"));
     for lines in ATOMIC {
         assert!(exec(&mut cluster, 2, lines).starts_with("-CROSSSLOT"), "{lines:?}");
     }
