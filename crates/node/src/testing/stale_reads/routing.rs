@@ -223,3 +223,19 @@ fn reads_become_local_again_after_a_recovery_that_lost_writes() {
     cluster.advance(3_000);
     assert!(is_local(&mut cluster, at, client, "GET k"));
 }
+
+#[test]
+fn a_far_reader_answers_at_once_and_shows_its_own_writes() {
+    let mut cluster = dynamic_cluster();
+    let [voter, far] = [(4, "eu"), (5, "ap")].map(|(node, region)| {
+        cluster.join_as(0, 1, Member { region: region.into(), ..Cluster::member(node) })
+    });
+    check(&mut cluster, 0, "QUORATE SPACE CREATE p PREFIX p: SHARDS 1 VOTERS eu READERS ap", ":1|");
+    cluster.advance(30_000);
+    let members = cluster.nodes[voter].workers[0].shards[shard_of(&cluster, "p:k")].log.members();
+    assert_eq!(members.learners, [5]);
+    cluster.set_round_trip(voter, far, 150);
+    let client = reader(&mut cluster, far, "p:k", 2_000);
+    assert_eq!(cluster.wait(far, client, "SET p:k v", 1_000), "+OK|");
+    assert_eq!(cluster.run(far, client, "GET p:k"), "$1|v|");
+}
