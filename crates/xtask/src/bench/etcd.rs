@@ -1,4 +1,4 @@
-//! A minimal etcd gRPC client: `KV/Put`, `KV/Range` and `Maintenance/Status`.
+//! A minimal etcd gRPC client: `KV/Put`, `KV/Range`, `Maintenance/Status` and `MoveLeader`.
 //!
 //! A call is an HTTP/2 request whose body is one message, framed as
 //!
@@ -37,6 +37,7 @@ struct Heads {
     put: Request<()>,
     range: Request<()>,
     status: Request<()>,
+    move_leader: Request<()>,
 }
 
 /// A member's status.
@@ -46,6 +47,7 @@ pub(crate) struct Status {
     /// The leading member's id, 0 if none is known.
     pub(crate) leader: u64,
     pub(crate) raft_index: u64,
+    pub(crate) term: u64,
     pub(crate) applied_index: u64,
 }
 
@@ -67,7 +69,8 @@ impl EtcdSession {
                 .map_err(io::Error::other)
         };
         let (put, range) = (call("KV/Put")?, call("KV/Range")?);
-        let heads = Heads { put, range, status: call("Maintenance/Status")? };
+        let (status, move_leader) = (call("Maintenance/Status")?, call("Maintenance/MoveLeader")?);
+        let heads = Heads { put, range, status, move_leader };
         Ok(Self { sender, heads: Rc::new(heads) })
     }
 
@@ -86,7 +89,7 @@ impl EtcdSession {
     }
 
     /// `StatusResponse { header = 1: { member_id = 2 }, leader = 4, raft_index = 5,
-    /// raft_applied_index = 7 }`.
+    /// raft_term = 6, raft_applied_index = 7 }`.
     pub(crate) async fn status(&mut self) -> Result<Status, Failure> {
         let answer = self.call(self.heads.status.clone(), message(&[])).await?;
         let number = |message, field| number_field(message, field).unwrap_or(0);
@@ -94,8 +97,17 @@ impl EtcdSession {
             member: number(bytes_field(&answer, 1).unwrap_or_default(), 2),
             leader: number(&answer, 4),
             raft_index: number(&answer, 5),
+            term: number(&answer, 6),
             applied_index: number(&answer, 7),
         })
+    }
+
+    /// Asks the leader to transfer leadership: `MoveLeaderRequest { targetID = 1 }`.
+    pub(crate) async fn move_leader(&mut self, member: u64) -> Result<(), Failure> {
+        let mut out = vec![0; PREFIX];
+        out.push(1 << 3);
+        varint(&mut out, member);
+        self.call(self.heads.move_leader.clone(), framed(out)).await.map(|_| ())
     }
 
     async fn call(&mut self, request: Request<()>, message: Bytes) -> Result<Vec<u8>, Failure> {
@@ -139,15 +151,20 @@ fn message(fields: &[(u8, &[u8])]) -> Bytes {
     out.resize(PREFIX, 0);
     for (number, bytes) in fields {
         out.push(number << 3 | 2);
-        varint(&mut out, bytes.len());
+        varint(&mut out, bytes.len() as u64);
         out.extend_from_slice(bytes);
     }
+    framed(out)
+}
+
+/// Fills in the frame header, for which `out` starts with [`PREFIX`] zeros.
+fn framed(mut out: Vec<u8>) -> Bytes {
     let length = (out.len() - PREFIX) as u32;
     out[1..PREFIX].copy_from_slice(&length.to_be_bytes());
     out.into()
 }
 
-fn varint(out: &mut Vec<u8>, mut value: usize) {
+fn varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;

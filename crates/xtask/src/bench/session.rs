@@ -110,7 +110,15 @@ impl Session {
         }
     }
 
-    /// Reads a value, linearizably.
+    /// Allows this connection's reads to be stale by up to `bound_ms`.
+    pub(crate) async fn allow_stale(&mut self, bound_ms: u64) -> Result<(), Failure> {
+        let Session::Resp(session) = self else {
+            return Err(Failure::Refused("this protocol has no bounded reads".into()));
+        };
+        session.ask(&[b"QUORATE", b"STALE", bound_ms.to_string().as_bytes()]).await.map(|_| ())
+    }
+
+    /// Reads a value, linearizably by default.
     pub(crate) async fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
         let command: [&[u8]; 2] = [b"GET", key];
         let reply = match self {
