@@ -128,17 +128,13 @@ impl Moving {
 
     /// Whether these nodes may be able to serve a strong shard without the others. A new shard has fewer
     /// replicas than its space asks for, and a learner may have been promoted since the last report.
-    pub(crate) fn may_serve_alone(
-        &self,
-        map: &ClusterMap,
-        shard: ShardId,
-        nodes: &[NodeId],
-    ) -> bool {
+    pub(crate) fn may_serve_alone(&self, map: &KnownMap, shard: ShardId, nodes: &[NodeId]) -> bool {
         let Some(Report { members, .. }) = self.reports.get(&shard) else {
             return map.founders.get(&shard).is_none_or(|founder| nodes.contains(founder));
         };
-        let among = nodes.iter().filter(|node| all(members).any(|member| member == **node)).count();
-        2 * among >= members.voters.len()
+        let is_reader = |node| members.learners.contains(&node) && map.only_reads(shard, node);
+        let may_vote = |node| all(members).any(|member| member == node) && !is_reader(node);
+        2 * nodes.iter().filter(|node| may_vote(**node)).count() >= members.voters.len()
     }
 
     /// Whether clients wait for a new database, and no report is missing. If each new leader waited for
@@ -463,17 +459,22 @@ impl Worker {
             map.nodes.get(&node).is_some_and(|member| member.weight > 0 && !member.draining)
         };
         let stays = |node: NodeId| may(node) && !gone(node, map.repair_after_ms);
-        let wanted = wanted_voters(map.nodes.keys().filter(|node| stays(**node)).count());
         // Draining must not shrink the group, unless the spaces ask for fewer replicas too.
         let asked = map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
-        let wanted = wanted.max(members.voters.len().min(asked).min(3));
+        let wanted = wanted_voters(map, stays, asked).max(members.voters.len().min(asked).min(3));
         let voting = Vec::from_iter(members.voters.iter().copied().filter(|node| stays(*node)));
         let is_spare = |node: &NodeId| may(*node) && !voting.contains(node) && !gone(*node, 0);
         let spare = Vec::from_iter(map.nodes.keys().copied().filter(is_spare));
-        let yields = meta_group::crowded_voter(map, &voting, &spare, self.links.node);
-        let yields = yields.filter(|_| voting.len() >= wanted);
+        let yields = if voting.len() > wanted {
+            let mut by_merit = voting.clone();
+            by_merit.sort_by_key(|node| (*node != self.links.node, gone(*node, 0)));
+            meta_group::newcomers(map, Vec::new(), &by_merit).skip(wanted).collect()
+        } else {
+            let crowded = meta_group::crowded_voter(map, &voting, &spare, self.links.node);
+            Vec::from_iter(crowded.filter(|_| voting.len() == wanted))
+        };
         let standing = |node: NodeId| Standing {
-            stays: stays(node) && yields != Some(node),
+            stays: stays(node) && !yields.contains(&node),
             here: node == self.links.node || !gone(node, 0),
             near: node == self.links.node || near.contains(&node),
         };

@@ -22,7 +22,7 @@ pub(crate) mod worker;
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::swaps::{SwapOutcome, Swaps};
-use crate::cluster::{Member, SpaceKind};
+use crate::cluster::{Member, SpaceKind, regions};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::SwapReady;
 use quorate_base::ids::NodeId;
@@ -208,8 +208,7 @@ impl Swapping {
         let mut spaces = map.spaces.iter().filter(|space| paused.contains(&space.database()));
         Some(spaces.all(|space| {
             let may_host = |member: &&Member| {
-                member.weight > 0
-                    && (space.regions.is_empty() || space.regions.contains(&member.region))
+                member.weight > 0 && regions::allows(space.voter_regions(), &member.region)
             };
             let hosts = map.nodes.values().filter(may_host).count();
             let absent = absent.iter().map(|(_, member)| *member).filter(may_host).count();

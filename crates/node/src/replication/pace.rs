@@ -24,7 +24,7 @@ pub(crate) fn update(shards: &mut Shards, topology: &Topology, links: &Links, sh
         Some(map) => map.level >= LOCALITY_LEVEL,
         None => links.reachable().all(|it| links.supports(it, LOCALITY_LEVEL, None) != Some(false)),
     };
-    let preferred = map.and_then(|map| map.space_of(shard)?.locality.leaders.region());
+    let preferred = map.and_then(|map| map.leader_region(shard));
     let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());
     shards[shard].log.set_proximity(&|node| Proximity {
         round_trip_ms: links.round_trip_ms(node).filter(|_| is_supported).unwrap_or(0),

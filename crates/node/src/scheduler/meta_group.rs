@@ -3,6 +3,7 @@
 use crate::cluster::{ClusterMap, META_VOTERS};
 use quorate_base::ids::NodeId;
 use quorate_log::Members;
+use std::collections::BTreeMap;
 
 /// Returns the most crowded voter that one of the `spare` nodes would replace with a better spread.
 /// The leader `own` goes last.
@@ -45,8 +46,26 @@ fn crowding(map: &ClusterMap, others: &[NodeId], node: NodeId) -> (usize, usize)
     )
 }
 
-/// Returns the desired number of meta group voters for this many eligible nodes.
-pub(super) fn wanted_voters(nodes: usize) -> usize {
+/// Returns the desired number of meta group voters. `replicas` is the most that any space asks for.
+///
+/// The group should survive what the spaces survive. With regions of three, one and one nodes, three
+/// voters outlast the loss of any region, but five do not.
+pub(super) fn wanted_voters(
+    map: &ClusterMap,
+    is_eligible: impl Fn(NodeId) -> bool,
+    replicas: usize,
+) -> usize {
+    let mut regions: BTreeMap<&str, usize> = BTreeMap::new();
+    for (_, member) in map.nodes.iter().filter(|(node, _)| is_eligible(**node)) {
+        *regions.entry(&member.region).or_default() += 1;
+    }
+    let survives_region = |voters: usize| {
+        regions.values().map(|nodes| (voters / 2).min(*nodes)).sum::<usize>() >= voters
+    };
+    if replicas < META_VOTERS && survives_region(3) && !survives_region(META_VOTERS) {
+        return 3;
+    }
+    let nodes: usize = regions.values().sum();
     let odd = if nodes.is_multiple_of(2) { nodes.saturating_sub(1) } else { nodes };
     odd.clamp(1, META_VOTERS)
 }
