@@ -404,8 +404,7 @@ impl ClusterMap {
             self.check_regions(regions)?;
             self.spaces[at].regions.clone_from(regions);
         }
-        self.spaces[at].locality = altered.locality.of(&self.spaces[at], self)?;
-        self.spaces[at].prune_origins();
+        self.alter_locality(at, &altered.locality)?;
         if let Some(durability) = altered.durability {
             self.spaces[at].durability = durability;
         }
@@ -413,6 +412,19 @@ impl ClusterMap {
             self.spaces[at].elections = elections;
         }
         Ok(0)
+    }
+
+    /// Alters the locality of a space. The databases follow the default space.
+    fn alter_locality(&mut self, at: usize, new: &NewLocality) -> Result<(), String> {
+        self.spaces[at].locality = new.of(&self.spaces[at], self)?;
+        self.spaces[at].prune_origins();
+        for other in 0..self.spaces.len() {
+            if self.spaces[at].prefix.is_empty() && self.spaces[other].database() > 0 {
+                let name = self.spaces[other].name.clone();
+                self.alter_locality(other, new).map_err(|why| format!("{why} (space '{name}')"))?;
+            }
+        }
+        Ok(())
     }
 
     /// Sets the size limit of the default space.

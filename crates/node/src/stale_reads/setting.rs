@@ -60,11 +60,7 @@ pub(crate) fn bound_ms(
     let bound_ms = match staleness.setting() {
         Some(setting) => setting.bound_ms()?,
         None => {
-            let map = topology.cluster_map()?;
-            let mut space = map.space_of(shard)?;
-            if space.database() > 0 {
-                space = map.spaces.iter().find(|space| space.prefix.is_empty())?;
-            }
+            let space = topology.cluster_map()?.space_of(shard)?;
             let applies = space.locality.stale_for_all || staleness.is_readonly;
             space.locality.stale_ms.filter(|_| applies)?
         }

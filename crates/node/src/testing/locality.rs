@@ -137,6 +137,42 @@ fn databases_new_spaces_and_restored_clusters_inherit_the_settings() {
 }
 
 #[test]
+fn altering_the_default_space_alters_the_databases() {
+    let mut cluster = cluster_in(&["eu", "us", "ap"]);
+    alter(&mut cluster, "STALE 500");
+    cluster.change(0, Change::UseDatabase(1));
+    check(&mut cluster, 0, "QUORATE SPACE ALTER database-1 REGIONS eu,us READERS us", ":0|");
+    alter(&mut cluster, "STALE OFF LEADERS eu");
+    let refusal = ask(&mut cluster, 0, "QUORATE SPACE ALTER default LEADERS ap");
+    assert!(refusal.contains("database-1"), "{refusal}");
+    let [default, database] = [0, 1].map(|at| map(&cluster).spaces[at].locality.clone());
+    assert_eq!(default.leaders.region(), Some("eu"));
+    assert_eq!(database, Locality { readers: vec!["us".into()], ..default });
+}
+
+#[test]
+fn absent_readers_do_not_abort_a_swap_of_databases() {
+    let mut cluster = cluster_in(&["eu", "eu", "eu", "us", "us"]);
+    alter(&mut cluster, "VOTERS eu READERS us");
+    let client = cluster.nodes[0].client();
+    assert_eq!(cluster.wait(0, client, "SELECT 1", 20_000), "+OK|");
+    cluster.advance(20_000);
+    [3, 4].into_iter().for_each(|at| cluster.crash(at));
+    assert_eq!(cluster.wait(0, client, "SWAPDB 0 1", 20_000), "+OK|");
+}
+
+#[test]
+fn the_meta_group_shrinks_if_only_three_voters_survive_a_region() {
+    let mut cluster = cluster_in(&["eu", "eu", "eu", "eu", "us"]);
+    assert_eq!(log(&cluster, META).unwrap().members().voters.len(), 5);
+    join(&mut cluster, "ap");
+    until(&mut cluster, "a voter in each region", |cluster| {
+        let members = log(cluster, META).map(Log::members).unwrap_or_default();
+        members.outgoing.is_empty() && matches!(members.voters[..], [_, 5, 6])
+    });
+}
+
+#[test]
 fn the_meta_group_spreads_to_regions_that_join_later() {
     let mut cluster = cluster_in(&["eu"; 5]);
     for region in ["us", "us", "ap"] {
