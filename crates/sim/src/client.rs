@@ -314,7 +314,8 @@ impl Clients {
                 if goes {
                     self.moved += 1;
                     return self.give_up(client, now);
-                } else if ppm(&mut self.prng, self.moves_ppm) {
+                } else if ppm(&mut self.prng, self.moves_ppm) && !self.are_backing_up {
+                    // An archiver must stay: each eventual replica has its own log.
                     return self.give_up(client, now);
                 }
                 let at = now + 1 + self.prng.below(self.think_us + 1);

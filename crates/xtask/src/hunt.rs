@@ -43,6 +43,7 @@ const MODES: &[Mode] = &[
     Mode { name: "stale-reshape", flags: "--far --reshape --load stale" },
     Mode { name: "eventual", flags: "--eventual" },
     Mode { name: "eventual-reshape", flags: "--eventual --reshape" },
+    Mode { name: "eventual-far", flags: "--eventual --far" },
 ];
 
 /// In `--modes`: every mode without `--eventual`.

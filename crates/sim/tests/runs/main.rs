@@ -1,6 +1,7 @@
 //! Whole runs of the simulator.
 
 mod eventual_spaces;
+mod far;
 mod lab;
 mod locality;
 mod manual;

@@ -344,7 +344,8 @@ fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
 const OF_OPERATORS: [&str; 1] = ["replica left alone"];
 
 /// Rare paths of migrations, covered by the node's tests and by runs that reshape.
-const OF_MIGRATIONS: [&str; 14] = [
+const OF_MIGRATIONS: [&str; 15] = [
+    "bounded read found a migration",
     "shard founded",
     "founder of a shard replaced",
     "handover begun",

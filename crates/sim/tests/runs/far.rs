@@ -1,0 +1,39 @@
+//! Whole runs between far regions.
+use quorate_sim::{Options, SECOND, run_seed};
+
+fn far() -> Options {
+    Options { far: true, faults_us: 10 * SECOND, shrink_max: 0, ..Options::default() }
+}
+
+#[track_caller]
+fn check(seeds: impl IntoIterator<Item = u64>, options: &Options) {
+    for seed in seeds {
+        assert_eq!(run_seed(seed, options).failure.map(|it| it.what), None, "seed {seed}");
+    }
+}
+
+/// With fixed timeouts, 17 of these seeds fail.
+#[test]
+#[ignore = "long"]
+fn distance_alone_breaks_no_link_and_deposes_no_leader() {
+    check(0..20, &Options { nodes: Some(3), kinds: Vec::new(), ..far() });
+}
+
+#[test]
+#[ignore = "long"]
+fn far_clusters_survive_faults() {
+    check(100..130, &far());
+}
+
+#[test]
+#[ignore = "long"]
+fn repeated_requests_do_not_starve_the_cluster_map() {
+    check([129, 143], &Options { grows: true, reshapes: true, ..far() });
+    check([216, 230], &Options { load: Some("equivalence"), ..far() });
+}
+
+#[test]
+#[ignore = "long"]
+fn far_eventual_spaces_are_backed_up() {
+    check([204, 290], &Options { eventual: true, ..far() });
+}
