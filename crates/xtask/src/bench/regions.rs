@@ -9,6 +9,7 @@ mod network;
 mod scenarios;
 mod traffic;
 
+use std::sync::PoisonError;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -22,10 +23,10 @@ use super::stats::Better;
 use crate::Outcome;
 use deployment::{Deployment, ETCD_ELECTION_ROUND_TRIPS};
 use network::RoundTrips;
-use scenarios::{FAR, Figure, LOSS_FACTOR, Trial, USUAL};
+use scenarios::{FAR, Figure, LOSS_FACTOR, MACHINE, Trial, USUAL};
 use traffic::{BOUND_MS, KEYS, PACE, PROBE_INTERVAL};
 
-const ROUND_TIME: Duration = Duration::from_secs(4);
+const ROUND_TIME: Duration = Duration::from_secs(2);
 const QUICK_ROUND_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
@@ -118,11 +119,12 @@ fn run(
         Product::Quorate(program) => format!("{}: {}", scenario.name, program.name),
         Product::Etcd(etcd) => format!("{}: {}", scenario.name, etcd.name),
     };
+    let shared = (plan.divide == 1).then(|| MACHINE.read().unwrap_or_else(PoisonError::into_inner));
     let started = Instant::now();
     let cluster = Deployment::start(product, scenario.round_trips, ports, plan.run_directory);
     let outcome = cluster.and_then(|cluster| {
         let (rounds, round_time) = (plan.runs as u32, round_time(plan));
-        let mut trial = Trial { cluster, rounds, round_time, figures: Vec::new() };
+        let mut trial = Trial { cluster, rounds, round_time, shared, figures: Vec::new() };
         (scenario.measure)(&mut trial).map(|()| trial.figures)
     });
     let result = outcome.as_ref().err().map_or("done", String::as_str);
@@ -157,7 +159,7 @@ fn method(plan: &Plan<'_>) -> String {
          round trips of {eu_us} ms (eu–us), {eu_ap} ms (eu–ap) and {us_ap} ms (us–ap). Leaders \
          are in eu unless stated. For each command, a region has one client for each of {RANGES} \
          shards, which sends at most every {} ms; keys are drawn from {}. SET is the mean of the \
-         shards' medians. Several clusters run at once on one machine.",
+         shards' medians. Several clusters share one machine; latency is measured on one at a time.",
         plan.programs.subject.workers.unwrap_or(1),
         PACE.as_millis(),
         grouped(KEYS as f64, 0)

@@ -1,5 +1,6 @@
 //! What is measured. Each scenario has a fresh cluster and records rows of the report.
 
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use super::admin;
@@ -13,7 +14,7 @@ pub(super) const USUAL: RoundTrips = [90, 150, 230];
 pub(super) const FAR: RoundTrips = [150, 250, 320];
 const LOSS_PER_MILLE: u64 = 5;
 /// The load under packet loss lasts this many times as long as a round of other scenarios.
-pub(super) const LOSS_FACTOR: u32 = 6;
+pub(super) const LOSS_FACTOR: u32 = 12;
 /// Long enough to open sessions and acquire leases.
 const WARM_UP: Duration = Duration::from_secs(2);
 const WRITERS: [(usize, Request); 3] = [(EU, Request::Set), (US, Request::Set), (AP, Request::Set)];
@@ -24,6 +25,9 @@ const WANTED_READ_MS: f64 = 5.0;
 /// The target for a write, beyond the round trip to its majority.
 const WANTED_WRITE_MS: f64 = 10.0;
 const WANTED_FAILOVER_ROUND_TRIPS: f64 = 12.0;
+
+/// Shared by running trials, and held exclusively by one that measures latency.
+pub(super) static MACHINE: RwLock<()> = RwLock::new(());
 
 /// One round's figure for a row of the report.
 pub(super) struct Figure {
@@ -37,18 +41,22 @@ pub(super) struct Trial<'a> {
     pub(super) cluster: Deployment<'a>,
     pub(super) rounds: u32,
     pub(super) round_time: Duration,
+    /// The trial's share of [`MACHINE`]; `None` in a smoke test, which never waits for it.
+    pub(super) shared: Option<RwLockReadGuard<'static, ()>>,
     pub(super) figures: Vec<Figure>,
 }
 
 /// Writes with the default placement of leaders.
 pub(super) fn leaders_anywhere(trial: &mut Trial<'_>) -> Outcome<()> {
     trial.cluster.wait_until_balanced()?;
+    let _alone = trial.run_alone();
     trial.writes("leaders anywhere", None)
 }
 
 /// Writes and linearizable reads in the leaders' region.
 pub(super) fn leaders_near(trial: &mut Trial<'_>) -> Outcome<()> {
     trial.cluster.lead_from_eu()?;
+    let _alone = trial.run_alone();
     trial.writes("`--leaders eu`", Some(USUAL[0] as f64 + WANTED_WRITE_MS))?;
     let groups = [(EU, Request::Get)];
     trial.warm_up(&groups)?;
@@ -64,6 +72,7 @@ pub(super) fn bounded_reads(trial: &mut Trial<'_>) -> Outcome<()> {
     trial.cluster.lead_from_eu()?;
     let ports = trial.cluster.ports();
     load(ports[EU], KEYS)?;
+    let _alone = trial.run_alone();
     let groups = [READERS, WRITERS].concat();
     trial.warm_up(&groups)?;
     let counters =
@@ -88,6 +97,7 @@ pub(super) fn readers(trial: &mut Trial<'_>) -> Outcome<()> {
     let in_eu = [&ports[..=EU], &ports[REGIONS.len()..]].concat();
     trial.cluster.until(|_| admin::led_shards(&in_eu, 2))?;
     load(ports[EU], KEYS)?;
+    let _alone = trial.run_alone();
     let groups = [&[(EU, Request::Set)], &READERS[..]].concat();
     trial.warm_up(&groups)?;
     for _ in 0..trial.rounds {
@@ -109,7 +119,7 @@ pub(super) fn packet_loss(trial: &mut Trial<'_>) -> Outcome<()> {
         trial.cluster.lead_from_eu()?;
     }
     // Lets the balancer finish, as its transfers raise terms too.
-    traffic::run(&trial.cluster, &WRITERS, 2 * trial.round_time)?;
+    traffic::run(&trial.cluster, &WRITERS, 4 * trial.round_time)?;
     let time = trial.round_time * trial.rounds * LOSS_FACTOR;
     let (protocol, ports) = (trial.cluster.product.protocol(), trial.cluster.ports());
     let before = admin::terms(protocol, &ports)?;
@@ -143,6 +153,12 @@ pub(super) fn far(trial: &mut Trial<'_>) -> Outcome<()> {
 }
 
 impl Trial<'_> {
+    /// Waits until all other clusters are idle, and keeps them so while the guard lives.
+    fn run_alone(&mut self) -> Option<RwLockWriteGuard<'static, ()>> {
+        drop(self.shared.take()?);
+        Some(MACHINE.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
     fn writes(&mut self, placement: &str, wanted_ms: Option<f64>) -> Outcome<()> {
         let groups = [(EU, Request::Set)];
         self.warm_up(&groups)?;
