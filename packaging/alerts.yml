@@ -38,7 +38,11 @@ groups:
           summary: "No node can take replicas that have to move"
           action: "quorate status says what is missing: another node, or one in the right region."
       - alert: QuorateCopyBehind
-        expr: quorate_replica_lag_entries > 1000 and on (instance) quorate_quorum == 1
+        # Entries of the last two round trips may be in flight.
+        expr: >-
+          quorate_replica_lag_entries > 1000 and on (instance) quorate_quorum == 1
+          unless quorate_replica_lag_entries
+          <= 1000 + 2 * clamp_max(quorate_peer_round_trip_seconds, 0.5) * scalar(sum(rate(quorate_commands_total[1m])))
         for: 5m
         annotations:
           summary: "{{ $labels.peer }} is behind {{ $labels.instance }}"
@@ -94,7 +98,11 @@ groups:
           summary: "The disk of {{ $labels.instance }} takes long to make writes durable"
           action: "Every acknowledged write waits for it."
       - alert: QuorateSlow
-        expr: histogram_quantile(0.99, rate(quorate_command_duration_seconds_bucket[5m])) > 0.5
+        # A forwarded write takes two round trips, and the buckets can double that.
+        expr: >-
+          histogram_quantile(0.99, rate(quorate_command_duration_seconds_bucket[5m])) > 0.5
+          unless histogram_quantile(0.99, rate(quorate_command_duration_seconds_bucket[5m]))
+          <= 0.5 + 4 * max without (peer) (min_over_time(quorate_peer_round_trip_seconds[1h]))
         for: 5m
         annotations:
           summary: "Clients of {{ $labels.instance }} wait long for replies"

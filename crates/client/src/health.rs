@@ -5,10 +5,12 @@
 //! nodes.rs         problems that a node reports about itself
 //! source.rs        interrupted replication from a Redis server
 //! replicas.rs      missing, lagging and unmovable replicas
+//! locality.rs      voter and reader regions that lack their replicas
 //! eventual.rs      unreachable, lagging and retired eventual replicas; clock skew
 //! ```
 
 mod eventual;
+mod locality;
 mod nodes;
 mod reachability;
 mod replicas;
@@ -135,6 +137,7 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
     nodes::find(survey, &mut found);
     source::find(survey, &mut found);
     replicas::find(survey, &mut found);
+    locality::find(survey, &mut found);
     eventual::find(survey, &mut found);
     found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
     found

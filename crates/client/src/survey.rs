@@ -1,7 +1,10 @@
 //! Collects the status of every node and merges the reports.
 
 pub mod eventual;
+pub mod locality;
+pub mod stale_reads;
 pub mod testing;
+pub mod tolerance;
 
 use crate::args::At;
 use crate::connection::{self, Silence};
@@ -10,7 +13,7 @@ use quorate_base::{ShardId, SpaceId};
 use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::status::{
     ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, ReplicaState, Role,
-    ShardStatus,
+    ShardStatus, SpaceStatus,
 };
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -18,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Rounds of querying newly discovered nodes.
 const ROUNDS_MAX: usize = 3;
+
+const FAILOVER_ROUND_TRIPS: u64 = 12;
 
 /// The result of querying one node.
 #[derive(Clone, Debug)]
@@ -133,8 +138,31 @@ impl Survey {
 
     /// Returns a space's name, or `?`.
     pub fn space_name(&self, id: SpaceId) -> &str {
-        let space = self.answers().next().and_then(|facts| facts.space(id));
+        let space = self.answers().find_map(|facts| facts.space(id));
         space.map_or("?", |space| &space.name)
+    }
+
+    /// Returns the spaces, each as the node with the newest cluster map reports it.
+    pub fn spaces(&self) -> BTreeMap<SpaceId, &SpaceStatus> {
+        let mut answers = Vec::from_iter(self.answers());
+        answers.sort_by_key(|facts| facts.cluster.as_ref().map(|map| map.version));
+        let spaces = answers.into_iter().flat_map(|facts| &facts.spaces);
+        spaces.filter_map(|space| Some((space.id?, space))).collect()
+    }
+
+    /// Returns whether `node` answered, or is connected to a node that did.
+    pub fn runs(&self, node: u64) -> bool {
+        self.answers().any(|facts| facts.node == node) || self.is_linked(node)
+    }
+
+    /// Returns the longest round trip between nodes, for scaling timeouts.
+    pub fn farthest_ms(&self) -> u64 {
+        self.answers().map(NodeStatus::farthest_ms).max().unwrap_or(0)
+    }
+
+    /// Returns how much longer a failover may take than among near nodes.
+    pub fn failover_delay_ms(&self) -> u64 {
+        FAILOVER_ROUND_TRIPS * self.farthest_ms()
     }
 
     /// Returns the link to `to` as `from` reports it.

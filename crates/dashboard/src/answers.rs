@@ -4,11 +4,12 @@
 
 use crate::layout::{Column, Grouping};
 use crate::scene::Scene;
-use crate::spaces::{Failure, Shard, Space};
+use crate::spaces::{Failure, Space};
 use crate::{Level, NAMED, named, separators};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::health::{Health, Problem};
+use quorate_client::survey::tolerance::Tolerance;
 use quorate_client::terminal::{age, count};
 use quorate_node::status::ReplicaState;
 use serde::Serialize;
@@ -59,14 +60,6 @@ enum Span {
     Name { b: String },
 }
 
-/// What may still fail without stopping any writes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Margin {
-    Nothing,
-    Node,
-    Place(Grouping),
-}
-
 pub(crate) fn troubles(scene: &Scene) -> Vec<Trouble> {
     scene.problems.iter().map(|problem| trouble(scene, problem)).collect()
 }
@@ -76,8 +69,8 @@ pub(crate) fn verdict(
     grouping: Grouping,
     columns: &[Column],
     spaces: &[Space],
+    tolerance: &Tolerance,
 ) -> Verdict {
-    let margin = margin(grouping, columns, spaces);
     let news = news(scene, grouping, columns);
     let cells = spaces.iter().flat_map(|space| &space.cells);
     let is_refusing = cells.map(|cell| cell.level).any(|level| level == Level::Bad);
@@ -92,10 +85,10 @@ pub(crate) fn verdict(
         since_ms: news.since_ms,
         lasts: news.lasts,
         clients: clients(scene, columns, spaces),
-        data: data(scene, spaces, margin),
+        data: data(scene, spaces, tolerance),
         urgency: match level {
             Level::Bad => Some("Now"),
-            Level::Warn if margin == Margin::Nothing => Some("Soon"),
+            Level::Warn if tolerance.survives.is_none() => Some("Soon"),
             Level::Warn => Some("In the morning"),
             Level::Well | Level::Quiet => None,
         },
@@ -240,7 +233,7 @@ fn all_served(scene: &Scene, spaces: &[Space]) -> Text {
     })
 }
 
-fn data(scene: &Scene, spaces: &[Space], margin: Margin) -> Text {
+fn data(scene: &Scene, spaces: &[Space], tolerance: &Tolerance) -> Text {
     let names = |which: fn(&Space) -> bool| -> Vec<String> {
         spaces.iter().filter(|space| which(space)).map(|space| space.name.clone()).collect()
     };
@@ -262,35 +255,21 @@ fn data(scene: &Scene, spaces: &[Space], margin: Margin) -> Text {
             ""
         });
         text.names(partitioned).say(" will merge when all replicas are back.")
+    } else if scene.survey.nodes.len() == 1 {
+        text.say("Nothing is lost. This node has the only replica.")
     } else {
-        text.say("Nothing is lost. ").say(match margin {
-            Margin::Place(Grouping::Region) => "Any one region may fail.",
-            Margin::Place(Grouping::Zone) => "Any one zone may fail.",
-            Margin::Place(Grouping::Node) | Margin::Node => "Any one node may fail.",
-            Margin::Nothing if scene.survey.nodes.len() == 1 => "This node has the only replica.",
-            Margin::Nothing => "The next failure may stop some writes.",
-        })
+        let text = text.say("Nothing is lost. ").say(tolerance.summary());
+        // Several would crowd the summary; the section on regions lists them all.
+        match &tolerance.warnings()[..] {
+            [only] => text.say(format!(" {only}")),
+            _ => text,
+        }
     };
     match scene.survey.answers().map(|status| status.backup.until_ms).max() {
         Some(until_ms @ 1..) => {
             text.say(format!(" The backup is {} old.", age(scene.now_ms.saturating_sub(until_ms))))
         }
         _ => text,
-    }
-}
-
-fn margin(grouping: Grouping, columns: &[Column], spaces: &[Space]) -> Margin {
-    let all = |holds: &dyn Fn(&Shard) -> bool| spaces.iter().flat_map(|it| &it.shards).all(holds);
-    let outlives = |column: &Column| {
-        let is_elsewhere = |node: &&NodeId| column.ids().all(|own| own != **node);
-        all(&|shard| shard.nodes.iter().filter(is_elsewhere).count() >= shard.needed)
-    };
-    if !all(&|shard| shard.nodes.len() > shard.needed) {
-        Margin::Nothing
-    } else if columns.iter().all(outlives) {
-        Margin::Place(grouping)
-    } else {
-        Margin::Node
     }
 }
 

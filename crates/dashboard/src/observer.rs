@@ -5,6 +5,7 @@
 use crate::answers::{self, Trouble, Verdict};
 use crate::changes::Event;
 use crate::layout::{self, Column, Grouping, Link};
+use crate::locality::Locality;
 use crate::recorder::{Cursor, EVENTS_MAX, Report, SAMPLES_MAX, Sample, push};
 use crate::scene::Scene;
 use crate::spaces::{self, Space};
@@ -24,7 +25,7 @@ const DRIFT_MS: Millis = 5_000;
 /// Equal events from several nodes within this window are merged.
 const TOGETHER_MS: Millis = 3_000;
 
-/// How long shards may be leaderless before an election counts as an outage.
+/// How long shards may be leaderless before an election counts as an outage, among near nodes.
 const ELECTION_MS: Millis = 1_500;
 
 /// Everything that the dashboard shows.
@@ -44,6 +45,7 @@ pub struct View {
     history: History,
     /// Newest first.
     events: Vec<ListedEvent>,
+    locality: Locality,
 }
 
 /// One point per second, ending at `end_ms`. A point is `None` if no node has a sample for it.
@@ -100,16 +102,20 @@ impl Observer {
         let mut scene = Scene::new(now_ms, own, others);
         let since = scene.may_pass().then(|| self.electing_since.unwrap_or(now_ms));
         self.electing_since = since;
-        if since.is_some_and(|since| now_ms.abs_diff(since) < ELECTION_MS) {
+        if since.is_some_and(|since| {
+            now_ms.abs_diff(since) < ELECTION_MS + scene.survey.failover_delay_ms()
+        }) {
             scene.await_election();
         }
         let (grouping, columns) = layout::columns(&scene);
         let spaces = spaces::spaces(&scene, grouping, &columns);
+        let tolerance = scene.survey.tolerance();
         View {
             time_ms: now_ms,
             cluster: scene.survey.map().map(|map| map.name.clone()),
             from: (scene.from != 0).then(|| scene.name(scene.from)),
-            verdict: answers::verdict(&scene, grouping, &columns, &spaces),
+            verdict: answers::verdict(&scene, grouping, &columns, &spaces, &tolerance),
+            locality: Locality::new(&scene, &tolerance),
             problems: answers::troubles(&scene),
             links: layout::links(&scene, &columns),
             history: self.history(now_ms),

@@ -4,7 +4,7 @@
 
 use crate::changes::{Changes, Event};
 use quorate_base::{Millis, SpaceId};
-use quorate_node::status::{NodeStatus, TrafficStatus};
+use quorate_node::status::{NodeStatus, StaleReadsStatus, TrafficStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,6 +28,7 @@ pub struct Recorder {
     events: VecDeque<Event>,
     /// Per-space counters at the most recent samples.
     traffic: VecDeque<(Millis, BTreeMap<SpaceId, TrafficStatus>)>,
+    stale_reads: VecDeque<BTreeMap<SpaceId, StaleReadsStatus>>,
 }
 
 /// A node's client traffic in the second before `uptime_ms`.
@@ -75,7 +76,12 @@ pub struct Report {
     pub(crate) spaces: BTreeMap<SpaceId, Recent>,
     /// The age of the node's latest disk, pause or replica problem.
     pub(crate) troubled_ms: Option<Millis>,
+    /// The recent bounded reads of the spaces that have had any.
+    pub(crate) stale_reads: BTreeMap<SpaceId, StaleReadsStatus>,
 }
+
+/// The seconds over which bounded reads are counted.
+const STALE_READ_SAMPLES: usize = 10;
 
 impl Recorder {
     /// Records the node's status. Call once per second.
@@ -90,6 +96,9 @@ impl Recorder {
             push(&mut self.samples, sample(last, status), SAMPLES_MAX);
         }
         push(&mut self.traffic, (status.uptime_ms, traffic(status)), RATE_SAMPLES + 1);
+        let used = status.spaces.iter().filter(|space| space.stale_reads.total() > 0);
+        let reads = used.filter_map(|space| Some((space.id?, space.stale_reads.clone())));
+        push(&mut self.stale_reads, reads.collect(), STALE_READ_SAMPLES + 1);
         self.last = Some(status.clone());
     }
 
@@ -104,12 +113,21 @@ impl Recorder {
             events: self.events.iter().filter(|it| is_new(it.uptime_ms)).cloned().collect(),
             requests_per_second: self.rate(),
             spaces: self.recent(),
+            stale_reads: self.recent_stale_reads(),
             troubled_ms: self
                 .changes
                 .troubled_since()
                 .map(|at| status.uptime_ms.saturating_sub(at)),
             status,
         }
+    }
+
+    fn recent_stale_reads(&self) -> BTreeMap<SpaceId, StaleReadsStatus> {
+        let since = |(space, new): (&SpaceId, &StaleReadsStatus)| {
+            let recent = self.stale_reads.front().and_then(|old| new.since(old.get(space)?));
+            (*space, recent.unwrap_or_else(|| new.clone()))
+        };
+        self.stale_reads.back().into_iter().flatten().map(since).collect()
     }
 
     fn rate(&self) -> f64 {

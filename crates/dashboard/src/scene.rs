@@ -56,7 +56,7 @@ impl Scene {
 
     /// Returns whether `node` answered, or is connected to a node that did.
     pub(crate) fn runs(&self, node: NodeId) -> bool {
-        self.status(node).is_some() || self.survey.is_linked(node)
+        self.survey.runs(node)
     }
 
     pub(crate) fn all_run(&self) -> bool {

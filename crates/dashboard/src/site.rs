@@ -35,6 +35,7 @@ const ASSETS: &[Asset] = assets![
     "headline.js",
     "atlas.js",
     "shards.js",
+    "locality.js",
     "charts.js",
     "events.js",
     "dom.js",

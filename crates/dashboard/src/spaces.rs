@@ -6,9 +6,9 @@ use crate::scene::Scene;
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
 use quorate_client::survey::Led;
-use quorate_node::status::{NodeStatus, ReplicaState, SpaceStatus, TrafficStatus};
+use quorate_client::survey::tolerance::Group;
+use quorate_node::status::{NodeStatus, SpaceStatus, TrafficStatus};
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Space {
@@ -73,8 +73,6 @@ pub(crate) struct Shard {
 
 /// Returns the spaces reported by any node, sorted by id.
 pub(crate) fn spaces(scene: &Scene, grouping: Grouping, columns: &[Column]) -> Vec<Space> {
-    let reported = scene.survey.answers().flat_map(|status| &status.spaces);
-    let reported: BTreeMap<_, _> = reported.filter_map(|space| Some((space.id?, space))).collect();
     let led = scene.survey.shards();
     let space = |(id, status): (SpaceId, &SpaceStatus)| {
         let own = led.iter().filter(|led| led.shard.space == id);
@@ -85,31 +83,17 @@ pub(crate) fn spaces(scene: &Scene, grouping: Grouping, columns: &[Column]) -> V
             columns.iter().map(|column| cell(scene, grouping, column, id, &space)).collect();
         space
     };
-    reported.into_iter().map(space).collect()
+    scene.survey.spaces().into_iter().map(space).collect()
 }
 
 fn shard(scene: &Scene, led: &Led<'_>) -> Shard {
     let reported = led.shard;
-    let listed = scene.survey.eventual_shard(reported.shard);
-    let voters: Vec<NodeId> = match listed {
-        Some(listed) => listed.servers().collect(),
-        None if reported.voter_nodes.is_empty() => vec![led.node],
-        None => reported.voter_nodes.clone(),
-    };
-    let needed = if led.is_eventual() { 1 } else { voters.len() / 2 + 1 };
+    let Group { voters, live: nodes, needed } = led.group(&scene.survey);
     let copies_wanted = reported.voters_wanted.unwrap_or(0).max(voters.len());
     // A partitioned leader may not have stepped down yet.
     let reached =
         |leader| voters.iter().filter(|it| scene.are_linked(leader, **it) != Some(false)).count();
     let leader = led.leader.filter(|leader| reached(*leader) >= needed);
-    let has_replica = |node: &NodeId| match scene.status(*node) {
-        Some(status) => status.shards.iter().all(|own| {
-            own.shard != reported.shard
-                || !matches!(own.state, ReplicaState::Damaged | ReplicaState::Lost)
-        }),
-        None => scene.runs(*node),
-    };
-    let nodes: Vec<_> = voters.iter().copied().filter(has_replica).collect();
     Shard {
         shard: reported.shard,
         first_slot: reported.first_slot,
@@ -214,7 +198,10 @@ fn unseen(
         (None, "silent", "clients go elsewhere")
     } else if space.is_eventual {
         (None, "isolated", "merges later")
-    } else if space.level == Level::Bad {
+    } else if space.level == Level::Bad
+        || space.shards.len() < space.shard_count
+        || space.shards.iter().any(|it| it.nodes.len() < it.needed)
+    {
         (None, "not seen", "from here")
     } else {
         (Some(Failure::All), "refuses", "no majority")

@@ -7,7 +7,7 @@ mod metrics;
 use crate::client_tls::ClientAcceptor;
 use crate::watch::Watch;
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -51,7 +51,7 @@ async fn answer(State(watch): State<Arc<Watch>>, method: Method, uri: Uri) -> Re
         ("/metrics" | "/status", Err(silent)) => {
             reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{silent}\n"))
         }
-        ("/health", Ok(status)) => health(status.node, &reasons(&status), &warnings(&status)),
+        ("/health", Ok(status)) => readiness(&status, &uri),
         ("/health/eventual", Ok(status)) => {
             health(status.node, &eventual_reasons(&status), &warnings(&status))
         }
@@ -81,6 +81,30 @@ fn health(node: u64, reasons: &[String], warnings: &[String]) -> Response {
         "status": status, "node": node, "reasons": reasons, "warnings": warnings,
     });
     reply(code, JSON, format!("{body}\n"))
+}
+
+/// Answers for the spaces that the query names, or else for the whole node.
+fn readiness(status: &NodeStatus, uri: &Uri) -> Response {
+    let query = Query::<Vec<(String, String)>>::try_from_uri(uri).unwrap_or_default().0;
+    let names = Vec::from_iter(query.iter().filter(|(key, _)| key == "space").map(|it| &it.1));
+    if names.is_empty() {
+        return health(status.node, &reasons(status), &warnings(status));
+    }
+    let mut reasons = Vec::from_iter(stopping(status).into_iter().chain(turned_away(status)));
+    for name in names {
+        let Some(space) = status.availability.iter().find(|space| space.name == *name) else {
+            let reason = format!("no space '{name}': `quorate space list` shows the names");
+            return (StatusCode::NOT_FOUND, health(status.node, &[reason], &[])).into_response();
+        };
+        let lacks =
+            [(space.without_quorum, "majority"), (status.without_copy_in(space.id), "replica")];
+        for (count, what) in lacks.into_iter().filter(|(count, _)| *count > 0) {
+            let all = space.shards;
+            reasons
+                .push(format!("{count} of {all} shards of space {name} have no reachable {what}"));
+        }
+    }
+    health(status.node, &reasons, &warnings(status))
 }
 
 /// Returns the reasons why this node is unavailable.

@@ -43,6 +43,9 @@ const REPORT_PATIENCE: Duration = Duration::from_millis(900);
 /// Maximum age of a reused report.
 const REPORT_LASTS: Duration = Duration::from_millis(1_900);
 
+/// Round trips that extend both times: a first report is several TCP windows long.
+const REPORT_ROUND_TRIPS: u64 = 4;
+
 /// Queued status messages from peers.
 /// At the bound: they are dropped, and the next view retries.
 const MESSAGE_BATCHES_MAX: usize = 256;
@@ -189,14 +192,20 @@ impl Watch {
         }
         let status = self.status().await?;
         let linked = status.peers.iter().filter(|peer| peer.up);
-        let others = self.gather(observer, linked.map(|peer| peer.node).collect()).await;
+        let travel = Duration::from_millis(REPORT_ROUND_TRIPS * status.farthest_ms());
+        let others = self.gather(observer, linked.map(|peer| peer.node).collect(), travel).await;
         let own = self.report(&observer.cursor(status.node)).await?;
         let view = Arc::new(observer.view(self.around.clock.now().wall, own, others));
         *last = Some((Instant::now(), Arc::clone(&view)));
         Ok(view)
     }
 
-    async fn gather(&self, observer: &Observer, nodes: Vec<NodeId>) -> Vec<Report> {
+    async fn gather(
+        &self,
+        observer: &Observer,
+        nodes: Vec<NodeId>,
+        travel: Duration,
+    ) -> Vec<Report> {
         let asked = Instant::now();
         for &node in &nodes {
             let question = StatusQuery::Question(json(&observer.cursor(node)));
@@ -209,9 +218,11 @@ impl Watch {
                 self.reported.notified().await;
             }
         };
-        let _ = timeout(REPORT_PATIENCE, all_answer).await;
+        let _ = timeout(REPORT_PATIENCE + travel, all_answer).await;
         let mut reports = locked(&self.reports);
-        reports.retain(|node, (at, _)| nodes.contains(node) && at.elapsed() < REPORT_LASTS);
+        reports.retain(|node, (at, _)| {
+            nodes.contains(node) && at.elapsed() < REPORT_LASTS + 2 * travel
+        });
         reports.values().map(|(_, report)| report.clone()).collect()
     }
 

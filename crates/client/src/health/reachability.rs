@@ -59,7 +59,14 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     if unserved == 0 {
         if !cut_off.is_empty() {
             let what = format!("{} cannot reach a majority of the nodes", called(&cut_off));
-            let advice = if survey.eventual_shards().is_empty() {
+            let leads = |led: &Led<'_>| {
+                led.leader.is_some_and(|it| cut_off.contains(&it))
+                    && led.group(survey).voters.iter().all(|it| cut_off.contains(it))
+            };
+            let advice = if survey.spans_regions() && survey.shards().iter().any(leads) {
+                "check the links below; meanwhile its clients get NOQUORUM, except in spaces \
+                 that have enough replicas on its side"
+            } else if survey.eventual_shards().is_empty() {
                 "check the links below; meanwhile its clients get NOQUORUM"
             } else {
                 "check the links below; meanwhile its clients get NOQUORUM in strong spaces, \
@@ -90,7 +97,11 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
         )
     } else {
         let last = if away.is_empty() { "check the nodes' logs" } else { &again };
-        let advice = format!("an election takes less than a second; if this persists, {last}");
+        let time = match survey.failover_delay_ms() {
+            ..500 => "less than a second".into(),
+            ms => format!("up to {} seconds at these distances", 1 + ms.div_ceil(1_000)),
+        };
+        let advice = format!("an election takes {time}; if this persists, {last}");
         Problem::new(Down, &[], what, advice)
     });
 }

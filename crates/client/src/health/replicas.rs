@@ -1,7 +1,8 @@
 //! Missing, lagging and misplaced replicas.
 
 use super::Health::Degraded;
-use super::{Problem, called};
+use super::{Problem, called, locality};
+use crate::survey::tolerance::MAP_DUTIES;
 use crate::survey::{Led, Survey, numbers};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
@@ -9,7 +10,8 @@ use quorate_base::text::shell_quote;
 use quorate_node::status::{StuckCause, StuckStatus};
 use std::collections::BTreeMap;
 
-/// The lag in log entries above which a replica is reported. An entry holds one turn's changes.
+/// The lag in log entries, beyond those in flight, above which a replica is reported. An entry holds
+/// one turn's changes.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// The size of the meta group, given enough nodes.
@@ -19,6 +21,7 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(stuck(survey, |_| true));
     found.extend(few(survey));
     found.extend(forgotten(survey));
+    found.extend(map_without_majority(survey));
     found.extend(of_map(survey));
     found.extend(behind(survey));
 }
@@ -81,6 +84,17 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
         StuckCause::Gone => Some(problem(format!("{name} is gone, and {lacks}"), join)),
         StuckCause::Region => {
             let space = &first.space;
+            let settings = survey.spaces().into_values().find(|it| it.name == *space);
+            let wanted = settings.and_then(|it| it.locality.as_ref());
+            if let Some(wanted) = wanted.filter(|it| !it.voters.is_empty()) {
+                let what = format!(
+                    "space {space} has voters on {name}, outside its voter regions: {lacks}"
+                );
+                let problem = problem(what, format!("{join}, or allow voters elsewhere"))
+                    .run(format!("quorate space alter {} --voters any", shell_quote(space)));
+                let is_reported = locality::voters(survey, space, &wanted.voters).is_some();
+                return (!is_reported).then_some(problem);
+            }
             let what = format!("space {space} has data on {name}, outside its regions: {lacks}");
             let problem = problem(what, format!("{join}, or allow any region"));
             Some(problem.run(format!("quorate space alter {} --regions any", shell_quote(space))))
@@ -115,6 +129,15 @@ fn forgotten(survey: &Survey) -> Option<Problem> {
     Some(Problem::new(Degraded, &[], what, advice).run("quorate cluster token"))
 }
 
+/// Reports the meta group's loss, unless it follows from the loss of most nodes.
+fn map_without_majority(survey: &Survey) -> Option<Problem> {
+    let mut group = survey.meta_group().filter(|group| group.live.len() < group.needed)?;
+    group.voters.retain(|node| !group.live.contains(node));
+    let what = format!("the cluster map has no majority: {MAP_DUTIES} have stopped");
+    let advice = format!("start {} again, or repair the network", called(&group.voters));
+    survey.answers().any(|facts| facts.quorum).then(|| Problem::new(Degraded, &[], what, advice))
+}
+
 fn of_map(survey: &Survey) -> Option<Problem> {
     let holders = survey.members().iter().filter(|m| !m.gateway && !m.draining).count();
     let wanted = holders.min(MAP_VOTERS_MAX);
@@ -134,8 +157,14 @@ fn of_map(survey: &Survey) -> Option<Problem> {
 fn behind(survey: &Survey) -> Vec<Problem> {
     let answered = numbers(survey);
     let mut behind: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
-    for lag in survey.shards().iter().flat_map(|led| &led.shard.lag) {
-        if lag.entries > LAG_ENTRIES_MAX && answered.contains(&lag.node) {
+    let per_second: f64 = survey.answers().map(|facts| facts.load.commands_per_second).sum();
+    let shards = survey.shards();
+    for (led, lag) in shards.iter().flat_map(|led| led.shard.lag.iter().map(move |it| (led, it))) {
+        // Every command of the last two round trips may be an entry in flight.
+        let round_trip_us = survey.link(led.node, lag.node).and_then(|peer| peer.round_trip_us);
+        let round_trip_ms = (round_trip_us.unwrap_or(0) / 1_000).min(survey.farthest_ms());
+        let in_flight = (per_second as u64).saturating_mul(2 * round_trip_ms) / 1_000;
+        if lag.entries > LAG_ENTRIES_MAX + in_flight && answered.contains(&lag.node) {
             let (shards, most) = behind.entry(lag.node).or_default();
             *shards += 1;
             *most = lag.entries.max(*most);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::survey::testing::{cluster, survey, with_eventual};
+use crate::survey::testing::{cluster, survey, with_eventual, with_reader};
 use serde_json::{Value, json};
 
 fn said(survey: &Survey) -> (Health, Vec<String>) {
@@ -375,4 +375,58 @@ fn a_port_with_another_protocol_is_not_called_a_node() {
     let problems = problems(&survey(&[json!(crate::connection::NOT_RESP)]));
     assert!(problems[0].what.starts_with("cannot get the status at host1:6379"), "{problems:?}");
     assert!(problems[0].advice.contains("client port"), "{problems:?}");
+}
+
+#[test]
+fn a_reader_is_a_problem_only_if_lost_or_unreachable() {
+    let mut nodes = with_reader();
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+    nodes[3]["shards"][0]["state"] = json!("lost");
+    assert_eq!(said(&survey(&nodes)).1, ["node 4: 1 replica lost"]);
+    lose(&mut nodes, &[4]);
+    let (health, said) = said(&survey(&nodes));
+    let what = "space default lacks readers in region us: none is reachable for 2 of 2 shards";
+    assert_eq!((health, &*said[1]), (Health::Degraded, what));
+}
+
+#[test]
+fn regions_without_enough_nodes_are_reported_with_their_setting() {
+    let advice = |locality: Value| {
+        let mut nodes = with_reader();
+        nodes[3]["spaces"][0]["locality"] = locality;
+        let stuck = json!({"node": 3, "space": "default", "cause": "region"});
+        nodes[0]["cluster"]["placement"] = json!({"stuck": [stuck]});
+        let problems = problems(&survey(&nodes));
+        let flags = commands(&problems)
+            .into_iter()
+            .filter_map(|it| it.strip_prefix("quorate space alter default "));
+        (problems[0].what.clone(), Vec::from_iter(flags).join(" "))
+    };
+    let (what, flags) = advice(json!({"voters": ["sa"], "readers": ["eu", "ap", "us"]}));
+    assert!(what.contains("no node for its voters in region sa"), "{what}");
+    assert_eq!(flags.replace('\'', ""), "--voters any --readers eu,us");
+    let (what, flags) = advice(json!({"voters": ["us"]}));
+    assert!(what.contains("voters on node 3, outside its voter regions"), "{what}");
+    assert_eq!(flags, "--voters any");
+}
+
+#[test]
+fn entries_in_flight_to_a_far_replica_are_not_lag() {
+    let health = |round_trip_us: u64, entries: u64| {
+        let mut nodes = cluster();
+        nodes[1]["load"]["commands_per_second"] = json!(10_000);
+        nodes[0]["peers"][1]["round_trip_us"] = json!(round_trip_us);
+        nodes[0]["shards"][0]["lag"][1]["entries"] = json!(entries);
+        said(&survey(&nodes)).0
+    };
+    assert_eq!(health(400_000, 4_000), Health::Healthy);
+    assert_eq!([health(250, 4_000), health(400_000, 10_000)], [Health::Degraded; 2]);
+}
+
+#[test]
+fn the_cluster_map_can_lose_its_majority_alone() {
+    let mut nodes = with_reader();
+    nodes[2]["cluster"]["voter_nodes"] = json!([4]);
+    lose(&mut nodes, &[4]);
+    assert!(said(&survey(&nodes)).1[1].starts_with("the cluster map has no majority"));
 }

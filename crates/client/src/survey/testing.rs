@@ -77,3 +77,30 @@ pub fn with_eventual() -> Vec<Value> {
     }
     nodes
 }
+
+/// Extends [`cluster`] with regions: nodes 1 to 3 vote in `eu`, and node 4 reads in `us`.
+pub fn with_reader() -> Vec<Value> {
+    let members = [(1, "eu", "a"), (2, "eu", "b"), (3, "eu", "c"), (4, "us", "a")]
+        .map(|(node, region, zone)| json!({"node": node, "region": region, "zone": zone}));
+    let mut nodes = cluster();
+    nodes.push(nodes[2].clone());
+    for (id, node) in (1..).zip(&mut nodes) {
+        node["node"] = json!(id);
+        node["peers"] =
+            (1..=4).filter(|it| *it != id).map(|it| json!({"node": it, "up": true})).collect();
+        node["cluster"] = json!({"shards": 2, "voter_nodes": [1, 2, 4], "nodes": members});
+        node["spaces"][0]["id"] = json!(0);
+        node["spaces"][0]["locality"] =
+            json!({"leaders": "eu", "voters": ["eu"], "readers": ["us"]});
+        for shard in node["shards"].as_array_mut().expect("an array") {
+            shard["voter_nodes"] = json!([1, 2, 3]);
+            if shard["role"] == "leader" {
+                shard["lag"]
+                    .as_array_mut()
+                    .expect("an array")
+                    .push(json!({"node": 4, "reader": true}));
+            }
+        }
+    }
+    nodes
+}

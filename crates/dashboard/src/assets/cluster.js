@@ -6,6 +6,7 @@ import { attr, big, command, fill, h, kind, put, sign, tone } from './dom.js';
 import { events } from './events.js';
 import { age, count, micros, rate } from './format.js';
 import { headline } from './headline.js';
+import { locality } from './locality.js';
 import { shards } from './shards.js';
 
 export const clusterView = {
@@ -13,7 +14,7 @@ export const clusterView = {
   url: 'api/cluster',
   create() {
     const verdict = headline(['Clients', 'Data', 'Action']);
-    const [left, side] = [[places(), shards(), problems()], [charts(), events()]];
+    const [left, side] = [[places(), shards(), problems(), ...locality()], [charts(), events()]];
     const elements = (parts) => parts.map(({ element }) => element);
     return {
       elements: [verdict.element, h('div.left', {}, elements(left)), h('div.side', {}, elements(side))],

@@ -4,7 +4,7 @@
 //! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
 //! meaning. Readers skip unknown fields and use defaults for those that an older node omits.
 
-use super::StaleReadsStatus;
+use super::{Availability, LocalityStatus, StaleReadsStatus};
 use crate::cluster::replica_sets::EventualState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
@@ -74,6 +74,9 @@ pub struct NodeStatus {
     pub turned_away: bool,
     /// Reads with a staleness bound, in all spaces.
     pub stale_reads: StaleReadsStatus,
+    /// One for each space, including empty databases; available only within the node.
+    #[serde(skip)]
+    pub availability: Vec<Availability>,
 }
 
 /// Progress reported by `quorate backup`.
@@ -148,6 +151,8 @@ pub struct ClusterStatus {
     pub limits: LimitsStatus,
     /// Replica placement; only the meta group's leader reports it, once it is known.
     pub placement: Option<PlacementStatus>,
+    /// The known voters of the meta group; older releases omit them.
+    pub voter_nodes: Vec<NodeId>,
 }
 
 /// The scheduler's view of replica placement.
@@ -180,7 +185,7 @@ pub struct StuckStatus {
     pub node: NodeId,
     /// The name of their space.
     pub space: String,
-    /// The allowed regions; empty means any.
+    /// The regions allowed for voters; empty means any.
     pub regions: Vec<String>,
     /// How many there are.
     pub copies: usize,
@@ -336,6 +341,8 @@ pub struct SpaceStatus {
     pub traffic: TrafficStatus,
     /// Reads with a staleness bound.
     pub stale_reads: StaleReadsStatus,
+    /// Its locality settings, unless all are the defaults.
+    pub locality: Option<LocalityStatus>,
 }
 
 /// Requests of a node's own clients to the shards of a space, since the node started.
@@ -496,8 +503,10 @@ pub struct Lag {
     pub node: NodeId,
     /// Entries that it lacks.
     pub entries: u64,
-    /// The replica is a learner: it does not vote until it has caught up.
+    /// The replica is being added, and does not vote yet.
     pub learns: bool,
+    /// The replica is a reader, which stays without a vote.
+    pub reader: bool,
 }
 
 /// Client activity: counters since startup or `CONFIG RESETSTAT`, and recent rates.
@@ -631,13 +640,22 @@ impl NodeStatus {
 
     /// Counts the eventual shards without a serving replica on this node or a reachable peer.
     pub fn without_copy(&self) -> usize {
+        self.unreachable_eventual_shards().count()
+    }
+
+    /// Like [`Self::without_copy`], for one space.
+    pub fn without_copy_in(&self, space: SpaceId) -> usize {
+        self.unreachable_eventual_shards().filter(|shard| shard.space == space).count()
+    }
+
+    fn unreachable_eventual_shards(&self) -> impl Iterator<Item = &EventualShardStatus> {
         let is_reachable = |shard: ShardId, node: NodeId| {
             node == self.node && self.has_whole(shard)
                 || self.peers.iter().any(|peer| peer.node == node && peer.up)
         };
         let is_served =
-            |it: &&EventualShardStatus| it.servers().any(|node| is_reachable(it.shard, node));
-        self.eventual_shards().iter().filter(|shard| !is_served(shard)).count()
+            move |it: &&EventualShardStatus| it.servers().any(|node| is_reachable(it.shard, node));
+        self.eventual_shards().iter().filter(move |shard| !is_served(shard))
     }
 
     /// Whether the node has a serving replica of `shard`.

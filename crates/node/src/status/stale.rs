@@ -45,6 +45,40 @@ impl StaleReadsStatus {
         }
     }
 
+    /// Returns the number of bounded reads.
+    pub fn total(&self) -> u64 {
+        self.local + self.nearer + self.leader
+    }
+
+    /// Adds the reads of another node.
+    pub fn add(&mut self, other: &Self) {
+        self.local += other.local;
+        self.nearer += other.nearer;
+        self.leader += other.leader;
+        for fallback in &other.fallbacks {
+            match self.fallbacks.iter_mut().find(|it| it.reason == fallback.reason) {
+                Some(own) => own.count += fallback.count,
+                None => self.fallbacks.push(fallback.clone()),
+            }
+        }
+    }
+
+    /// Returns the reads since an earlier report, or `None` if the counters were reset.
+    pub fn since(&self, old: &Self) -> Option<Self> {
+        let mut fallbacks = self.fallbacks.clone();
+        for old in &old.fallbacks {
+            let new = fallbacks.iter_mut().find(|it| it.reason == old.reason)?;
+            new.count = new.count.checked_sub(old.count)?;
+        }
+        fallbacks.retain(|it| it.count > 0);
+        Some(Self {
+            local: self.local.checked_sub(old.local)?,
+            nearer: self.nearer.checked_sub(old.nearer)?,
+            leader: self.leader.checked_sub(old.leader)?,
+            fallbacks,
+        })
+    }
+
     /// Returns how many reads went to the leader for a reason.
     pub fn count(&self, reason: Fallback) -> u64 {
         self.fallbacks.iter().find(|it| it.reason == reason.name()).map_or(0, |it| it.count)

@@ -8,6 +8,7 @@ use crate::status::{
     BackupStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus, WorkerStatus,
 };
 use crate::worker::Worker;
+use quorate_base::ids::NodeId;
 use quorate_log::Follower;
 use std::sync::Arc;
 
@@ -23,6 +24,12 @@ impl Worker {
             shards: self.shards.iter().filter_map(|s| self.shard_status(s, now)).collect(),
             peers: self.links.status(self.metrics.started.wall),
             map_voters: self.map_voters(),
+            without_quorum: self
+                .shards
+                .iter()
+                .filter(|it| lacks_quorum(self, it))
+                .map(|it| it.id)
+                .collect(),
             placement: self.placement_status(),
             backup: BackupStatus {
                 until_ms: self.moment.backed_up,
@@ -39,11 +46,11 @@ impl Worker {
         }
     }
 
-    /// Counts the meta group's voters; 0 except at the meta shard's home.
-    fn map_voters(&self) -> usize {
+    /// Returns the meta group's voters; none except at the meta shard's home.
+    fn map_voters(&self) -> Vec<NodeId> {
         let meta = self.shards.db.map().meta().and_then(|meta| self.shards.get(meta));
         let replica = meta.and_then(|slot| slot.replica.as_ref());
-        replica.map_or(0, |replica| replica.locations.members.voters.len())
+        replica.map_or(Vec::new(), |replica| replica.locations.members.voters.clone())
     }
 
     /// Returns the active `CLIENT PAUSE`, ignoring the internal pause during conversion to a
@@ -93,10 +100,16 @@ impl Worker {
         };
         let last = log.last_index();
         let members = log.members();
+        let map = self.topology.cluster_map();
+        let readers = map.map_or(Vec::new(), |map| map.readers_among(shard.id, &members));
+        let is_loading =
+            |it: &Follower| self.links.is_up(it.node) && (it.matched == 0 || !it.can_vote);
         let lag = |follower: &Follower| Lag {
             node: follower.node,
             entries: last.saturating_sub(follower.matched),
-            learns: members.learners.contains(&follower.node),
+            learns: members.learners.contains(&follower.node)
+                && (!readers.contains(&follower.node) || is_loading(follower)),
+            reader: readers.contains(&follower.node),
         };
         let voters = self.shards.keepers(shard.id);
         Some(ShardStatus {
@@ -122,5 +135,18 @@ impl Worker {
             resident: keyspace.resident(),
             commands: shard.commands,
         })
+    }
+}
+
+/// Whether a shard is strong, and the node is not known to reach a majority of its voters.
+fn lacks_quorum(worker: &Worker, shard: &Shard) -> bool {
+    let Some(replica) = &shard.replica else { return false };
+    // A node without a replica knows no voters until it has heard from a leader.
+    let is_founded =
+        worker.topology.cluster_map().is_some_and(|map| !map.founders.contains_key(&shard.id));
+    let is_unheard = is_founded && replica.locations.members.voters.is_empty();
+    match replica.kind() {
+        SpaceKind::Strong => is_unheard || !worker.reaches_quorum(shard.id),
+        SpaceKind::Eventual => false,
     }
 }

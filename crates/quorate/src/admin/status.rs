@@ -1,6 +1,7 @@
 //! `quorate status`: a one-time report on the cluster's health.
 
 mod eventual;
+mod locality;
 
 use crate::cli::StatusArgs;
 use crate::tty::terminal_width;
@@ -33,7 +34,7 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
         if !may_pass(&survey) {
             break;
         }
-        std::thread::sleep(TRANSFER_PAUSE);
+        std::thread::sleep(TRANSFER_PAUSE + Duration::from_millis(survey.farthest_ms()));
         survey = Survey::take(&args.at);
     }
     let mut problems = problems(&survey);
@@ -71,6 +72,9 @@ fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
         "health": health,
         "problems": problems,
         "nodes": survey.nodes.iter().map(node).collect::<Vec<_>>(),
+        "placement": survey.placements(),
+        "stale_reads": survey.stale_reads(),
+        "tolerance": survey.tolerance(),
     })
 }
 
@@ -105,6 +109,9 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
         if let Some(lines) = eventual::lag(survey, width) {
             section("Eventual replication lag: pending changes, age of the oldest", lines);
         }
+    }
+    for (title, lines) in locality::sections(survey, width) {
+        section(title, lines);
     }
     if let Some(line) = backup(survey) {
         section("Backup", line.wrapped(width));
@@ -379,6 +386,7 @@ fn lag(led: &Led<'_>, survey: &Survey) -> Cell {
         let own = survey.answers().find(|facts| facts.node == lag.node);
         let copy = own.and_then(|facts| facts.shards.iter().find(|s| s.shard == led.shard.shard));
         match copy.map_or(ReplicaState::Unknown, |copy| copy.state) {
+            ReplicaState::Serving if lag.reader => format!("{}:{} reader", lag.node, lag.entries),
             ReplicaState::Serving => format!("{}:{}", lag.node, lag.entries),
             state => {
                 style = Style::Warn;

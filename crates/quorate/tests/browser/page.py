@@ -27,6 +27,8 @@ def cluster(chromium, machines):
     expect(page.locator(".head h3")).to_have_text(["ann", "bob", MARKUP])
     expect(page.locator(".link")).to_have_text([re.compile(r"\d m?s")] * 3)
 
+    expect(page.locator(".locality:visible")).to_have_count(0)
+
     # Writes at another node show in its column, and in the graph.
     def shows_writes():
         assert set(first.call(*[f"SET secret-key-{n} secret-value" for n in range(20)])) == {"+OK"}
@@ -70,6 +72,29 @@ def cluster(chromium, machines):
     expect(page.get_by_role("alert")).to_contain_text("This node does not answer")
     second.start()
     expect(page.get_by_role("alert")).to_be_hidden()
+
+
+def regions(chromium, machines):
+    """Three voters in one region, a reader in another, and a region with neither."""
+    first = machines.start("--name", "eu1", "--region", "eu")
+    *_, us, ap = [machines.join("--name", name, "--region", name[:2]) for name in ["eu2", "eu3", "us1", "ap1"]]
+    alter = "space alter default --leaders eu --voters eu --readers us".split()
+    eventually("the space is altered", lambda: first.run(*alter).returncode == 0)
+    page = chromium.open(us.url)
+    expect(page.get_by_label("Placement")).to_contain_text("Voters: eu 48 (wanted: eu)Readers: us 16 (wanted: us)")
+    expect(page.locator(".facts")).to_contain_text("Losing region eu would stop space default and the cluster map")
+    expect(page.locator("#headline")).to_have_text("All is well")
+
+    def shows_reads():
+        for node in [us, ap]:
+            node.call("QUORATE STALE 2s", *["EXISTS key"] * 50)
+        text = page.get_by_label("Bounded reads").text_content()
+        return re.search(r"--readers '?us,ap.*default in us [1-9]\d*% local", text)
+
+    eventually("bounded reads are shown with advice", shows_reads)
+    shot(page, "regions")
+    print(first.run("status").stdout)
+    no_sideways_scrolling(page)
 
 
 def login(chromium, machines):
@@ -124,4 +149,4 @@ def login(chromium, machines):
 
 if __name__ == "__main__":
     with nodes() as machines, browser() as chromium:
-        {"cluster": cluster, "login": login}[sys.argv[1]](chromium, machines)
+        {"cluster": cluster, "login": login, "regions": regions}[sys.argv[1]](chromium, machines)

@@ -17,6 +17,12 @@ fn a_browser_logs_in_and_out() {
     browser::run("page.py", &["login"]);
 }
 
+#[test]
+#[ignore = "needs Chromium and Playwright"]
+fn a_browser_shows_placement_and_bounded_reads() {
+    browser::run("page.py", &["regions"]);
+}
+
 /// A node that serves the dashboard.
 struct Site {
     node: Node,

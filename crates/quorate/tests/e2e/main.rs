@@ -27,6 +27,7 @@ mod procedures;
 mod process;
 mod recover_regions;
 mod redis_sync;
+mod region_monitoring;
 mod regions;
 mod restore;
 mod rotate_ca;

@@ -4,6 +4,7 @@
 //! roles and states, but never shards, keys, clients or commands.
 
 mod eventual;
+mod locality;
 
 use quorate_node::Histogram;
 use quorate_node::status::{
@@ -30,6 +31,7 @@ pub(super) fn text(status: &NodeStatus) -> String {
     data(status, &mut out);
     shards(status, &mut out);
     eventual::all(status, &mut out);
+    locality::all(status, &mut out);
     peers(status, &mut out);
     disk(&status.disk, &status.journal, &mut out);
     certificates(&status.certificates, &mut out);

@@ -24,9 +24,7 @@ pub(super) fn describe(space: &Value, survey: &Survey) -> String {
     let setting = |name: &str| space[name].as_str().unwrap_or_default();
     let [voters, readers] = ["voters", "readers"].map(|it| parse(setting(it)).unwrap_or_default());
     let is_own = |led: &&Led<'_>| survey.space_name(led.shard.space) == setting("name");
-    let shards = Vec::from_iter(
-        survey.shards().iter().filter(is_own).map(|it| placed(survey, it, &readers)),
-    );
+    let shards = Vec::from_iter(survey.shards().iter().filter(is_own).map(|it| placed(survey, it)));
     let mut text = counts("leaders", shards.iter().flat_map(|it| &it.leader))
         + &counts("voters", shards.iter().flat_map(|it| &it.voters))
         + &counts("readers", shards.iter().flat_map(|it| &it.readers));
@@ -57,15 +55,13 @@ pub(super) fn describe(space: &Value, survey: &Survey) -> String {
     text
 }
 
-fn placed<'a>(survey: &'a Survey, led: &Led<'_>, readers: &[String]) -> Placed<'a> {
+fn placed<'a>(survey: &'a Survey, led: &Led<'_>) -> Placed<'a> {
     let region = |node: &u64| Some(survey.member(*node)?.region.as_str());
-    let learners = led.shard.lag.iter().filter(|lag| lag.learns && survey.is_linked(lag.node));
-    let learners = learners.filter_map(|lag| region(&lag.node));
     Placed {
         shard: led.shard.shard,
         leader: led.leader.iter().filter_map(region).collect(),
         voters: led.shard.voter_nodes.iter().filter_map(region).collect(),
-        readers: learners.filter(|region| readers.iter().any(|it| it == region)).collect(),
+        readers: led.readers(survey).iter().filter_map(region).collect(),
     }
 }
 

@@ -1,0 +1,223 @@
+//! What may still fail without stopping a space or the cluster map.
+
+use super::locality::UNNAMED;
+use super::{Led, Survey};
+use crate::terminal::count;
+use quorate_base::ids::NodeId;
+use quorate_node::status::ReplicaState;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What needs a majority of the meta group.
+pub(crate) const MAP_DUTIES: &str = "repairs, splits, and changes to spaces, users and nodes";
+
+/// Spaces named in a sentence.
+/// At the bound: they are counted instead.
+const NAMED_MAX: usize = 3;
+
+/// A failure domain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Domain {
+    /// One node.
+    Node,
+    /// The nodes of a zone.
+    Zone,
+    /// The nodes of a region.
+    Region,
+}
+
+/// The cluster's remaining fault tolerance.
+#[derive(Debug, Serialize)]
+pub struct Tolerance {
+    /// The largest domain of which the cluster has several.
+    pub spans: Domain,
+    /// The largest domain of which any one may fail.
+    pub survives: Option<Domain>,
+    /// The regions, or else zones, whose loss would stop something that works now.
+    pub risks: Vec<Risk>,
+    #[serde(skip)]
+    shards_have_spare: bool,
+}
+
+/// What the loss of a region or zone would stop.
+#[derive(Debug, Serialize)]
+pub struct Risk {
+    /// The region or zone.
+    pub name: String,
+    /// The spaces with a shard that would stop.
+    pub spaces: BTreeSet<String>,
+    /// Whether the meta group would lose its majority.
+    pub cluster_map: bool,
+}
+
+/// The replicas of a shard or of the cluster map, without readers.
+pub struct Group {
+    /// The voters, or an eventual shard's serving replicas.
+    pub voters: Vec<NodeId>,
+    /// Those that are running and intact.
+    pub live: Vec<NodeId>,
+    /// How many it takes to serve.
+    pub needed: usize,
+}
+
+impl Group {
+    fn has_spare(&self) -> bool {
+        self.live.len() > self.needed
+    }
+
+    fn depends_on(&self, nodes: &[NodeId]) -> bool {
+        let left = self.live.iter().filter(|node| !nodes.contains(node)).count();
+        left < self.needed && self.live.len() >= self.needed
+    }
+}
+
+impl Led<'_> {
+    /// Returns the replicas on which the shard's availability depends.
+    pub fn group(&self, survey: &Survey) -> Group {
+        let voters: Vec<NodeId> = match survey.eventual_shard(self.shard.shard) {
+            Some(listed) => listed.servers().collect(),
+            None if self.shard.voter_nodes.is_empty() => vec![self.node],
+            None => self.shard.voter_nodes.clone(),
+        };
+        let is_live = |node: &NodeId| match survey.answers().find(|it| it.node == *node) {
+            Some(status) => status.shards.iter().all(|own| {
+                own.shard != self.shard.shard
+                    || !matches!(own.state, ReplicaState::Damaged | ReplicaState::Lost)
+            }),
+            None => survey.is_linked(*node),
+        };
+        let needed = if self.is_eventual() { 1 } else { voters.len() / 2 + 1 };
+        Group { live: voters.iter().copied().filter(is_live).collect(), voters, needed }
+    }
+}
+
+impl Survey {
+    /// Returns the meta group, preferably as its leader reports it.
+    pub(crate) fn meta_group(&self) -> Option<Group> {
+        let maps = self.answers().filter_map(|facts| facts.cluster.as_ref());
+        let known = maps.filter(|map| !map.voter_nodes.is_empty());
+        let voters =
+            known.max_by_key(|it| (it.version, it.placement.is_some()))?.voter_nodes.clone();
+        let live = voters.iter().copied().filter(|node| self.runs(*node)).collect();
+        Some(Group { needed: voters.len() / 2 + 1, voters, live })
+    }
+
+    /// Works out what may fail next.
+    pub fn tolerance(&self) -> Tolerance {
+        let shards =
+            Vec::from_iter(self.shards().iter().map(|it| (it.shard.space, it.group(self))));
+        let meta = self.meta_group();
+        let risk = |(name, nodes): (String, Vec<NodeId>)| {
+            let stopped = shards.iter().filter(|(_, group)| group.depends_on(&nodes));
+            let spaces =
+                BTreeSet::from_iter(stopped.map(|(id, _)| self.space_name(*id).to_owned()));
+            let cluster_map = meta.as_ref().is_some_and(|group| group.depends_on(&nodes));
+            (cluster_map || !spaces.is_empty()).then_some(Risk { name, spaces, cluster_map })
+        };
+        let mut domains = Vec::new();
+        for domain in [Domain::Region, Domain::Zone] {
+            let places = self.places(domain);
+            if places.len() > 1 {
+                domains.push((domain, Vec::from_iter(places.into_iter().filter_map(risk))));
+            }
+        }
+        // Nobody reports a shard whose replicas are all on silent nodes.
+        let is_complete = self.nodes.iter().all(|asked| asked.answer.is_ok())
+            || self.map().is_none_or(|map| map.shards <= shards.len());
+        let shards_have_spare =
+            is_complete && !shards.is_empty() && shards.iter().all(|(_, group)| group.has_spare());
+        let safe =
+            domains.iter().find(|(_, risks)| risks.is_empty()).map_or(Domain::Node, |it| it.0);
+        let survives = (shards_have_spare && meta.iter().all(Group::has_spare)).then_some(safe);
+        let (spans, risks) = domains.into_iter().next().unwrap_or((Domain::Node, Vec::new()));
+        Tolerance { spans, survives, risks, shards_have_spare }
+    }
+
+    /// Groups the nodes by region or zone.
+    fn places(&self, domain: Domain) -> BTreeMap<String, Vec<NodeId>> {
+        let mut places: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for member in self.members() {
+            let region = self.region(member.node);
+            let zone = if member.zone.is_empty() { UNNAMED } else { &member.zone };
+            let name = match domain {
+                Domain::Region => region.to_owned(),
+                _ if self.spans_regions() => format!("{region}/{zone}"),
+                _ => zone.to_owned(),
+            };
+            places.entry(name).or_default().push(member.node);
+        }
+        places
+    }
+}
+
+impl Domain {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::Zone => "zone",
+            Self::Region => "region",
+        }
+    }
+}
+
+impl Tolerance {
+    /// Says in one sentence what may fail.
+    pub fn summary(&self) -> String {
+        match self.survives {
+            Some(domain) => format!("Any one {} may fail.", domain.name()),
+            None if self.shards_have_spare => {
+                format!("The cluster map has no voter to spare; {MAP_DUTIES} need its majority.")
+            }
+            None => "The next failure may stop some writes.".into(),
+        }
+    }
+
+    /// Describes each risk in one sentence.
+    pub fn warnings(&self) -> Vec<String> {
+        let sentence = |risk: &Risk| {
+            let names = Vec::from_iter(risk.spaces.iter().cloned()).join(", ");
+            let spaces = match risk.spaces.len() {
+                0 => None,
+                1 => Some(format!("space {names}")),
+                2..=NAMED_MAX => Some(format!("spaces {names}")),
+                more => Some(count(more, "space")),
+            };
+            let map = risk.cluster_map.then(|| format!("the cluster map ({MAP_DUTIES})"));
+            let what = Vec::from_iter(spaces.into_iter().chain(map)).join(" and ");
+            format!("Losing {} {} would stop {what}.", self.spans.name(), risk.name)
+        };
+        self.risks.iter().map(sentence).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::survey::testing::{survey, with_reader};
+    use serde_json::json;
+
+    #[test]
+    fn a_reader_does_not_make_up_for_the_voters_region() {
+        let tolerance = survey(&with_reader()).tolerance();
+        assert_eq!(tolerance.summary(), "Any one zone may fail.");
+        let [warning] = &tolerance.warnings()[..] else { panic!("{tolerance:?}") };
+        assert!(
+            warning.starts_with("Losing region eu would stop space default and the cluster map")
+        );
+    }
+
+    #[test]
+    fn the_cluster_map_limits_what_may_fail() {
+        let summary = |voters: &[u64]| {
+            let mut nodes = with_reader();
+            let map = &mut nodes[3]["cluster"];
+            map["nodes"][1]["region"] = json!("ap");
+            map["nodes"][2]["region"] = json!("us");
+            map["voter_nodes"] = json!(voters);
+            survey(&nodes).tolerance().summary()
+        };
+        assert_eq!(summary(&[1, 2, 3]), "Any one region may fail.");
+        assert_eq!(summary(&[1, 3, 4]), "Any one zone may fail.");
+        assert!(summary(&[1]).starts_with("The cluster map has no voter to spare"));
+    }
+}
