@@ -138,10 +138,24 @@ fn map_without_majority(survey: &Survey) -> Option<Problem> {
     survey.answers().any(|facts| facts.quorum).then(|| Problem::new(Degraded, &[], what, advice))
 }
 
+/// Returns the fewest meta group voters that the scheduler settles for.
+fn map_voters_wanted(survey: &Survey) -> usize {
+    let mut regions: BTreeMap<&str, usize> = BTreeMap::new();
+    for member in survey.members().iter().filter(|it| !it.gateway && !it.draining) {
+        *regions.entry(&member.region).or_default() += 1;
+    }
+    let survives_region = |voters: usize| {
+        regions.values().map(|nodes| (voters / 2).min(*nodes)).sum::<usize>() >= voters
+    };
+    if survives_region(3) && !survives_region(MAP_VOTERS_MAX) {
+        return 3;
+    }
+    let most = regions.values().sum::<usize>().min(MAP_VOTERS_MAX);
+    most - usize::from(most > 0 && most.is_multiple_of(2))
+}
+
 fn of_map(survey: &Survey) -> Option<Problem> {
-    let holders = survey.members().iter().filter(|m| !m.gateway && !m.draining).count();
-    let wanted = holders.min(MAP_VOTERS_MAX);
-    let wanted = wanted - usize::from(wanted > 0 && wanted.is_multiple_of(2));
+    let wanted = map_voters_wanted(survey);
     let maps = survey.answers().filter_map(|facts| facts.cluster.as_ref());
     let known = maps.map(|map| map.voters).max().filter(|voters| *voters > 0);
     let voters = known.filter(|voters| *voters < wanted)?;

@@ -430,3 +430,18 @@ fn the_cluster_map_can_lose_its_majority_alone() {
     lose(&mut nodes, &[4]);
     assert!(said(&survey(&nodes)).1[1].starts_with("the cluster map has no majority"));
 }
+
+#[test]
+fn three_map_voters_are_enough_where_five_would_not_survive_a_region() {
+    let problems = |regions: [&str; 5]| {
+        let mut nodes = members();
+        nodes[2]["cluster"]["nodes"] =
+            (1..).zip(regions).map(|(node, it)| json!({"node": node, "region": it})).collect();
+        said(&survey(&nodes)).1
+    };
+    assert!(problems(["eu", "eu", "eu", "us", "ap"]).is_empty());
+    assert_eq!(
+        problems(["eu", "eu", "us", "us", "ap"]),
+        ["the cluster map is stored on only 3 nodes"]
+    );
+}
