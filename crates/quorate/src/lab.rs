@@ -64,6 +64,9 @@ pub(crate) struct LabArgs {
     /// Number of shards
     #[arg(long, requires = "experiment")]
     shards: Option<u32>,
+    /// Staleness bound of local reads [default: 2s]
+    #[arg(long, value_name = "TIME", value_parser = time, requires = "experiment")]
+    stale: Option<Time>,
     /// Also write an HTML report with a space-time diagram
     #[arg(long, value_name = "FILE", requires = "experiment")]
     html: Option<PathBuf>,
@@ -158,6 +161,7 @@ fn settings(args: &LabArgs) -> Settings {
         sync: us(args.sync),
         consensus: args.consensus.map(Consensus::rule),
         shards: args.shards,
+        stale: us(args.stale),
     }
 }
 
@@ -172,6 +176,7 @@ fn options(args: &LabArgs) -> String {
     options.extend(args.lasts.map(|time| format!("--for {time}")));
     options.extend(args.latency.map(|time| format!("--latency {time}")));
     options.extend(args.sync.map(|time| format!("--sync {time}")));
+    options.extend(args.stale.map(|time| format!("--stale {time}")));
     options.extend(args.consensus.map(|it| format!("--consensus {}", name_of(it.rule()))));
     options.join(" ")
 }

@@ -20,6 +20,7 @@ mod crash;
 mod election;
 mod gray;
 mod html;
+mod latency;
 mod leaders;
 mod lost_reply;
 mod merge;
@@ -38,7 +39,7 @@ pub use settings::{Settings, Who};
 use std::ops::RangeInclusive;
 
 /// All experiments. Each builds on the previous ones.
-pub const EXPERIMENTS: [&Experiment; 9] = [
+pub const EXPERIMENTS: [&Experiment; 10] = [
     &crash::EXPERIMENT,
     &election::EXPERIMENT,
     &lost_reply::EXPERIMENT,
@@ -48,6 +49,7 @@ pub const EXPERIMENTS: [&Experiment; 9] = [
     &partial::EXPERIMENT,
     &gray::EXPERIMENT,
     &sharding::EXPERIMENT,
+    &latency::EXPERIMENT,
 ];
 
 /// A runnable experiment.

@@ -100,6 +100,8 @@ fn invalid_options_are_rejected_with_the_cause() {
         ("gray --for 3", "with its unit"),
         ("gray --for 1h", "--for must be between 1 s and 20 s"),
         ("sharding --shards 0", "takes 1 to 12 shards"),
+        ("latency --stale 2m", "--stale must be between 1 ms and 60 s"),
+        ("cap --stale 2s", "--stale does not apply to cap"),
         ("crash --html no/such/place.html", "cannot write no/such/place.html"),
     ] {
         let (code, _, errors) = run(directory.path(), &format!("quorate lab {options}"));

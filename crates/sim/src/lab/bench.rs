@@ -103,14 +103,19 @@ impl Bench {
             bench.peek(node, "SET warm up")?;
         }
         bench.run_for(100 * MILLISECOND);
-        (bench.record, bench.began) = (Record::default(), bench.cluster.now());
-        if let Some(leader) = bench.leader().filter(|_| bench.setup.nodes.len() > 1) {
-            bench.first_leader = bench.view(leader).map(|view| (leader, view.term));
-            if bench.setup.shards == 1 {
-                bench.draw(Drawn::Begin(Band::Leads(leader)));
+        bench.begin();
+        Ok(bench)
+    }
+
+    /// Starts the record and its clock afresh. No call may be waiting.
+    pub(super) fn begin(&mut self) {
+        (self.record, self.began) = (Record::default(), self.cluster.now());
+        if let Some(leader) = self.leader().filter(|_| self.setup.nodes.len() > 1) {
+            self.first_leader = self.view(leader).map(|view| (leader, view.term));
+            if self.setup.shards == 1 {
+                self.draw(Drawn::Begin(Band::Leads(leader)));
             }
         }
-        Ok(bench)
     }
 
     /// Ends the run.
@@ -162,6 +167,13 @@ impl Bench {
             }
             self.tick(TICK_US);
         }
+        Ok(())
+    }
+
+    /// Runs until replicas and leaders have stopped moving. No load may be running.
+    pub(super) fn settle(&mut self) -> Result<(), Error> {
+        self.cluster.settle().map_err(Error::Stopped)?;
+        self.take_notes();
         Ok(())
     }
 
@@ -304,11 +316,16 @@ impl Bench {
 
     /// Reads a counter without recording the read.
     pub(super) fn counter(&mut self, node: usize, key: &str) -> Result<usize, Error> {
-        match self.peek(node, &format!("GET {key}"))? {
+        self.number(node, &format!("GET {key}"))
+    }
+
+    /// Like [`Self::peek`], for a command that returns a number.
+    pub(super) fn number(&mut self, node: usize, command: &str) -> Result<usize, Error> {
+        match self.peek(node, command)? {
             Value::Null => Ok(0),
             value => words::reply(&value)
                 .parse()
-                .map_err(|_| Error::Stopped(format!("the counter {key} is {value:?}"))),
+                .map_err(|_| Error::Stopped(format!("{command} returned {value:?}"))),
         }
     }
 

@@ -12,10 +12,11 @@ use std::str::FromStr;
 /// Long enough for an election, and too short for replicas to be replaced.
 const LASTS: RangeInclusive<Micros> = SECOND..=20 * SECOND;
 
-/// Beyond this, a round trip would come near the time after which a node counts as dead.
+/// Timeouts grow with the round trip. Beyond this, elections would outlast the shorter faults.
 const LATENCY: RangeInclusive<Micros> = MILLISECOND..=50 * MILLISECOND;
 
 const SYNC: RangeInclusive<Micros> = MILLISECOND..=2 * SECOND;
+const STALE: RangeInclusive<Micros> = MILLISECOND..=60 * SECOND;
 const SHARDS: RangeInclusive<u32> = 1..=12;
 
 /// The options of an experiment. Each experiment has its own defaults.
@@ -39,6 +40,8 @@ pub struct Settings {
     pub consensus: Option<ElectionRule>,
     /// How many shards.
     pub shards: Option<u32>,
+    /// The staleness bound of reads.
+    pub stale: Option<Micros>,
 }
 
 /// A node, by its number or by its role when the experiment begins.
@@ -91,6 +94,7 @@ impl Settings {
             ("--sync", self.sync.is_some()),
             ("--consensus", self.consensus.is_some()),
             ("--shards", self.shards.is_some()),
+            ("--stale", self.stale.is_some()),
         ];
         if let Some((option, _)) = given.iter().find(|(it, given)| *given && !options.contains(it))
         {
@@ -107,6 +111,7 @@ impl Settings {
         }
         within("--for", self.lasts, LASTS)?;
         within("--latency", self.latency, LATENCY)?;
+        within("--stale", self.stale, STALE)?;
         within("--sync", self.sync, SYNC)
     }
 

@@ -3,6 +3,7 @@
 use super::{Happened, ManualCluster};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_drivers::membership::Call;
 use quorate_node::cluster::replica_sets::EventualState;
@@ -204,28 +205,41 @@ impl ManualCluster {
         let views: Vec<_> = (0..self.nodes()).flat_map(|node| self.replicas(node)).collect();
         map.shards_in_use().into_iter().find_map(|shard| {
             let views: Vec<_> = views.iter().filter(|view| view.shard == shard).collect();
+            let readers = views.first().map_or(0, |it| readers_wanted(map, shard, &it.voters));
             let is_whole = match map.copies.get(&shard) {
                 Some(copies) => {
                     let serving = copies.nodes(EventualState::Serving).count();
                     serving == copies.all.len() && serving == views.len()
                 }
-                None => {
-                    views.iter().all(|it| it.leader.is_some() && it.voters.len() == views.len())
-                }
+                None => views
+                    .iter()
+                    .all(|it| it.leader.is_some() && it.voters.len() + readers == views.len()),
             };
-            let has_all = replicas_wanted(map, shard).is_none_or(|wanted| wanted == views.len());
+            let has_all =
+                replicas_wanted(map, shard).is_none_or(|wanted| wanted + readers == views.len());
             let serve = views.iter().all(|view| view.serving && !view.lost);
             (!is_whole || !has_all || !serve).then(|| format!("shard {shard} is {views:?}"))
         })
     }
 }
 
-/// Returns the replica count that a shard can reach with the current nodes; `None` for the meta
-/// group.
+/// Counts a shard's reader regions that have a node but none of its `voters`.
+fn readers_wanted(map: &ClusterMap, shard: ShardId, voters: &[NodeId]) -> usize {
+    let Some(space) = map.spaces.iter().find(|space| space.places().has(shard)) else { return 0 };
+    let needs_reader = |region: &&String| {
+        let nodes = || map.nodes.iter().filter(|(_, member)| member.region == **region);
+        nodes().any(|(_, member)| !member.draining) && !nodes().any(|(id, _)| voters.contains(id))
+    };
+    space.locality.readers.iter().filter(needs_reader).count()
+}
+
+/// Returns the replica count, without readers, that a shard can reach with the current nodes;
+/// `None` for the meta group.
 fn replicas_wanted(map: &ClusterMap, shard: ShardId) -> Option<usize> {
     let space = map.spaces.iter().find(|space| space.places().has(shard))?;
+    let regions = space.voter_regions();
     let may_hold = |member: &&Member| {
-        !member.draining && (space.regions.is_empty() || space.regions.contains(&member.region))
+        !member.draining && (regions.is_empty() || regions.contains(&member.region))
     };
     let most = map.nodes.values().filter(may_hold).count().min(space.replicas.into());
     let needs_odd = space.kind == SpaceKind::Strong && most < space.replicas.into();

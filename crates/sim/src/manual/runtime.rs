@@ -3,7 +3,7 @@
 
 use super::{Happened, ManualCluster};
 use crate::machine::Input;
-use crate::queue::{Micros, SECOND};
+use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::ids::NodeId;
 use quorate_node::cluster::LEVEL;
 use quorate_node::peer::ping;
@@ -65,12 +65,15 @@ impl Observer {
     }
 
     pub(super) fn on_unlinked(&mut self, node: usize, peer: usize, by_peer: bool) {
+        let link = &mut self.nodes[node].links[peer];
         let reason = if by_peer {
             "the peer closed the connection".into()
         } else {
-            LinkError::Silent { silent_ms: SILENCE_MS }.to_string()
+            // The world does not pass on the session's error, so estimate its timeout.
+            let round_trip_ms = link.round_trip_us.unwrap_or(0) / MILLISECOND;
+            LinkError::Silent { silent_ms: SILENCE_MS + 3 * round_trip_ms }.to_string()
         };
-        self.nodes[node].links[peer].reason = Some(reason);
+        link.reason = Some(reason);
     }
 }
 

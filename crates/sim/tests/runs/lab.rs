@@ -1,6 +1,6 @@
 //! Experiments narrate what their settings cause, and detect violated guarantees.
 
-use quorate_base::mutation::{self, Mutation};
+use quorate_base::mutation::{self, Mutation, StaleBug};
 use quorate_log::ElectionRule;
 use quorate_sim::lab::{EXPERIMENTS, Error, Report, Settings, Step, Who};
 use quorate_sim::{MILLISECOND, SECOND};
@@ -180,6 +180,52 @@ fn a_new_node_gets_replicas_if_there_are_shards_to_share() {
     }
     let report = play("sharding", &Settings { shards: Some(1), ..plain() }).expect("it runs");
     assert!(report.cost.starts_with("Nothing moved"), "{}", report.cost);
+}
+
+/// The times in a row, in milliseconds.
+fn millis(report: &Report, heading: &str) -> Vec<f64> {
+    let parse = |cell: &String| {
+        let (number, unit) = cell.split_once(' ').expect("it has a unit");
+        number.parse::<f64>().expect("it is a time") * if unit == "s" { 1e3 } else { 1.0 }
+    };
+    row(report, heading).iter().map(parse).collect()
+}
+
+#[test]
+#[ignore = "long"]
+fn each_latency_setting_removes_a_round_trip_at_a_cost() {
+    for report in reports("latency", &plain()) {
+        for (heading, distances) in [
+            ("Alice writes", [180.0, 90.0, 0.0, 0.0]),
+            ("Alice reads", [90.0, 0.0, 0.0, 0.0]),
+            ("Bob writes", [240.0, 320.0, 230.0, 230.0]),
+            ("Bob reads", [150.0, 230.0, 230.0, 0.0]),
+        ] {
+            let took = millis(&report, heading);
+            let is_near = |(took, least): (&f64, f64)| (least..least + 15.0).contains(took);
+            assert!(took.iter().zip(distances).all(is_near), "{heading}: {took:?}");
+        }
+        let served = |heading| {
+            Vec::from_iter(row(&report, heading).iter().map(|it| !it.starts_with("0 of")))
+        };
+        assert_eq!(served("partition: Alice's writes served"), [false, false, true, true]);
+        assert_eq!(served("partition: Bob's writes served"), [true, true, false, false]);
+        assert_eq!(served("partition: Bob's reads served"), [true, true, false, true]);
+        assert!((1.0..500.0).contains(&millis(&report, "stalest read")[3]));
+        assert!(millis(&report, "partition: stalest read")[3] > 500.0);
+    }
+    let tight = Settings { stale: Some(100 * MILLISECOND), ..plain() };
+    let report = play("latency", &tight).expect("it runs");
+    assert!(report.is_sound() && millis(&report, "Bob reads")[3] >= 230.0);
+    assert!(report.cost.contains("none was stale"), "{}", report.cost);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_replica_that_ignores_the_bound_breaks_a_promise() {
+    mutation::set(Some(Mutation::Stale(StaleBug::NoBound)));
+    let checks = play("latency", &plain()).expect("it runs to its end").checks;
+    assert!(checks.iter().any(|it| !it.kept && it.text.contains("staler")), "{checks:#?}");
 }
 
 #[test]
