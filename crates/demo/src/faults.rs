@@ -2,6 +2,7 @@
 //! browsers are harmless.
 
 use crate::cluster::{LINKS, NODES, REGIONS, SYNC_US, is_cut, nodes_in};
+use crate::tuning::{Leaders, Setting};
 use quorate_sim::MILLISECOND;
 use quorate_sim::manual::ManualCluster;
 use serde::de::Error;
@@ -31,6 +32,8 @@ pub(crate) enum Action {
     SkewClock { node: Node },
     MendClock { node: Node },
     Heal,
+    Lead { region: Leaders },
+    LocalReads { on: bool },
 }
 
 /// An index into [`REGIONS`], serialized as the name.
@@ -42,7 +45,16 @@ pub(crate) struct Region(pub(crate) usize);
 pub(crate) struct Node(pub(crate) usize);
 
 impl Action {
-    /// Applies the action. Returns whether anything changed.
+    /// Returns the setting that the action changes, unless it concerns a fault.
+    pub(crate) fn setting(self) -> Option<Setting> {
+        match self {
+            Self::Lead { region } => Some(Setting::Leaders(region)),
+            Self::LocalReads { on } => Some(Setting::LocalReads(on)),
+            _ => None,
+        }
+    }
+
+    /// Injects or clears a fault. Returns whether anything changed.
     pub(crate) fn apply(self, sim: &mut ManualCluster) -> bool {
         let state = |sim: &ManualCluster| {
             let nodes: Vec<_> = (0..NODES.len()).map(|node| sim.condition(node)).collect();
@@ -67,6 +79,7 @@ impl Action {
             Self::MendDisk { node } => sim.slow_disk(node.0, 1),
             Self::SkewClock { node } => sim.skew_clock(node.0, SKEW_S * 1_000_000),
             Self::MendClock { node } => sim.skew_clock(node.0, 0),
+            Self::Lead { .. } | Self::LocalReads { .. } => {}
             Self::Heal => {
                 sim.heal_links();
                 for node in 0..NODES.len() {
@@ -114,6 +127,8 @@ impl Action {
             Self::SkewClock { node } => format!("The clock of {} jumped ahead", node.name()),
             Self::MendClock { node } => format!("The clock of {} was corrected", node.name()),
             Self::Heal => "Everything was healed".into(),
+            Self::Lead { region } => Setting::Leaders(region).describe(),
+            Self::LocalReads { on } => Setting::LocalReads(on).describe(),
         }
     }
 }
@@ -165,7 +180,10 @@ impl<'de> Deserialize<'de> for Node {
     }
 }
 
-fn one_of<'de, D: Deserializer<'de>>(deserializer: D, names: &[&str]) -> Result<usize, D::Error> {
+pub(crate) fn one_of<'de, D: Deserializer<'de>>(
+    deserializer: D,
+    names: &[&str],
+) -> Result<usize, D::Error> {
     let name = String::deserialize(deserializer)?;
     let place = names.iter().position(|known| *known == name);
     place.ok_or_else(|| D::Error::custom(format!("{name:?} is not one of {}", names.join(", "))))

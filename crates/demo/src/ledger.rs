@@ -3,14 +3,20 @@
 //! Each write also increments a hash field named after the node that received it. A field must
 //! count every acknowledged write and no refused one; unanswered writes may go either way. A strong
 //! space must show a write everywhere immediately. An eventual space must show it immediately on
-//! the receiving node, and elsewhere after replication.
+//! the receiving node, and elsewhere after replication. A read with a staleness bound may miss the
+//! writes that other nodes acknowledged within the bound.
 
 use crate::cluster::NODES;
 use quorate_sim::{Micros, SECOND};
+use std::collections::VecDeque;
 
 /// Fault-free time for an eventual write to reach every replica.
 /// At the bound: it counts as lost, within twice this time.
 const SPREAD_US_MAX: Micros = 15 * SECOND;
+
+/// How long past lower bounds are kept.
+/// At the bound: the demo's reads use this staleness bound instead of the space's longer one.
+pub(crate) const STALE_US_MAX: Micros = 60 * SECOND;
 
 /// One counter per node.
 pub(crate) type Fields = [u64; NODES.len()];
@@ -38,6 +44,10 @@ pub(crate) struct Ledger {
     seen: [Fields; NODES.len()],
     lacks: [Fields; NODES.len()],
     surplus: Fields,
+    /// The shortfall of each node's last timed read.
+    timed_lacks: [Fields; NODES.len()],
+    /// Past values of `least`, oldest first.
+    history: VecDeque<(Micros, Fields)>,
     /// What every replica must have by now. `due_next` replaces it one period after `due_noted_at`.
     due: Fields,
     due_next: Fields,
@@ -78,6 +88,22 @@ impl Ledger {
         std::array::from_fn(|f| if is_at_once(f) { self.least[f] } else { self.due[f] })
     }
 
+    /// Like [`Self::owed_by`], for a read that may miss other nodes' writes after `at`.
+    pub(crate) fn owed_as_of(&self, node: usize, at: Micros) -> Fields {
+        let then = self.history.iter().rfind(|(noted_at, _)| *noted_at <= at);
+        let mut owed = then.map(|(_, least)| *least).unwrap_or_default();
+        owed[node] = self.least[node];
+        owed
+    }
+
+    /// Checks the result of a timed read, which may be stale.
+    pub(crate) fn on_timed_read(&mut self, node: usize, owed: Fields, found: Fields) {
+        for (field, found) in found.into_iter().enumerate() {
+            self.timed_lacks[node][field] = owed[field].saturating_sub(found);
+            self.surplus[field] = self.surplus[field].max(found.saturating_sub(self.most[field]));
+        }
+    }
+
     /// Checks the result of a read.
     pub(crate) fn on_read(&mut self, node: usize, owed: Fields, found: Fields) {
         self.seen[node] = found;
@@ -91,8 +117,12 @@ impl Ledger {
         }
     }
 
-    /// Advances the replication deadline. A fault restarts the period.
+    /// Advances the history and the replication deadline. A fault restarts the period.
     pub(crate) fn on_time(&mut self, now: Micros, is_well: bool) {
+        self.history.push_back((now, self.least));
+        while self.history.get(1).is_some_and(|(at, _)| at + STALE_US_MAX <= now) {
+            self.history.pop_front();
+        }
         if !is_well {
             (self.due_next, self.due_noted_at) = (self.due, now);
         } else if now >= self.due_noted_at + SPREAD_US_MAX {
@@ -119,7 +149,8 @@ impl Ledger {
 
     /// Counts the writes missing from a node that must have them.
     pub(crate) fn lost(&self) -> u64 {
-        let worst = |field: usize| self.lacks.iter().map(|lacks| lacks[field]).max();
+        let reads = || self.lacks.iter().chain(&self.timed_lacks);
+        let worst = |field: usize| reads().map(|lacks| lacks[field]).max();
         (0..NODES.len()).filter_map(worst).sum()
     }
 
@@ -154,6 +185,19 @@ mod tests {
         write(&mut ledger, 0, Outcome::Acknowledged(1), false);
         read(&mut ledger, 3, 2);
         assert_eq!((ledger.lost(), ledger.surplus()), (1, 0));
+    }
+
+    #[test]
+    fn a_bounded_read_may_miss_only_recent_writes_of_other_nodes() {
+        for (node, as_of, lost) in [(3, SECOND - 1, 0), (3, SECOND, 1), (0, SECOND - 1, 1)] {
+            let mut ledger = Ledger::new(false);
+            write(&mut ledger, 0, Outcome::Acknowledged(1), false);
+            ledger.on_time(SECOND, true);
+            ledger.on_timed_read(node, ledger.owed_as_of(node, as_of), Fields::default());
+            // A read at the leader must not hide the shortfall.
+            read(&mut ledger, node, 1);
+            assert_eq!(ledger.lost(), lost, "node {node} as of {as_of}");
+        }
     }
 
     #[test]

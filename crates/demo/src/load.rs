@@ -3,9 +3,13 @@
 //! In each round all writers write and, after time for replication, all readers read. The displayed
 //! values are therefore equal unless there is a fault. A writer with a write in flight uses another
 //! pooled connection, as an application would.
+//!
+//! Those reads are transactions, which a strong space always runs at the leader. So each node also
+//! gets a plain *timed* read, which a replica may answer.
 
 use crate::cluster::{NODES, REGIONS, Space, entrance, is_split};
-use crate::ledger::{Fields, Ledger, Outcome};
+use crate::ledger::{Fields, Ledger, Outcome, STALE_US_MAX};
+use crate::tuning;
 use quorate_base::Prng;
 use quorate_resp::{Value, write_request};
 use quorate_sim::manual::{Conn, ManualCluster, Reply};
@@ -17,9 +21,9 @@ pub(crate) const ROUND_US: Micros = 500 * MILLISECOND;
 /// Offset of the reads within a round.
 pub(crate) const READ_AT_US: Micros = 300 * MILLISECOND;
 
-/// Writer connections per node, enough to outlast a request timeout.
+/// Writer connections per node, enough to outlast a request timeout on the longest link.
 /// At the bound: the region skips a round.
-const CONNECTIONS_MAX: usize = 12;
+const CONNECTIONS_MAX: usize = 20;
 
 /// Writes in a writer's history.
 /// At the bound: the oldest is dropped.
@@ -45,6 +49,7 @@ pub(crate) struct Load {
     /// Writer connections, by node.
     pools: [[Client; CONNECTIONS_MAX]; NODES.len()],
     readers: [Reader; NODES.len()],
+    pub(crate) timed: [TimedReader; NODES.len()],
     /// Each node's values in the last round; `None` if the read failed.
     pub(crate) samples: [Option<Sample>; NODES.len()],
     pub(crate) counts: Counts,
@@ -85,7 +90,16 @@ struct Reader {
     sample: Option<Sample>,
 }
 
-/// A connection to a node, with at most one transaction in flight.
+#[derive(Default)]
+pub(crate) struct TimedReader {
+    client: Client,
+    /// The minimum that the pending read must find.
+    owed: Fields,
+    /// The latency of the last read; `None` if it failed or the next is overdue.
+    pub(crate) took_us: Option<Micros>,
+}
+
+/// A connection to a node, with at most one pipeline in flight.
 #[derive(Default)]
 struct Client {
     conn: Option<Conn>,
@@ -109,6 +123,7 @@ impl Load {
             writers: Default::default(),
             pools: Default::default(),
             readers: Default::default(),
+            timed: Default::default(),
             samples: Default::default(),
             counts: Counts::default(),
             // All spaces share the seed, so they get the same writes.
@@ -136,7 +151,7 @@ impl Load {
             if draw < 4 {
                 commands.push(vec![["SADD", "SREM"][draw / 2], &items, own[draw % 2]]);
             }
-            client.send(sim, node, self.ledgers, &commands);
+            client.transact(sim, node, self.ledgers, &commands);
             self.writers[region].begin(sim.now());
             self.ledger.on_sent(node);
         }
@@ -147,16 +162,16 @@ impl Load {
         let (count, items) = (self.space.key("count"), self.space.key("items"));
         let (ledger, shown) = (self.ledger_key(), SHOWN_MAX.to_string());
         let fields = [&["HMGET", &ledger][..], &NODES.map(|(name, _)| name)].concat();
+        self.time_reads(sim, &fields);
         let commands = [vec!["GET", &count], vec!["SRANDMEMBER", &items, &shown], fields];
         for (node, reader) in self.readers.iter_mut().enumerate() {
-            let is_stuck = |it: Pending| sim.now() > it.sent_at + 2 * ROUND_US;
-            if !sim.condition(node).runs || reader.client.pending.is_some_and(is_stuck) {
+            if !sim.condition(node).runs || reader.client.is_stuck(sim) {
                 reader.sample = None;
             }
             self.samples[node].clone_from(&reader.sample);
             if sim.condition(node).runs && reader.client.pending.is_none() {
                 reader.owed = self.ledger.owed_by(node);
-                reader.client.send(sim, node, self.ledgers, &commands);
+                reader.client.transact(sim, node, self.ledgers, &commands);
             }
         }
     }
@@ -165,6 +180,7 @@ impl Load {
     pub(crate) fn collect(&mut self, sim: &mut ManualCluster) {
         for node in 0..NODES.len() {
             (0..CONNECTIONS_MAX).for_each(|nth| self.collect_write(sim, node, nth));
+            self.collect_timed_read(sim, node);
         }
         let ended = (0..NODES.len()).filter(|node| self.collect_read(sim, *node)).count();
         if ended > 0 && self.readers.iter().all(|reader| reader.client.pending.is_none()) {
@@ -180,6 +196,40 @@ impl Load {
 
     pub(crate) fn ledger_key(&self) -> String {
         self.space.key(&format!("ledger:{}", self.ledgers))
+    }
+
+    fn time_reads(&mut self, sim: &mut ManualCluster, read: &[&str]) {
+        // The connection repeats the space's bound, so that the check knows which one applies even
+        // on a node that has not heard of a change.
+        let bound_ms =
+            tuning::stale_ms(sim, self.space.name).map(|ms| ms.min(STALE_US_MAX / MILLISECOND));
+        let bound = bound_ms.unwrap_or(0).to_string();
+        let commands = [vec!["QUORATE", "STALE", &bound], read.to_vec()];
+        for (node, reader) in self.timed.iter_mut().enumerate() {
+            if !sim.condition(node).runs || reader.client.is_stuck(sim) {
+                reader.took_us = None;
+            } else if reader.client.pending.is_none() {
+                reader.owed = match bound_ms {
+                    Some(ms) => {
+                        self.ledger.owed_as_of(node, sim.now().saturating_sub(ms * MILLISECOND))
+                    }
+                    None => self.ledger.owed_by(node),
+                };
+                reader.client.send(sim, node, self.ledgers, &commands);
+            }
+        }
+    }
+
+    fn collect_timed_read(&mut self, sim: &mut ManualCluster, node: usize) {
+        let reader = &mut self.timed[node];
+        let Some((read, reply)) = reader.client.poll(sim) else { return };
+        reader.took_us = None;
+        if let Some(Reply { value: fields @ Value::Array(_), at }) = reply {
+            reader.took_us = Some(at - read.sent_at);
+            if read.ledger == self.ledgers {
+                self.ledger.on_timed_read(node, reader.owed, parse_fields(&fields));
+            }
+        }
     }
 
     fn collect_write(&mut self, sim: &mut ManualCluster, node: usize, nth: usize) {
@@ -223,8 +273,7 @@ impl Load {
             && let [count, items, fields] = &values[..]
         {
             let items = members(items).iter().map(shown).collect();
-            let field = |at| members(fields).get(at).and_then(|it| shown(it).parse().ok());
-            let found = std::array::from_fn(|at| field(at).unwrap_or(0));
+            let found = parse_fields(fields);
             reader.sample = Some(Sample { count: shown(count), items, fields: found });
             if read.ledger == self.ledgers {
                 self.ledger.on_read(node, reader.owed, found);
@@ -250,22 +299,35 @@ impl Writer {
 }
 
 impl Client {
+    fn is_stuck(&self, sim: &ManualCluster) -> bool {
+        self.pending.is_some_and(|it| sim.now() > it.sent_at + 2 * ROUND_US)
+    }
+
     /// Sends commands as one transaction.
+    fn transact(
+        &mut self,
+        sim: &mut ManualCluster,
+        node: usize,
+        ledger: u64,
+        commands: &[Vec<&str>],
+    ) {
+        self.send(sim, node, ledger, &[&[vec!["MULTI"]], commands, &[vec!["EXEC"]]].concat());
+    }
+
+    /// Sends commands as one pipeline.
     fn send(&mut self, sim: &mut ManualCluster, node: usize, ledger: u64, commands: &[Vec<&str>]) {
         if let Some(broken) = self.conn.take_if(|conn| !sim.is_open(*conn)) {
             sim.close(broken);
         }
         let conn = *self.conn.get_or_insert_with(|| sim.connect(node, node));
         let mut bytes = Vec::new();
-        write_request(&mut bytes, &["MULTI"]);
         commands.iter().for_each(|command| write_request(&mut bytes, command));
-        write_request(&mut bytes, &["EXEC"]);
         sim.send_bytes(conn, bytes);
-        let replies_missing = commands.len() + 2;
+        let replies_missing = commands.len();
         self.pending = Some(Pending { sent_at: sim.now(), ledger, replies_missing });
     }
 
-    /// Returns a completed transaction, with its `EXEC` reply unless the connection broke.
+    /// Returns a completed pipeline, with its last reply unless the connection broke.
     fn poll(&mut self, sim: &mut ManualCluster) -> Option<(Pending, Option<Reply>)> {
         let (conn, pending) = (self.conn?, self.pending.as_mut()?);
         while let Some(reply) = sim.reply(conn) {
@@ -276,6 +338,11 @@ impl Client {
         }
         self.pending.take_if(|_| !sim.is_open(conn)).map(|pending| (pending, None))
     }
+}
+
+fn parse_fields(reply: &Value) -> Fields {
+    let field = |at| members(reply).get(at).and_then(|it| shown(it).parse().ok());
+    std::array::from_fn(|at| field(at).unwrap_or(0))
 }
 
 fn members(value: &Value) -> &[Value] {

@@ -3,6 +3,7 @@
 use crate::cluster::{self, EVENTUAL, NODES, Ports, SPACES, STRONG, is_active, is_split};
 use crate::faults::Action;
 use crate::load::{Load, READ_AT_US, ROUND_US};
+use crate::tuning::Tuning;
 use quorate_dashboard::Level;
 use quorate_sim::manual::ManualCluster;
 use quorate_sim::{MILLISECOND, Micros};
@@ -27,6 +28,7 @@ pub(crate) struct Show {
     pub(crate) faults: Vec<(Action, Micros)>,
     /// The kinds of fault injected so far.
     pub(crate) tried: Vec<Discriminant<Action>>,
+    pub(crate) tuning: Tuning,
     pub(crate) ports: Ports,
     /// The strong space's leader, if a majority follows it.
     pub(crate) leader: Option<usize>,
@@ -67,6 +69,7 @@ impl Show {
             tick_at: sim.now().next_multiple_of(TICK_US),
             faults: Vec::new(),
             tried: Vec::new(),
+            tuning: Tuning::default(),
             ports,
             leader: None,
             follows: Default::default(),
@@ -91,7 +94,10 @@ impl Show {
     }
 
     pub(crate) fn act(&mut self, action: Action) {
-        if !action.apply(&mut self.sim) {
+        if let Some(setting) = action.setting() {
+            self.tuning.request(setting);
+            return;
+        } else if !action.apply(&mut self.sim) {
             return;
         }
         self.note_faults();
@@ -135,6 +141,13 @@ impl Show {
         (0..SPACES.len()).for_each(|space| self.excuse_visitor(space));
         self.note_merges();
         self.note_leader();
+        match self.tuning.poll(&mut self.sim, self.leader) {
+            Some(Ok(setting)) => self.add_event(Level::Quiet, setting.describe()),
+            Some(Err(why)) => {
+                self.add_event(Level::Warn, format!("A setting was not confirmed: {why}"))
+            }
+            None => {}
+        }
     }
 
     /// Refreshes the faults from the cluster, which also catches a client's `SHUTDOWN`.

@@ -1,14 +1,15 @@
 //! The response to `GET /api/demo`. Unlike a node's dashboard, it has global knowledge.
 
 use crate::cluster::{
-    EVENTUAL, LINKS, NODES, REGIONS, SPACES, entrance, is_active, is_cut, is_cut_off, nodes_in,
-    sides,
+    EVENTUAL, LINKS, NODES, REGIONS, SPACES, STRONG, entrance, is_active, is_cut, is_cut_off,
+    nodes_in, sides,
 };
 use crate::faults::{Action, Node, Region, SKEW_S, SLOW_SYNC_MS};
 use crate::ledger::Outcome;
 use crate::lesson::Lesson;
 use crate::load::{Load, Sample};
 use crate::show::{Event, Show};
+use crate::tuning;
 use quorate_sim::{MILLISECOND, Micros};
 use serde::Serialize;
 
@@ -30,6 +31,19 @@ pub(crate) struct View {
     slow_sync_ms: u64,
     skew_s: i64,
     events: Vec<Event>,
+    tuning: Tuning,
+}
+
+/// The strong space's latency settings.
+#[derive(Debug, Serialize)]
+struct Tuning {
+    /// A region, `any` or `follow`.
+    leaders: String,
+    /// The bound of local reads, if they are on.
+    stale_ms: Option<u64>,
+    is_changing: bool,
+    /// Why the last change was not confirmed.
+    error: Option<String>,
 }
 
 /// A region.
@@ -88,6 +102,8 @@ struct Client {
     /// The last writes: microseconds, `"refused"`, `"unknown"`, or null while they wait.
     tape: Vec<serde_json::Value>,
     values: Option<Values>,
+    /// The latency of the last plain read, if it was answered.
+    read_us: Option<Micros>,
 }
 
 /// The state of a region's writer.
@@ -172,6 +188,14 @@ impl View {
             slow_sync_ms: SLOW_SYNC_MS,
             skew_s: SKEW_S,
             events: show.events.iter().cloned().collect(),
+            tuning: Tuning {
+                leaders: tuning::locality(sim, SPACES[STRONG].name)
+                    .map_or("any", |it| it.leaders.name())
+                    .into(),
+                stale_ms: tuning::stale_ms(sim, SPACES[STRONG].name),
+                is_changing: show.tuning.is_busy(),
+                error: show.tuning.error.clone(),
+            },
         }
     }
 }
@@ -246,6 +270,7 @@ fn space(show: &Show, space: usize) -> Space {
         service: Service::of(show, space, region),
         tape: load.writers[region].tape.iter().map(mark).collect(),
         values: sample(region).map(values),
+        read_us: entrance(&show.sim, region).and_then(|node| load.timed[node].took_us),
     };
     Space {
         prefix: load.space.prefix,

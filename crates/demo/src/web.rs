@@ -16,6 +16,7 @@ const ASSETS: &[Asset] = &[
     Asset { name: "demo.js", text: include_str!("assets/demo.js") },
     Asset { name: "station.js", text: include_str!("assets/station.js") },
     Asset { name: "client.js", text: include_str!("assets/client.js") },
+    Asset { name: "tuning.js", text: include_str!("assets/tuning.js") },
     Asset { name: "demo.css", text: include_str!("assets/demo.css") },
 ];
 

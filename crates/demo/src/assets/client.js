@@ -15,14 +15,17 @@ const CAUSES = { 'frozen-node': 'frozen node', 'slow-disk': 'for a disk', leader
 export function client(space, region) {
   const [result, why, count, items] = [big(), h('span.soft'), h('dd'), h('dd')];
   const writes = tape();
+  const read = h('b');
   const keys = h('dl.keys', {}, h('dt', {}, 'count'), count, h('dt', {}, 'items'), items);
   return {
-    element: h('div.client', {}, h('div.two', {}, result, why), writes.element, keys),
+    element: h('div.client', {}, h('div.two', {}, result, why), writes.element, h('p.read', {}, read, h('span.soft', {}, 'to read')), keys),
     update({ spaces }) {
       const seen = spaces[space].clients[region];
       const [level, text, reason] = outcome(seen);
       result.show(level, text);
       put(why, reason);
+      put(read, seen.read_us == null ? 'unable' : micros(seen.read_us));
+      read.classList.toggle('bad', seen.read_us == null);
       writes.update(seen.tape);
       keys.classList.toggle('bad', !seen.values);
       fill(count, seen.values, () => (seen.values ? counter(seen.values) : 'no answer'));
@@ -32,7 +35,7 @@ export function client(space, region) {
 }
 
 function outcome({ state, us, on, error }) {
-  if (state === 'answered') return ['well', micros(us), 'answered'];
+  if (state === 'answered') return ['well', micros(us), 'to write'];
   if (state === 'waits') return ['warn', 'waits', CAUSES[on]];
   if (state === 'unknown') return ['warn', 'unknown', 'no reply'];
   if (state === 'no-node') return ['bad', 'no node', 'none running'];

@@ -7,6 +7,7 @@ import { events } from './events.js';
 import { number } from './format.js';
 import { headline } from './headline.js';
 import { stations } from './station.js';
+import { tuning } from './tuning.js';
 
 const [STRONG, EVENTUAL] = [0, 1];
 
@@ -19,7 +20,7 @@ export const demoView = {
     const verdict = headline(['Strong', 'Eventual', 'Next']);
     verdict.element.classList.add('steady');
     const left = [lag(), tools(act), regions(act)];
-    const side = [counts(), joinIn(), events()];
+    const side = [counts(), tuning(act), joinIn(), events()];
     const elementsOf = (parts) => parts.map(({ element }) => element);
     return {
       elements: [verdict.element, h('div.left', {}, elementsOf(left)), h('div.side', {}, elementsOf(side))],

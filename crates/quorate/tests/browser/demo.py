@@ -56,7 +56,7 @@ def cut_and_heal(page):
     expect(page.locator("#headline")).to_have_text("Tokyo was cut off")
     expect(page.locator(".rift.on")).to_have_count(1)
     expect(cells(page, "Strong").nth(TOKYO)).to_contain_text(re.compile("refused.*no majority.*no answer"))
-    expect(cells(page, "Strong").nth(FRANKFURT)).to_contain_text("answered")
+    expect(cells(page, "Strong").nth(FRANKFURT)).to_contain_text("to write")
     before = [added(page, region) for region in (FRANKFURT, TOKYO)]
     eventually("both sides go on", lambda: added(page, FRANKFURT) > before[0] and added(page, TOKYO) > before[1])
     assert counted(page, "Refused") > 0 and counted(page, "Merged") == 0
@@ -73,6 +73,27 @@ def cut_and_heal(page):
     # One write of each region may have been made before the cut, and been on its way.
     assert counted(page, "Merged") >= max(1, apart - 3) and counted(page, "Lost") == 0
     expect(suggested).to_have_text("Kill the leader")
+
+
+def tune(page):
+    def choose(group, name):
+        button = page.get_by_role("group", name=group).get_by_role("button", name=name, exact=True)
+        button.click()
+        expect(button).to_have_attribute("aria-pressed", "true")
+
+    def local_reads():
+        """By region, whether a read takes less than 10 ms of simulated time."""
+        texts = cells(page, "Strong").locator(".read b").all_inner_texts()
+        return [bool(re.fullmatch(r"\d(\.\d+)?\sms|\d+\sµs", text)) for text in texts]
+
+    choose("Leader", "Tokyo")
+    eventually("fast reads in Tokyo", lambda: local_reads() == [False, False, True])
+    choose("Local reads", "on")
+    eventually("fast reads everywhere", lambda: local_reads() == [True] * 3)
+    shot(page, "demo-tuned")
+    assert counted(page, "Lost") == 0
+    choose("Local reads", "off")
+    choose("Leader", "any")
 
 
 def cut_a_link(page):
@@ -111,6 +132,7 @@ def look_from_a_node(page):
 with demo() as (process, url), browser() as it:
     page = it.open(url)
     cut_and_heal(page)
+    tune(page)
     cut_a_link(page)
     kill_by_keyboard(page)
     look_from_a_node(page)

@@ -229,6 +229,26 @@ fn nodes_are_killed_frozen_slowed_and_skewed() {
 }
 
 #[test]
+fn the_api_moves_the_leader_and_switches_local_reads() {
+    let demo = Demo::start();
+    demo.act(&json!({"do": "lead", "region": "Tokyo"}));
+    demo.act(&json!({"do": "local-reads", "on": true}));
+    demo.shows("/columns/2/nodes/0/role", "leader");
+    demo.until("/api/demo", "local reads", |view| view["tuning"]["stale_ms"] == 2_000);
+
+    // The page's command has the same effect as its buttons.
+    let line =
+        format!("space alter orders --at {} --leaders any --stale off", demo.ports[FRANKFURT]);
+    let output = quorate().args(line.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(demo.shows("/tuning/leaders", "any")["tuning"]["stale_ms"].is_null());
+    demo.heal();
+
+    let (code, why) = demo.request("POST /api/demo/act", "", r#"{"do": "lead", "region": "x"}"#);
+    assert!(code == 422 && why.contains("Tokyo, any, follow"), "{code} {why}");
+}
+
+#[test]
 fn only_its_own_page_changes_it_and_only_by_post() {
     let demo = Demo::start();
     let kill = r#"{"do": "kill", "node": "fra-1"}"#;
