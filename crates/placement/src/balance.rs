@@ -7,7 +7,9 @@
 //! ```
 //!
 //! which is minimal when every node has its share. A move is planned only if two nodes differ by
-//! more than the band in some measure and the move lowers `P`. Replicas and leaders each have their
+//! more than the band in some measure and the move lowers both that measure's part of `P` and all of
+//! it. (Otherwise noise in the load would move the odd leader of 16 among three nodes forever.)
+//! Replicas and leaders each have their
 //! own `P`. Balancing replicas never worsens their spread, and a leadership transfer moves no
 //! replica. Each move therefore lowers (crowding, `P` of replicas, `P` of leaders)
 //! lexicographically, and as there are finitely many placements, balancing terminates. The band
@@ -85,6 +87,7 @@ impl Planner<'_> {
                 let weights = leader_weights_of(self.shard(shard));
                 let (a, b) = (&self.sites[from], &self.sites[to]);
                 let change = change_of(
+                    measure,
                     &weights,
                     (&a.leads, a.weight),
                     (&b.leads, b.weight),
@@ -191,6 +194,7 @@ impl Planner<'_> {
                     }
                     let (a, b) = (&self.sites[from], &self.sites[to]);
                     let change = change_of(
+                        measure,
                         &weights_of(self.shard(shard)),
                         (&a.holds, a.weight),
                         (&b.holds, b.weight),
@@ -328,23 +332,38 @@ impl BySite {
 }
 
 /// Returns the change in `P` when `weights` move between two nodes, each given as its totals and
-/// its weight.
+/// its weight; 0 if the move does not even out the measure `goal`.
 pub(crate) fn change_of<const N: usize>(
+    goal: usize,
     weights: &[f64; N],
     (from, from_weight): (&[f64; N], f64),
     (to, to_weight): (&[f64; N], f64),
     means: &[f64; N],
 ) -> f64 {
-    (0..N)
-        .map(|measure| {
-            let weight = weights[measure];
-            let less = weight * (weight - 2.0 * from[measure]) / from_weight;
-            let more = weight * (weight + 2.0 * to[measure]) / to_weight;
-            (less + more) / (means[measure] * means[measure])
-        })
-        .sum()
+    let change = |measure: usize| {
+        let weight = weights[measure];
+        let less = weight * (weight - 2.0 * from[measure]) / from_weight;
+        let more = weight * (weight + 2.0 * to[measure]) / to_weight;
+        (less + more) / (means[measure] * means[measure])
+    };
+    if change(goal) < -IMPROVEMENT_MIN { (0..N).map(change).sum() } else { 0.0 }
 }
 
 fn whole(value: f64) -> String {
     format!("{value:.0}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Found by seeds 1018 and 1052 of `--far --reshape`.
+    #[test]
+    fn noise_in_the_load_does_not_move_an_odd_leader() {
+        let change = |goal, from| {
+            change_of(goal, &[1.0, 3.0], (&from, 1.0), (&[5.0, 20.0], 1.0), &[5.3, 500.0])
+        };
+        assert!(change(0, [6.0, 30.0]) >= 0.0);
+        assert!(change(0, [7.0, 30.0]) < 0.0 && change(1, [6.0, 900.0]) < 0.0);
+    }
 }

@@ -95,13 +95,13 @@ impl Planner<'_> {
         let share = |site: usize, measure: usize| {
             totals[site][measure] / (self.sites[site].weight * self.lead_means[measure])
         };
-        let is_emptier =
-            |to: usize| (0..LEADS).any(|it| share(from, it) - share(to, it) > bands[it]);
         let weights = leader_weights_of(self.shard(shard));
         let (change, to) = self
             .free_nodes(shard, self.sites[from].region)
-            .filter(|to| !self.sites[*to].resigned && is_emptier(*to))
-            .map(|to| (change_of(&weights, of(from), of(to), &self.lead_means), to))
+            .filter(|to| !self.sites[*to].resigned)
+            .flat_map(|to| (0..LEADS).map(move |goal| (to, goal)))
+            .filter(|&(to, goal)| share(from, goal) - share(to, goal) > bands[goal])
+            .map(|(to, goal)| (change_of(goal, &weights, of(from), of(to), &self.lead_means), to))
             .min_by(|a, b| a.0.total_cmp(&b.0))?;
         (change < -IMPROVEMENT_MIN && self.admit_copies_of(to).is_ok()).then_some(to)
     }
