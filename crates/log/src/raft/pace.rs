@@ -4,7 +4,7 @@
 //! that an election timeout lasts [`ROUND_TRIPS`] round trips to its farthest voter. A leader's messages
 //! carry its pace, and its followers tick at least as slowly. `lease` argues why replicas may disagree.
 
-use super::{ELECTION_TICKS, RaftLog, TICK_MS};
+use super::{ELECTION_TICKS, MESSAGE_BYTES_MAX, RaftLog, TICK_MS};
 use crate::Proximity;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
@@ -34,6 +34,10 @@ pub(super) const TICKS_MS: RangeInclusive<Millis> = TICK_MS..=SLOWEST_TICK_MS;
 /// An append that probes a far follower is not repeated with every heartbeat if it is longer than this.
 const LONG_PROBE_BYTES: usize = 32 << 10;
 
+/// Full appends in flight to a far follower, so that 16 busy shards do not overflow its link's queue.
+/// At the bound: it falls behind, and may need a snapshot.
+const FAR_INFLIGHT_MAX: usize = 3;
+
 #[derive(Debug)]
 pub(super) struct Pace {
     /// The tick that fits this replica's own measurements.
@@ -47,6 +51,8 @@ pub(super) struct Pace {
     long_probes: BTreeMap<NodeId, (Index, Millis)>,
     /// The members that are far away, learners included.
     far_members: Vec<NodeId>,
+    /// The followers that are limited to [`FAR_INFLIGHT_MAX`] appends.
+    pub(super) throttled: Vec<NodeId>,
 }
 
 impl Pace {
@@ -58,6 +64,7 @@ impl Pace {
             preferred: Vec::new(),
             long_probes: BTreeMap::new(),
             far_members: Vec::new(),
+            throttled: Vec::new(),
         }
     }
 }
@@ -95,6 +102,30 @@ impl RaftLog {
             self.reads.restart();
             self.note_activity();
         }
+    }
+
+    /// Limits the appends in flight to far followers that lack many bytes; others get `usual`. Near voters
+    /// can commit faster than a narrow link carries.
+    pub(super) fn throttle_far_followers(&mut self, usual: usize) {
+        let store = self.raft.store();
+        let bytes_max = FAR_INFLIGHT_MAX as u64 * MESSAGE_BYTES_MAX;
+        let may_lag = self.leading.is_some() && store.bytes() as u64 > bytes_max;
+        if self.pace.throttled.is_empty() && (!may_lag || self.pace.far_members.is_empty()) {
+            return;
+        }
+        let entry_bytes = store.bytes() as u64 / (store.last() + 1 - store.first()).max(1);
+        let lags = |id: &NodeId| {
+            let matched = self.raft.prs().get(*id).map_or(Index::MAX, |peer| peer.matched);
+            may_lag && store.last().saturating_sub(matched).saturating_mul(entry_bytes) > bytes_max
+        };
+        let lagging = Vec::from_iter(self.pace.far_members.iter().copied().filter(lags));
+        for id in self.pace.throttled.iter().filter(|id| !lagging.contains(id)) {
+            self.raft.adjust_max_inflight_msgs(*id, usual);
+        }
+        for id in lagging.iter().filter(|id| !self.pace.throttled.contains(id)) {
+            self.raft.adjust_max_inflight_msgs(*id, FAR_INFLIGHT_MAX);
+        }
+        self.pace.throttled = lagging;
     }
 
     /// Whether this append of `bytes` repeats a long probe that is probably still queued. On a narrow link

@@ -250,6 +250,8 @@ impl RaftLog {
         if std::mem::replace(&mut self.waiting.inflight_max, max) != max {
             let peers: Vec<_> = self.raft.prs().iter().map(|(id, _)| *id).collect();
             peers.into_iter().for_each(|id| self.raft.adjust_max_inflight_msgs(id, max));
+            self.pace.throttled.clear();
         }
+        self.throttle_far_followers(max);
     }
 }

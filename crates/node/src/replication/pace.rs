@@ -17,7 +17,23 @@ pub(crate) fn update_all(shards: &mut Shards, topology: &Topology, links: &Links
     }
 }
 
-/// Updates one log. This precedes each tick, because the voters and the cluster map change too.
+/// Updates a log if its members or the cluster map have changed. A follower that hears its leader is
+/// never ticked.
+#[inline]
+pub(crate) fn follow_changes(
+    shards: &mut Shards,
+    topology: &Topology,
+    links: &Links,
+    shard: ShardId,
+) {
+    let map = topology.cluster_map().map_or(0, |map| map.version);
+    let inputs = (shards[shard].log.members_index(), map);
+    if std::mem::replace(&mut shards.replica(shard).paced, inputs) != inputs {
+        update(shards, topology, links, shard);
+    }
+}
+
+/// Updates one log. This also precedes each tick, for new logs and upgrades of static clusters.
 pub(crate) fn update(shards: &mut Shards, topology: &Topology, links: &Links, shard: ShardId) {
     let map = topology.cluster_map();
     let is_supported = match map {

@@ -251,6 +251,7 @@ impl Worker {
             self.resume_switching(shard);
             return self.set_deadline(shard);
         }
+        pace::follow_changes(&mut self.shards, &self.topology, &self.links, shard);
         let mut out = std::mem::take(&mut self.cluster.outputs);
         loop {
             let slot = &mut self.shards[shard];

@@ -19,6 +19,9 @@ const CALM: Micros = 3 * SECOND;
 /// The deadline for a reply in a healthy cluster.
 const ANSWER_MAX: Micros = 10 * SECOND;
 
+/// The request timeout between far regions (`docs/regions.md`).
+const REQUEST_ROUND_TRIPS: u64 = 40;
+
 /// The deadline for a clean shutdown.
 const STOP_MAX: Micros = 20 * SECOND;
 
@@ -39,6 +42,7 @@ impl World {
         self.place_all();
         self.end_sequential();
         self.answer_all();
+        self.outwait_abandoned();
         self.lose_most();
         self.await_convergence();
         self.finish_eviction();
@@ -76,6 +80,14 @@ impl World {
                 ));
             }
             self.run_until(self.now + 50 * MILLISECOND);
+        }
+    }
+
+    /// Between far regions, a transaction can commit long after its client has disconnected.
+    fn outwait_abandoned(&mut self) {
+        if self.shape.wan.is_some() {
+            let one_way_us = self.shape.latency_us.iter().flatten().max().unwrap_or(&0);
+            self.run_until(self.now + (REQUEST_ROUND_TRIPS * 2 * one_way_us).max(5 * SECOND));
         }
     }
 

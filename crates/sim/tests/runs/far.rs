@@ -37,3 +37,15 @@ fn repeated_requests_do_not_starve_the_cluster_map() {
 fn far_eventual_spaces_are_backed_up() {
     check([204, 290], &Options { eventual: true, ..far() });
 }
+
+#[test]
+#[ignore = "long"]
+fn leaders_stay_long_enough_for_a_backup() {
+    check([1018, 1052], &Options { grows: true, reshapes: true, ..far() });
+}
+
+#[test]
+#[ignore = "long"]
+fn the_final_reads_follow_abandoned_transactions() {
+    check([1059], &far());
+}

@@ -111,6 +111,44 @@ fn a_far_leader_keeps_its_lease_for_a_minute_after_a_read() {
 }
 
 #[test]
+fn two_far_candidates_never_split_the_vote() {
+    const ONE_WAY_MS: Millis = 150;
+    for seed in 0..50 {
+        let log = |id| RaftLog::new(SHARD, id, &[1, 2, 3], Restored::default(), 2 * seed + id);
+        let mut logs = [1, 2].map(|id| log(id).unwrap());
+        logs.iter_mut().for_each(|log| set_round_trip(log, 2 * ONE_WAY_MS));
+        let mut in_flight: VecDeque<(Millis, usize, Vec<u8>)> = VecDeque::new();
+        for now in (1_000..2_600).step_by(10) {
+            while let Some((_, from, bytes)) = in_flight.pop_front_if(|(at, ..)| *at <= now) {
+                logs[1 - from].step(clocks(now), from as NodeId + 1, &bytes);
+            }
+            for (at, log) in logs.iter_mut().enumerate() {
+                log.tick(clocks(now));
+                let out = take(log);
+                log.persisted(out.seq);
+                let sent = out.send_now.into_iter().chain(out.send_durable).filter(|it| it.0 != 3);
+                in_flight.extend(sent.map(|(_, bytes)| (now + ONE_WAY_MS, at, bytes)));
+            }
+        }
+        assert!(logs.iter().any(|log| log.is_leader() && log.term() == 1), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_far_follower_is_sent_a_bounded_number_of_bytes_ahead() {
+    let mut logs = [1, 2, 3].map(|id| voter(id, Restored::default()));
+    (0..1_000).step_by(10).for_each(|now| settle(now, &mut logs));
+    let leader = logs.iter_mut().find(|log| log.is_leader()).unwrap();
+    set_round_trip(leader, 200);
+    let mut sent_bytes = 0;
+    for _ in 0..100 {
+        leader.propose(vec![1; 100_000]).unwrap();
+        sent_bytes += take(leader).send_now.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
+    }
+    assert!((3_000_000..4_000_000).contains(&(sent_bytes / 2)), "{sent_bytes}");
+}
+
+#[test]
 fn preferred_voters_are_first_in_line() {
     let conf = Conf::of_voters(&[1, 2, 3, 4, 5]);
     for shard in 0..4 {
