@@ -144,7 +144,7 @@ impl Show {
         match self.tuning.poll(&mut self.sim, self.leader) {
             Some(Ok(setting)) => self.add_event(Level::Quiet, setting.describe()),
             Some(Err(why)) => {
-                self.add_event(Level::Warn, format!("A setting was not confirmed: {why}"))
+                self.add_event(Level::Warn, format!("A setting was not confirmed: {why}"));
             }
             None => {}
         }

@@ -15,7 +15,6 @@
 pub(crate) mod rights;
 
 use crate::stale_reads::setting::Setting;
-use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use ring::digest::SHA256;
 use std::collections::BTreeMap;
@@ -51,7 +50,7 @@ pub(crate) struct User {
     /// parentheses.
     pub(crate) selectors: Vec<Selector>,
     /// The staleness bound of its reads.
-    pub(crate) stale_ms: Option<Millis>,
+    pub(crate) stale: Option<Setting>,
 }
 
 /// Permissions for a set of commands, keys and channels.
@@ -198,7 +197,8 @@ impl Change {
 
     /// Whether the change has a `stale=` rule, which older releases cannot parse.
     pub(crate) fn sets_staleness(&self) -> bool {
-        matches!(self, Self::Set(_, rules) if rules.iter().any(|rule| rule.to_ascii_lowercase().starts_with(STALE)))
+        let Self::Set(_, rules) = self else { return false };
+        rules.iter().any(|rule| rule.to_ascii_lowercase().starts_with(STALE))
     }
 
     /// Applies the change; on an error nothing has changed.
@@ -273,7 +273,7 @@ impl User {
             (b"resetpass", _) => (self.any_password, self.digests) = (false, Vec::new()),
             (b"reset", _) => *self = Self::new(&self.name),
             (lower, _) if lower.starts_with(STALE) => {
-                self.stale_ms = Setting::parse(&rule[STALE.len()..])?.bound_ms();
+                self.stale = Setting::parse(&rule[STALE.len()..])?;
             }
             (b"clearselectors", _) => self.selectors.truncate(1),
             (_, [b'>', password @ ..]) => self.add_digest(digest(password)),
@@ -316,7 +316,7 @@ impl User {
         rules.extend(
             others.iter().map(|other| [b"(", &other.rules().join(&b' ')[..], b")"].concat()),
         );
-        rules.extend(self.stale_ms.map(|ms| [STALE, format!("{ms}ms").as_bytes()].concat()));
+        rules.extend(self.stale.map(|it| [STALE, it.text().as_bytes()].concat()));
         rules
     }
 

@@ -58,7 +58,8 @@ fn readers(
         let explain = format!("quorate cluster explain {first}");
         return Some(Problem::new(Degraded, &[], what, advice).run(explain));
     }
-    let others = Vec::from_iter(wanted.readers.iter().filter(|it| *it != region).cloned());
+    let others =
+        Vec::from_iter(wanted.readers.iter().filter(|it| survey.has_data_node(it)).cloned());
     let others = if others.is_empty() { "none".into() } else { others.join(",") };
     let advice = format!("add a node with --region {}, or drop the region", shell_quote(region));
     let alter =

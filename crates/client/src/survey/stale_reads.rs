@@ -3,6 +3,7 @@
 use super::Survey;
 use quorate_base::SpaceId;
 use quorate_base::text::shell_quote;
+use quorate_node::cluster::LOCALITY_LEVEL;
 use quorate_node::status::{Fallback, NodeStatus, SpaceStatus, StaleReadsStatus};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -94,17 +95,19 @@ fn advice(
     let frequent = Fallback::ALL.iter().filter(|it| matters(counts.count(**it)));
     let text = match frequent.max_by_key(|it| counts.count(**it))? {
         Fallback::Unconfirmed => {
-            "raise the bound (--stale, QUORATE STALE or the user's stale=) well above twice the \
-             round trip to the leader"
+            "raise the bound (--stale, QUORATE STALE or the user's stale=) to three round trips \
+             to the leader or more, unless these reads met an outage"
         }
         Fallback::Behind => {
             "the replicas lag: check their disks and links, or move the leaders here (--leaders)"
         }
         Fallback::Pipeline => "send reads and writes in separate pipelines",
         Fallback::Ineligible => {
-            "use plain reads within one shard, without WATCH or client tracking"
+            "use plain reads within one shard, without WATCH, tracking or subscriptions"
         }
-        Fallback::Upgrading => "finish upgrading the nodes",
+        Fallback::Upgrading if survey.map().is_some_and(|map| map.level < LOCALITY_LEVEL) => {
+            "finish upgrading the nodes"
+        }
         _ => return None,
     };
     Some(text.into())

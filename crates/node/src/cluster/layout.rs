@@ -261,7 +261,16 @@ impl ClusterMap {
         if self.nodes_in(regions).next().is_some() {
             return Ok(());
         }
-        Err(format!("ERR no data node is available in {}", regions.join(", ")))
+        let known = self.nodes_in(&[]).map(|node| self.nodes[&node].region.as_str());
+        let mut known = Vec::from_iter(known.filter(|region| !region.is_empty()));
+        known.sort_unstable();
+        known.dedup();
+        let hint = if known.is_empty() { "" } else { "; the regions are " };
+        Err(format!(
+            "ERR no data node is available in {}{hint}{}",
+            regions.join(", "),
+            known.join(", ")
+        ))
     }
 
     pub(super) fn create_space(&mut self, new: &NewSpace) -> Result<i64, String> {

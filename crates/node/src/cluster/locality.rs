@@ -84,17 +84,20 @@ impl Leaders {
 /// Parses reader regions, separated by commas. `none` gives the empty list.
 pub fn parse_readers(text: &str) -> Result<Vec<String>, &'static str> {
     let names = regions::parse(text).unwrap_or_default();
-    match (names.len(), names.iter().any(|name| name.eq_ignore_ascii_case("none"))) {
+    let has = |word: &str| names.iter().any(|name| name.eq_ignore_ascii_case(word));
+    match (names.len(), has("none") || has("off")) {
+        _ if has("all") => Err("name each region that should have readers"),
         (1, true) => Ok(Vec::new()),
         (0, _) | (_, true) => Err("expected the names of regions, or 'none'"),
         (_, false) => Ok(names),
     }
 }
 
-/// Parses a staleness bound. A bare number means milliseconds, and `off` gives `None`.
+/// Parses a staleness bound. A bare number means milliseconds, and `off` or 0 gives `None`.
 pub fn parse_stale(text: &str) -> Result<Option<Millis>, &'static str> {
     match units::duration_ms(text, Some(1)) {
         Ok(ms @ 1..=STALE_MS_MAX) => Ok(Some(ms)),
+        Ok(0) => Ok(None),
         _ if text.trim().eq_ignore_ascii_case("off") => Ok(None),
         _ => Err("expected a duration from 1ms to 1h, such as 2s or 500ms, or 'off'"),
     }

@@ -326,7 +326,7 @@ mod tests {
     fn a_stream_that_waits_for_a_slower_one_is_drained() {
         let mut inflow = Inflow::default();
         inflow.begin_round(Vec::new());
-        inflow.on_batches(1, true, vec![Arc::new(vec![0]); 2]);
+        inflow.on_batches(1, true, vec![Arc::new(vec![0]), Arc::new(vec![0])]);
         inflow.note_early(0);
         assert!(inflow.is_drained());
         inflow.take(1);

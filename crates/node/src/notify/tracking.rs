@@ -81,6 +81,8 @@ pub(crate) struct Tracking {
     elsewhere: BTreeMap<(NodeId, WorkerId), u64>,
     /// This node's `NOLOOP` clients.
     spared: BTreeSet<ConnId>,
+    /// The prefixes of this node's `BCAST` clients.
+    broadcasts: BTreeMap<ConnId, Vec<Vec<u8>>>,
     /// Nodes that have not yet confirmed this worker as a listener.
     asked: BTreeMap<NodeId, Asked>,
     last_ticket: u64,
@@ -113,6 +115,12 @@ impl Tracking {
     #[inline]
     pub(crate) fn is_spared(&self, client: ConnId) -> bool {
         !self.spared.is_empty() && self.spared.contains(&client)
+    }
+
+    /// Whether a `BCAST` client of this node covers a key. It may cache what any connection reads.
+    pub(crate) fn is_broadcast(&self, key: &[u8]) -> bool {
+        let covers = |prefix: &Vec<u8>| quorate_data::database::name(key).starts_with(prefix);
+        self.broadcasts.values().any(|prefixes| prefixes.is_empty() || prefixes.iter().any(covers))
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {

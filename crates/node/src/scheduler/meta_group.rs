@@ -1,6 +1,6 @@
 //! Chooses the members of the meta group, spread over regions first and zones second.
 
-use crate::cluster::{ClusterMap, META_VOTERS};
+use crate::cluster::{ClusterMap, META_VOTERS, Space};
 use quorate_base::ids::NodeId;
 use quorate_log::Members;
 use std::collections::BTreeMap;
@@ -62,7 +62,12 @@ pub(super) fn wanted_voters(
     let survives_region = |voters: usize| {
         regions.values().map(|nodes| (voters / 2).min(*nodes)).sum::<usize>() >= voters
     };
-    if replicas < META_VOTERS && survives_region(3) && !survives_region(META_VOTERS) {
+    let is_spread = |space: &Space| !matches!(space.voter_regions().len(), 1 | 2);
+    if map.spaces.iter().any(is_spread)
+        && replicas < META_VOTERS
+        && survives_region(3)
+        && !survives_region(META_VOTERS)
+    {
         return 3;
     }
     let nodes: usize = regions.values().sum();

@@ -101,7 +101,7 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         return conn.reply().null();
     };
     let mut reply = conn.reply();
-    reply.map(6 + usize::from(user.stale_ms.is_some()));
+    reply.map(6 + usize::from(user.stale.is_some()));
     reply.bulk(b"flags");
     let flags = user.flags();
     reply.set(flags.len());
@@ -117,9 +117,9 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         reply.map(3);
         describe(&mut reply, other);
     }
-    if let Some(ms) = user.stale_ms {
+    if let Some(setting) = user.stale {
         reply.bulk(b"stale");
-        reply.bulk(format!("{ms}ms").as_bytes());
+        reply.bulk(setting.text().as_bytes());
     }
 }
 
@@ -316,7 +316,10 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             ("LIST", "Show all users as rules."),
             ("LOG [<count>|RESET]", "Show or clear the log of denied commands and logins."),
             ("SETUSER <username> [<rule> ...]", "Create or modify a user."),
-            ("SETUSER <username> stale=<duration>|off", "Set how stale the user's reads may be."),
+            (
+                "SETUSER <username> stale=<duration>|off|default",
+                "Set how stale the user's reads may be.",
+            ),
             ("USERS", "List all usernames."),
             ("WHOAMI", "Return the user of this connection."),
         ],

@@ -97,8 +97,9 @@ fn cross_slot(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     conn.reply().ok();
 }
 
-const STALE: ServerSpec = command("stale", -2, ANY, stale).categories(&["connection"]).doc(
-"[milliseconds|OFF|DEFAULT]", "Sets or shows how stale this connection's reads may be, so that the nearest replica can answer.");
+const STALE: ServerSpec = command("stale", -2, ANY, stale)
+    .categories(&["connection"])
+    .doc("[milliseconds|OFF|DEFAULT]", "Sets or shows how stale this connection's reads may be.");
 
 /// `QUORATE STALE [milliseconds|OFF|DEFAULT]`.
 fn stale(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -111,9 +112,8 @@ fn stale(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             };
             return conn.reply().bulk(shown.as_bytes());
         }
-        [word] if is_word(word, "default") => None,
         [word] => match Setting::parse(word) {
-            Ok(setting) => Some(setting),
+            Ok(setting) => setting,
             Err(why) => {
                 let word = word[..word.len().min(64)].escape_ascii();
                 return conn.error(&format!("ERR invalid staleness bound '{word}': {why}"));

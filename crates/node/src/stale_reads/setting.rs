@@ -12,7 +12,7 @@ use quorate_data::{Spec, database};
 pub(crate) struct Staleness {
     /// Set by `QUORATE STALE`.
     pub(crate) own: Option<Setting>,
-    pub(crate) user_ms: Option<Millis>,
+    pub(crate) user: Option<Setting>,
     /// The connection has sent `READONLY`, and so accepts the bound of a space.
     pub(crate) is_readonly: bool,
 }
@@ -25,17 +25,23 @@ pub(crate) enum Setting {
 }
 
 impl Setting {
-    /// A bound of 0 allows no staleness, and so means `Off`.
-    pub(crate) fn parse(text: &[u8]) -> Result<Self, &'static str> {
+    /// `default` gives `None`. A bound of 0 allows no staleness, and so means `Off`.
+    pub(crate) fn parse(text: &[u8]) -> Result<Option<Self>, &'static str> {
         match units::duration_ms(&String::from_utf8_lossy(text), Some(1)) {
-            _ if text.eq_ignore_ascii_case(b"off") => Ok(Self::Off),
-            Ok(0) => Ok(Self::Off),
-            Ok(ms @ ..=STALE_MS_MAX) => Ok(Self::Within(ms)),
-            _ => Err("expected OFF, milliseconds or a duration such as 2s, of at most 1h"),
+            _ if text.eq_ignore_ascii_case(b"default") => Ok(None),
+            _ if text.eq_ignore_ascii_case(b"off") => Ok(Some(Self::Off)),
+            Ok(0) => Ok(Some(Self::Off)),
+            Ok(ms @ ..=STALE_MS_MAX) => Ok(Some(Self::Within(ms))),
+            _ => Err("expected OFF, DEFAULT, milliseconds or a duration such as 2s, of at most 1h"),
         }
     }
 
-    pub(crate) fn bound_ms(self) -> Option<Millis> {
+    /// Returns the value of the ACL rule.
+    pub(crate) fn text(self) -> String {
+        self.bound_ms().map_or("off".into(), |ms| format!("{ms}ms"))
+    }
+
+    fn bound_ms(self) -> Option<Millis> {
         match self {
             Self::Off => None,
             Self::Within(ms) => Some(ms),
@@ -46,7 +52,7 @@ impl Setting {
 impl Staleness {
     /// Returns the setting that overrides those of spaces.
     pub(crate) fn setting(self) -> Option<Setting> {
-        self.own.or(self.user_ms.map(Setting::Within))
+        self.own.or(self.user)
     }
 }
 

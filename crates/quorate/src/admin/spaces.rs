@@ -55,7 +55,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 ),
                 _ => made,
             };
-            change(args, &words, made).map(|made| made + &missing_nodes(args, name, options))
+            change(args, &words, made).map(|made| made + &warnings_for(args, name, options))
         }
         SpaceVerb::Alter { name, options } => {
             let mut words = vec!["ALTER".to_owned(), name.clone()];
@@ -69,7 +69,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 ));
             }
             let changed = change(args, &words, format!("altered space '{name}'"));
-            changed.map(|changed| changed + &missing_nodes(args, name, options))
+            changed.map(|changed| changed + &warnings_for(args, name, options))
         }
         SpaceVerb::Drop { name, keep, kept_as, delete } => {
             let mut words = vec!["DROP".to_owned(), name.clone()];
@@ -96,11 +96,22 @@ fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
     }
 }
 
-/// Returns warnings if a space needs more nodes than are available.
-fn missing_nodes(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
+/// Returns warnings if a space needs more nodes than are available, or its bound is very short.
+fn warnings_for(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {
     let readers = options.readers.as_deref().and_then(|text| locality::parse_readers(text).ok());
     let readers = readers.map(|it| region_warnings(Survey::take(&args.at).members(), &it, 0, None));
-    missing_voters(args, name, options) + &readers.unwrap_or_default()
+    missing_voters(args, name, options)
+        + &readers.unwrap_or_default()
+        + &short_bound(options).unwrap_or_default()
+}
+
+/// Warns of a staleness bound that was probably meant in seconds.
+fn short_bound(options: &SpaceOptions) -> Option<String> {
+    let ms: u64 =
+        options.stale.as_deref()?.trim().parse().ok().filter(|ms| (1..=60).contains(ms))?;
+    Some(format!(
+        "\nwarning: the bound is {ms} ms, which few reads can meet; for seconds, use {ms}s"
+    ))
 }
 
 fn missing_voters(args: &SpaceArgs, name: &str, options: &SpaceOptions) -> String {

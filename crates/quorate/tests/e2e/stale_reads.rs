@@ -11,7 +11,7 @@ fn every_node_answers_bounded_reads_and_the_last_one_needs_no_majority() {
     let created = nodes[0].client().line("ACL SETUSER app on >secret ~* +@all stale=10m");
     assert_eq!(created.text(), "OK");
 
-    let mut clients = Vec::from_iter(nodes.iter().map(|node| node.client()));
+    let mut clients = Vec::from_iter(nodes.iter().map(crate::harness::Node::client));
     let mut count = String::new();
     for client in clients.iter_mut().rev() {
         assert_eq!(client.line("AUTH app secret").text(), "OK");

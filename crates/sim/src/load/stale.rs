@@ -221,7 +221,7 @@ impl Stale {
                 connection.leases.insert(n);
             }
             Request::Extend(n) => {
-                self.leases[n].extended_us = (number(&reply)? == 1).then_some(now_us)
+                self.leases[n].extended_us = (number(&reply)? == 1).then_some(now_us);
             }
             Request::ReadLease(n) if number(&reply)? == 1 => {
                 connection.leases.insert(n);

@@ -478,6 +478,11 @@ impl Notifier<'_> {
         } else {
             self.notifications.tracking.spared.remove(&client);
         }
+        let broadcasts = &mut self.notifications.tracking.broadcasts;
+        match options.filter(|options| options.mode == TrackingMode::Broadcast) {
+            Some(options) => broadcasts.insert(client, options.prefixes.clone()),
+            None => broadcasts.remove(&client),
+        };
         self.follow_listeners();
     }
 

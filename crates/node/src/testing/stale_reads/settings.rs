@@ -35,7 +35,7 @@ fn a_standalone_node_accepts_and_shows_the_settings() {
     node.check(client, "QUORATE STALE", "$4|2000|");
     assert!(node.run(client, "ACL LIST").ends_with("+@all stale=2000ms|"));
     assert!(node.run(client, "ACL GETUSER default").ends_with("$5|stale|$6|2000ms|"));
-    node.check(client, "ACL SETUSER default stale=off", "+OK|");
+    node.check(client, "ACL SETUSER default stale=default", "+OK|");
     node.check(client, "ACL LIST\r\nACL GETUSER default", &before);
 }
 
@@ -59,6 +59,8 @@ fn the_connection_overrides_its_user_and_the_space() {
         ("AUTH app any", true),
         ("QUORATE STALE OFF", false),
         ("QUORATE STALE DEFAULT", true),
+        ("ACL SETUSER app stale=default", false),
+        ("QUORATE SPACE ALTER default STALE 2s STALE-FOR ALL", true),
         ("ACL SETUSER app stale=off", false),
     ] {
         let reply = cluster.wait(at, client, line, 6_000);
@@ -68,6 +70,26 @@ fn the_connection_overrides_its_user_and_the_space() {
     }
     let status = status(&cluster.nodes[at]);
     assert!((1..status.stale_reads.local).contains(&status.spaces[0].stale_reads.local));
+}
+
+#[test]
+fn reads_that_may_follow_an_invalidation_or_a_message_go_to_the_leader() {
+    let mut cluster = dynamic_cluster();
+    let (_, at) = leader_and_follower(&cluster, "k");
+    let (client, other) = (reader(&mut cluster, at, "k", 2_000), cluster.nodes[at].client());
+    for (conn, line, expected) in [
+        (other, "HELLO 3\r\nCLIENT TRACKING ON BCAST PREFIX x", true),
+        (other, "CLIENT TRACKING ON BCAST PREFIX k", false),
+        (other, "CLIENT TRACKING OFF", true),
+        (other, "CLIENT TRACKING ON BCAST", false),
+        (other, "QUIT", true),
+        (client, "HELLO 3\r\nSUBSCRIBE news", false),
+        (client, "UNSUBSCRIBE", true),
+    ] {
+        cluster.wait(at, conn, line, 2_000);
+        cluster.advance(1_100);
+        assert_eq!(is_local(&mut cluster, at, client, "GET k"), expected, "{line}");
+    }
 }
 
 #[test]
