@@ -143,6 +143,9 @@ pub const FENCED_JOIN_LEVEL: u32 = 14;
 /// Election timeouts and leases follow distance; spaces have a [`Locality`]; followers serve reads.
 pub const LOCALITY_LEVEL: u32 = 15;
 
+/// The name of a keyspace event may begin with the one channel that it is for.
+pub(crate) const EVENT_TAGS_LEVEL: u32 = 15;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

@@ -24,7 +24,7 @@
 //! 16 FORGOTTEN count varint │ count × ( session u64 │ number varint )
 //! 17 VERSIONS  count varint │ count × ( key │ version varint )   versions after a rollback
 //! 18 OWNERSHIP record                          migration state, see `keyspace/slot_ownership.rs`
-//! 19 EVENT     name │ key                      a keyspace event that the leader publishes
+//! 19 EVENT     tagged name │ key               a keyspace event that the leader publishes
 //! 20 ADDED     amount │ before                 the SET or PUT that follows is a sum
 //! 21 KEEPS                                     the SET that follows leaves the expiry as it is
 //! 22 ROSTER    epoch varint │ count varint │ count × replica varint   the shard's replicas
@@ -494,7 +494,7 @@ pub(crate) fn delete_effect(out: &mut Vec<u8>, key: &[u8]) {
 /// Encodes an event that is published when the surrounding effects are applied.
 pub(crate) fn event_effect(out: &mut Vec<u8>, event: &Event) {
     out.push(EVENT);
-    put_bytes(out, &event.name);
+    put_bytes(out, &event.tagged_name());
     put_bytes(out, &event.key);
 }
 
@@ -709,7 +709,8 @@ impl Keyspace {
                 Some(self.replay_rename((place(from), from), (place(to), to)))
             }
             EVENT => {
-                let event = Event::new(reader.bytes()?.to_vec(), reader.bytes()?);
+                let (channel, name) = Event::untag(reader.bytes()?);
+                let event = Event { channel, ..Event::new(name.to_vec(), reader.bytes()?) };
                 if !self.recorder.following {
                     self.noted.push(event);
                 }

@@ -98,6 +98,11 @@ impl Classes {
         if self.0 & channels == 0 { Self::default() } else { Self(self.0 & !channels) }
     }
 
+    /// Like [`Self::noted`], but events also record which channel was enabled.
+    pub fn noted_with_channels(self) -> Self {
+        if self.noted().is_empty() { Self::default() } else { self }
+    }
+
     /// Whether there are none.
     #[inline]
     pub fn is_empty(self) -> bool {
@@ -114,11 +119,30 @@ pub struct Event {
     pub key: Vec<u8>,
     /// Sequence number across the worker's shards; 0 until assigned.
     pub(crate) order: u64,
+    /// `K` or `E`, if only that channel was enabled when the command ran. Delivery can come after the
+    /// reply, and must not use a channel that was enabled in between.
+    pub(crate) channel: Option<u8>,
 }
 
 impl Event {
     pub(crate) fn new(name: impl Into<Cow<'static, [u8]>>, key: &[u8]) -> Self {
-        Self { name: name.into(), key: key.to_vec(), order: 0 }
+        Self { name: name.into(), key: key.to_vec(), order: 0, channel: None }
+    }
+
+    /// Returns the name as sent and stored: prefixed by `K:` or `E:` if limited to one channel.
+    pub fn tagged_name(&self) -> Vec<u8> {
+        match self.channel {
+            Some(letter) => [&[letter, b':'], &*self.name].concat(),
+            None => self.name.to_vec(),
+        }
+    }
+
+    /// Splits a [tagged name](Self::tagged_name) into the channel's letter and the name.
+    pub fn untag(tagged: &[u8]) -> (Option<u8>, &[u8]) {
+        match tagged {
+            [letter @ (b'K' | b'E'), b':', name @ ..] => (Some(*letter), name),
+            name => (None, name),
+        }
     }
 }
 
@@ -156,7 +180,16 @@ impl Noted {
     }
 
     pub(crate) fn push(&mut self, event: Event) {
-        self.events.push(event);
+        self.events.push(self.tag(event));
+    }
+
+    fn tag(&self, event: Event) -> Event {
+        let channel = match (self.wants(Classes::KEYSPACE), self.wants(Classes::KEYEVENT)) {
+            (true, false) => Some(b'K'),
+            (false, true) => Some(b'E'),
+            _ => None,
+        };
+        Event { channel: event.channel.or(channel), ..event }
     }
 
     #[inline]
@@ -204,7 +237,8 @@ impl Keyspace {
         effects: &mut Vec<u8>,
     ) {
         if self.noted.wants(class) {
-            crate::keyspace::effects::event_effect(effects, &Event::new(name.as_bytes(), key));
+            let event = self.noted.tag(Event::new(name.as_bytes(), key));
+            crate::keyspace::effects::event_effect(effects, &event);
         }
     }
 
@@ -334,6 +368,19 @@ mod tests {
         h.db.want_events(Classes::parse(b"Kg").unwrap().noted());
         h.run("RENAME a b");
         assert_eq!(events(&mut h), ["rename_from a", "rename_to b"]);
+    }
+
+    #[test]
+    fn an_event_keeps_the_channel_that_was_enabled_when_it_happened() {
+        let under = |letters: &[u8]| Noted {
+            wanted: Classes::parse(letters).unwrap().noted_with_channels(),
+            ..Noted::default()
+        };
+        let event = Event::new(b"set".as_slice(), b"a");
+        assert_eq!(under(b"KEA").tag(event.clone()).tagged_name(), b"set");
+        assert_eq!(under(b"EA").tag(under(b"KA").tag(event)).tagged_name(), b"K:set");
+        assert_eq!(Event::untag(b"K:set"), (Some(b'K'), &b"set"[..]));
+        assert_eq!(Event::untag(b"set"), (None, &b"set"[..]));
     }
 
     #[test]

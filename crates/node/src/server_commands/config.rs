@@ -7,7 +7,7 @@ use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::cluster::definitions::{self, SharedSettings};
 use crate::cluster::layout::NewSize;
-use crate::cluster::{Change, EVENTS_LEVEL};
+use crate::cluster::{Change, EVENT_TAGS_LEVEL, EVENTS_LEVEL};
 use crate::config::{Config, Durability, SizeLimit};
 use crate::protocol::message::Question;
 use crate::users::DEFAULT;
@@ -171,8 +171,9 @@ impl Worker {
     /// Applies the cluster-wide settings.
     pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
         let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
+        let tags = self.topology.cluster_map().is_some_and(|map| map.level >= EVENT_TAGS_LEVEL);
         // A value that only a newer release can parse disables events here.
-        self.notifier().set_events(Classes::parse(letters).unwrap_or_default());
+        self.notifier().set_events(Classes::parse(letters).unwrap_or_default(), tags);
         self.notifications.listeners.by_address =
             settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes");
     }

@@ -8,7 +8,7 @@ use crate::replication::proposer::Proposer;
 use crate::worker::Worker;
 use quorate_base::{Index, ShardId};
 use quorate_data::database;
-use quorate_data::events::Classes;
+use quorate_data::events::{Classes, Event};
 use quorate_data::watchers::Changes;
 
 impl Worker {
@@ -36,7 +36,7 @@ impl Worker {
             return;
         }
         let events: Vec<(Vec<u8>, Vec<u8>)> =
-            events.into_iter().map(|event| (event.name.into_owned(), event.key)).collect();
+            events.into_iter().map(|event| (event.tagged_name(), event.key)).collect();
         let this = self.links.node;
         for node in self.links.nodes.clone().into_iter().filter(|node| *node != this) {
             let message = PeerMessage::Events(events.clone());
@@ -52,12 +52,13 @@ impl Worker {
             return;
         }
         for (event, key) in events {
+            let (only, event) = Event::untag(event);
             let (inside, key) = database::split(key);
             let database = self.databases.database_inside(inside).number;
-            if classes.has(Classes::KEYSPACE) {
+            if classes.has(Classes::KEYSPACE) && only != Some(b'E') {
                 self.publish_here(false, &channel("keyspace", database, key), event, foreign);
             }
-            if classes.has(Classes::KEYEVENT) {
+            if classes.has(Classes::KEYEVENT) && only != Some(b'K') {
                 self.publish_here(false, &channel("keyevent", database, event), key, foreign);
             }
         }
@@ -65,10 +66,11 @@ impl Worker {
 }
 
 impl Notifier<'_> {
-    /// Applies a new value of `notify-keyspace-events`.
-    pub(crate) fn set_events(&mut self, classes: Classes) {
+    /// Applies a new value of `notify-keyspace-events`. `tags` says that all nodes read tagged names.
+    pub(crate) fn set_events(&mut self, classes: Classes, tags: bool) {
         self.notifications.events.classes = classes;
-        self.shards.db.want_events(classes.noted());
+        let wanted = if tags { classes.noted_with_channels() } else { classes.noted() };
+        self.shards.db.want_events(wanted);
     }
 }
 
