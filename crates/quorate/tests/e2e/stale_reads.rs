@@ -2,6 +2,7 @@
 
 use crate::support::eventually;
 use crate::support::members::{Place, joined, wait_until_healthy};
+use crate::support::node::Node;
 
 #[test]
 fn every_node_answers_bounded_reads_and_the_last_one_needs_no_majority() {
@@ -11,7 +12,7 @@ fn every_node_answers_bounded_reads_and_the_last_one_needs_no_majority() {
     let created = nodes[0].client().line("ACL SETUSER app on >secret ~* +@all stale=10m");
     assert_eq!(created.text(), "OK");
 
-    let mut clients = Vec::from_iter(nodes.iter().map(crate::harness::Node::client));
+    let mut clients = Vec::from_iter(nodes.iter().map(Node::client));
     let mut count = String::new();
     for client in clients.iter_mut().rev() {
         assert_eq!(client.line("AUTH app secret").text(), "OK");

@@ -173,7 +173,7 @@ fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() 
 fn recovery_from_quorum_loss_keeps_acknowledged_writes() {
     let options = Options { grows: true, faults_us: 5 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
-    for seed in [6, 8, 16] {
+    for seed in [4, 13, 22] {
         let outcome = run_seed(seed, &options);
         assert_sound(&outcome);
         stats.add(&outcome.stats);
@@ -397,6 +397,13 @@ fn seeds_that_found_bugs_stay_sound() {
     }
     let five = Options { nodes: Some(5), faults_us: 15 * SECOND, ..untargeted };
     assert_sound(&run_seed(40090, &five));
+    // None of those seeds draws the load of bounded reads.
+    let stale = Options { load: Some("stale"), faults_us: 10 * SECOND, ..Options::default() };
+    for seed in 0..6 {
+        let outcome = run_seed(seed, &stale);
+        assert_sound(&outcome);
+        reached.add(&outcome.stats.reached);
+    }
     let seldom = [
         "journal write under way replaced",
         "stale rejection ignored",
