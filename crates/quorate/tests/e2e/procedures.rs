@@ -13,10 +13,11 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
-const NOT_RUN: [(&str, &str, &str); 11] = [
+const NOT_RUN: [(&str, &str, &str); 12] = [
     ("README.md", "Demo", "runs until it is stopped; demo.rs does the same"),
     ("docs/demo.md", "The demo", "the same"),
     ("docs/demo.md", "Scripting", "the same"),
+    ("docs/demo.md", "Latency", "a loop that runs until it is stopped"),
     ("README.md", "Install", "takes minutes, and the tests are of a binary that was built before"),
     ("docs/installing.md", "Build", "the same"),
     ("docs/installing.md", "Docker", "no engine runs where the tests do"),
