@@ -444,3 +444,4 @@ fn three_map_voters_are_enough_where_five_would_not_survive_a_region() {
         problems(["eu", "eu", "us", "us", "ap"]),
         ["the cluster map is stored on only 3 nodes"]
     );
+}
