@@ -82,7 +82,7 @@ def regions(chromium, machines):
     eventually("the space is altered", lambda: first.run(*alter).returncode == 0)
     page = chromium.open(us.url)
     expect(page.get_by_label("Placement")).to_contain_text("Voters: eu 48 (wanted: eu)Readers: us 16 (wanted: us)")
-    expect(page.locator(".facts")).to_contain_text("Losing region eu would stop space default.")
+    expect(page.locator(".facts")).to_contain_text("Losing region eu would stop space default and the cluster map")
     expect(page.locator("#headline")).to_have_text("All is well")
 
     def shows_reads():
