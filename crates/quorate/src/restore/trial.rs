@@ -29,6 +29,9 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// The time that writers get to notice that their directory is gone.
+const WRITERS_PAUSE: Duration = Duration::from_millis(500);
+
 /// Attempts to start the temporary node on free ports.
 /// At the bound: the restore fails.
 const ATTEMPTS_MAX: usize = 5;
@@ -122,16 +125,24 @@ fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
             return;
         }
         let _stopping = STOPPING.lock();
-        // The restore may still be creating files.
-        for _ in 0..REMOVALS_MAX {
-            if std::fs::remove_dir_all(&path).is_ok() || !path.exists() {
-                break;
-            }
-            std::thread::sleep(RETRY_PAUSE);
-        }
+        remove_while_in_use(&path);
         std::process::exit(130);
     });
     Ok(())
+}
+
+/// Removes a directory that the restore or the temporary node may still be writing. Both create
+/// missing parent directories, so a file takes the directory's place until they have failed.
+fn remove_while_in_use(path: &Path) {
+    for _ in 0..REMOVALS_MAX {
+        let _ = std::fs::remove_dir_all(path);
+        if File::create_new(path).is_ok() {
+            std::thread::sleep(WRITERS_PAUSE);
+            let _ = std::fs::remove_file(path);
+            return;
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
 }
 
 impl Drop for Scratch {
