@@ -9,6 +9,9 @@
 //! - Otherwise the shard returns the command. It is held until all of the client's other commands
 //!   are answered or returned, and the returned ones then resume one at a time. One that a later
 //!   command has overtaken gets `TRYAGAIN` and is not executed.
+//!
+//! The second rule also covers a command that its shard returns without having given up the keys, for
+//! example because the command's session expired while they were sealed.
 
 mod handler;
 

@@ -34,6 +34,12 @@ fn elsewhere(to: ShardId) -> Vec<u8> {
     reply
 }
 
+/// Returns the shard that an answer redirects to, if it is a redirect.
+#[inline]
+pub(crate) fn redirect_target(answer: &[u8]) -> Option<ShardId> {
+    Reader::new(answer.strip_prefix(&[ELSEWHERE])?).varint()?.try_into().ok()
+}
+
 /// The owner of a request's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Whose {
@@ -140,7 +146,7 @@ impl Worker {
 
     /// Resends a redirected request to its new shard.
     pub(crate) fn resend(&mut self, shard: ShardId, ticket: u64, answer: &[u8]) {
-        let to = Reader::new(&answer[1..]).varint().and_then(|to| ShardId::try_from(to).ok());
+        let to = redirect_target(answer);
         let now = self.turn.now.mono;
         let Some(request) = self.shards.gateway(shard).take_back(now, ticket) else { return };
         if let Origin::InternalRequest { internal: InternalRequest::Awaited { .. }, .. } = request.0

@@ -3,6 +3,7 @@
 
 use crate::cluster::{AUTHORS_LEVEL, SpaceKind};
 use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
+use crate::migration::target::redirect_target;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{Answered, Message, Requested};
 use crate::protocol::peer::Address;
@@ -197,12 +198,14 @@ impl Worker {
         if self.shards.gateway(shard).on_opened(ticket) {
             return self.pump_requests(shard);
         }
-        let has_unsent = matches!(reply.first(), Some(&(MOVED | MORE_KEYS)))
+        // A shard that returns a request but keeps its keys may execute the rest of the pipeline.
+        let may_be_overtaken = reply == [MOVED] || redirect_target(&reply) == Some(shard);
+        let has_unsent = (may_be_overtaken || reply.first() == Some(&MORE_KEYS))
             && stale_reads::enqueue_later(self, shard, ticket);
-        if reply.first() == Some(&ELSEWHERE) {
+        if may_be_overtaken && self.driver().divide_request(shard, ticket) {
+            // It is planned again once the client has nothing else in flight.
+        } else if reply.first() == Some(&ELSEWHERE) {
             self.resend(shard, ticket, &reply);
-        } else if reply == [MOVED] && self.driver().divide_request(shard, ticket) {
-            // It continues as a distributed transaction.
         } else if reply.first() == Some(&MORE_KEYS) {
             self.widen_request(shard, ticket, &reply);
         } else {

@@ -42,6 +42,12 @@ fn a_slow_link_does_not_suspend_eviction_after_the_catch_up() {
 
 #[test]
 #[ignore = "long"]
+fn a_pipeline_stays_in_order_when_its_session_expires_behind_a_seal() {
+    run_sound(770_953_519_961, &Options { load: None, faults_us: 10 * SECOND, ..options() });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cache_returns_to_its_limit_after_a_slow_catch_up() {
     run_sound(48_470_766_637, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }

@@ -29,11 +29,15 @@ impl Driver<'_> {
         is_parted
     }
 
-    /// Converts a request whose keys now span shards to a distributed transaction. Returns false
-    /// for internal requests.
+    /// Holds a returned request, to plan it again as a transaction if its keys now span shards.
+    /// Returns false for internal requests and those without keys.
     pub(crate) fn divide_request(&mut self, shard: ShardId, ticket: u64) -> bool {
         let gateway = self.shards.gateway(shard);
-        if !gateway.is_clients(ticket) {
+        let mut has_keys = false;
+        if let Some(body) = gateway.client_body(ticket) {
+            self.commands.for_each_key(body, |_| has_keys = true);
+        }
+        if !has_keys {
             return false;
         }
         let Some((origin, proto, body)) = gateway.take_back(self.turn.now.mono, ticket) else {
