@@ -9,10 +9,11 @@
 //!
 //! A sleeping follower cannot detect a failed leader, so the node must:
 //! [`Log::peer_gone`](crate::Log::peer_gone) wakes that peer's followers with a full election
-//! timeout, or a part of it in a slowly paced group. A sleeping leader wakes too, because it may be the partitioned one, and sleeps again if
-//! the remaining peers form a quorum. A peer is back when it sends a message or starts a new
-//! session ([`Log::link_reset`](crate::Log::link_reset), which must therefore not follow
-//! `peer_gone` for the same disconnect). A sleeping leader then wakes and brings it up to date.
+//! timeout, or a part of it in a slowly paced group. A sleeping leader wakes too, because it may be
+//! the partitioned one, and sleeps again if the remaining peers form a quorum. A peer is back when
+//! it sends a message or starts a new session ([`Log::link_reset`](crate::Log::link_reset), which
+//! must therefore not follow `peer_gone` for the same disconnect). A sleeping leader then wakes and
+//! brings it up to date.
 //!
 //! Timers restart on waking, so sleep does not count as silence, and a leader sends a heartbeat at
 //! once. Leases expire during sleep as usual. A replica wakes on proposals, reads, membership
@@ -72,12 +73,13 @@ impl RaftLog {
         if !self.is_gone(peer) {
             self.sleep.gone.push(peer);
         }
+        let was_asleep = self.sleep.asleep;
         if self.raft.leader_id == peer || self.leading.is_some() {
-            self.reached.mark_if(self.sleep.asleep, RarePath::WokenByLoss);
+            self.reached.mark_if(was_asleep, RarePath::WokenByLoss);
             self.wake();
         }
-        if self.raft.leader_id == peer && self.pace_ms() > TICK_MS {
-            // The link took several round trips to time out, which count towards the election timeout.
+        if was_asleep && self.raft.leader_id == peer && self.pace_ms() > TICK_MS {
+            // The link took several round trips to time out, during which this replica did not tick.
             let silent_ticks = self.promise.age_ticks(now).min(ELECTION_TICKS * 3 / 4);
             self.raft.election_elapsed = self.raft.election_elapsed.max(silent_ticks as usize);
         }

@@ -166,3 +166,19 @@ fn reads_are_linearizable_while_replicas_disagree_on_the_pace() {
     }
     assert!(reads > 1_000, "{reads}");
 }
+
+#[test]
+fn a_broken_link_does_not_shorten_the_timeout_of_an_awake_follower() {
+    let campaigns_at = |link_breaks: bool| {
+        let mut log = follower();
+        log.step(clocks(0), 3, &SLOW_HEARTBEAT);
+        if link_breaks {
+            log.peer_gone(clocks(PROMISE_MS - 100), 3);
+        }
+        (PROMISE_MS..2 * PROMISE_MS).find(|now| {
+            log.tick(clocks(*now));
+            log.raft.state == StateRole::PreCandidate
+        })
+    };
+    assert_eq!(campaigns_at(true).unwrap(), campaigns_at(false).unwrap());
+}
