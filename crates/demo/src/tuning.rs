@@ -36,13 +36,15 @@ pub(crate) struct Tuning {
     sent: Option<(Setting, Conn, Micros)>,
     /// Why the last change was not confirmed.
     pub(crate) error: Option<String>,
+    /// That change, which may still take effect.
+    unconfirmed: Option<Setting>,
 }
 
 impl Tuning {
     pub(crate) fn request(&mut self, setting: Setting) {
         self.waiting.retain(|it| discriminant(it) != discriminant(&setting));
         self.waiting.push_back(setting);
-        self.error = None;
+        (self.error, self.unconfirmed) = (None, None);
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -56,6 +58,10 @@ impl Tuning {
         sim: &mut ManualCluster,
         leader: Option<usize>,
     ) -> Option<Result<Setting, String>> {
+        if let Some(setting) = self.unconfirmed.take_if(|it| it.is_in_effect(sim)) {
+            self.error = None;
+            return Some(Ok(setting));
+        }
         let Some((setting, conn, deadline)) = self.sent else {
             let setting = self.waiting.pop_front()?;
             let node = leader.or_else(|| (0..NODES.len()).find(|node| is_active(sim, *node)));
@@ -74,7 +80,7 @@ impl Tuning {
             None => Some("the node did not reply".into()),
         };
         sim.close(conn);
-        self.sent = None;
+        (self.sent, self.unconfirmed) = (None, self.error.is_some().then_some(setting));
         Some(self.error.clone().map_or(Ok(setting), Err))
     }
 }
@@ -87,6 +93,16 @@ impl Setting {
             Self::LocalReads(false) => &["STALE", "OFF"],
         };
         [&["QUORATE", "SPACE", "ALTER", SPACES[STRONG].name], options].concat()
+    }
+
+    fn is_in_effect(self, sim: &ManualCluster) -> bool {
+        let space = SPACES[STRONG].name;
+        match self {
+            Self::Leaders(Leaders(name)) => {
+                locality(sim, space).is_some_and(|it| it.leaders.name() == name)
+            }
+            Self::LocalReads(on) => stale_ms(sim, space).is_some() == on,
+        }
     }
 
     /// Describes the change for the event list.
