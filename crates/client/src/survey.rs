@@ -139,7 +139,9 @@ impl Survey {
     /// Returns a space's name, or `?`.
     pub fn space_name(&self, id: SpaceId) -> &str {
         let space = self.answers().find_map(|facts| facts.space(id));
-        space.map_or("?", |space| &space.name)
+        // `spaces` omits databases without keys.
+        let empty = || self.answers().flat_map(|facts| &facts.availability).find(|it| it.id == id);
+        space.map(|it| &it.name).or_else(|| Some(&empty()?.name)).map_or("?", String::as_str)
     }
 
     /// Returns the spaces, each as the node with the newest cluster map reports it.

@@ -13,6 +13,7 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use quorate_dashboard::Tls;
+use quorate_data::database::DATABASES;
 use quorate_node::status::{EventualStatus, NodeStatus};
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -92,12 +93,18 @@ fn readiness(status: &NodeStatus, uri: &Uri) -> Response {
     }
     let mut reasons = Vec::from_iter(stopping(status).into_iter().chain(turned_away(status)));
     for name in names {
-        let Some(space) = status.availability.iter().find(|space| space.name == *name) else {
+        let find = |name: &str| status.availability.iter().find(|space| space.name == name);
+        // A database gets shards on first use, placed like those of the default space.
+        let is_database = (1..DATABASES).any(|number| *name == format!("database-{number}"));
+        let Some(space) = find(name).or_else(|| find("default").filter(|_| is_database)) else {
             let reason = format!("no space '{name}': `quorate space list` shows the names");
             return (StatusCode::NOT_FOUND, health(status.node, &[reason], &[])).into_response();
         };
-        let lacks =
-            [(space.without_quorum, "majority"), (status.without_copy_in(space.id), "replica")];
+        let lacks = [
+            (space.without_quorum, "majority"),
+            (space.without_leader, "leader"),
+            (status.without_copy_in(space.id), "replica"),
+        ];
         for (count, what) in lacks.into_iter().filter(|(count, _)| *count > 0) {
             let all = space.shards;
             reasons

@@ -49,6 +49,23 @@ fn unserved(survey: &Survey, away: &[NodeId]) -> usize {
     leaderless + if runs_unasked { 0 } else { all.saturating_sub(shards.len()) }
 }
 
+/// Says which nodes cannot serve which spaces. Voters spread over regions, so the side of a partition
+/// with more nodes may be the one without a majority.
+fn refusals(survey: &Survey) -> Option<String> {
+    let mut sides: BTreeMap<Vec<&str>, Vec<NodeId>> = BTreeMap::new();
+    for facts in survey.answers() {
+        let lost = facts.availability.iter().filter(|space| space.without_quorum > 0);
+        sides.entry(lost.map(|space| space.name.as_str()).collect()).or_default().push(facts.node);
+    }
+    sides.remove(&Vec::new());
+    let sides = sides
+        .iter()
+        .map(|(spaces, nodes)| format!("at {} in {}", called(nodes), spaces.join(", ")));
+    let list = Vec::from_iter(sides).join("; ");
+    (!list.is_empty())
+        .then(|| format!("check the links below; meanwhile clients get NOQUORUM {list}"))
+}
+
 fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     if survey.answers().next().is_none() {
         return;
@@ -59,13 +76,9 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     if unserved == 0 {
         if !cut_off.is_empty() {
             let what = format!("{} cannot reach a majority of the nodes", called(&cut_off));
-            let leads = |led: &Led<'_>| {
-                led.leader.is_some_and(|it| cut_off.contains(&it))
-                    && led.group(survey).voters.iter().all(|it| cut_off.contains(it))
-            };
-            let advice = if survey.spans_regions() && survey.shards().iter().any(leads) {
-                "check the links below; meanwhile its clients get NOQUORUM, except in spaces \
-                 that have enough replicas on its side"
+            let refusals = refusals(survey).filter(|_| survey.spans_regions());
+            let advice = if let Some(refusals) = &refusals {
+                refusals
             } else if survey.eventual_shards().is_empty() {
                 "check the links below; meanwhile its clients get NOQUORUM"
             } else {

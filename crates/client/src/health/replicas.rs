@@ -70,7 +70,16 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
         .first()
         .map_or(String::new(), |r| format!(" with --region {}", shell_quote(r)));
     let room = if first.lacks_room { "free up disk space, or " } else { "" };
-    let join = format!("{room}add a node{region}");
+    // The planner does not count nodes that it cannot reach.
+    let is_cut_off =
+        |node| survey.answers().any(|it| survey.link(it.node, node).is_some_and(|link| !link.up));
+    let mut others = survey.members().iter().filter(|it| !it.gateway && !nodes.contains(&it.node));
+    let reconnect = if others.any(|it| is_cut_off(it.node)) {
+        "reconnect the unreachable nodes, or "
+    } else {
+        ""
+    };
+    let join = format!("{reconnect}{room}add a node{region}");
     let problem = |what: String, advice: String| {
         Problem::new(Degraded, &nodes, what, advice).run("quorate cluster token")
     };

@@ -445,3 +445,18 @@ fn three_map_voters_are_enough_where_five_would_not_survive_a_region() {
         ["the cluster map is stored on only 3 nodes"]
     );
 }
+
+#[test]
+fn a_partition_between_regions_names_the_spaces_that_each_side_lacks() {
+    let mut nodes = with_reader();
+    for (at, node) in nodes.iter_mut().enumerate() {
+        let name = if at < 3 { "orders" } else { "default" };
+        node["quorum"] = json!(at < 3);
+        node["availability"] = json!([{"id": 0, "name": name, "shards": 2, "without_quorum": 2}]);
+    }
+    let advice = &problems(&survey(&nodes))[0].advice;
+    assert!(
+        advice.contains("at node 4 in default; at nodes 1") && advice.ends_with("3 in orders"),
+        "{advice}"
+    );
+}

@@ -35,7 +35,7 @@
 mod worker;
 
 use quorate_base::ids::NodeId;
-use quorate_base::{Index, Term};
+use quorate_base::{Index, Millis, Term};
 use quorate_log::Members;
 
 /// This node's view of a shard's leader and members.
@@ -51,6 +51,8 @@ pub(crate) struct Locations {
     left_out: Index,
     /// Whether this node reaches a majority of the known members.
     pub(crate) reaches: bool,
+    /// Since when this node has reached no leader, as of the last periodic check.
+    pub(crate) leaderless_since: Option<Millis>,
     /// The term and membership index that this node last announced as leader.
     told: (Term, Index),
 }
@@ -59,7 +61,16 @@ impl Default for Locations {
     /// Assumes a reachable majority, so that no request is rejected before the members are known.
     fn default() -> Self {
         let (leader, term, members, index, told) = (None, 0, Members::default(), 0, (0, 0));
-        Self { leader, term, members, index, left_out: 0, reaches: true, told }
+        Self {
+            leader,
+            term,
+            members,
+            index,
+            left_out: 0,
+            reaches: true,
+            leaderless_since: None,
+            told,
+        }
     }
 }
 

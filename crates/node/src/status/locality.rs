@@ -26,7 +26,8 @@ pub struct LocalityStatus {
 }
 
 /// Whether a node can serve a space.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Availability {
     /// The space id.
     pub id: SpaceId,
@@ -36,6 +37,8 @@ pub struct Availability {
     pub shards: usize,
     /// Shards whose keys need a majority that the node does not reach.
     pub without_quorum: usize,
+    /// Other shards, of which the node has reached no leader for longer than an election takes.
+    pub without_leader: usize,
 }
 
 impl LocalityStatus {
@@ -56,6 +59,7 @@ pub(super) fn availability(
     config: &Config,
     map: Option<&ClusterMap>,
     without_quorum: &[ShardId],
+    without_leader: &[ShardId],
 ) -> Vec<Availability> {
     // Until a migration is done, its source serves the target's keys.
     let migrations = map.iter().flat_map(|map| &map.moving);
@@ -66,6 +70,10 @@ pub(super) fn availability(
         name: config.spaces[usize::from(space.id)].name.clone(),
         shards: space.count() as usize,
         without_quorum: space.shards().filter(|shard| lost.contains(shard)).count(),
+        without_leader: space
+            .shards()
+            .filter(|it| without_leader.contains(it) && !lost.contains(it))
+            .count(),
     };
     config.map.spaces().iter().chain(config.map.databases()).map(of).collect()
 }

@@ -74,8 +74,7 @@ pub struct NodeStatus {
     pub turned_away: bool,
     /// Reads with a staleness bound, in all spaces.
     pub stale_reads: StaleReadsStatus,
-    /// One for each space, including empty databases; available only within the node.
-    #[serde(skip)]
+    /// One for each space, including empty databases.
     pub availability: Vec<Availability>,
 }
 

@@ -1,13 +1,15 @@
 //! A worker's part of the status report (`status.rs`).
 
+use super::Worker;
 use crate::cluster::SpaceKind;
+use crate::gateway::REQUEST_MS;
 use crate::protocol::ids::Time;
 use crate::replication::replica::Phase;
 use crate::shards::shard::{Shard, log_kind};
 use crate::status::{
     BackupStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus, WorkerStatus,
 };
-use crate::worker::Worker;
+use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_log::Follower;
 use std::sync::Arc;
@@ -24,12 +26,8 @@ impl Worker {
             shards: self.shards.iter().filter_map(|s| self.shard_status(s, now)).collect(),
             peers: self.links.status(self.metrics.started.wall),
             map_voters: self.map_voters(),
-            without_quorum: self
-                .shards
-                .iter()
-                .filter(|it| lacks_quorum(self, it))
-                .map(|it| it.id)
-                .collect(),
+            without_quorum: shards_that(self, lacks_quorum),
+            without_leader: shards_that(self, lacks_leader),
             placement: self.placement_status(),
             backup: BackupStatus {
                 until_ms: self.moment.backed_up,
@@ -136,6 +134,16 @@ impl Worker {
             commands: shard.commands,
         })
     }
+}
+
+fn shards_that(worker: &Worker, test: fn(&Worker, &Shard) -> bool) -> Vec<ShardId> {
+    worker.shards.iter().filter(|shard| test(worker, shard)).map(|shard| shard.id).collect()
+}
+
+/// Whether the node has reached no leader of a shard for longer than an election takes.
+fn lacks_leader(worker: &Worker, shard: &Shard) -> bool {
+    let since = shard.replica.as_ref().and_then(|replica| replica.locations.leaderless_since);
+    since.is_some_and(|since| worker.turn.now.mono >= since + REQUEST_MS)
 }
 
 /// Whether a shard is strong, and the node is not known to reach a majority of its voters.

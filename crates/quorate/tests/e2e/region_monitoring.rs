@@ -1,24 +1,9 @@
 //! What `quorate status`, `/metrics` and `/health` say about a cluster that spans regions.
 
 use crate::support::http::{get, samples};
-use crate::support::members::{Place, run, token, wait_until_healthy};
-use crate::support::{Node, eventually, free_address};
+use crate::support::members::{Place, output, token, wait_for, wait_until_healthy};
+use crate::support::{eventually, free_address};
 use serde_json::{Value, json};
-
-/// Runs a command, and returns its output with single spaces.
-fn output(node: &Node, line: &str) -> String {
-    let output = run(node, &Vec::from_iter(line.split(' ')));
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    Vec::from_iter(text.split_whitespace()).join(" ")
-}
-
-fn wait_for(node: &Node, line: &str, words: &str) {
-    eventually(words, || {
-        // Each poll starts a process, which competes with the nodes for CPU.
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        output(node, line).contains(words).then_some(())
-    });
-}
 
 #[test]
 fn a_standalone_node_answers_for_its_spaces() {

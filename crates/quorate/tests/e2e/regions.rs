@@ -1,11 +1,12 @@
 //! Three regions with 80 ms round trips share an eventual space. redis-py writes on both sides of a
 //! partition, and the replicas must converge afterwards (`clients/redis_py_regions.py`).
 //!
-//! That needs root and `ip`, as each node has a network of its own. A second test places the leaders,
-//! voters and readers of a strong space.
+//! That needs root and `ip`, as each node has a network of its own. Other tests place the leaders,
+//! voters and readers of strong spaces.
 
 use crate::support::distance::relay;
-use crate::support::members::{Place, run, token, wait_until_healthy};
+use crate::support::http::get;
+use crate::support::members::{Place, run, token, wait_for, wait_until_healthy};
 use crate::support::network::Network;
 use crate::support::node::{Launch, quorate};
 use crate::support::{Node, eventually};
@@ -19,6 +20,8 @@ const REGIONS: [&str; 3] = ["europe", "america", "asia"];
 /// The region that is cut off; the script knows it as the last one.
 const ISLAND: usize = 2;
 
+const HTTP_PORT: u16 = 8080;
+
 const ONE_WAY: Duration = Duration::from_millis(40);
 
 #[test]
@@ -31,13 +34,13 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
     let made = run(&nodes[0], &[&create[..], &["--shards", "2"]].concat());
     assert!(made.status.success(), "{made:?}");
     // Three replicas, none retired, and no keys left in the strong space.
-    wait_for_status(&nodes[0], "shop 3 0 0 ");
+    wait_for(&nodes[0], "status", "shop 3 0 0 ");
     wait_until_healthy(&nodes[0]);
     clients("together", &nodes);
 
     network.cut(ISLAND);
     clients("apart", &nodes);
-    wait_for_status(&nodes[0], "node 3 cannot reach a majority");
+    wait_for(&nodes[0], "status", "node 3 cannot reach a majority");
     let strong = nodes[ISLAND].client().line("SET elsewhere 1");
     assert!(strong.is_error(), "the default space is strong: {strong:?}");
     check_backup(&nodes, &place);
@@ -45,7 +48,30 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
     network.heal(ISLAND);
     clients("healed", &nodes);
     // Nor is any key unsettled.
-    wait_for_status(&nodes[ISLAND], "shop 3 0 0 0 ");
+    wait_for(&nodes[ISLAND], "status", "shop 3 0 0 0 ");
+}
+
+#[test]
+#[ignore = "needs root and ip"]
+fn a_node_without_a_link_to_the_leaders_is_not_ready() {
+    let (network, place) = (Network::new(), Place::new());
+    let nodes = start(&network, &place);
+    wait_until_healthy(&nodes[0]);
+    wait_for(&nodes[0], "space alter default --leaders america", "altered");
+    wait_for(&nodes[0], "space show default", "leaders by region: america 16");
+    let health = |at: usize, space: &str| {
+        get(SocketAddr::new(nodes[at].address.ip(), HTTP_PORT), &format!("/health?space={space}"))
+    };
+    assert_eq!([health(0, "database-15").0, health(0, "database-16").0], [200, 404]);
+
+    network.part(1, ISLAND);
+    eventually("the node is not ready", || {
+        let (code, _, body) = health(ISLAND, "default");
+        (code == 503 && body.contains("no reachable leader")).then_some(())
+    });
+    eventually("a node with all links is ready", || (health(0, "default").0 == 200).then_some(()));
+    network.rejoin(1, ISLAND);
+    eventually("the node is ready again", || (health(ISLAND, "default").0 == 200).then_some(()));
 }
 
 #[test]
@@ -62,20 +88,20 @@ fn leaders_voters_and_readers_are_placed_and_survive_a_restore_and_a_recovery() 
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     succeed("space alter default --leaders ap");
-    wait_for(&us, &["space", "show", "default"], "leaders by region: ap 16 voters");
+    wait_for(&us, "space show default", "leaders by region: ap 16 voters");
 
     let made = succeed(
         "space create prices --prefix price: --shards 2 --replicas 1 --voters eu \
          --readers us,ap,sa --stale 2s",
     );
     assert!(made.contains("region 'sa' has no node"), "{made}");
-    let show = ["space", "show", "prices"];
-    wait_for(&us, &show, "state settled");
-    wait_for(&us, &show, "voters by region: eu 2 readers by region: ap 2, us 2");
-    wait_for(&us, &show, "2 of 2 shards lack a reader in sa; usable nodes there: 0");
+    let show = "space show prices";
+    wait_for(&us, show, "state settled");
+    wait_for(&us, show, "voters by region: eu 2 readers by region: ap 2, us 2");
+    wait_for(&us, show, "2 of 2 shards lack a reader in sa; usable nodes there: 0");
     let page = succeed("space show prices");
     let shard = page.split_whitespace().skip_while(|word| *word != "shard").nth(1).unwrap();
-    wait_for(&us, &["cluster", "explain", shard], ": reader;");
+    wait_for(&us, &format!("cluster explain {shard}"), ": reader;");
     assert_eq!(us.client().line("INCR price:1").number(), Some(1));
 
     let (url, data) = (place.data("backup"), place.data("restored"));
@@ -83,7 +109,7 @@ fn leaders_voters_and_readers_are_placed_and_survive_a_restore_and_a_recovery() 
     let restored = quorate().arg("restore").arg(&url).arg("--data").arg(&data).output();
     assert!(restored.as_ref().is_ok_and(|it| it.status.success()), "{restored:?}");
     let restored = place.start("restored", &[]);
-    wait_for(&restored, &["space", "list"], "settled any eu us,ap,sa 2000ms");
+    wait_for(&restored, "space list", "settled any eu us,ap,sa 2000ms");
 
     eu.kill();
     eventually("it recovers", || {
@@ -122,6 +148,9 @@ fn start(network: &Network, place: &Place) -> Vec<Node> {
         let own = ["--name", region, "--region", region, "--workers", "1"];
         let peers = ["--peer-listen", &listen, "--advertise", &advertise];
         let mut launch = Launch::new(&place.data(region), &[&own[..], &peers].concat());
+        launch
+            .args
+            .extend(["--http".into(), SocketAddr::new(at.client.ip(), HTTP_PORT).to_string()]);
         if let Some(first) = nodes.first() {
             let token = token(first, "");
             launch.args.extend(["--join".into(), token.address, "--token".into(), token.token]);
@@ -139,18 +168,4 @@ fn clients(part: &str, nodes: &[Node]) {
     let output = Command::new("python3").arg(script).arg(part).args(addresses).output();
     let output = output.expect("this test needs python3");
     assert!(output.status.success(), "{part}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
-fn wait_for_status(node: &Node, words: &str) {
-    wait_for(node, &["status"], words);
-}
-
-/// Waits until a command prints these words, however many spaces are between them.
-fn wait_for(node: &Node, command: &[&str], words: &str) {
-    eventually(words, || {
-        // Each poll starts a process, which competes with the nodes for CPU.
-        std::thread::sleep(Duration::from_millis(100));
-        let page = String::from_utf8_lossy(&run(node, command).stdout).into_owned();
-        page.split_whitespace().collect::<Vec<_>>().join(" ").contains(words).then_some(())
-    });
 }

@@ -135,6 +135,7 @@ impl Worker {
     /// unknown leader if they have a replica or pending requests.
     pub(crate) fn tick_hosting(&mut self, shard: ShardId) {
         self.resume_leaving(shard);
+        self.membership().check_leader_link(shard);
         let Some(slot) = self.shards.get(shard) else { return };
         let Some(replica) = slot.replica.as_ref() else { return };
         match replica.kind() {
@@ -276,6 +277,21 @@ impl Worker {
 }
 
 impl Membership<'_> {
+    /// Tracks how long a strong shard has had no leader that this node can reach.
+    fn check_leader_link(&mut self, shard: ShardId) {
+        let leader = self.shards.leader_of(shard);
+        let is_led = leader.is_some_and(|node| node == self.links.node || self.links.is_up(node));
+        let Some(replica) = self.shards.get_mut(shard).and_then(|it| it.replica.as_mut()) else {
+            return;
+        };
+        replica.locations.leaderless_since = match replica.kind() {
+            SpaceKind::Strong if !is_led => {
+                replica.locations.leaderless_since.or(Some(self.turn.now.mono))
+            }
+            SpaceKind::Strong | SpaceKind::Eventual => None,
+        };
+    }
+
     /// Creates placeholders for shards without a local replica. Ids below `known` may have been
     /// forgotten, and get one only if they are in use.
     pub(crate) fn fill_absent(&mut self, known: usize) {

@@ -61,6 +61,22 @@ pub(crate) fn run(node: &Node, args: &[&str]) -> Output {
     quorate().args(args).args(["--at", &at]).output().expect("the binary runs")
 }
 
+/// Runs a command, and returns its output with single spaces.
+pub(crate) fn output(node: &Node, line: &str) -> String {
+    let output = run(node, &Vec::from_iter(line.split(' ')));
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+/// Waits until a command prints these words.
+pub(crate) fn wait_for(node: &Node, line: &str, words: &str) {
+    super::eventually(words, || {
+        // Each poll starts a process, which competes with the nodes for CPU.
+        std::thread::sleep(Duration::from_millis(100));
+        output(node, line).contains(words).then_some(())
+    });
+}
+
 /// Waits until `quorate status` reports a healthy, fully replicated cluster.
 pub(crate) fn wait_until_healthy(node: &Node) {
     let mut page = String::new();

@@ -8,10 +8,11 @@ pub(super) fn all(status: &NodeStatus, out: &mut Metrics) {
     placement(status, out);
     stale_reads(status, out);
     let name = "space_unavailable_shards";
-    out.family(name, "gauge", "Shards with no reachable majority or eventual replica.");
+    out.family(name, "gauge", "Shards with no reachable majority, leader or eventual replica.");
     let listed = status.availability.iter().filter(|it| status.space(it.id).is_some());
     for space in listed.filter(|_| status.node != 0) {
-        let shards = space.without_quorum.max(status.without_copy_in(space.id));
+        let shards =
+            (space.without_quorum + space.without_leader).max(status.without_copy_in(space.id));
         out.sample(name, &[("space", &space.name)], shards);
     }
 }
