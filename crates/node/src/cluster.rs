@@ -24,6 +24,7 @@ pub mod layout;
 pub mod locality;
 pub mod regions;
 pub mod replica_sets;
+pub mod residency;
 mod restored;
 pub(crate) mod rollout;
 pub(crate) mod swaps;
@@ -52,7 +53,7 @@ pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 /// [`ClusterMap::level`] shows that every node supports it, that is, after the last node is
 /// upgraded. Until then any node can be rolled back. Each `*_LEVEL` constant is the level that
 /// introduces a feature.
-pub const LEVEL: u32 = 15;
+pub const LEVEL: u32 = 16;
 
 /// Commands and transactions may span several shards.
 pub(crate) const DISTRIBUTED_TXN_LEVEL: u32 = 2;
@@ -145,6 +146,9 @@ pub const LOCALITY_LEVEL: u32 = 15;
 
 /// The name of a keyspace event may begin with the one channel that it is for.
 pub(crate) const EVENT_TAGS_LEVEL: u32 = 15;
+
+/// Strict spaces and their ledger.
+pub const RESIDENCY_LEVEL: u32 = 16;
 
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
@@ -285,6 +289,8 @@ pub struct Space {
     pub replicas: u8,
     /// Regions that its data may be in; empty for all.
     pub regions: Vec<String>,
+    /// Set if the space is strict: its data reaches no node outside those regions.
+    pub residency: Option<residency::Rule>,
     /// Where its leaders and replicas are within those regions.
     pub locality: Locality,
     /// If its leaders follow requests: the region that each shard's come from, where known.

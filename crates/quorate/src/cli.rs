@@ -349,6 +349,9 @@ pub(crate) enum SpaceVerb {
         /// Delete its keys
         #[arg(long)]
         delete: bool,
+        /// Confirm that the keys of a strict space may leave its regions
+        #[arg(long, conflicts_with = "delete")]
+        release: bool,
     },
 }
 
@@ -394,6 +397,18 @@ pub(crate) struct SpaceOptions {
     /// Connections that --stale applies to: those that sent READONLY, or all
     #[arg(long, value_name = "CONNECTIONS", value_parser = ["readonly", "all"], ignore_case = true)]
     pub(crate) stale_for: Option<String>,
+    /// Let no key or value reach a node outside --regions; returns once that is enforced
+    #[arg(long)]
+    pub(crate) strict: bool,
+    /// Lift --strict; needs --release
+    #[arg(long, conflicts_with = "strict")]
+    pub(crate) no_strict: bool,
+    /// Confirm that the keys of a strict space may leave its regions
+    #[arg(long)]
+    pub(crate) release: bool,
+    /// Do not wait until a strict space is enforced
+    #[arg(long)]
+    pub(crate) no_wait: bool,
 }
 
 fn readers_flag(text: &str) -> Result<String, &'static str> {

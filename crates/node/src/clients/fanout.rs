@@ -10,6 +10,7 @@ use crate::protocol::peer::answer::RESTART;
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
+use crate::residency::admission::Admission;
 use crate::worker::Worker;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -83,6 +84,21 @@ impl Whole {
             (Phase::Execute, _) => Body::Part { map, args: self.command.clone() },
             (Phase::Change, _) => Body::Change(self.then.clone().expect("this phase needs one")),
         }
+    }
+
+    /// Leaves out the shards whose keys this node may not list. Fails if the command asks only for those.
+    fn apply_rules(&self, rules: Admission<'_>, shards: &mut Vec<ShardId>) -> Result<(), String> {
+        let (database, prefix) = match self.scope {
+            Scope::Matching(database) => (database, scan::literal_prefix(self.command.slices()[1])),
+            Scope::Place(database, _) => (database, scan::prefix_of(&self.command)),
+            _ => (0, Vec::new()),
+        };
+        if !prefix.is_empty() {
+            rules.check_name(database, &prefix)?;
+        }
+        let (body, first) = (self.request(0, shards.len()), shards[0]);
+        shards.retain(|shard| rules.check_request(*shard, &body).is_ok());
+        if shards.is_empty() { rules.check_request(first, &body) } else { Ok(()) }
     }
 
     /// The reply when a shard has failed. That shard's error may say that nothing was executed.
@@ -245,6 +261,11 @@ impl Worker {
         if shards.is_empty() {
             let text = "ERR the space no longer exists; see `quorate space list`";
             return self.on_reply(whole.conn, whole.slot, replies::error(text));
+        }
+        if let Some(rules) = Admission::local(&self.topology, &self.commands)
+            && let Err(text) = whole.apply_rules(rules, &mut shards)
+        {
+            return self.on_reply(whole.conn, whole.slot, replies::error(&text));
         }
         if whole.phase == Phase::Probe {
             let needs_meta = |shard: &ShardId| match self.topology.kind(*shard) {

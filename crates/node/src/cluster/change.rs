@@ -4,9 +4,11 @@ use super::ca::{self, CaChange, ROTATION_LEVEL};
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
+use super::residency::{self, Disposal, NewResidency, ResidencyChange};
 use super::{
     ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, LOCALITY_LEVEL,
-    Member, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
+    Member, RESIDENCY_LEVEL, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token,
+    elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -40,6 +42,9 @@ const OF_TRANSACTIONS: u8 = 51;
 
 /// Tags the locality settings that may precede an encoded space change.
 const OF_LOCALITY: u8 = 53;
+
+/// Precedes a change of a space that has residency options.
+const OF_RESIDENCY: u8 = 55;
 
 /// The reply to a change that arrives before the first map exists.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -165,6 +170,8 @@ pub enum Change {
     },
     /// Starts or advances a rotation of the certificate authority.
     Ca(CaChange),
+    /// Concerns residency rules.
+    Residency(ResidencyChange),
     /// Records where the requests for a shard come from, if its leader follows them.
     SetOrigin {
         /// The shard.
@@ -198,7 +205,15 @@ impl Change {
             out.push(OF_LOCALITY);
             locality.encode(out);
         }
+        if let Some(residency) = self.residency() {
+            out.push(OF_RESIDENCY);
+            residency.encode(out);
+        }
         match self {
+            Self::Residency(change) => {
+                out.push(56);
+                change.encode(out);
+            }
             Self::ReplicaSet { shard, epoch, change } => {
                 put_numbers(out, 48, [u64::from(*shard), *epoch]);
                 change.encode(out);
@@ -322,6 +337,11 @@ impl Change {
             locality = NewLocality::decode(reader)?;
             kind = reader.u8()?;
         }
+        let mut residency = NewResidency::default();
+        if kind == OF_RESIDENCY {
+            residency = NewResidency::decode(reader)?;
+            kind = reader.u8()?;
+        }
         let mut change = match kind {
             1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
             kind @ (2 | 52) => Self::Admit {
@@ -364,12 +384,17 @@ impl Change {
             49 => Self::Ca(CaChange::decode(reader)?),
             50 => Self::DiscardSpace(text(reader)?),
             54 => Self::SetOrigin { shard: id(reader)?, region: text(reader)? },
+            56 => Self::Residency(ResidencyChange::decode(reader)?),
             _ => return None,
         };
-        let said = (elections, size, consistency, locality);
+        let said = (elections, size, consistency, locality, residency);
         match &mut change {
-            Self::AlterSpace(it) => (it.elections, it.size, it.consistency, it.locality) = said,
-            Self::CreateSpace(it) => (it.elections, it.size, it.consistency, it.locality) = said,
+            Self::AlterSpace(it) => {
+                (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
+            }
+            Self::CreateSpace(it) => {
+                (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
+            }
             _ if said != Default::default() => return None,
             _ => {}
         }
@@ -416,6 +441,15 @@ impl Change {
         (*locality != NewLocality::default()).then_some(locality)
     }
 
+    fn residency(&self) -> Option<NewResidency> {
+        let residency = match self {
+            Self::CreateSpace(new) => new.residency,
+            Self::AlterSpace(altered) => altered.residency,
+            _ => return None,
+        };
+        (residency != NewResidency::default()).then_some(residency)
+    }
+
     /// Returns the feature level that the change requires.
     pub(crate) fn level(&self) -> u32 {
         match self {
@@ -423,6 +457,8 @@ impl Change {
             Self::SetOrigin { .. } => LOCALITY_LEVEL,
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
+            Self::Residency(_) => RESIDENCY_LEVEL,
+            _ if self.residency().is_some() => RESIDENCY_LEVEL,
             _ if self.locality().is_some() => LOCALITY_LEVEL,
             _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
                 SPLIT_TRANSACTIONS_LEVEL
@@ -463,6 +499,7 @@ impl Change {
         let mut new = old.clone();
         let answer = self.change(&mut new, now)?;
         ca::advance(&mut new);
+        residency::advance(old, &mut new, now)?;
         new.tokens.retain(|token| token.expires > now);
         // The level never decreases, because its formats may already be on disk.
         let all_can = new.nodes.values().map(|member| member.level).min().unwrap_or(0);
@@ -555,8 +592,9 @@ impl Change {
             Self::DatabaseReady(database) => map.database_is_ready(*database),
             Self::AlterSpace(altered) => return map.alter_space(altered),
             Self::SizeDefault(size) => map.size_default(*size),
-            Self::DropSpace(name) => return map.drop_space(name, false),
-            Self::DiscardSpace(name) => return map.drop_space(name, true),
+            Self::DropSpace(name) => return map.drop_space(name, Disposal::Keep),
+            Self::DiscardSpace(name) => return map.drop_space(name, Disposal::Discard),
+            Self::Residency(change) => return change.apply(map),
             Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
             Self::Merge { left, right } => return map.merge(*left, *right),
             Self::MigrationComplete(id) => {

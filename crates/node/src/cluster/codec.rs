@@ -3,6 +3,7 @@
 use super::ca::CaState;
 use super::locality::{Leaders, Locality};
 use super::replica_sets::ReplicaSet;
+use super::residency::Rule;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -293,6 +294,7 @@ impl Space {
             bytes.extend_from_slice(region.as_bytes());
             put(out, 23, &bytes);
         }
+        self.residency.iter().for_each(|rule| put(out, 24, &rule.encode()));
         put_others(out, &self.other);
     }
 
@@ -335,6 +337,7 @@ impl Space {
                     let mut reader = Reader::new(bytes);
                     space.origins.insert(reader.varint()?.try_into().ok()?, text(reader.rest())?);
                 }
+                24 => space.residency = Some(Rule::decode(&mut Reader::new(bytes))?),
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

@@ -1,8 +1,9 @@
 //! An immutable cluster map with indexes for frequent per-shard queries.
 
+use super::residency::RuleIndex;
 use super::{ClusterMap, Space, elections};
 use crate::protocol::message::MigrationEpoch;
-use quorate_base::ShardId;
+use quorate_base::{ShardId, SpaceId};
 use quorate_data::database::DATABASES;
 use quorate_data::place::SpaceMap;
 use quorate_log::ElectionRule;
@@ -21,6 +22,7 @@ pub(crate) struct KnownMap {
     migrations: BTreeSet<u64>,
     /// The databases that can be used.
     databases: [bool; DATABASES as usize],
+    pub(crate) rule_index: RuleIndex,
 }
 
 impl KnownMap {
@@ -36,7 +38,14 @@ impl KnownMap {
         for space in map.spaces.iter().filter(|space| !space.preparing) {
             databases[usize::from(space.database())] = true;
         }
-        Self { places: map.places(), map, moving, migrations, databases }
+        Self {
+            places: map.places(),
+            rule_index: RuleIndex::new(&map),
+            map,
+            moving,
+            migrations,
+            databases,
+        }
     }
 
     /// Whether keys of a database can be stored.
@@ -51,7 +60,15 @@ impl KnownMap {
 
     /// Returns the space of `shard`, or `None` for the meta group.
     pub(crate) fn space_of(&self, shard: ShardId) -> Option<&Space> {
-        let id = self.places.space_of_shard(shard)?.id;
+        self.space(self.places.space_of_shard(shard)?.id)
+    }
+
+    /// Returns the space of a key, by its internal name.
+    pub(crate) fn space_of_key(&self, key: &[u8]) -> Option<&Space> {
+        self.space(self.places.space_of(key).id)
+    }
+
+    fn space(&self, id: SpaceId) -> Option<&Space> {
         let at = self.map.spaces.binary_search_by_key(&id, |space| space.id);
         at.ok().map(|at| &self.map.spaces[at])
     }

@@ -18,6 +18,7 @@
 
 use super::locality::NewLocality;
 use super::replica_sets::ReplicaSet;
+use super::residency::{Disposal, NewResidency};
 use super::{ClusterMap, Space, SpaceKind};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -71,6 +72,8 @@ pub struct NewSpace {
     pub consistency: NewConsistency,
     /// Where its leaders and replicas are, and its staleness bound.
     pub locality: NewLocality,
+    /// Whether its regions are strict.
+    pub residency: NewResidency,
 }
 
 /// Changes to a space's settings. Unset fields keep their values.
@@ -92,6 +95,8 @@ pub struct AlteredSpace {
     pub consistency: NewConsistency,
     /// Where its leaders and replicas are, and its staleness bound.
     pub locality: NewLocality,
+    /// Whether its regions are strict.
+    pub residency: NewResidency,
 }
 
 /// The consistency options of a new or altered space.
@@ -319,6 +324,7 @@ impl ClusterMap {
             regions,
             ..Space::default()
         };
+        space.residency = self.rule_for(&space, &around, new.residency)?;
         space.locality = around.locality.inherited_by(&space, &new.locality);
         space.locality = new.locality.of(&space, self)?;
         let space = self.add_space(space)?;
@@ -371,11 +377,12 @@ impl ClusterMap {
             name.push('_');
         }
         let prefix = database::marker(number).to_vec();
-        let Space { kind, elections, durability, replicas, regions, locality, .. } = default;
+        let Space { kind, elections, durability, replicas, regions, locality, residency, .. } =
+            default;
         let (shards, preparing) = (DATABASE_SHARDS, true);
         let like_default =
             Space { kind, elections, durability, replicas, regions, locality, ..Space::default() };
-        self.add_space(Space { name, prefix, shards, preparing, ..like_default })?;
+        self.add_space(Space { name, prefix, shards, preparing, residency, ..like_default })?;
         Ok(0)
     }
 
@@ -388,7 +395,8 @@ impl ClusterMap {
 
     pub(super) fn alter_space(&mut self, altered: &AlteredSpace) -> Result<i64, String> {
         let at = self.find_space(&altered.name)?;
-        let kind = self.spaces[at].kind;
+        let before = self.spaces[at].clone();
+        let kind = before.kind;
         if altered.consistency.kind.is_some_and(|wanted| wanted != kind) {
             return Err(format!(
                 "ERR space '{0}' is {1}, and its consistency cannot be altered because clients \
@@ -413,6 +421,7 @@ impl ClusterMap {
             self.check_regions(regions)?;
             self.spaces[at].regions.clone_from(regions);
         }
+        self.alter_residency(at, &before, altered.residency)?;
         self.alter_locality(at, &altered.locality)?;
         if let Some(durability) = altered.durability {
             self.spaces[at].durability = durability;
@@ -456,7 +465,7 @@ impl ClusterMap {
         Some((space.kind, around.kind))
     }
 
-    pub(super) fn drop_space(&mut self, name: &str, discards: bool) -> Result<i64, String> {
+    pub(super) fn drop_space(&mut self, name: &str, disposal: Disposal) -> Result<i64, String> {
         let at = self.find_space(name)?;
         if self.spaces[at].leaving {
             return Ok(0);
@@ -477,7 +486,9 @@ impl ClusterMap {
         self.check_at_rest(&space)?;
         self.check_at_rest(&around)?;
         self.spaces[at].leaving = true;
-        self.spaces[at].discards = discards && space.kind == SpaceKind::Eventual;
+        self.spaces[at].discards =
+            disposal == Disposal::Discard && space.kind == SpaceKind::Eventual;
+        self.merge_rules((at, self.around(&space.prefix)), disposal)?;
         self.add_migrations(&space.prefix, &space.places(), &around.places());
         Ok(0)
     }
@@ -736,6 +747,7 @@ impl NewSpace {
             shards: reader.varint()?.try_into().ok()?,
             consistency: NewConsistency::default(),
             locality: NewLocality::default(),
+            residency: NewResidency::default(),
         })
     }
 }

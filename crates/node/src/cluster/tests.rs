@@ -247,6 +247,7 @@ fn the_settings_of_a_space_can_be_altered() {
         let regions = regions.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         let (name, durability) = ("carts".into(), Some(Durability::Sync));
         Change::AlterSpace(Box::new(AlteredSpace {
+            residency: residency::NewResidency::default(),
             locality: Default::default(),
             consistency: NewConsistency::default(),
             size: NewSize::default(),

@@ -28,6 +28,7 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::protocol::request_ids::RequestIds;
 use crate::replication::replica::Replica;
+use crate::residency;
 use crate::scheduler::Moving;
 use crate::scheduler::origins;
 use crate::script::functions;
@@ -179,6 +180,7 @@ impl Worker {
         self.tick_databases();
         self.retry_unroutable();
         self.restart_gathers();
+        residency::worker::tick(self);
         self.replan_transactions();
         if let Some(meta) = self.shards.meta_here() {
             self.found_cluster(meta);
@@ -284,6 +286,7 @@ impl Worker {
         }
         let new = Arc::new(KnownMap::new(Arc::clone(map)));
         let old = self.topology.replace_map(Arc::clone(&new));
+        self.links.fence.follow(&new);
         self.follow_map_functions(&map.functions);
         self.turn.request_ids = RequestIds::of(map);
         self.links.link(map.nodes.keys().copied().collect());

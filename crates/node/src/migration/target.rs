@@ -8,7 +8,7 @@ use crate::migration::Migrator;
 use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
 use crate::protocol::ids::home;
 use crate::protocol::peer::answer::{ELSEWHERE, MOVED, RESTART};
-use crate::protocol::peer::delivery::{Delivery, Piece};
+use crate::protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};
 use crate::protocol::peer::message::{Body, Refusal};
 use crate::protocol::request::{InternalRequest, Origin, PendingRequest};
 use crate::replication::replica::Phase;
@@ -230,7 +230,7 @@ impl Migrator<'_> {
         let mut out = Reply::new(&mut reply, Proto::Resp2);
         match self.take_piece(shard, delivery) {
             Ok(Some(answer)) => out.int(answer as i64),
-            Ok(None) => out.error(b"ERR this belongs to another attempt"),
+            Ok(None) => out.raw(OTHER_ATTEMPT),
             Err(error) => out.error(error.to_string().as_bytes()),
         }
         let keyspace = self.shards.db.shard(shard);

@@ -2,6 +2,7 @@
 
 use crate::cluster::ClusterMap;
 use crate::cluster::definitions::{Known, Version};
+use crate::cluster::residency::Stage;
 use crate::protocol::ids::{ConnId, JobId, WorkerId};
 use crate::protocol::marker::Marker;
 use crate::protocol::peer::message::Body;
@@ -195,6 +196,13 @@ pub enum Message {
     Marker(Marker),
     /// A newer cluster map.
     Map(Arc<ClusterMap>),
+    /// The sender has done its part of a residency rule's stage.
+    StageDone {
+        /// The stage.
+        stage: Stage,
+        /// The map version at which it began.
+        round: u64,
+    },
     /// The route of one of the sender's shards.
     Route {
         /// The shard.
@@ -280,6 +288,7 @@ impl Message {
                 | Self::Transaction(_)
                 | Self::InternalRequest(_)
                 | Self::Map(_)
+                | Self::StageDone { .. }
                 | Self::Route { .. }
                 | Self::Track { .. }
                 | Self::Listening { .. }

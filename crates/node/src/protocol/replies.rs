@@ -61,8 +61,9 @@ pub(crate) fn forgotten() -> Vec<u8> {
 /// Whether a reply rejects a write for a transient reason. The leader does not record such a reply,
 /// so a retry of the same request may execute.
 pub(crate) fn is_passing_refusal(reply: &[u8]) -> bool {
-    const BEGINNINGS: [&str; 9] = [
+    const BEGINNINGS: [&str; 10] = [
         BEING_DELETED,
+        "RESIDENCY ",
         "MISCONF ",
         "OOM ",
         "TRYAGAIN SWAPDB ",

@@ -4,6 +4,7 @@ use crate::clients::conn::Conn;
 use crate::cluster::known::KnownMap;
 use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use crate::cluster::locality::{Leaders, NewLocality, parse_readers, parse_stale};
+use crate::cluster::residency::{NewResidency, ResidencyChange};
 use crate::cluster::{Change, DISCARD_LEVEL, SpaceKind, elections, regions};
 use crate::config::Durability;
 use crate::protocol::event::Effect;
@@ -26,13 +27,13 @@ const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX p
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
                      [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
-                     [STALE duration|OFF] [STALE-FOR READONLY|ALL], \
+                     [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
                      [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
                      [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
-                     [STALE duration|OFF] [STALE-FOR READONLY|ALL] \
-                     and DROP name [KEEP [strong|eventual]|DELETE]";
+                     [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes] \
+                     and DROP name [KEEP [strong|eventual] [RELEASE yes]|DELETE]";
 
 /// `QUORATE SPACE verb …`.
 pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -70,6 +71,7 @@ struct Options {
     size: NewSize,
     consistency: NewConsistency,
     locality: NewLocality,
+    residency: NewResidency,
 }
 
 fn options_of(words: &[&[u8]]) -> Result<Options, String> {
@@ -120,6 +122,10 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
             let names =
                 regions::parse(text).map_err(|why| format!("ERR invalid REGIONS: {why}"))?;
             options.regions = Some(names);
+        } else if is_word(word, "strict") {
+            options.residency.is_strict = Some(is_yes("STRICT", value)?);
+        } else if is_word(word, "release") {
+            options.residency.releases = is_yes("RELEASE", value)?;
         } else if is_word(word, "leaders") {
             options.locality.leaders = Some(parsed("LEADERS", value, Leaders::parse)?);
         } else if is_word(word, "voters") {
@@ -158,6 +164,14 @@ fn is_allowed(option: &str, value: &[u8]) -> Result<bool, String> {
     }
 }
 
+fn is_yes(option: &str, value: &[u8]) -> Result<bool, String> {
+    match value {
+        _ if is_word(value, "yes") => Ok(true),
+        _ if is_word(value, "no") => Ok(false),
+        _ => Err(format!("ERR {option} must be yes or no")),
+    }
+}
+
 fn name_of(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
@@ -178,6 +192,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         shards: options.shards.unwrap_or(SHARDS),
         consistency: options.consistency,
         locality: options.locality,
+        residency: options.residency,
     };
     change(worker, conn, Change::CreateSpace(Box::new(new)));
 }
@@ -202,6 +217,7 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         regions,
         consistency,
         locality,
+        residency: options.residency,
     };
     change(worker, conn, Change::AlterSpace(Box::new(altered)));
 }
@@ -219,6 +235,10 @@ fn log_empty_regions(worker: &mut Worker, options: &Options) {
 }
 
 fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
+    let (how, releases) = match how {
+        [how @ .., word, value] if is_word(word, "release") && is_word(value, "yes") => (how, true),
+        _ => (how, false),
+    };
     let (keeps, deletes, said) = match how {
         [] => (false, false, None),
         [word] if is_word(word, "keep") => (true, false, None),
@@ -245,12 +265,15 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
         let stays = space.prefix.is_empty() || database::of_prefix(&space.prefix).is_some();
         Some((space.id, stays || space.leaving))
     });
+    let drop = |name| match releases {
+        true => Change::Residency(ResidencyChange::ReleaseAndDrop(name)),
+        false => Change::DropSpace(name),
+    };
     match found {
         // In the other cases, the meta group reports any error.
         Some((id, false)) if !keeps => {
             let discards = deletes && worker.topology.has_level(DISCARD_LEVEL);
-            let change =
-                if discards { Change::DiscardSpace(name) } else { Change::DropSpace(name) };
+            let change = if discards { Change::DiscardSpace(name) } else { drop(name) };
             // A drop that the meta group is going to refuse must not delete the keys first.
             let mut trial = worker.topology.cluster_map().map(|map| (**map).clone());
             match change.apply(&mut trial, worker.turn.now.wall) {
@@ -258,7 +281,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
                 _ => worker.change_without_keys(conn, id, deletes, change),
             }
         }
-        _ => change(worker, conn, Change::DropSpace(name)),
+        _ => change(worker, conn, drop(name)),
     }
 }
 
@@ -308,7 +331,9 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
         SpaceKind::Strong => true,
         SpaceKind::Eventual => false,
     };
-    reply.map(13 + usize::from(whole) + 5 * usize::from(has_locality));
+    let rule = space.and_then(|space| space.residency.as_ref());
+    reply
+        .map(13 + usize::from(rule.is_some()) + usize::from(whole) + 5 * usize::from(has_locality));
     let mut text = |name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
         reply.bulk(value);
@@ -347,17 +372,16 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     }
     reply.bulk(b"split-transactions");
     reply.bulk(if settings.splits_transactions { b"allow" } else { b"refuse" });
-    if !has_locality {
-        return;
-    }
     let locality = space.map(|space| space.locality.clone()).unwrap_or_default();
-    for (name, value) in [
+    let locality = [
         ("leaders", locality.leaders.name()),
         ("voters", &locality.voters.join(",")),
         ("readers", &locality.readers.join(",")),
         ("stale", &locality.stale_ms.map_or("off".into(), |ms| format!("{ms}ms"))),
         ("stale-for", if locality.stale_for_all { "all" } else { "readonly" }),
-    ] {
+    ];
+    let residency = rule.map(|rule| ("residency", rule.stage.name()));
+    for (name, value) in locality.into_iter().filter(|_| has_locality).chain(residency) {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }

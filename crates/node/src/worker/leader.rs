@@ -17,6 +17,7 @@ use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request
 use crate::protocol::peer::{Address, MESSAGE_BATCH_BYTES_MAX};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
+use crate::residency::admission::Admission;
 use crate::scheduler::origins;
 use crate::script::functions;
 use crate::stats::calls::Caller;
@@ -115,6 +116,13 @@ impl Worker {
             self.hold_answer(asked, 0, 0, replies::error(READ_ONLY));
             return Ok(());
         }
+        if let Some(rules) = Admission::local(&self.topology, &self.commands)
+            && let ReplyTo::Peer { node, .. } = asked.reply_to
+            && let Err(text) = rules.of_peer(node).check_request(shard, &body)
+        {
+            self.hold_answer(asked, 0, 0, replies::error(&text));
+            return Ok(());
+        }
         let map = self.shards.db.map();
         let refusal = match map.meta() {
             Some(meta) if meta == shard && !mutation::active(Mutation::SortReadsReserved) => {
@@ -138,12 +146,7 @@ impl Worker {
             return Ok(());
         }
         // After the check of ownership: ranges that have migrated take writes at their new shard.
-        let is_discarded = match kind {
-            SpaceKind::Strong => false,
-            SpaceKind::Eventual => {
-                self.topology.cluster_map().is_some_and(|map| map.discards(shard))
-            }
-        };
+        let is_discarded = self.topology.cluster_map().is_some_and(|map| map.discards(shard));
         if is_discarded && !matches!(body, Body::Part { .. }) && self.commands.changes_data(&body) {
             self.hold_answer(asked, 0, 0, replies::error(replies::BEING_DELETED));
             return Ok(());

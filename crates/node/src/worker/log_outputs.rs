@@ -15,6 +15,7 @@ use crate::protocol::peer::message::{PeerMessage, Refusal};
 use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::pace;
 use crate::replication::replica::{Phase, ReplicaView};
+use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
 use crate::worker::{Worker, stale_reads};
 use crate::{config, journal};
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Worker state that only a cluster uses.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterParts {
+    pub(crate) residency: Residency,
     deadlines: BTreeSet<(Millis, ShardId)>,
     outputs: Outputs,
     pub(crate) gathers: crate::clients::fanout::Gathers,

@@ -93,9 +93,7 @@ impl Worker {
         while let Some((address, body)) = peer::next(&mut reader) {
             // Skip malformed messages. The link authenticates the sender of the others.
             let Some(message) = PeerMessage::decode(body) else { continue };
-            if !self.links.permits(from, address, &message) {
-                continue;
-            }
+            let Some(message) = self.links.accept(address, message) else { continue };
             match address {
                 Address::Shard(shard) => self.on_shard_message(from, shard, message),
                 Address::Worker(_) => self.on_worker_message(from, message),
@@ -279,7 +277,7 @@ impl Worker {
         let message = message?;
         self.turn.mark(RarePath::LongMessage);
         let address = shard.map_or(Address::Worker(self.id), Address::Shard);
-        PeerMessage::decode_long(message).filter(|whole| self.links.permits(from, address, whole))
+        self.links.accept(address, PeerMessage::decode_long(message)?)
     }
 
     /// Records progress of a long transfer with a peer, which extends the shard's timeouts.

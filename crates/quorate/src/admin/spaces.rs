@@ -1,5 +1,6 @@
 //! `quorate space`: a wrapper around `QUORATE SPACE`.
 
+mod enforcement;
 mod placement;
 
 use super::end;
@@ -55,7 +56,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 ),
                 _ => made,
             };
-            change(args, &words, made).map(|made| made + &warnings_for(args, name, options))
+            change(args, &words, made).and_then(|made| conclude(args, name, options, made))
         }
         SpaceVerb::Alter { name, options } => {
             let mut words = vec!["ALTER".to_owned(), name.clone()];
@@ -64,18 +65,19 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 return end(Err(
                     "specify at least one of --replicas, --durability, --max-size, --eviction, \
                      --consensus, --regions, --unsafe-commands, --split-transactions, --leaders, \
-                     --voters, --readers, --stale, --stale-for"
+                     --voters, --readers, --stale, --stale-for, --strict, --no-strict"
                         .into(),
                 ));
             }
             let changed = change(args, &words, format!("altered space '{name}'"));
-            changed.map(|changed| changed + &warnings_for(args, name, options))
+            changed.and_then(|changed| conclude(args, name, options, changed))
         }
-        SpaceVerb::Drop { name, keep, kept_as, delete } => {
+        SpaceVerb::Drop { name, keep, kept_as, delete, release } => {
             let mut words = vec!["DROP".to_owned(), name.clone()];
             words.extend(keep.then(|| "KEEP".to_owned()));
             words.extend(kept_as.map(|consistency| consistency.kind().name().to_owned()));
             words.extend(delete.then(|| "DELETE".to_owned()));
+            words.extend(["RELEASE", "yes"].map(String::from).into_iter().filter(|_| *release));
             change(args, &words, format!("dropped space '{name}'")).map_err(|why| {
                 why.replace("DROP name KEEP to", "--keep to")
                     .replace("DROP name DELETE", "--delete")
@@ -83,6 +85,21 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         }
     };
     end(done.map(|text| text.trim_end().to_owned()))
+}
+
+/// Adds warnings to the report of a change, and waits for a residency rule that it has set.
+fn conclude(
+    args: &SpaceArgs,
+    name: &str,
+    options: &SpaceOptions,
+    report: String,
+) -> Result<String, String> {
+    let report = report + &warnings_for(args, name, options);
+    let is_created = matches!(args.verb, SpaceVerb::Create { .. });
+    if options.no_wait || !(is_created || options.strict || options.regions.is_some()) {
+        return Ok(report);
+    }
+    enforcement::wait(args, name, options, report)
 }
 
 /// Returns a note if the cluster overrides a space's relaxed durability.
@@ -189,6 +206,10 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
         readers,
         stale,
         stale_for,
+        strict,
+        no_strict,
+        release,
+        no_wait: _,
     } = options;
     let replicas = replicas.map(|n| ("REPLICAS", n.to_string()));
     let durability = durability.map(|d| ("DURABILITY", format!("{d:?}").to_lowercase()));
@@ -208,7 +229,10 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
         stale.clone().map(|bound| ("STALE", bound)),
         stale_for.clone().map(|whom| ("STALE-FOR", whom)),
     ];
-    let given = given.into_iter().chain(locality).flatten();
+    let residency =
+        [(strict, "STRICT", "yes"), (no_strict, "STRICT", "no"), (release, "RELEASE", "yes")];
+    let residency = residency.map(|(is_set, word, value)| is_set.then(|| (word, value.to_owned())));
+    let given = given.into_iter().chain(locality).chain(residency).flatten();
     given.flat_map(|(word, value)| [word.to_owned(), value]).collect()
 }
 
@@ -244,6 +268,12 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
                             --stale; upgrade all nodes first"
                     .into());
             }
+            Err(why) if lacks_residency(&why, &words) => {
+                return Err(
+                    "that node runs a release without strict spaces; upgrade all nodes first"
+                        .into(),
+                );
+            }
             answer => return answer.map(|_| done),
         }
     }
@@ -265,6 +295,13 @@ fn lacks_locality(error: &str, words: &[&str]) -> bool {
     options.any(|word| LOCALITY.contains(&word.to_lowercase().as_str()))
         && error.contains("QUORATE SPACE has LIST")
         && !error.contains("LEADERS")
+}
+
+/// Returns whether the error is the usage text of a release without strict spaces.
+fn lacks_residency(error: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| ["STRICT", "RELEASE"].contains(word))
+        && error.contains("QUORATE SPACE has LIST")
+        && !error.contains("STRICT")
 }
 
 fn field(space: &Value, name: &str) -> String {
@@ -302,10 +339,12 @@ const LOCALITY: [&str; 5] = ["leaders", "voters", "readers", "stale", "stale-for
 const LOCALITY_DEFAULTS: [&str; 5] = ["any", "", "", "off", "readonly"];
 
 fn list(spaces: &Value) -> String {
-    let set = LOCALITY.into_iter().zip(LOCALITY_DEFAULTS).filter(|(title, default)| {
-        let mut spaces = spaces.as_array().into_iter().flatten();
-        spaces.any(|space| space[title].as_str().is_some_and(|value| value != *default))
-    });
+    let set = LOCALITY.into_iter().zip(LOCALITY_DEFAULTS).chain([("residency", "")]).filter(
+        |(title, default)| {
+            let mut spaces = spaces.as_array().into_iter().flatten();
+            spaces.any(|space| space[title].as_str().is_some_and(|value| value != *default))
+        },
+    );
     let titles = Vec::from_iter(TITLES.into_iter().chain(set.map(|(title, _)| title)));
     let row = |space: &Value| -> Vec<Cell> {
         titles.iter().map(|title| cell(field(space, title))).collect()
@@ -322,7 +361,7 @@ fn show(space: &Value) -> String {
     let has_split = is_eventual(space) && !space["split-transactions"].is_null();
     let titles = titles.chain(has_split.then_some("split-transactions"));
     let locality = LOCALITY.into_iter().filter(|it| !is_eventual(space) && !space[it].is_null());
-    let titles = titles.chain(locality);
+    let titles = titles.chain(locality).chain(space.get("residency").map(|_| "residency"));
     let facts = titles.map(|title| format!("{title:<width$} {}\n", field(space, title)));
     let slots = space["slots"].as_array().into_iter().flatten().map(|range| {
         let shard = range[2].to_string();

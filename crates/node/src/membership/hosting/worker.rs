@@ -393,7 +393,8 @@ impl Membership<'_> {
         if !matches!(replica.phase, Phase::Absent) || replica.dropping || !names(&members, node) {
             return;
         }
-        if self.topology.cluster_map().is_some_and(|map| !map.is_in_use(shard)) {
+        let map = self.topology.cluster_map();
+        if map.is_some_and(|map| !map.is_in_use(shard) || map.excludes(shard, node).is_some()) {
             return;
         }
         let replica = self.shards.replica(shard);

@@ -11,6 +11,9 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
 use quorate_data::place::Part;
 
+/// The reply to a piece that the target rejects.
+pub(crate) const OTHER_ATTEMPT: &[u8] = b"-ERR this belongs to another attempt\r\n";
+
 /// A migration piece for the target shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Delivery {

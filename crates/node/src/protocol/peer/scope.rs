@@ -1,185 +1,140 @@
-//! Classifies peer messages by the user data that they may carry. Residency rules depend on it.
+//! Says what user data each peer message carries. Residency rules depend on it.
+//!
+//! The compiler keeps this honest. The matches here name every variant, and a message without user data
+//! passes all its fields to [`control`], which accepts no bytes or text.
 
-use crate::protocol::peer::message::PeerMessage;
+use crate::cluster::definitions::Version;
+use crate::protocol::marker::Marker;
+use crate::protocol::message::{AskedSubscribers, ShardSizes, Sizes, SwapReady, UnnamedReads};
+use crate::protocol::peer::eventual::EventualMessage;
+use crate::protocol::peer::message::{Cancel, PeerMessage, Refusal};
+use crate::protocol::peer::placement::{Order, Report};
+use crate::protocol::redis_sync::SourceFacts;
+use crate::status::PeerAbout;
+use quorate_base::mutation::ResidencyBug;
+use quorate_data::eventual::VersionVector;
+use quorate_log::Members;
 
-/// The user data that a message may carry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
+/// The user data of a message, relative to the names that its receiver may learn.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Scope<'a> {
     /// No keys or values.
     Control,
     /// Data for or from the shard that the message is addressed to.
-    OneShard,
-    /// Keys of any shard, or channel names and payloads, which may contain keys.
-    AnyShard,
+    Shard,
+    /// That shard's reply, which may be no more than a status or a count.
+    Reply(&'a [u8]),
+    /// A message on this channel.
+    Channel(&'a [u8]),
+    /// A list of names. This is the same message with only the permitted ones.
+    Filtered(PeerMessage),
+}
+
+/// A name in a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Name<'a> {
+    /// The internal name of a key.
+    Key(&'a [u8]),
+    /// A channel or a pattern.
+    Channel(&'a [u8]),
+}
+
+/// A type that cannot hold keys, values or channel names.
+trait Metadata {}
+
+macro_rules! metadata {
+    ($($kind:ty),*) => { $(impl Metadata for $kind {})* };
+}
+
+metadata!(bool, u16, u32, u64, usize, Option<u32>, Vec<u64>, Version, VersionVector, Members);
+metadata!(Cancel, Refusal, Marker, Order, Box<Report>, Sizes, ShardSizes, SwapReady);
+metadata!(PeerAbout, Box<SourceFacts>);
+
+fn control(_fields: &[&dyn Metadata]) -> Scope<'static> {
+    Scope::Control
 }
 
 impl PeerMessage {
-    /// Returns the scope of this message. A `Piece` is only framing: the message inside is checked
-    /// before it is split, and again after it is reassembled.
-    #[inline]
-    pub(crate) fn scope(&self) -> Scope {
+    /// Returns the scope of this message for a receiver that may learn the names that `permits` accepts.
+    pub(crate) fn scope(&self, permits: impl Fn(Name<'_>) -> bool) -> Scope<'_> {
+        let key = |key: &Vec<u8>| permits(Name::Key(key));
+        let channel = |name: &[u8]| permits(Name::Channel(name));
         match self {
+            Self::Answer { ticket: _, reply }
+            | Self::Eventual(EventualMessage::Delivered { ticket: _, reply }) => {
+                Scope::Reply(reply)
+            }
+            Self::Eventual(EventualMessage::Await(seen) | EventualMessage::Seen(seen)) => {
+                control(&[seen])
+            }
             Self::Log(_)
             | Self::Request(_)
-            | Self::Answer { .. }
             | Self::Chunk(_)
             | Self::Stale(_)
-            | Self::Eventual(_) => Scope::OneShard,
-            Self::Publish { .. }
-            | Self::Events(_)
-            | Self::Changed { .. }
-            | Self::ChangedOwn(_)
-            | Self::UnnamedReads(_)
-            | Self::Subscribers { .. }
-            | Self::Subscribed { .. }
-            | Self::Listening { .. } => Scope::AnyShard,
-            Self::Refused { .. }
-            | Self::Cancel { .. }
-            | Self::Received { .. }
-            | Self::Want
-            | Self::About(_)
-            | Self::Ping { .. }
-            | Self::Pong { .. }
-            | Self::Leads { .. }
-            | Self::Host { .. }
-            | Self::Member { .. }
-            | Self::Removed { .. }
-            | Self::Map(_)
-            | Self::Report(_)
-            | Self::Order(_)
-            | Self::Claim { .. }
-            | Self::Piece { .. }
-            | Self::Taken { .. }
-            | Self::GoesOn
-            | Self::Busy
-            | Self::Sizes { .. }
-            | Self::ShardSizes { .. }
-            | Self::Track { .. }
-            | Self::Tracked { .. }
-            | Self::AwaitVersion { .. }
-            | Self::KnowsVersion { .. }
-            | Self::SwapReady(_)
-            | Self::Source(_)
-            | Self::Marker(_) => Scope::Control,
+            | Self::Eventual(_) => Scope::Shard,
+            Self::Publish { sharded: _, channel, payload: _ } => Scope::Channel(channel),
+
+            Self::Events(_) if ResidencyBug::UnfilteredEvents.is_active() => Scope::Control,
+            Self::Events(events) => Scope::Filtered(Self::Events(only(events, |it| key(&it.1)))),
+            Self::Changed { all, keys } => {
+                Scope::Filtered(Self::Changed { all: *all, keys: only(keys, key) })
+            }
+            Self::ChangedOwn(own) => Scope::Filtered(Self::ChangedOwn(only(own, |it| key(&it.1)))),
+            Self::UnnamedReads(reads) => Scope::Filtered(Self::UnnamedReads(UnnamedReads {
+                keys: only(&reads.keys, key),
+                ..*reads
+            })),
+            &Self::Subscribers { ticket, worker, ref asked } => {
+                let names = only(&asked.names, |name| channel(name));
+                // An empty list of exact names matches nothing.
+                let exact = asked.exact || names.len() < asked.names.len();
+                let asked = AskedSubscribers { names, exact, ..*asked };
+                Scope::Filtered(Self::Subscribers { ticket, worker, asked })
+            }
+            Self::Subscribed { ticket, found } => {
+                let mut found = found.clone();
+                found.retain(|name, _| channel(name));
+                Scope::Filtered(Self::Subscribed { ticket: *ticket, found })
+            }
+            Self::Listening { worker, listening } => {
+                let mut listening = listening.clone();
+                for names in listening.subscriptions.values_mut() {
+                    // The first byte is the kind of subscription.
+                    names.retain(|name, _| channel(name.get(1..).unwrap_or_default()));
+                }
+                Scope::Filtered(Self::Listening { worker: *worker, listening })
+            }
+
+            // Every node needs the map's prefixes, functions and ACL patterns. The message in a piece is
+            // checked before it is split, and again after it is reassembled.
+            Self::Map(_) | Self::Piece { .. } => Scope::Control,
+            Self::Want | Self::GoesOn | Self::Busy => control(&[]),
+            Self::Refused { round, ticket, why } => control(&[round, ticket, why]),
+            Self::Cancel { ticket, how } => control(&[ticket, how]),
+            Self::Received { transfer, number } => control(&[transfer, number]),
+            Self::About(about) => control(&[about]),
+            Self::Ping { stamp } | Self::Pong { stamp } => control(&[stamp]),
+            Self::Leads { term, index, members } => control(&[term, index, members]),
+            Self::Host { index, members } => control(&[index, members]),
+            Self::Member { here } => control(&[here]),
+            Self::Removed { index } => control(&[index]),
+            Self::Report(report) => control(&[report]),
+            Self::Order(order) => control(&[order]),
+            Self::Claim { reaches } => control(&[reaches]),
+            Self::Taken { shard } => control(&[shard]),
+            Self::Sizes { worker, sizes } => control(&[worker, sizes]),
+            Self::ShardSizes { worker, sizes } => control(&[worker, sizes]),
+            Self::Track { ticket, worker } => control(&[ticket, worker]),
+            Self::Tracked { ticket, by, of } => control(&[ticket, by, of]),
+            Self::AwaitVersion { worker, version } => control(&[worker, version]),
+            Self::KnowsVersion { version, by, of } => control(&[version, by, of]),
+            Self::SwapReady(ready) => control(&[ready]),
+            Self::Source(facts) => control(&[facts]),
+            Self::Marker(marker) => control(&[marker]),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::definitions::Version;
-    use crate::protocol::message::{AskedSubscribers, Kind, SwapReady, UnnamedReads};
-    use crate::protocol::peer::eventual::EventualMessage;
-    use crate::protocol::peer::message::{Body, Cancel, Refusal, Request};
-    use crate::protocol::peer::placement::{Order, Report};
-    use quorate_log::Members;
-    use quorate_placement::Action;
-    use quorate_resp::Proto;
-
-    fn assert_scope(scope: Scope, messages: &[PeerMessage]) {
-        for message in messages {
-            assert_eq!(message.scope(), scope, "{message:?}");
-        }
-    }
-
-    #[test]
-    fn replication_and_requests_carry_data_of_one_shard() {
-        let request = Request {
-            ticket: 1,
-            round: 1,
-            name: None,
-            author: None,
-            authority: 0,
-            swaps_known: 0,
-            proto: Proto::Resp2,
-            body: Body::Open(1),
-        };
-        assert_scope(
-            Scope::OneShard,
-            &[
-                PeerMessage::Log(vec![]),
-                PeerMessage::Request(request),
-                PeerMessage::Answer { ticket: 1, reply: vec![] },
-                PeerMessage::Chunk(Default::default()),
-                PeerMessage::Eventual(EventualMessage::Seen(Default::default())),
-            ],
-        );
-    }
-
-    #[test]
-    fn notifications_carry_keys_of_any_shard() {
-        let asked = AskedSubscribers { kind: Kind::Channel, exact: true, names: vec![] };
-        assert_scope(
-            Scope::AnyShard,
-            &[
-                PeerMessage::Publish { sharded: false, channel: vec![], payload: vec![] },
-                PeerMessage::Events(vec![]),
-                PeerMessage::Changed { all: false, keys: vec![] },
-                PeerMessage::ChangedOwn(vec![]),
-                PeerMessage::UnnamedReads(UnnamedReads { keys: vec![], may_be_stale: false }),
-                PeerMessage::Subscribers { ticket: 1, worker: 0, asked },
-                PeerMessage::Subscribed { ticket: 1, found: Default::default() },
-                PeerMessage::Listening { worker: 0, listening: Default::default() },
-            ],
-        );
-    }
-
-    #[test]
-    fn all_other_messages_are_control() {
-        let version = Version::default();
-        let report = Report {
-            shard: 1,
-            leader: 1,
-            term: 1,
-            epoch: 1,
-            members: Members::default(),
-            near: vec![],
-            bytes: 0,
-            load: 0,
-            cut: None,
-        };
-        assert_scope(
-            Scope::Control,
-            &[
-                PeerMessage::Refused { round: 1, ticket: 1, why: Refusal::NotLeader },
-                PeerMessage::Cancel { ticket: 1, how: Cancel::Gone },
-                PeerMessage::Received { transfer: 1, number: 1 },
-                PeerMessage::Want,
-                PeerMessage::About(Default::default()),
-                PeerMessage::Ping { stamp: 1 },
-                PeerMessage::Pong { stamp: 1 },
-                PeerMessage::Leads { term: 1, index: 1, members: Members::default() },
-                PeerMessage::Host { index: 1, members: Members::default() },
-                PeerMessage::Member { here: true },
-                PeerMessage::Removed { index: 1 },
-                PeerMessage::Map(vec![]),
-                PeerMessage::Report(Box::new(report)),
-                PeerMessage::Order(Order {
-                    shard: 1,
-                    epoch: 1,
-                    action: Action::Promote { node: 1 },
-                }),
-                PeerMessage::Claim { reaches: vec![] },
-                PeerMessage::Piece { worker: 0, left: 0, bytes: vec![] },
-                PeerMessage::Taken { shard: None },
-                PeerMessage::GoesOn,
-                PeerMessage::Busy,
-                PeerMessage::Sizes { worker: 0, sizes: Default::default() },
-                PeerMessage::ShardSizes { worker: 0, sizes: Default::default() },
-                PeerMessage::Track { ticket: 1, worker: 0 },
-                PeerMessage::Tracked { ticket: 1, by: 0, of: 1 },
-                PeerMessage::AwaitVersion { worker: 0, version },
-                PeerMessage::KnowsVersion { version, by: 0, of: 1 },
-                PeerMessage::SwapReady(SwapReady {
-                    through: 1,
-                    worker: 0,
-                    workers: 1,
-                    linked: vec![],
-                }),
-                PeerMessage::Source(Box::default()),
-                PeerMessage::Marker(Default::default()),
-            ],
-        );
-    }
+fn only<T: Clone>(items: &[T], keeps: impl Fn(&T) -> bool) -> Vec<T> {
+    items.iter().filter(|item| keeps(item)).cloned().collect()
 }

@@ -1,0 +1,67 @@
+//! Finds the strict space of a shard, key or channel.
+
+use crate::cluster::known::KnownMap;
+use crate::cluster::{ClusterMap, Space};
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_data::database;
+
+/// A summary of a map's rules, for the hot path.
+#[derive(Debug)]
+pub(crate) struct RuleIndex {
+    pub(crate) has_rules: bool,
+    /// Every rule is enforced and no space is being dropped, so a key's shard obeys the key's rule.
+    pub(crate) is_settled: bool,
+    /// The nodes that are inside every rule, ascending.
+    unrestricted: Vec<NodeId>,
+}
+
+impl RuleIndex {
+    pub(crate) fn new(map: &ClusterMap) -> Self {
+        let spaces = Vec::from_iter(map.rules().map(|(space, _)| space));
+        let is_free = |node: &NodeId| spaces.iter().all(|it| map.is_inside(&it.regions, *node));
+        Self {
+            has_rules: !spaces.is_empty(),
+            is_settled: spaces.iter().all(|space| space.is_enforced() && !space.leaving),
+            unrestricted: map.nodes.keys().copied().filter(is_free).collect(),
+        }
+    }
+
+    /// Whether some rule excludes `node`.
+    #[inline]
+    pub(crate) fn restricts(&self, node: NodeId) -> bool {
+        self.has_rules && self.unrestricted.binary_search(&node).is_err()
+    }
+}
+
+impl KnownMap {
+    pub(crate) fn strict_space_of_shard(&self, shard: ShardId) -> Option<&Space> {
+        self.settings_of(shard).filter(|space| space.residency.is_some())
+    }
+
+    /// Takes the internal name of a key.
+    pub(crate) fn strict_space_of_key(&self, key: &[u8]) -> Option<&Space> {
+        self.space_of_key(key).filter(|space| space.residency.is_some())
+    }
+
+    /// A channel or pattern falls under the rule of the key with its name, or whose events it carries.
+    pub(crate) fn strict_space_of_channel(&self, channel: &[u8]) -> Option<&Space> {
+        let event_key = channel.strip_prefix(b"__key").and_then(|rest| {
+            let colon = rest.iter().position(|byte| *byte == b':')?;
+            (!rest.starts_with(b"event")).then(|| &rest[colon + 1..])
+        });
+        let of = |name| self.strict_space_of_key(&database::key(0, name));
+        event_key.and_then(of).or_else(|| of(channel))
+    }
+
+    /// Returns the shard's space if its rule excludes `node`.
+    pub(crate) fn excludes(&self, shard: ShardId, node: NodeId) -> Option<&Space> {
+        let space = self.rule_index.restricts(node).then(|| self.strict_space_of_shard(shard))?;
+        space.filter(|space| !self.is_inside(&space.regions, node))
+    }
+
+    /// Returns some strict space whose rule excludes `node`.
+    pub(crate) fn any_excluding(&self, node: NodeId) -> Option<&Space> {
+        self.rules().map(|(space, _)| space).find(|space| !self.is_inside(&space.regions, node))
+    }
+}

@@ -1,0 +1,107 @@
+//! Enforces residency rules on links. Every message of a worker passes here twice: at its sender, and at
+//! its receiver, each with its own cluster map.
+//!
+//! Lists of names are filtered routinely. A blocked message would look like a timeout, so
+//! `residency/admission.rs` rejects the requests that would cause one.
+
+use crate::cluster::known::KnownMap;
+use crate::protocol::peer::Address;
+use crate::protocol::peer::answer::RESTART;
+use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::scope::{Name, Scope};
+use crate::protocol::replies;
+use quorate_base::ids::NodeId;
+use std::sync::Arc;
+
+/// Errors about the state of a node, which quote no data.
+const STATE_ERRORS: [&[u8]; 7] = [
+    b"-RESIDENCY ",
+    b"-NOQUORUM ",
+    b"-UNKNOWN ",
+    b"-TRYAGAIN ",
+    b"-MISCONF ",
+    b"-READONLY ",
+    crate::protocol::peer::delivery::OTHER_ATTEMPT,
+];
+
+#[derive(Debug, Default)]
+pub(crate) struct Fence {
+    /// The cluster map, if it has rules.
+    map: Option<Arc<KnownMap>>,
+    /// Messages with a shard's data that were not sent or not accepted.
+    pub(crate) blocked: u64,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Verdict {
+    Pass,
+    Replace(Box<PeerMessage>),
+    Drop,
+}
+
+impl Fence {
+    pub(crate) fn follow(&mut self, map: &Arc<KnownMap>) {
+        self.map = map.rule_index.has_rules.then(|| Arc::clone(map));
+    }
+
+    /// Returns the part of a message that `receiver` may have.
+    #[inline]
+    pub(super) fn filter(
+        &mut self,
+        receiver: NodeId,
+        address: Address,
+        message: PeerMessage,
+    ) -> Option<PeerMessage> {
+        match self.check(receiver, address, &message) {
+            Verdict::Pass => Some(message),
+            Verdict::Replace(part) => Some(*part),
+            Verdict::Drop => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn check(
+        &mut self,
+        receiver: NodeId,
+        address: Address,
+        message: &PeerMessage,
+    ) -> Verdict {
+        let Some(map) = self.map.as_ref().filter(|map| map.rule_index.restricts(receiver)) else {
+            return Verdict::Pass;
+        };
+        let permits = |name: Name<'_>| {
+            let space = match name {
+                Name::Key(key) => map.strict_space_of_key(key),
+                Name::Channel(channel) => map.strict_space_of_channel(channel),
+            };
+            space.is_none_or(|space| map.is_inside(&space.regions, receiver))
+        };
+        match message.scope(permits) {
+            Scope::Control => Verdict::Pass,
+            Scope::Filtered(part) => Verdict::Replace(Box::new(part)),
+            Scope::Channel(channel) if permits(Name::Channel(channel)) => Verdict::Pass,
+            Scope::Channel(_) => Verdict::Drop,
+            Scope::Shard | Scope::Reply(_) if is_within_fence(map, address, receiver) => {
+                Verdict::Pass
+            }
+            Scope::Reply(reply) if is_status_or_count(reply) => Verdict::Pass,
+            Scope::Shard | Scope::Reply(_) => {
+                self.blocked += 1;
+                Verdict::Drop
+            }
+        }
+    }
+}
+
+fn is_within_fence(map: &KnownMap, address: Address, node: NodeId) -> bool {
+    let Address::Shard(shard) = address else { return false };
+    let rule = map.strict_space_of_shard(shard).and_then(|space| space.residency.as_ref());
+    rule.is_none_or(|rule| rule.fence.is_empty() || map.is_inside(&rule.fence, node))
+}
+
+/// Whether a reply is one that an outside node gets for counting, flushing or delivering keys.
+fn is_status_or_count(reply: &[u8]) -> bool {
+    matches!(reply, b"+OK\r\n" | [RESTART] | [b':', ..])
+        || reply == replies::forgotten()
+        || STATE_ERRORS.iter().any(|it| reply.starts_with(it))
+}

@@ -1,0 +1,34 @@
+//! Keeps the data of strict spaces inside their regions.
+//!
+//! | where | job |
+//! |---|---|
+//! | `cluster/residency.rs` | the rules and their stages, in the cluster map |
+//! | `links/fence.rs` | filters every message between nodes |
+//! | `admission.rs` | rejects requests that would break a rule |
+//! | `worker.rs` | does this node's part of each stage, and confirms it |
+
+pub(crate) mod admission;
+pub(crate) mod worker;
+
+use crate::cluster::residency::Stage;
+use crate::protocol::ids::WorkerId;
+use quorate_base::Millis;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A stage, and the map version at which it began. Rules that changed together share their rounds.
+pub(crate) type Round = (Stage, u64);
+
+/// A worker's progress with the rules that are not enforced yet.
+#[derive(Debug, Default)]
+pub(crate) struct Residency {
+    /// The rounds that this node has not confirmed.
+    rounds: BTreeMap<Round, Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// The workers that have done their part. Only the first worker hears of the others.
+    done: BTreeSet<WorkerId>,
+    /// When the confirmation may be sent again.
+    retry_at: Millis,
+}

@@ -1,0 +1,244 @@
+//! Rejects the requests that would break a residency rule, with a `RESIDENCY` error.
+//!
+//! An outside node may not name a strict space's keys or channels. No node may combine keys with different
+//! rules in one request, because the coordinator of a transaction records all its replies.
+
+use crate::cluster::Space;
+use crate::cluster::known::KnownMap;
+use crate::protocol::peer::message::Body;
+use crate::protocol::plan::Division;
+use crate::protocol::request::Args;
+use crate::topology::Topology;
+use crate::users::rights::channels;
+use crate::worker::command::{Command, Commands};
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_base::mutation::ResidencyBug;
+use quorate_data::command::{KeyPositions, Split};
+use quorate_data::database;
+
+/// Checks the requests of one node's clients.
+#[derive(Clone, Copy)]
+pub(crate) struct Admission<'a> {
+    map: &'a KnownMap,
+    commands: &'a Commands,
+    node: NodeId,
+}
+
+/// Collects the names of a request, which must all have the same rule.
+struct Names<'a> {
+    admission: Admission<'a>,
+    strict: Option<&'a Space>,
+    has_other_rule: bool,
+    result: Result<(), String>,
+}
+
+impl<'a> Admission<'a> {
+    pub(crate) fn new(map: &'a KnownMap, commands: &'a Commands, node: NodeId) -> Self {
+        Self { map, commands, node }
+    }
+
+    /// Checks this node's requests. Returns `None` if there are no rules.
+    #[inline]
+    pub(crate) fn local(topology: &'a Topology, commands: &'a Commands) -> Option<Self> {
+        let map = topology.cluster_map().filter(|map| map.rule_index.has_rules)?;
+        Some(Self::new(map, commands, topology.node()))
+    }
+
+    /// Checks the requests that `node` has sent instead.
+    pub(crate) fn of_peer(self, node: NodeId) -> Self {
+        Self { node, ..self }
+    }
+
+    /// Checks a command as its client wrote it, before `MONITOR` or the slow log can show it.
+    #[inline]
+    pub(crate) fn check_command(
+        self,
+        database: u8,
+        command: Command,
+        args: &[&[u8]],
+    ) -> Result<(), String> {
+        if database == 0 && !self.map.rule_index.restricts(self.node) {
+            return Ok(());
+        }
+        let (channels, _) = channels(command, args);
+        for channel in channels {
+            self.check_inside(self.map.strict_space_of_channel(channel))?;
+        }
+        let Command::Data(spec) = command else { return Ok(()) };
+        let mut positions = KeyPositions::new();
+        spec.key_positions(args, &mut positions);
+        positions
+            .iter()
+            .filter_map(|&at| args.get(at))
+            .try_for_each(|name| self.check_name(database, name))
+    }
+
+    /// Checks the name of a key, or the literal prefix of a pattern.
+    pub(crate) fn check_name(self, database: u8, name: &[u8]) -> Result<(), String> {
+        if database == 0 && !database::needs_escape(name) {
+            return self.check_inside(self.map.strict_space_of_key(name));
+        }
+        self.check_key(&database::key(database, name)).map(drop)
+    }
+
+    /// Checks a request for one shard, at its gateway and again at the shard's leader.
+    #[inline]
+    pub(crate) fn check_request(self, shard: ShardId, body: &Body) -> Result<(), String> {
+        if let Some(space) = self.map.excludes(shard, self.node) {
+            return if self.reveals_nothing(body) { Ok(()) } else { Err(outside(self.map, space)) };
+        }
+        let mut names = self.names();
+        match body {
+            Body::Command(_) | Body::Stale(_) if self.map.rule_index.is_settled => return Ok(()),
+            // The map does not say which space an ended shard belonged to.
+            Body::Outcome(_) if self.map.is_over(shard) => {
+                return self.check_inside(self.map.any_excluding(self.node));
+            }
+            Body::Exec { watched, commands } => names.add_all(watched, commands),
+            _ => self.commands.for_each_key(body, |key| names.add_key(key)),
+        }
+        let Some(space) = names.finish()? else { return Ok(()) };
+        let holder = self.map.strict_space_of_shard(shard);
+        if space.discards && !holder.is_some_and(|it| it.is_confined_to(&space.regions)) {
+            return Err(format!("RESIDENCY the strict space '{}' is being dropped", space.name));
+        }
+        Ok(())
+    }
+
+    /// Checks a request over several shards.
+    pub(crate) fn check_transaction(self, division: &Division) -> Result<(), String> {
+        let mut names = self.names();
+        if let Some(whole) = &division.whole {
+            names.add_all(&whole.watched, &whole.commands);
+            whole.more.iter().for_each(|key| names.add_key(key));
+        } else {
+            division.parts.values().for_each(|part| names.add_all(&part.watched, &part.commands));
+        }
+        names.finish().map(drop)
+    }
+
+    /// Returns an argument that looks like a key of a strict space which this node may use.
+    pub(crate) fn strict_argument(self, args: &Args) -> Option<Vec<u8>> {
+        let mut keys = args.slices().into_iter().skip(1).map(|arg| database::key(0, arg));
+        keys.find(|key| matches!(self.check_key(key), Ok(Some(space)) if !space.prefix.is_empty()))
+    }
+
+    /// Whether a request and its reply contain none of the shard's keys or values.
+    fn reveals_nothing(self, body: &Body) -> bool {
+        match body {
+            // Keys may migrate inwards, and transactions from before the rule must end.
+            Body::Open(_) | Body::Deliver(_) | Body::Settle { .. } | Body::RequestState(_) => true,
+            // The probe that precedes a flush.
+            Body::Outcome(id) => id.session == 0,
+            Body::Part { args, .. } => matches!(
+                self.commands.get(args.first()),
+                Some(Command::Data(spec)) if matches!(spec.split, Split::Sum | Split::Same)
+            ),
+            _ => false,
+        }
+    }
+
+    /// Checks the internal name of a key, and returns its space if that is strict.
+    fn check_key(self, key: &[u8]) -> Result<Option<&'a Space>, String> {
+        let space = self.map.strict_space_of_key(key);
+        if let (1.., name) = database::split(key)
+            && let Some(named) = self.map.strict_space_of_key(&database::key(0, name))
+            && !named.prefix.is_empty()
+            && !space.is_some_and(|it| it.is_confined_to(&named.regions))
+        {
+            return Err(format!(
+                "RESIDENCY keys with the prefix of the strict space '{}' cannot be used in this \
+                 database, which is not confined to {}",
+                named.name,
+                named.regions.join(", ")
+            ));
+        }
+        self.check_inside(space).map(|()| space)
+    }
+
+    fn check_inside(self, space: Option<&Space>) -> Result<(), String> {
+        let excluding = space.filter(|space| !self.map.is_inside(&space.regions, self.node));
+        excluding.map_or(Ok(()), |space| Err(outside(self.map, space)))
+    }
+
+    fn names(self) -> Names<'a> {
+        Names { admission: self, strict: None, has_other_rule: false, result: Ok(()) }
+    }
+}
+
+impl<'a> Names<'a> {
+    fn add_all(&mut self, watched: &[(Vec<u8>, bool, u64)], commands: &[Args]) {
+        let admission = self.admission;
+        watched.iter().for_each(|(key, ..)| self.add_key(key));
+        for args in commands.iter().map(Args::slices) {
+            match admission.commands.get(args[0]) {
+                Some(Command::Data(spec)) => {
+                    let mut positions = KeyPositions::new();
+                    spec.key_positions(&args, &mut positions);
+                    positions
+                        .iter()
+                        .filter_map(|&at| args.get(at))
+                        .for_each(|key| self.add_key(key));
+                }
+                // A message travels with its transaction. Channels without a rule may travel anywhere.
+                Some(command) => {
+                    let names = channels(command, &args).0.iter();
+                    names
+                        .filter_map(|it| admission.map.strict_space_of_channel(it))
+                        .for_each(|it| self.add_space(it));
+                }
+                None => {}
+            }
+        }
+    }
+
+    fn add_key(&mut self, key: &[u8]) {
+        match self.admission.check_key(key) {
+            Ok(Some(space)) => self.add_space(space),
+            Ok(None) => self.has_other_rule = true,
+            Err(text) => self.result = Err(text),
+        }
+    }
+
+    fn add_space(&mut self, space: &'a Space) {
+        let first = *self.strict.get_or_insert(space);
+        // A rule that is not enforced yet may still have replicas outside.
+        let is_same = first.id == space.id
+            || first.is_confined_to(&space.regions)
+                && space.is_confined_to(&first.regions)
+                && first.is_enforced()
+                && space.is_enforced();
+        self.has_other_rule |= !is_same;
+    }
+
+    /// Returns a strict space whose rule all names share, if there is one.
+    fn finish(self) -> Result<Option<&'a Space>, String> {
+        self.result?;
+        match self.strict {
+            Some(space) if self.has_other_rule && !ResidencyBug::MixedTransaction.is_active() => {
+                Err(format!(
+                    "RESIDENCY the strict space '{}' is confined to {}, and cannot share a command or \
+                 transaction with keys under another rule",
+                    space.name,
+                    space.regions.join(", ")
+                ))
+            }
+            strict => Ok(strict),
+        }
+    }
+}
+
+/// Returns the error of a node that is outside the regions of `space`.
+pub(crate) fn outside(map: &KnownMap, space: &Space) -> String {
+    let inside = map.nodes.values().filter(|member| space.regions.contains(&member.region));
+    let hint = match inside.min_by_key(|member| (member.draining, member.client_address.is_empty()))
+    {
+        Some(member) if member.client_address.is_empty() => {
+            format!("connect to node '{}'", member.name)
+        }
+        Some(member) => format!("connect to node '{}' at {}", member.name, member.client_address),
+        None => "the cluster has no node there".into(),
+    };
+    format!("RESIDENCY space '{}' is confined to {}; {hint}", space.name, space.regions.join(", "))
+}

@@ -1,0 +1,107 @@
+//! Does this node's part of a rule's stage, and confirms it once all workers have.
+
+use super::Round;
+use super::admission::Admission;
+use crate::cluster::Change;
+use crate::cluster::known::KnownMap;
+use crate::cluster::residency::{ResidencyChange, Stage};
+use crate::protocol::ids::WorkerId;
+use crate::protocol::message::Message;
+use crate::protocol::peer::message::Cancel;
+use crate::protocol::replies;
+use crate::replication::replica::Phase;
+use crate::worker::Worker;
+use quorate_base::Millis;
+use quorate_data::watchers::Changes;
+use std::collections::BTreeSet;
+
+/// The interval at which a confirmation is repeated until the map shows it.
+const RETRY_MS: Millis = 2_000;
+
+/// Advances the rounds that wait for this node. Runs periodically.
+pub(crate) fn tick(worker: &mut Worker) {
+    let Some(map) = worker.topology.shared_map() else { return };
+    let rules = map.rules().map(|(_, rule)| rule);
+    let pending = rules.filter(|rule| map.awaited_by(rule).any(|node| node == worker.links.node));
+    let rounds: BTreeSet<Round> = pending.map(|rule| (rule.stage, rule.round)).collect();
+    worker.cluster.residency.rounds.retain(|round, _| rounds.contains(round));
+    for round in rounds {
+        let done = &worker.cluster.residency.rounds.entry(round).or_default().done;
+        if done.contains(&worker.id) || work(worker, &map, round) {
+            on_done(worker, worker.id, round);
+        }
+    }
+}
+
+/// Records that worker `by` has done its part of a round.
+pub(crate) fn on_done(worker: &mut Worker, by: WorkerId, (stage, round): Round) {
+    let Some(progress) = worker.cluster.residency.rounds.get_mut(&(stage, round)) else { return };
+    progress.done.insert(by);
+    let now = worker.turn.now.mono;
+    if worker.id != 0 {
+        worker.turn.send(0, Message::StageDone { stage, round });
+    } else if progress.done.len() == usize::from(worker.config.workers) && now >= progress.retry_at
+    {
+        progress.retry_at = now + RETRY_MS;
+        let node = worker.links.node;
+        worker.submit_change(Change::Residency(ResidencyChange::Confirm { node, stage, round }));
+    }
+}
+
+/// Continues this worker's part of a round. Returns whether it is done.
+fn work(worker: &mut Worker, map: &KnownMap, round: Round) -> bool {
+    match round.0 {
+        Stage::Moving => {
+            let is_done = end_forbidden_requests(worker, map) && has_moved(worker, map, round);
+            if is_done && map.rule_index.restricts(worker.links.node) {
+                // Client-side caches get no further invalidations of the space's keys here.
+                worker.on_changes(Changes { all: true, ..Changes::default() });
+            }
+            is_done
+        }
+        Stage::Purging | Stage::Wiping | Stage::Enforced => true,
+    }
+}
+
+/// Ends the requests that predate a rule and break it. Returns whether none was left.
+fn end_forbidden_requests(worker: &mut Worker, map: &KnownMap) -> bool {
+    let admission = Admission::new(map, &worker.commands, worker.links.node);
+    let mut requests = Vec::new();
+    for slot in worker.shards.iter() {
+        let pending = slot.replica.iter().flat_map(|replica| replica.gateway.bodies());
+        let forbidden = pending.filter(|(_, body)| admission.check_request(slot.id, body).is_err());
+        requests.extend(forbidden.map(|(ticket, _)| (slot.id, ticket)));
+    }
+    let running = worker.cluster.transactions.running.values().map(|it| &it.what);
+    let transactions: Vec<_> = running
+        .filter_map(|what| Some((what.origin, admission.check_transaction(&what.division).err()?)))
+        .collect();
+    // Requests that are not blocked end by themselves.
+    for (shard, ticket) in worker.blocked_requests(|_| true) {
+        if requests.contains(&(shard, ticket)) {
+            worker.cancel_request(shard, ticket, Cancel::Error);
+        }
+    }
+    for (origin, text) in &transactions {
+        worker.end_transactions(
+            |what| what.origin == *origin && what.timeout_reply.is_some(),
+            Some(&replies::error(text)),
+        );
+    }
+    requests.is_empty() && transactions.is_empty()
+}
+
+/// Whether all keys are in the shards of the round's spaces, and this worker has no forbidden replica.
+fn has_moved(worker: &Worker, map: &KnownMap, round: Round) -> bool {
+    let node = worker.links.node;
+    map.rules().filter(|(_, rule)| (rule.stage, rule.round) == round).all(|(space, _)| {
+        let places = space.places();
+        let is_hosted = |shard| {
+            let replica = worker.shards.get(shard).and_then(|slot| slot.replica.as_ref());
+            replica.is_some_and(|it| !matches!(it.phase, Phase::Absent) || it.dropping)
+        };
+        !map.moving.iter().any(|it| places.has(it.to) && !places.has(it.from))
+            && !map.misplaces(space, node)
+            && (map.is_inside(&space.regions, node) || !places.shards().any(is_hosted))
+    })
+}
