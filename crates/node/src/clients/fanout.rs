@@ -265,7 +265,8 @@ impl Worker {
         if let Some(rules) = Admission::local(&self.topology, &self.commands)
             && let Err(text) = whole.apply_rules(rules, &mut shards)
         {
-            return self.on_reply(whole.conn, whole.slot, replies::error(&text));
+            let origin = Origin::Slot { conn: whole.conn, slot: whole.slot };
+            return self.turn.replies.push((origin, replies::error(&text)));
         }
         if whole.phase == Phase::Probe {
             let needs_meta = |shard: &ShardId| match self.topology.kind(*shard) {

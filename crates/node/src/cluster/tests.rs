@@ -53,7 +53,11 @@ fn candidate(name: &str, directory: u64) -> Member {
     }
 }
 
-fn apply(map: &mut Option<ClusterMap>, change: &Change, now: Millis) -> Result<i64, String> {
+pub(super) fn apply(
+    map: &mut Option<ClusterMap>,
+    change: &Change,
+    now: Millis,
+) -> Result<i64, String> {
     let mut bytes = Vec::new();
     change.encode(&mut bytes);
     let mut reader = quorate_base::codec::Reader::new(&bytes);

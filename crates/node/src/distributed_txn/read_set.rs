@@ -256,7 +256,8 @@ impl Worker {
             return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
         }
         if let Some(MissingInputs { wanted, remote, bulky }) = executed.lacks {
-            let mut whole = division.whole.take().expect("it was just seen");
+            // If the wider plan fails, a batch needs the old one to retry its scripts singly.
+            let mut whole = division.whole.clone().expect("it was just seen");
             whole.more.extend(wanted);
             whole.bulky.extend(bulky);
             whole.remote = remote;

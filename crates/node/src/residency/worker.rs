@@ -11,7 +11,7 @@ use crate::protocol::peer::message::Cancel;
 use crate::protocol::replies;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
-use quorate_base::Millis;
+use quorate_base::{Millis, ShardId};
 use quorate_data::watchers::Changes;
 use std::collections::BTreeSet;
 
@@ -89,6 +89,23 @@ fn end_forbidden_requests(worker: &mut Worker, map: &KnownMap) -> bool {
         );
     }
     requests.is_empty() && transactions.is_empty()
+}
+
+/// Returns the rule's error for a blocked request that [`end_forbidden_requests`] has cancelled.
+#[inline]
+pub(crate) fn explain_unblocking(
+    worker: &mut Worker,
+    shard: ShardId,
+    ticket: u64,
+    reply: &[u8],
+) -> Option<Vec<u8>> {
+    if !reply.starts_with(b"-UNBLOCKED") {
+        return None;
+    }
+    let body = worker.shards.gateway(shard).client_body(ticket)?;
+    let text =
+        Admission::local(&worker.topology, &worker.commands)?.check_request(shard, body).err()?;
+    Some(replies::error(&text))
 }
 
 /// Whether all keys are in the shards of the round's spaces, and this worker has no forbidden replica.

@@ -12,6 +12,7 @@ use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request
 use crate::protocol::replies::{forgotten, no_quorum};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::Admission;
+use crate::residency::worker::explain_unblocking;
 use crate::stats::calls::Caller;
 use crate::worker::command::Command;
 use crate::worker::{Worker, stale_reads};
@@ -216,6 +217,7 @@ impl Worker {
         } else if reply.first() == Some(&MORE_KEYS) {
             self.widen_request(shard, ticket, &reply);
         } else {
+            let reply = explain_unblocking(self, shard, ticket, &reply).unwrap_or(reply);
             self.shards.gateway(shard).on_answer(&mut self.turn, shard, ticket, reply);
             if !has_unsent {
                 return self.keep_timing_requests(shard);

@@ -4,6 +4,7 @@ use crate::cluster::known::KnownMap;
 use crate::cluster::{ClusterMap, Space};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_base::mutation::ResidencyBug;
 use quorate_data::database;
 
 /// A summary of a map's rules, for the hot path.
@@ -21,7 +22,7 @@ impl RuleIndex {
         let spaces = Vec::from_iter(map.rules().map(|(space, _)| space));
         let is_free = |node: &NodeId| spaces.iter().all(|it| map.is_inside(&it.regions, *node));
         Self {
-            has_rules: !spaces.is_empty(),
+            has_rules: !spaces.is_empty() && !ResidencyBug::PlacementOnly.is_active(),
             is_settled: spaces.iter().all(|space| space.is_enforced() && !space.leaving),
             unrestricted: map.nodes.keys().copied().filter(is_free).collect(),
         }

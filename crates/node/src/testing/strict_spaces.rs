@@ -1,0 +1,146 @@
+//! What clients inside and outside a strict space's regions may do.
+
+use super::cluster::Cluster;
+use super::layout::{check, cluster_of};
+use super::regions::{ask, join, until};
+use crate::cluster::Space;
+use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::{self, Address};
+
+/// The first node has no region and two workers.
+const OUTSIDE: usize = 0;
+const INSIDE: usize = 1;
+
+const CREATE: &str = "QUORATE SPACE CREATE people PREFIX user: SHARDS 2 REGIONS eu STRICT yes";
+
+fn two_regions() -> Cluster {
+    let mut cluster = cluster_of(1, 2);
+    join(&mut cluster, "eu");
+    cluster.advance(3_000);
+    cluster
+}
+
+fn await_rule(cluster: &mut Cluster) {
+    until(cluster, "the rule is enforced", |cluster| {
+        cluster.nodes.iter().all(|node| node.map().unwrap().spaces.iter().any(Space::is_enforced))
+    });
+}
+
+/// Returns a cluster with the keys `user:1` and `plain`.
+fn with_rule(options: &str) -> Cluster {
+    let mut cluster = two_regions();
+    check(&mut cluster, OUTSIDE, "MSET user:1 a plain b", "+OK|");
+    check(&mut cluster, OUTSIDE, &format!("{CREATE}{options}"), ":1|");
+    await_rule(&mut cluster);
+    cluster
+}
+
+/// Sends the lines on one connection, and asserts that a rule rejects the last.
+#[track_caller]
+fn assert_rejected(cluster: &mut Cluster, at: usize, lines: &str) {
+    let client = cluster.nodes[at].client();
+    let replies =
+        Vec::from_iter(lines.split("; ").map(|line| cluster.wait(at, client, line, 9_000)));
+    assert!(replies.last().unwrap().starts_with("-RESIDENCY "), "{lines}: {replies:?}");
+}
+
+#[test]
+fn an_outside_node_counts_and_flushes_but_names_no_key() {
+    for options in ["", " CONSISTENCY eventual"] {
+        let mut cluster = with_rule(options);
+        for lines in [
+            "GET user:1",
+            "MGET plain user:1",
+            "MULTI; SET user:1 b",
+            "KEYS user:*",
+            "SCAN 0 MATCH user:1*",
+            "PUBLISH user:1 a",
+            "SUBSCRIBE __keyspace@0__:user:1",
+            "PSUBSCRIBE user:*",
+            "EVAL \"return redis.call('get', 'user:1')\" 0",
+        ] {
+            assert_rejected(&mut cluster, OUTSIDE, lines);
+        }
+        assert!(ask(&mut cluster, OUTSIDE, "GET user:1").contains("connect to node"));
+        check(&mut cluster, OUTSIDE, "KEYS *", "*1|$5|plain|");
+        check(&mut cluster, OUTSIDE, "RANDOMKEY", "$5|plain|");
+        check(&mut cluster, OUTSIDE, "DBSIZE", ":2|");
+        check(&mut cluster, INSIDE, "GET user:1", "$1|a|");
+        check(&mut cluster, OUTSIDE, "FLUSHALL", "+OK|");
+        check(&mut cluster, INSIDE, "DBSIZE", ":0|");
+        let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
+        assert_eq!(workers.map(|worker| worker.links.fence.blocked).sum::<u64>(), 0);
+    }
+}
+
+#[test]
+fn no_request_combines_keys_under_different_rules() {
+    let mut cluster = with_rule("");
+    for lines in [
+        "MGET user:1 plain",
+        "COPY user:1 plain REPLACE",
+        "BLPOP user:list list 1",
+        "MULTI; GET user:1; INCR n; EXEC",
+        "MULTI; PUBLISH user:1 a; INCR n; EXEC",
+        "WATCH user:1; MULTI; INCR n; EXEC",
+        "EVAL \"redis.call('incr', KEYS[1]) return redis.call('get', 'user:1')\" 1 n",
+        "EVAL \"redis.call('set', 'n', redis.call('get', KEYS[1]))\" 1 user:1",
+        "RPUSH ids 1; SORT ids GET user:*",
+        "SELECT 1; SET user:1 a",
+        "SELECT 1; WATCH user:1",
+        "SELECT 1; EVAL \"redis.call('set', 'user:1', 1)\" 1 n",
+        "MOVE user:1 1",
+    ] {
+        assert_rejected(&mut cluster, INSIDE, lines);
+    }
+    check(&mut cluster, INSIDE, "EXISTS n", ":0|");
+    check(&mut cluster, INSIDE, "MSET user:1 a user:2 b user:3 c user:4 d", "+OK|");
+}
+
+#[test]
+fn a_new_rule_ends_blocked_commands_that_break_it() {
+    let mut cluster = two_regions();
+    let blocked =
+        [(OUTSIDE, "BLPOP user:list 0"), (INSIDE, "BLPOP user:list a b c 0")].map(|(at, line)| {
+            let client = cluster.nodes[at].client();
+            assert_eq!(cluster.wait(at, client, line, 500), "");
+            (at, client)
+        });
+    check(&mut cluster, OUTSIDE, CREATE, ":1|");
+    await_rule(&mut cluster);
+    for (at, client) in blocked {
+        let replies = cluster.wait(at, client, "PING", 500);
+        assert!(replies.starts_with("-RESIDENCY") && replies.ends_with("+PONG|"), "{replies}");
+    }
+}
+
+#[test]
+fn a_receiver_drops_what_a_sender_should_have_withheld() {
+    let mut cluster = with_rule("");
+    let client = cluster.nodes[OUTSIDE].client();
+    cluster.run(OUTSIDE, client, "PSUBSCRIBE *");
+    let mut batch = Vec::new();
+    for channel in ["user:1", "news"] {
+        let message =
+            PeerMessage::Publish { sharded: false, channel: channel.into(), payload: vec![] };
+        peer::put_message(&mut batch, Address::Worker(0), &message);
+    }
+    let shard = cluster.nodes[INSIDE].map().unwrap().spaces[1].first;
+    peer::put_message(&mut batch, Address::Shard(shard), &PeerMessage::Chunk(Default::default()));
+    cluster.deliver(2, 1, &batch);
+    cluster.settle();
+    let heard = cluster.run(OUTSIDE, client, "PING");
+    assert!(heard.contains("news") && !heard.contains("user:1"), "{heard}");
+    assert!(cluster.nodes[OUTSIDE].workers.iter().any(|worker| worker.links.fence.blocked == 1));
+}
+
+#[test]
+fn dropping_a_strict_space_deletes_its_keys_or_releases_them() {
+    for (how, left) in [("DELETE", ":0|"), ("KEEP RELEASE yes", ":1|")] {
+        let mut cluster = with_rule("");
+        assert_rejected(&mut cluster, OUTSIDE, "QUORATE SPACE DROP people KEEP");
+        check(&mut cluster, OUTSIDE, &format!("QUORATE SPACE DROP people {how}"), ":0|");
+        until(&mut cluster, "it is gone", |it| it.nodes[OUTSIDE].map().unwrap().spaces.len() == 1);
+        check(&mut cluster, OUTSIDE, "EXISTS user:1", left);
+    }
+}
