@@ -6,6 +6,7 @@
 //! source.rs        interrupted replication from a Redis server
 //! replicas.rs      missing, lagging and unmovable replicas
 //! locality.rs      voter and reader regions that lack their replicas
+//! residency.rs     residency rules that are stuck or violated
 //! eventual.rs      unreachable, lagging and retired eventual replicas; clock skew
 //! ```
 
@@ -14,6 +15,7 @@ mod locality;
 mod nodes;
 mod reachability;
 mod replicas;
+mod residency;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,7 @@ pub use nodes::has_slow_disk;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 pub use replicas::kept_from_leaving;
+pub use residency::rule_problem;
 use serde::Serialize;
 
 /// The severity of a problem.
@@ -138,6 +141,7 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
     source::find(survey, &mut found);
     replicas::find(survey, &mut found);
     locality::find(survey, &mut found);
+    residency::find(survey, &mut found);
     eventual::find(survey, &mut found);
     found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
     found

@@ -2,6 +2,7 @@
 
 pub mod eventual;
 pub mod locality;
+pub mod residency;
 pub mod stale_reads;
 pub mod testing;
 pub mod tolerance;

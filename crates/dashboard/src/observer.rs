@@ -7,6 +7,7 @@ use crate::changes::Event;
 use crate::layout::{self, Column, Grouping, Link};
 use crate::locality::Locality;
 use crate::recorder::{Cursor, EVENTS_MAX, Report, SAMPLES_MAX, Sample, push};
+use crate::residency;
 use crate::scene::Scene;
 use crate::spaces::{self, Space};
 use crate::{Level, named};
@@ -46,6 +47,7 @@ pub struct View {
     /// Newest first.
     events: Vec<ListedEvent>,
     locality: Locality,
+    residency: Vec<residency::Rule>,
 }
 
 /// One point per second, ending at `end_ms`. A point is `None` if no node has a sample for it.
@@ -116,6 +118,7 @@ impl Observer {
             from: (scene.from != 0).then(|| scene.name(scene.from)),
             verdict: answers::verdict(&scene, grouping, &columns, &spaces, &tolerance),
             locality: Locality::new(&scene, &tolerance),
+            residency: residency::rules(&scene.survey),
             problems: answers::troubles(&scene),
             links: layout::links(&scene, &columns),
             history: self.history(now_ms),

@@ -21,6 +21,7 @@ pub mod elections;
 mod kind;
 pub(crate) mod known;
 pub mod layout;
+pub mod ledger;
 pub mod locality;
 pub mod regions;
 pub mod replica_sets;
@@ -221,6 +222,8 @@ pub struct ClusterMap {
     /// The map version that last changed the definitions (function libraries, users and settings),
     /// and their encoding.
     pub functions: (u64, Vec<u8>),
+    /// The end of the residency ledger, which begins with the first strict space.
+    pub ledger: Option<ledger::LedgerMark>,
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
 }

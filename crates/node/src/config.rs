@@ -51,6 +51,8 @@ pub struct Config {
     pub backlog_bytes: u64,
     /// Node details for INFO and HELLO.
     pub about: About,
+    /// Signs the node's statements in the residency ledger.
+    pub signing_key: quorate_ledger::SigningKey,
 }
 
 /// The cluster that a node is part of.

@@ -23,6 +23,7 @@ mod docs;
 mod eventual;
 pub(crate) mod info;
 mod latency;
+mod ledger;
 mod membership;
 mod memory;
 pub(crate) mod monitor;

@@ -69,6 +69,8 @@ pub(crate) enum Command {
     Drill(DrillArgs),
     /// Create, alter, list and drop spaces
     Space(SpaceArgs),
+    /// Show where strict spaces keep their data, and prove it to an auditor
+    Residency(crate::residency::ResidencyArgs),
     /// Import an RDB file from Redis, Valkey or KeyDB
     Import(ImportArgs),
     /// Back up a running node or cluster

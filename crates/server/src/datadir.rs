@@ -8,6 +8,7 @@
 //!   backup.history  the backup markers that this directory has seen (backup_history.rs)
 //!   starts.json     the latest process of each node (known.rs)
 //!   cluster.map     the cluster that the node has joined or founded (cluster_identity.rs)
+//!   ledger.key      signs statements in the residency ledger (ledger_key.rs)
 //!   restoring       a backup is being restored into the directory (restored.rs)
 //!   journal/        the write-ahead log
 //!   store/<shard>/  one LSM tree per shard

@@ -645,6 +645,7 @@ fn node_config(
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
         backlog_bytes: config.backlog,
+        signing_key: crate::ledger_key::load(&dir.path).map_err(ServeError::Thread)?,
         about: About {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),

@@ -104,6 +104,10 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
                 let is_reported = locality::voters(survey, space, &wanted.voters).is_some();
                 return (!is_reported).then_some(problem);
             }
+            if survey.residency().rules.iter().any(|it| it.space == *space && !it.holds) {
+                // `residency.rs` reports it, with advice for a strict space.
+                return None;
+            }
             let what = format!("space {space} has data on {name}, outside its regions: {lacks}");
             let problem = problem(what, format!("{join}, or allow any region"));
             Some(problem.run(format!("quorate space alter {} --regions any", shell_quote(space))))

@@ -1,12 +1,13 @@
-// Placement by region, bounded reads and risks, from the JSON of `locality.rs`.
+// Residency, placement by region, bounded reads and risks, from `residency.rs` and `locality.rs`.
 
-import { fill, h, put } from './dom.js';
+import { attr, fill, h, put } from './dom.js';
 
 export function locality() {
   return [
-    section('Placement', (all) => all.placement),
-    section('Bounded reads', (all) => all.reads),
-    section('Fault tolerance', (all) => all.risks.map((text) => ({ text, notes: [] }))),
+    section('Residency', (view) => view.residency),
+    section('Placement', (view) => view.locality.placement),
+    section('Bounded reads', (view) => view.locality.reads),
+    section('Fault tolerance', (view) => view.locality.risks.map((text) => ({ text, notes: [] }))),
   ];
 }
 
@@ -17,11 +18,12 @@ function section(title, itemsOf) {
   return {
     element,
     update(view) {
-      const items = itemsOf(view.locality);
+      const items = itemsOf(view);
       const shape = items.map(({ notes }) => notes.length);
       element.hidden = !items.length;
       fill(list, shape, () => items.map(blank));
-      items.forEach(({ name, text, notes }, at) => {
+      items.forEach(({ name, text, notes, holds }, at) => {
+        attr(list.children[at].firstChild, 'class', holds === false ? 'warn' : '');
         const lines = [[name && [{ b: name }, ' '], text], ...notes];
         lines.forEach((line, nth) => put(list.children[at].children[nth], line));
       });

@@ -2,6 +2,7 @@
 
 use super::ca::{self, CaChange, ROTATION_LEVEL};
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use super::ledger::LedgerRequest;
 use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
@@ -172,6 +173,8 @@ pub enum Change {
     Ca(CaChange),
     /// Concerns residency rules.
     Residency(ResidencyChange),
+    /// Reads or extends the residency ledger; `ledger/store.rs` executes it.
+    Ledger(LedgerRequest),
     /// Records where the requests for a shard come from, if its leader follows them.
     SetOrigin {
         /// The shard.
@@ -217,6 +220,10 @@ impl Change {
             Self::ReplicaSet { shard, epoch, change } => {
                 put_numbers(out, 48, [u64::from(*shard), *epoch]);
                 change.encode(out);
+            }
+            Self::Ledger(request) => {
+                out.push(60);
+                request.encode(out);
             }
             Self::Ca(change) => {
                 out.push(49);
@@ -385,6 +392,7 @@ impl Change {
             50 => Self::DiscardSpace(text(reader)?),
             54 => Self::SetOrigin { shard: id(reader)?, region: text(reader)? },
             56 => Self::Residency(ResidencyChange::decode(reader)?),
+            60 => Self::Ledger(LedgerRequest::decode(reader)?),
             _ => return None,
         };
         let said = (elections, size, consistency, locality, residency);
@@ -454,6 +462,7 @@ impl Change {
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
+            Self::Ledger(_) => RESIDENCY_LEVEL,
             Self::SetOrigin { .. } => LOCALITY_LEVEL,
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
@@ -513,7 +522,7 @@ impl Change {
 
     fn change(&self, map: &mut ClusterMap, now: Millis) -> Result<i64, String> {
         match self {
-            Self::Found(_) => {}
+            Self::Found(_) | Self::Ledger(_) => {}
             Self::Admit { hash, candidate, newer_than } => {
                 return admit(map, hash, candidate, *newer_than, now);
             }

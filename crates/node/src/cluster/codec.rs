@@ -1,6 +1,7 @@
 //! Encoding of the cluster map. `cluster.rs` describes the layout.
 
 use super::ca::CaState;
+use super::ledger::LedgerMark;
 use super::locality::{Leaders, Locality};
 use super::replica_sets::ReplicaSet;
 use super::residency::Rule;
@@ -109,6 +110,9 @@ impl ClusterMap {
             self.ca.encode(&mut bytes);
             put(&mut out, 22, &bytes);
         }
+        if let Some(ledger) = &self.ledger {
+            put(&mut out, 24, &ledger.encode());
+        }
         if self.functions.0 > 0 {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, self.functions.0);
@@ -165,6 +169,7 @@ impl ClusterMap {
                     map.copies.insert(shard, ReplicaSet::decode(&mut reader)?);
                 }
                 22 => map.ca = CaState::decode(&mut Reader::new(bytes))?,
+                24 => map.ledger = Some(LedgerMark::decode(&mut Reader::new(bytes))?),
                 40 => {
                     let mut reader = Reader::new(bytes);
                     map.functions = (reader.varint()?, reader.rest().to_vec());

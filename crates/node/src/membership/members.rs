@@ -15,6 +15,7 @@ use crate::cluster::known::KnownMap;
 use crate::cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use crate::config::Cluster;
 use crate::executor::Done;
+use crate::ledger;
 use crate::links::Links;
 use crate::membership::Membership;
 use crate::membership::map_repair::MapRepair;
@@ -34,6 +35,7 @@ use crate::scheduler::origins;
 use crate::script::functions;
 use crate::topology::Topology;
 use crate::worker::Worker;
+use crate::worker::handlers::signer;
 use crate::worker::log_outputs::ClusterParts;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -182,6 +184,9 @@ impl Worker {
         self.restart_gathers();
         residency::worker::tick(self);
         self.replan_transactions();
+        if let Some(request) = signer(self).tick() {
+            self.submit_change(Change::Ledger(request));
+        }
         if let Some(meta) = self.shards.meta_here() {
             self.found_cluster(meta);
             self.plan_moves(meta);
@@ -548,6 +553,12 @@ impl Membership<'_> {
             self.check_removal(change, map.as_ref())?;
             let old = map.as_ref().map(|map| map.version);
             let answer = change.apply(&mut map, now)?;
+            if let (Some(map), Some(old)) = (&mut map, old)
+                && ledger::store::append(&mut self.shards.db, map, change, self.turn.now.wall)
+                    .map_err(|error| error.to_string())?
+            {
+                map.version = old + 1;
+            }
             if let Some(map) = map.filter(|map| is_repair || old != Some(map.version)) {
                 let set = self.shards.db.set_string(MAP_KEY, &map.encode(), Expiry::Never, false);
                 set.map_err(|error| error.to_string())?;
@@ -558,12 +569,15 @@ impl Membership<'_> {
             }
             Ok(answer)
         });
-        let libraries = match change {
+        let own_reply = match change {
+            Change::Ledger(request) if result.is_ok() => {
+                Some(ledger::store::reply(&mut self.shards.db, request))
+            }
             Change::Functions(change) if result.is_ok() => self.changed_libraries(change),
             _ => None,
         };
-        match (result, libraries) {
-            (_, Some(libraries)) => reply = libraries,
+        match (result, own_reply) {
+            (_, Some(own)) => reply = own,
             (Ok(_), None) if matches!(change, Change::SizeDefault(_)) => {
                 Reply::new(&mut reply, Proto::Resp2).ok();
             }

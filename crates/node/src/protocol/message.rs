@@ -194,6 +194,8 @@ pub enum Message {
     },
     /// An archiver has issued a marker; see `archive.rs`.
     Marker(Marker),
+    /// The sender's part of the node's statement for the residency ledger.
+    StatementPart(Box<StatementPart>),
     /// A newer cluster map.
     Map(Arc<ClusterMap>),
     /// The sender has done its part of a residency rule's stage.
@@ -274,6 +276,17 @@ pub enum Message {
     },
 }
 
+/// What one worker contributes to a statement.
+#[derive(Debug)]
+pub struct StatementPart {
+    /// The hash of the request that the worker has seen.
+    pub(crate) request: String,
+    /// The strict spaces of which it has a replica.
+    pub(crate) hosts: Vec<quorate_base::SpaceId>,
+    /// The messages that its links have blocked.
+    pub(crate) blocked: u64,
+}
+
 impl Message {
     /// Whether the message is valid only in a cluster.
     pub(crate) fn is_for_clusters(&self) -> bool {
@@ -287,6 +300,7 @@ impl Message {
                 | Self::Ended { .. }
                 | Self::Transaction(_)
                 | Self::InternalRequest(_)
+                | Self::StatementPart(_)
                 | Self::Map(_)
                 | Self::StageDone { .. }
                 | Self::Route { .. }

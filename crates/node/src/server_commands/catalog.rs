@@ -471,6 +471,7 @@ mod tests {
             ("quorate|node", admin),
             ("quorate|outcome", &["slow", "connection"]),
             ("quorate|recover", admin),
+            ("quorate|residency", admin),
             ("quorate|seen", &["slow", "connection"]),
             ("quorate|shards", usual),
             ("quorate|space", admin),

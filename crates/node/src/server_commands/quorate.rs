@@ -56,6 +56,10 @@ const SUBS: &[ServerSpec] = &[
         "action [arg...]",
         "Restarts a shard that has permanently lost its quorum; may lose acknowledged writes.",
     ),
+    command("residency", -3, ADMIN, super::ledger::residency).doc(
+        "action [arg...]",
+        "Reads the residency ledger, asks nodes for statements, or records a backup target.",
+    ),
     command("seen", 2, LATER, Worker::make_token).categories(&["connection"]).doc(
         "",
         "Returns a token for QUORATE AFTER that covers this connection's reads and \
@@ -161,6 +165,10 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         (
             "RECOVER LIST|<shard> [EMPTY] [FORCE]",
             "Restart a shard that has permanently lost its quorum; see quorate recover.",
+        ),
+        (
+            "RESIDENCY HEAD | READ <index> | ATTEST | BACKUP <region> <location>",
+            "Read the residency ledger, ask nodes for statements, or record a backup target.",
         ),
         ("SEEN", "Return a token for this connection's reads and writes in eventual spaces."),
         ("SHARDS", "List this node's replicas: shard, leader, term, commit index, state."),

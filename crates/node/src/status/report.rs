@@ -4,7 +4,7 @@
 //! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
 //! meaning. Readers skip unknown fields and use defaults for those that an older node omits.
 
-use super::{Availability, LocalityStatus, StaleReadsStatus};
+use super::{Availability, LocalityStatus, ResidencyStatus, StaleReadsStatus};
 use crate::cluster::replica_sets::EventualState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
@@ -76,6 +76,8 @@ pub struct NodeStatus {
     pub stale_reads: StaleReadsStatus,
     /// One for each space, including empty databases.
     pub availability: Vec<Availability>,
+    /// Residency rules and their ledger; `None` if the cluster never had a strict space.
+    pub residency: Option<ResidencyStatus>,
 }
 
 /// Progress reported by `quorate backup`.

@@ -6,6 +6,7 @@ use crate::distributed_txn::participant::Participant;
 use crate::eventual::handler::EventualView;
 use crate::eventual::handler::Replicator;
 use crate::eventual::handler::SpaceRules;
+use crate::ledger::statements::Signer;
 use crate::maintenance::FlushView;
 use crate::maintenance::Maintainer;
 use crate::membership::Membership;
@@ -263,5 +264,19 @@ impl Migrator<'_> {
             links: self.links,
             events: self.events,
         }
+    }
+}
+
+/// Signs statements for the residency ledger, in a dynamic cluster.
+pub(crate) fn signer(worker: &mut Worker) -> Signer<'_> {
+    Signer {
+        id: worker.id,
+        workers: worker.config.workers,
+        key: &worker.config.signing_key,
+        map: worker.topology.dynamic_map(),
+        shards: &worker.shards,
+        links: &worker.links,
+        turn: &mut worker.turn,
+        statements: &mut worker.cluster.statements,
     }
 }

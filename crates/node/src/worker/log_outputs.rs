@@ -33,6 +33,7 @@ pub(crate) struct ClusterParts {
     pub(crate) residency: Residency,
     deadlines: BTreeSet<(Millis, ShardId)>,
     outputs: Outputs,
+    pub(crate) statements: crate::ledger::statements::Statements,
     pub(crate) gathers: crate::clients::fanout::Gathers,
     pub(crate) surveys: Surveys,
     pub(crate) rollouts: Rollouts,

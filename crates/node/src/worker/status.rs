@@ -41,6 +41,7 @@ impl Worker {
             stopping: self.stopping,
             turned_away: self.links.is_turned_away(),
             reached: self.reached(),
+            blocked_messages: self.links.fence.blocked,
         }
     }
 

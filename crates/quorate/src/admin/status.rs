@@ -75,6 +75,7 @@ fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
         "placement": survey.placements(),
         "stale_reads": survey.stale_reads(),
         "tolerance": survey.tolerance(),
+        "residency": survey.residency(),
     })
 }
 
@@ -112,6 +113,10 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
     }
     for (title, lines) in locality::sections(survey, width) {
         section(title, lines);
+    }
+    let residency = survey.residency();
+    if !residency.rules.is_empty() {
+        section("Residency", crate::residency::status_lines(&residency, width));
     }
     if let Some(line) = backup(survey) {
         section("Backup", line.wrapped(width));

@@ -29,6 +29,7 @@ mod recover_regions;
 mod redis_sync;
 mod region_monitoring;
 mod regions;
+mod residency_ledger;
 mod restore;
 mod rotate_ca;
 mod scripts;

@@ -45,6 +45,12 @@ const POLICIES: &[Policy] = &[
     Policy { name: "log", inner: &["base"], outer: &["raft", "slog"], rules: Rules::Pure },
     Policy { name: "placement", inner: &["base"], outer: &[], rules: Rules::Pure },
     Policy { name: "archive", inner: &["base"], outer: &[], rules: Rules::Pure },
+    Policy {
+        name: "ledger",
+        inner: &["base"],
+        outer: &["ring", "serde", "serde_json"],
+        rules: Rules::Pure,
+    },
     // The one dependency between siblings: a command writes its reply as it executes.
     Policy {
         name: "data",
@@ -60,7 +66,7 @@ const POLICIES: &[Policy] = &[
     },
     Policy {
         name: "node",
-        inner: &["base", "resp", "log", "data", "placement", "archive", "script"],
+        inner: &["base", "resp", "log", "data", "placement", "archive", "script", "ledger"],
         outer: &["ring", "rustc-hash", "serde", "smallvec"],
         rules: Rules::Pure,
     },
@@ -180,8 +186,18 @@ const POLICIES: &[Policy] = &[
         name: "quorate",
         inner: &[
             "base", "resp", "data", "archive", "node", "sim", "client", "backup", "server", "demo",
+            "ledger",
         ],
-        outer: &["clap", "clap_complete", "rustix", "serde", "serde_json", "strsim", "tokio"],
+        outer: &[
+            "clap",
+            "clap_complete",
+            "jiff",
+            "rustix",
+            "serde",
+            "serde_json",
+            "strsim",
+            "tokio",
+        ],
         rules: Rules::Anything,
     },
     // Starts the built binary as a user would, and of its crates knows what a client knows: the slots

@@ -5,6 +5,7 @@
 
 mod eventual;
 mod locality;
+mod residency;
 
 use quorate_node::Histogram;
 use quorate_node::status::{
@@ -32,6 +33,7 @@ pub(super) fn text(status: &NodeStatus) -> String {
     shards(status, &mut out);
     eventual::all(status, &mut out);
     locality::all(status, &mut out);
+    residency::all(status.residency.as_ref(), &mut out);
     peers(status, &mut out);
     disk(&status.disk, &status.journal, &mut out);
     certificates(&status.certificates, &mut out);

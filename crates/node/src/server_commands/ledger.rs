@@ -1,0 +1,50 @@
+//! `QUORATE RESIDENCY`: reads and extends the residency ledger.
+
+use crate::clients::conn::Conn;
+use crate::cluster::Change;
+use crate::cluster::ledger::LedgerRequest;
+use crate::worker::Worker;
+use quorate_data::parse::{integer, is_word};
+use quorate_ledger::Backup;
+
+/// Bytes of a backup's region or location in the residency ledger.
+/// At the bound: the command is rejected.
+const BACKUP_TEXT_BYTES_MAX: usize = 4_096;
+
+pub(super) fn residency(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    match parse(args[2], &args[3..]) {
+        Ok(request) => worker.ask_meta(conn, Change::Ledger(request), false),
+        Err(text) => conn.error(&text),
+    }
+}
+
+fn parse(verb: &[u8], args: &[&[u8]]) -> Result<LedgerRequest, String> {
+    Ok(match args {
+        [] if is_word(verb, "head") => LedgerRequest::Head,
+        [] if is_word(verb, "attest") => LedgerRequest::Attest,
+        [index] if is_word(verb, "read") => {
+            let index = integer(index).and_then(|it| u64::try_from(it).ok());
+            LedgerRequest::Read(
+                index.ok_or("ERR invalid index: expected a record's number, from 0")?,
+            )
+        }
+        [region, location] if is_word(verb, "backup") => LedgerRequest::Backup(Backup {
+            region: text("region", region)?,
+            location: text("location", location)?,
+        }),
+        _ => {
+            return Err("ERR QUORATE RESIDENCY has these actions: HEAD, ATTEST, READ index and \
+                        BACKUP region location"
+                .into());
+        }
+    })
+}
+
+fn text(what: &str, bytes: &[u8]) -> Result<String, String> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if (1..=BACKUP_TEXT_BYTES_MAX).contains(&text.len()) => Ok(text.into()),
+        _ => {
+            Err(format!("ERR invalid {what}: expected 1 to {BACKUP_TEXT_BYTES_MAX} bytes of UTF-8"))
+        }
+    }
+}

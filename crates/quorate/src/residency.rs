@@ -1,0 +1,83 @@
+//! `quorate residency`: the state of strict spaces, and the evidence for it.
+//!
+//! ```text
+//! show.rs    each rule, and what it waits for
+//! report.rs  fetches the ledger
+//! verify.rs  checks a report offline
+//! html.rs    a report as one page
+//! text.rs    a report's summary in words
+//! ```
+
+mod html;
+mod report;
+mod show;
+mod text;
+mod verify;
+
+use crate::admin::end;
+use clap::{Args, Subcommand};
+use quorate_client::args::{At, seconds_flag};
+pub(crate) use show::status_lines;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+const HELP: &str = "\
+Examples:
+  quorate space create people --prefix user: --regions eu --strict
+  quorate residency show
+  quorate residency report --html > report.html     # prints the head for the auditor
+  quorate residency verify report.html --head HASH";
+
+const VERIFY_HELP: &str = "\
+Exit code: 0 intact and without gaps, 1 altered or unreadable, 2 invalid options, 3 intact but \
+with gaps.";
+
+/// The options of `quorate residency`.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub(crate) struct ResidencyArgs {
+    #[command(flatten)]
+    at: At,
+    #[command(subcommand)]
+    verb: ResidencyVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum ResidencyVerb {
+    /// Show each rule, whether it holds, and what it waits for
+    Show {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Have every node sign a statement, then print the ledger and its summary
+    Report {
+        /// Print one self-contained web page
+        #[arg(long)]
+        html: bool,
+        /// Print JSON (the default)
+        #[arg(long, conflicts_with = "html")]
+        json: bool,
+        /// How long to wait for statements; a missing one is reported as a gap
+        #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = seconds_flag)]
+        timeout: u64,
+    },
+    /// Check a report against a head that you kept, without a cluster
+    #[command(after_help = VERIFY_HELP)]
+    Verify {
+        /// A JSON or HTML report, or - for standard input
+        file: PathBuf,
+        /// The ledger's head at the time of the report, or earlier
+        #[arg(long, value_name = "HASH", value_parser = verify::hash_flag)]
+        head: String,
+    },
+}
+
+pub(crate) fn residency(args: &ResidencyArgs) -> ExitCode {
+    let result = match &args.verb {
+        ResidencyVerb::Show { json } => show::show(&args.at, *json),
+        ResidencyVerb::Report { html, timeout, .. } => report::report(&args.at, *html, *timeout),
+        ResidencyVerb::Verify { file, head } => verify::verify(file, head),
+    };
+    result.unwrap_or_else(|why| end(Err(why)))
+}
