@@ -153,6 +153,13 @@ fn lacks(is_eventual: bool) -> &'static str {
 }
 
 fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: &Space) -> Cell {
+    if scene.status(scene.from).is_some_and(|own| column.ids().all(|it| own.is_outside(it, id))) {
+        return Cell {
+            word: Some("outside".into()),
+            note: Some("strict space"),
+            ..Cell::default()
+        };
+    }
     let seen: Vec<_> = column.ids().filter_map(|node| scene.status(node)).collect();
     let cell = load(scene, &seen, id);
     let all = space.shard_count;

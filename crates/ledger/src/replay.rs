@@ -230,7 +230,16 @@ impl Replay {
         space: Option<SpaceId>,
         what: String,
     ) {
-        self.gaps.push(Gap { kind, from_ms, until_ms, space, what });
+        // A lasting violation is in every statement, but is one gap.
+        let continues =
+            |it: &&mut Gap| (it.until_ms, it.space, &it.what) == (from_ms, space, &what);
+        if kind == GapKind::Violation
+            && let Some(gap) = self.gaps.iter_mut().rev().find(continues)
+        {
+            gap.until_ms = until_ms;
+        } else {
+            self.gaps.push(Gap { kind, from_ms, until_ms, space, what });
+        }
     }
 
     fn called(&self, node: NodeId) -> String {

@@ -46,6 +46,7 @@ fn main() {
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
         backlog_bytes: quorate_node::config::BACKLOG_BYTES,
+        signing_key: quorate_node::ledger::SigningKey::from_seed([0; 32]),
         about: About::default(),
     };
     let starts = (0..SHARDS).map(|shard| ShardStart {

@@ -14,8 +14,8 @@ mod show;
 mod text;
 mod verify;
 
-use crate::admin::end;
 use clap::{Args, Subcommand};
+use quorate_base::text::printable_lines;
 use quorate_client::args::{At, seconds_flag};
 pub(crate) use show::status_lines;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ with gaps.";
 #[command(after_help = HELP)]
 pub(crate) struct ResidencyArgs {
     #[command(flatten)]
-    at: At,
+    pub(crate) at: At,
     #[command(subcommand)]
     verb: ResidencyVerb,
 }
@@ -79,5 +79,8 @@ pub(crate) fn residency(args: &ResidencyArgs) -> ExitCode {
         ResidencyVerb::Report { html, timeout, .. } => report::report(&args.at, *html, *timeout),
         ResidencyVerb::Verify { file, head } => verify::verify(file, head),
     };
-    result.unwrap_or_else(|why| end(Err(why)))
+    result.unwrap_or_else(|why| {
+        eprintln!("quorate: {}", printable_lines(&why));
+        ExitCode::FAILURE
+    })
 }

@@ -100,6 +100,9 @@ fn readiness(status: &NodeStatus, uri: &Uri) -> Response {
             let reason = format!("no space '{name}': `quorate space list` shows the names");
             return (StatusCode::NOT_FOUND, health(status.node, &[reason], &[])).into_response();
         };
+        if status.is_outside(status.node, space.id) {
+            reasons.push(format!("this node is outside the regions of the strict space {name}"));
+        }
         let lacks = [
             (space.without_quorum, "majority"),
             (space.without_leader, "leader"),

@@ -1,6 +1,6 @@
 //! The part of a status report on residency rules and their ledger.
 
-use super::ShardStatus;
+use super::{NodeStatus, ShardStatus};
 use crate::cluster::ClusterMap;
 use crate::cluster::residency::Stage;
 use quorate_base::ids::NodeId;
@@ -84,6 +84,15 @@ impl ResidencyStatus {
             records: ledger.length,
             unsigned: ledger.awaited.clone(),
         })
+    }
+}
+
+impl NodeStatus {
+    /// Whether `space` is strict, and `node` is outside its regions.
+    pub fn is_outside(&self, node: NodeId, space: SpaceId) -> bool {
+        let rule = self.residency.iter().flat_map(|it| &it.rules).find(|it| it.id == space);
+        let member = self.cluster.iter().flat_map(|it| &it.nodes).find(|it| it.node == node);
+        rule.zip(member).is_some_and(|(rule, member)| !rule.regions.contains(&member.region))
     }
 }
 

@@ -53,6 +53,7 @@ impl Command {
             Self::Node(args) => &mut args.at,
             Self::Recover(args) => &mut args.at,
             Self::Space(args) => &mut args.at,
+            Self::Residency(args) => &mut args.at,
             Self::Import(args) => &mut args.at,
             Self::Backup(args) => &mut args.at,
             Self::Restore(args) => {

@@ -111,6 +111,12 @@ mod tests {
     }
 
     #[test]
+    fn archived_pages_stay_valid() {
+        let hash = quorate_base::hash::hash64(0, html::page(&report()).as_bytes());
+        assert_eq!((quorate_ledger::FORMAT, hash), (1, 2_590_938_777_652_998_367), "see html.rs");
+    }
+
+    #[test]
     fn a_page_escapes_names_and_cannot_be_edited() {
         let page = html::page(&report());
         assert!(page.is_ascii() && !page.contains("<img"));

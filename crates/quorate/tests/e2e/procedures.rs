@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
-const NOT_RUN: [(&str, &str, &str); 12] = [
+const NOT_RUN: [(&str, &str, &str); 14] = [
     ("README.md", "Demo", "runs until it is stopped; demo.rs does the same"),
     ("docs/demo.md", "The demo", "the same"),
     ("docs/demo.md", "Scripting", "the same"),
@@ -28,6 +28,8 @@ const NOT_RUN: [(&str, &str, &str); 12] = [
     ),
     ("docs/benchmarks.md", "Benchmarks", "takes up to an hour"),
     ("docs/lab.md", "The lab", "lab.rs runs them"),
+    ("docs/residency-ledger.md", "Residency reports", "residency_ledger.rs runs them"),
+    ("docs/residency-ledger.md", "Format", "needs a report; quorate-ledger's tests pin the hashes"),
     ("docs/simulation.md", "The simulator", "takes minutes; the tests of quorate-sim do the same"),
     ("docs/simulation.md", "Tests with real processes", "these are tests themselves"),
 ];

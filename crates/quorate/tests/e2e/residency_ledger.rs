@@ -32,10 +32,11 @@ fn verify(file: &Path, head: &str, code: i32, words: &str) {
 #[ignore = "long"]
 fn reports_verify_across_a_rotation_and_show_an_absent_node() {
     let (_turn, place, web) = (alone(), Place::new(), free_address());
-    let eu = place.start("eu1", &["--region", "eu", "--http", &web.to_string()]);
+    let eu = place.start("eu1", &["--region", "eu"]);
     let token = token(&eu, "");
     let _second = place.join("eu2", &token, &["--region", "eu"]);
-    let mut us = place.join("us", &token, &["--region", "us", "--workers", "2"]);
+    let mut us =
+        place.join("us", &token, &["--region", "us", "--workers", "2", "--http", &web.to_string()]);
     wait_until_healthy(&eu);
     assert!(output(&eu, "residency show").contains("No space is strict"));
     assert!(output(&eu, "residency report").contains("never had a strict space"));
@@ -47,6 +48,7 @@ fn reports_verify_across_a_rotation_and_show_an_absent_node() {
     verify(&json, &first.to_uppercase(), 0, "nodes: eu1, eu2\nno gaps");
     verify(&json, &first[1..], 2, "64 hexadecimal digits");
     wait_for(&eu, "residency show --json", &first);
+    assert_eq!(http::get(web, "/health?space=people").0, 503);
     let metrics = http::get(web, "/metrics").2;
     assert!(metrics.contains("quorate_residency_holds{space=\"people\"} 1"), "{metrics}");
 
