@@ -20,14 +20,16 @@
 mod pace;
 #[cfg(test)]
 mod tests;
+mod wipe;
 
 use crate::{MILLISECOND, Micros, SECOND};
 use pace::Pace;
 use quorate_base::{Index, ShardId};
 use quorate_log::{Body, Record};
-use quorate_node::{DISK_RESERVE_BYTES, Frame, WorkerId};
+use quorate_node::{DISK_RESERVE_BYTES, Frame, Wipe, WorkerId};
 use quorate_storage::journal::{Disk, Journal, JournalError};
 use std::collections::{BTreeMap, VecDeque};
+use wipe::Wiping;
 
 /// How long frames stay unsynced; relaxed durability guarantees one second.
 /// At the bound: sync.
@@ -89,6 +91,8 @@ pub enum Request<W> {
     StoreWaits(bool),
     /// A worker has appended to the journal itself, and synced it.
     Used,
+    /// Remove all present segments. Only one wipe runs at a time.
+    Wipe(Wipe),
     /// Make all earlier appends durable.
     Sync(W),
     /// Make everything durable and stop.
@@ -121,6 +125,8 @@ pub enum Notice<W> {
     FlushWanted(ShardId),
     /// To the store: the disk is full.
     ReclaimSpace,
+    /// To the store: the journal's part of this wipe is done.
+    Wiped(Wipe),
 }
 
 /// The runtime's next action.
@@ -203,6 +209,7 @@ pub struct JournalDriver<W> {
     is_end_marked: bool,
     unsynced_since: Option<Micros>,
     pace: Pace,
+    wiping: Option<Wiping>,
     /// The store is waiting for disk space.
     store_waits: bool,
     /// The spare segments have already been released for the current append.
@@ -240,7 +247,7 @@ impl<W> Request<W> {
         match self {
             Self::Append { frame, .. } => frame.sync,
             Self::Durable { .. } | Self::StoreWaits(_) => false,
-            Self::Used | Self::Sync(_) | Self::Close => true,
+            Self::Used | Self::Wipe(_) | Self::Sync(_) | Self::Close => true,
         }
     }
 }
@@ -262,6 +269,7 @@ impl<W> JournalDriver<W> {
             is_end_marked: false,
             unsynced_since: None,
             pace: Pace::default(),
+            wiping: None,
             store_waits: false,
             has_no_spares: false,
             reported: DiskState::default(),
@@ -287,6 +295,7 @@ impl<W> JournalDriver<W> {
                 // The worker's append may have used much of the free space.
                 self.needs_space_check = true;
             }
+            Request::Wipe(wipe) => self.wiping = Some(Wiping::new(wipe)),
             request => self.waiting.push_back(request),
         }
     }
@@ -332,6 +341,7 @@ impl<W> JournalDriver<W> {
             self.free_bytes = journal.room()?.disk_free_bytes;
             self.report(DiskState { free_bytes: Some(self.free_bytes), ..self.reported }, notices);
         }
+        self.advance_wipe(now, journal, notices)?;
         // Workers append to the journal, too.
         let is_tight = self.is_tight() && now >= self.space_checked_at + SPACE_CHECK_TIGHT;
         if self.needs_trim || self.needs_space_check || is_tight || journal.wants_prepare() {
@@ -372,7 +382,7 @@ impl<W> JournalDriver<W> {
             Doing::Gathering(until) => (until, EndsWith::Awaited),
             Doing::Pausing(until) => (until, EndsWith::Nothing),
             Doing::Nothing if !self.waiting.is_empty() => (0, EndsWith::Request),
-            Doing::Nothing => (self.idle_until(), EndsWith::Request),
+            Doing::Nothing => (self.idle_until().min(self.wipe_due_at()), EndsWith::Request),
         };
         Wait { until, ends_with }
     }
@@ -466,7 +476,10 @@ impl<W> JournalDriver<W> {
                 }
                 Request::Sync(who) => batch.syncs.push(who),
                 Request::Close => batch.closes = true,
-                Request::Durable { .. } | Request::StoreWaits(_) | Request::Used => {
+                Request::Durable { .. }
+                | Request::StoreWaits(_)
+                | Request::Used
+                | Request::Wipe(_) => {
                     unreachable!("only requests that need an append are queued")
                 }
             }

@@ -22,6 +22,7 @@ mod tests;
 use crate::{MILLISECOND, Micros, SECOND};
 use quorate_base::{Index, ShardId};
 use quorate_data::table::{Checkpoint, Flush, Table};
+use quorate_node::Wipe;
 use quorate_storage::store::{Store, StoreError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -50,6 +51,8 @@ pub enum Request {
     Open(ShardId),
     /// Drop the shard's table.
     Drop(ShardId),
+    /// Continue a wipe after the journal's part, and after the drops requested so far.
+    Wipe(Wipe),
     /// Persist as much as time allows, then stop.
     Close,
 }
@@ -77,6 +80,11 @@ pub enum Notice {
     Waits(bool),
     /// To the compactor: this shard's table may need work.
     CompactionWanted(ShardId),
+    /// To the compactor: rewrite all tables. The runtime then deletes its own copies of data, and
+    /// reports the wipe as done.
+    RewriteWanted,
+    /// To the first worker: its wipe is done.
+    Wiped,
 }
 
 /// The runtime's next action.
@@ -421,6 +429,8 @@ impl StoreDriver {
                 notices.push(Notice::Opened(shard));
             }
             Request::Drop(shard) => self.drop_table(shard, tables, notices)?,
+            Request::Wipe(Wipe::Journal) => notices.push(Notice::Wiped),
+            Request::Wipe(Wipe::AllFiles) => notices.push(Notice::RewriteWanted),
             Request::Close => {
                 self.jobs.push_back(Job::Last(tables.shards().into(), now + CLOSE_PATIENCE));
             }

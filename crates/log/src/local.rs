@@ -199,6 +199,12 @@ impl Log for LocalLog {
         }
     }
 
+    fn discard(&mut self, upto: Index) {
+        let archived = self.archived.take();
+        self.compact(upto);
+        self.archived = archived;
+    }
+
     fn bytes(&self) -> usize {
         self.bytes
     }

@@ -6,8 +6,12 @@
 //! | `links/fence.rs` | filters every message between nodes |
 //! | `admission.rs` | rejects requests that would break a rule |
 //! | `worker.rs` | does this node's part of each stage, and confirms it |
+//! | `purge.rs` | removes a space's residue from replicas |
+//! | `wipe.rs` | has the runtime remove it from files |
 
 pub(crate) mod admission;
+mod purge;
+pub(crate) mod wipe;
 pub(crate) mod worker;
 
 use crate::cluster::residency::Stage;
@@ -23,12 +27,17 @@ pub(crate) type Round = (Stage, u64);
 pub(crate) struct Residency {
     /// The rounds that this node has not confirmed.
     rounds: BTreeMap<Round, Progress>,
+    purge: purge::Purge,
+    /// The round whose wipe the runtime is performing.
+    wiping: Option<Round>,
 }
 
 #[derive(Debug, Default)]
 struct Progress {
     /// The workers that have done their part. Only the first worker hears of the others.
     done: BTreeSet<WorkerId>,
+    /// The runtime has completed the round's wipe.
+    is_wiped: bool,
     /// When the confirmation may be sent again.
     retry_at: Millis,
 }

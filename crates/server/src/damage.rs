@@ -167,6 +167,21 @@ pub(crate) fn shard_of(dir: &DataDir, path: &Path) -> Option<ShardId> {
     inside.components().next()?.as_os_str().to_str()?.parse().ok()
 }
 
+/// Lists the journals and tables that were set aside in the data directory `dir`.
+pub(crate) fn list_set_aside(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(dir)?.chain(std::fs::read_dir(dir.join("store"))?) {
+        let entry = entry?;
+        if let Some((stem, number)) = entry.file_name().to_string_lossy().split_once(".damaged-")
+            && (stem == "journal" || stem.parse::<ShardId>().is_ok())
+            && number.parse::<u64>().is_ok()
+        {
+            paths.push(entry.path());
+        }
+    }
+    Ok(paths)
+}
+
 fn unfinished(dir: &DataDir) -> PathBuf {
     dir.path.join(UNFINISHED)
 }

@@ -40,6 +40,7 @@ pub(crate) enum Input {
     Flushed(ShardId, Checkpoint),
     FlushWanted(ShardId),
     TableDamaged(ShardId),
+    Wiped,
     DiskFull(bool),
     /// A link is up. `session` distinguishes it from earlier links to the same node.
     PeerUp {

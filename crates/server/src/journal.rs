@@ -161,6 +161,7 @@ impl JournalThread {
                 // Sending fails only during shutdown.
                 let _ = self.store.send(store::Request::Hurry(shard));
             }
+            Notice::Wiped(wipe) => drop(self.store.send(store::Request::Wipe(wipe))),
             Notice::ReclaimSpace => drop(self.store.send(store::Request::ReclaimSpace)),
         }
     }

@@ -45,7 +45,8 @@ pub fn check_replaceable(path: &Path) -> io::Result<()> {
     Err(io::Error::other("Quorate did not write the existing file; move it away first"))
 }
 
-fn has_our_header(path: &Path) -> io::Result<bool> {
+/// Whether Quorate wrote the file.
+pub(crate) fn has_our_header(path: &Path) -> io::Result<bool> {
     let mut start = Vec::new();
     File::open(path)?.take(HEADER_BYTES as u64).read_to_end(&mut start)?;
     let mut reader = RdbReader::new(HEADER_BYTES);

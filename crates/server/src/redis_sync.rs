@@ -16,6 +16,7 @@ mod save;
 mod send;
 mod target;
 pub(crate) mod trusted;
+mod wipe;
 
 use crate::inbox::{Inboxes, Input};
 use crate::membership::Client;
@@ -58,6 +59,8 @@ pub(crate) enum Request {
     Written(Result<save::Written, String>),
     /// A receiver has disconnected.
     Sent,
+    /// End a wipe by deleting the node's copies of data, once no file is being written.
+    Wipe,
 }
 
 /// The destination of the file being written.
@@ -102,6 +105,7 @@ pub(crate) struct State {
     /// Transfers in progress.
     sending: usize,
     follower: Option<Follower>,
+    must_wipe: bool,
 }
 
 impl RedisSyncThread {
@@ -122,6 +126,7 @@ impl RedisSyncThread {
             for receivers in served.into_iter().chain([&mut self.state.waiting]) {
                 receivers.retain_mut(Receiver::send_heartbeat);
             }
+            self.wipe();
             self.begin();
         }
     }
@@ -160,6 +165,7 @@ impl RedisSyncThread {
             }
             Request::Written(written) => self.on_written(written),
             Request::Sent => self.state.sending -= 1,
+            Request::Wipe => self.state.must_wipe = true,
         }
     }
 
@@ -187,6 +193,19 @@ impl RedisSyncThread {
         self.report_save();
         if !waits {
             self.reply(client, Ok("Background saving started"));
+        }
+    }
+
+    fn wipe(&mut self) {
+        if !self.state.must_wipe || self.state.writing.is_some() {
+            return;
+        }
+        match wipe::remove_copies(&self.dir) {
+            Ok(()) => {
+                self.state.must_wipe = false;
+                self.inboxes.send(0, Input::Wiped);
+            }
+            Err(why) => tracing::error!("a residency rule waits for this node: {why}"),
         }
     }
 

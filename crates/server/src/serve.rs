@@ -372,6 +372,8 @@ impl Node {
             fatal: Fatal,
             postponed: BTreeSet::new(),
             unreadable: BTreeSet::new(),
+            rewriting: None,
+            redis_sync: redis_sync_sender.clone(),
         };
         // Never joined: a compaction is safe to interrupt.
         spawn("tidy".into(), move || thread.run())?;

@@ -6,7 +6,7 @@
 
 use crate::inbox::{Inboxes, Input};
 use crate::serve::Fatal;
-use crate::{allocator, journal, queue};
+use crate::{allocator, journal, queue, redis_sync};
 use quorate_base::ShardId;
 use quorate_drivers::Micros;
 pub(crate) use quorate_drivers::store::Request;
@@ -21,6 +21,9 @@ use std::time::{Duration, Instant};
 
 /// Retry interval for compactions that lacked disk space.
 const COMPACT_RETRY: Duration = Duration::from_secs(1);
+
+/// Interval at which a wipe checks the tables that it waits for.
+const REWRITE_POLL: Duration = Duration::from_millis(100);
 
 /// Time without read-ahead requests after which the block cache is emptied.
 const READING_OVER: Duration = Duration::from_secs(1);
@@ -40,7 +43,7 @@ pub(crate) struct StoreThread {
     pub(crate) journal: queue::Writer<journal::Request>,
     pub(crate) fatal: Fatal,
     /// Shards that may need compaction.
-    pub(crate) untidy: Sender<ShardId>,
+    pub(crate) untidy: Sender<Compact>,
 }
 
 /// Prefetches table ranges for the workers.
@@ -80,10 +83,19 @@ fn lower_priority() {
     }
 }
 
+/// A request to the compaction thread.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Compact {
+    /// This shard may need work.
+    Shard(ShardId),
+    /// Rewrite all tables for a wipe.
+    Rewrite,
+}
+
 /// Compacts shards, one after the other.
 pub(crate) struct CompactionThread {
     pub(crate) store: Arc<Store>,
-    pub(crate) untidy: Receiver<ShardId>,
+    pub(crate) untidy: Receiver<Compact>,
     pub(crate) tidied: Sender<Request>,
     pub(crate) inboxes: Inboxes,
     pub(crate) fatal: Fatal,
@@ -91,6 +103,10 @@ pub(crate) struct CompactionThread {
     pub(crate) postponed: BTreeSet<ShardId>,
     /// Shards whose corruption has already been logged.
     pub(crate) unreadable: BTreeSet<ShardId>,
+    /// The shards that a wipe still waits for, and when they are checked next.
+    pub(crate) rewriting: Option<(Vec<ShardId>, Instant)>,
+    /// Continues a wipe after the tables.
+    pub(crate) redis_sync: Sender<redis_sync::Request>,
 }
 
 impl CompactionThread {
@@ -99,12 +115,13 @@ impl CompactionThread {
         lower_priority();
         loop {
             let wait = if self.postponed.is_empty() { Duration::MAX } else { COMPACT_RETRY };
+            self.advance_rewrite();
+            let wait = if self.rewriting.is_some() { REWRITE_POLL } else { wait };
             match self.untidy.recv_timeout(wait) {
-                Ok(shard) => {
+                Ok(first) => {
                     // Deduplicate the queued requests.
-                    let others: BTreeSet<ShardId> = self.untidy.try_iter().collect();
-                    self.tidy(shard);
-                    others.into_iter().for_each(|shard| self.tidy(shard));
+                    let others: BTreeSet<Compact> = self.untidy.try_iter().collect();
+                    [first].into_iter().chain(others).for_each(|request| self.serve(request));
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     for shard in self.postponed.clone() {
@@ -113,6 +130,39 @@ impl CompactionThread {
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+        }
+    }
+
+    fn serve(&mut self, request: Compact) {
+        match request {
+            Compact::Shard(shard) => self.tidy(shard),
+            Compact::Rewrite => self.rewriting = Some((self.store.begin_rewrite(), Instant::now())),
+        }
+    }
+
+    fn advance_rewrite(&mut self) {
+        let Some((mut shards, _)) = self.rewriting.take_if(|(_, at)| *at <= Instant::now()) else {
+            return;
+        };
+        shards.retain(|&shard| match self.store.advance_rewrite(shard) {
+            Ok(true) => false,
+            Ok(false) => {
+                self.tidy(shard);
+                // Other shards must not wait until all tables are rewritten.
+                let others: BTreeSet<Compact> = self.untidy.try_iter().collect();
+                others.into_iter().for_each(|request| self.serve(request));
+                true
+            }
+            Err(error) => {
+                self.fatal.stop(&format!("the store failed: {error}"));
+                true
+            }
+        });
+        if shards.is_empty() {
+            // An error means that the node is stopping.
+            let _ = self.redis_sync.send(redis_sync::Request::Wipe);
+        } else {
+            self.rewriting = Some((shards, Instant::now() + REWRITE_POLL));
         }
     }
 
@@ -248,7 +298,9 @@ impl StoreThread {
                 let _ = self.journal.send(journal::Request::Durable { shard, applied });
             }
             Notice::Waits(waits) => drop(self.journal.send(journal::Request::StoreWaits(waits))),
-            Notice::CompactionWanted(shard) => drop(self.untidy.send(shard)),
+            Notice::CompactionWanted(shard) => drop(self.untidy.send(Compact::Shard(shard))),
+            Notice::RewriteWanted => drop(self.untidy.send(Compact::Rewrite)),
+            Notice::Wiped => self.inboxes.send(0, Input::Wiped),
         }
     }
 }

@@ -106,6 +106,10 @@ impl JournalProcess {
         }
     }
 
+    pub(crate) fn disk(&self) -> &MemoryDisk {
+        self.journal.disk()
+    }
+
     pub(crate) fn disk_mut(&mut self) -> &mut MemoryDisk {
         self.journal.disk_mut()
     }

@@ -44,6 +44,7 @@ pub(crate) enum Input {
     Persisted(u64),
     Flushed(ShardId, Checkpoint),
     FlushWanted(ShardId),
+    Wiped,
     DiskFull(bool),
     DiskFree(u64),
     ReserveUsed(bool),
@@ -275,6 +276,23 @@ impl Machine {
     /// Whether the running node has a damaged table, noticed or not.
     pub(crate) fn has_damaged_table(&self) -> bool {
         self.process.iter().flat_map(|process| process.store.tables()).any(SimTable::is_damaged)
+    }
+
+    /// Returns where `needle`, which must not be empty, occurs on the disks of the running or stopped
+    /// node: in a journal segment or spare, or in a table's live or durable state.
+    pub(crate) fn find_on_disk(&self, needle: &[u8]) -> Option<String> {
+        let has =
+            |bytes: &[u8]| bytes.windows(needle.len()).any(|it| it[0] == needle[0] && it == needle);
+        let (disk, table) = match &self.process {
+            Some(it) => {
+                (it.journal.disk(), it.store.tables().iter().position(|it| it.any_bytes(has)))
+            }
+            None => (&self.disk, self.tables.iter().position(|it| it.any_bytes(has))),
+        };
+        table.map(|shard| format!("the table of shard {shard}")).or_else(|| {
+            let (number, _) = disk.contents().find(|(_, bytes)| has(bytes))?;
+            Some(format!("journal segment {number}"))
+        })
     }
 
     /// Fills or frees the disks.

@@ -86,6 +86,11 @@ impl Content {
         true
     }
 
+    /// Whether any key, tombstone or value matches.
+    pub(crate) fn any_bytes(&self, matches: impl Fn(&[u8]) -> bool) -> bool {
+        self.pairs.iter().any(|(key, value)| matches(key) || value.as_deref().is_some_and(&matches))
+    }
+
     /// Whether a full scan would find corruption.
     pub(crate) fn is_damaged(&self) -> bool {
         !self.damaged.is_empty()
@@ -173,6 +178,12 @@ impl SimTable {
     /// Returns the content that survives a crash.
     pub(crate) fn durable(&self) -> Content {
         self.state().durable.clone()
+    }
+
+    /// Whether any live or durable key, tombstone or value matches.
+    pub(crate) fn any_bytes(&self, matches: impl Fn(&[u8]) -> bool) -> bool {
+        let state = self.state();
+        state.live.any_bytes(&matches) || state.durable.any_bytes(&matches)
     }
 
     /// Whether a read may find damage, now or after a crash.

@@ -518,6 +518,7 @@ impl World {
                 self.deliver(node, home, Input::FlushWanted(shard));
                 self.ask_store(node, store::Request::Hurry(shard));
             }
+            journal::Notice::Wiped(wipe) => self.ask_store(node, store::Request::Wipe(wipe)),
             journal::Notice::ReclaimSpace => self.ask_store(node, store::Request::ReclaimSpace),
         }
     }
@@ -563,6 +564,10 @@ impl World {
             }
             // Simulated tables need no compaction.
             store::Notice::CompactionWanted(_) => {}
+            // A persisted simulated table has no obsolete pairs.
+            store::Notice::RewriteWanted | store::Notice::Wiped => {
+                self.deliver(node, 0, Input::Wiped)
+            }
         }
     }
 

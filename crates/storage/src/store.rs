@@ -175,6 +175,20 @@ impl Store {
         self.shard(shard).maintain_bytes()
     }
 
+    /// Starts removing all deleted and replaced pairs from the files. Returns the shards to pass to
+    /// [`Store::advance_rewrite`], including dropped ones.
+    pub fn begin_rewrite(&self) -> Vec<ShardId> {
+        let shards = self.shards.read().expect("no holder of this lock panics").clone();
+        shards.values().for_each(|shard| shard.begin_rewrite());
+        shards.into_keys().collect()
+    }
+
+    /// Returns whether the rewrite of `shard` is complete. Until then, maintain and persist the shard,
+    /// and call this again. It must not run concurrently with [`Store::maintain`].
+    pub fn advance_rewrite(&self, shard: ShardId) -> Result<bool, StoreError> {
+        self.shard(shard).advance_rewrite()
+    }
+
     /// Deletes `shard` durably. Its readers see an empty table from now on.
     pub fn drop_shard(&self, shard: ShardId) -> Result<(), StoreError> {
         self.shard(shard).drop_contents()

@@ -38,6 +38,19 @@ impl Keyspace {
         has_more
     }
 
+    /// Drops the recorded replies, and the conflicts of the `foreign` keys, which were deleted by log
+    /// index `upto`. Returns false instead while the backlog or a history may have such a key. Nothing
+    /// is logged: only a flush makes this last.
+    pub fn purge_eventual(&mut self, upto: Index, foreign: impl Fn(&[u8]) -> bool) -> bool {
+        let eventual = self.eventual.as_mut().expect(super::IS_EVENTUAL);
+        if eventual.backlog.has_changes_upto(upto) || eventual.histories.keys().any(&foreign) {
+            return false;
+        }
+        eventual.conflicts.remove(foreign);
+        self.requests.drop_replies();
+        true
+    }
+
     /// Sorts increments that arrived out of order, about `limit` a call on average.
     fn reorder(&mut self, eventual: &mut Eventual, limit: usize) -> Result<(), TableError> {
         let debt = &mut eventual.compaction.debt;

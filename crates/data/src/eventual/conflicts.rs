@@ -126,6 +126,13 @@ impl Conflicts {
         self.count += 1;
     }
 
+    /// Drops the conflicts of the matching keys.
+    pub(super) fn remove(&mut self, matches: impl Fn(&[u8]) -> bool) {
+        let before = self.last.len();
+        self.last.retain(|conflict| !matches(&conflict.key));
+        self.changed |= self.last.len() < before;
+    }
+
     /// Returns the table record if it has changed or the table is being cleared.
     pub(super) fn record(&mut self, clear: bool) -> Option<Vec<u8>> {
         if !(std::mem::take(&mut self.changed) || clear && self.count > 0) {

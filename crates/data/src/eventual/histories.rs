@@ -107,6 +107,10 @@ impl Histories {
         std::mem::take(&mut self.keys).into_iter().map(|known| (known.key, known.history))
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|known| &*known.key)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.keys.len()
     }

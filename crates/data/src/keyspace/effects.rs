@@ -34,6 +34,7 @@
 //! 26 RETIRED   count varint │ count × replica varint   retired replicas, after a ROSTER
 //! 27 CONFLICT  see `eventual/conflicts.rs`     a value lost when a batch was adopted
 //! 32 KEEP    bytes                             node metadata, see `keyspace/metadata.rs`
+//! 33 PURGE   id u64                            see `keyspace/purge.rs`
 //! ```
 //!
 //! `keyspace/requests.rs` explains 11, 12 and outcomes; `keyspace/prepared.rs` explains the
@@ -100,6 +101,7 @@ pub(crate) const INHERITS: u8 = 25;
 pub(crate) const RETIRED: u8 = 26;
 pub(crate) const CONFLICT: u8 = 27;
 pub(crate) const KEEP: u8 = 32;
+const PURGE: u8 = 33;
 
 pub(crate) const FLAG_RAW: u8 = 1;
 pub(crate) const FLAG_BECAUSE_EXPIRED: u8 = 1;
@@ -434,6 +436,11 @@ impl Recorder {
         put_bytes(out, record);
     }
 
+    pub(crate) fn purge(&mut self, id: u64) {
+        let Some(out) = self.start(PURGE) else { return };
+        out.extend_from_slice(&id.to_le_bytes());
+    }
+
     pub(crate) fn keep(&mut self, bytes: &[u8]) {
         let Some(out) = self.start(KEEP) else { return };
         put_bytes(out, bytes);
@@ -733,6 +740,10 @@ impl Keyspace {
             }
             OWNERSHIP => {
                 self.place_ownership(SlotOwnership::decode(reader.bytes()?)?);
+                Some(Ok(()))
+            }
+            PURGE => {
+                self.log_purge(reader.u64()?);
                 Some(Ok(()))
             }
             KEEP => {

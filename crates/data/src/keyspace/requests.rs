@@ -13,6 +13,7 @@
 //! ```text
 //! table record   format u8 = 1 │ count │ count × ( id u64 │ used u64, ms │ order │ floor │ count ×
 //!                ( number │ index │ tag u8: 0 reply, 1 not kept, 2 void │ [reply] ) )
+//!                format u8 = 2 │ purge id u64 │ its index │ the same: after a purge
 //! ```
 //!
 //! Numbers without a type are varints, the reply is a byte string with a varint length.
@@ -22,6 +23,7 @@ use quorate_base::{Index, Millis};
 use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
+const PURGED_FORMAT: u8 = 2;
 
 /// A session is dropped after being idle this long.
 pub const IDLE_MS: Millis = 10 * 60 * 1000;
@@ -68,7 +70,7 @@ pub enum RequestState {
 pub enum Outcome {
     /// It was answered with this reply.
     Reply(Vec<u8>),
-    /// It was executed; its reply was too long to keep.
+    /// It was executed; its reply was too long to keep, or was purged.
     NotKept,
     /// It was not executed, and never will be.
     Void,
@@ -81,6 +83,8 @@ pub(crate) struct Requests {
     /// Session ids in LRU order, keyed by a use counter.
     by_use: BTreeMap<u64, u64>,
     bytes: usize,
+    /// The id and log index of the last purge (`purge.rs`).
+    pub(crate) purged: Option<(u64, Index)>,
     /// Something changed since the last record was written.
     changed: bool,
 }
@@ -151,6 +155,20 @@ impl Requests {
         }
     }
 
+    /// Drops the replies that may quote data. Their requests still count as executed.
+    pub(crate) fn drop_replies(&mut self) {
+        self.changed = true;
+        for (_, outcome) in self.sessions.values_mut().flat_map(|it| it.executed.values_mut()) {
+            // A single byte is a signal between nodes, which may mean "not executed".
+            if let Outcome::Reply(reply) = outcome
+                && !matches!(&reply[..], [] | [_] | b"+OK\r\n")
+            {
+                self.bytes -= reply.len();
+                *outcome = Outcome::NotKept;
+            }
+        }
+    }
+
     fn touch(&mut self, id: u64, now: Millis) -> &mut Session {
         let order = self.by_use.last_key_value().map_or(0, |(order, _)| *order) + 1;
         let session = self.sessions.entry(id).or_default();
@@ -168,13 +186,19 @@ impl Requests {
 
     /// Returns the table record if it must be rewritten.
     pub(crate) fn record(&mut self, cleared: bool) -> Option<Vec<u8>> {
-        let wanted = self.changed || cleared && !self.sessions.is_empty();
+        let wanted =
+            self.changed || cleared && (!self.sessions.is_empty() || self.purged.is_some());
         self.changed = false;
         wanted.then(|| self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
+        if let Some((id, index)) = self.purged {
+            out[0] = PURGED_FORMAT;
+            out.extend_from_slice(&id.to_le_bytes());
+            put_varint(&mut out, index);
+        }
         put_varint(&mut out, self.sessions.len() as u64);
         for (id, session) in &self.sessions {
             out.extend_from_slice(&id.to_le_bytes());
@@ -194,10 +218,12 @@ impl Requests {
     /// Decodes a table record, or returns `None` if it is malformed.
     pub(crate) fn decode(record: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(record);
-        if reader.u8()? != FORMAT {
-            return None;
-        }
-        let mut requests = Self::default();
+        let purged = match reader.u8()? {
+            FORMAT => None,
+            PURGED_FORMAT => Some((reader.u64()?, reader.varint()?)),
+            _ => return None,
+        };
+        let mut requests = Self { purged, ..Self::default() };
         for _ in 0..reader.varint()? {
             let id = reader.u64()?;
             let mut session = Session {

@@ -222,3 +222,34 @@ fn closing_makes_everything_durable() {
     let disk = server.journal.into_disk().crash(|| quorate_storage::journal::memory::Fate::Lost);
     assert_eq!(Journal::open(disk, options).unwrap().1.shards[&0].entries.len(), 1);
 }
+
+#[test]
+fn a_wipe_removes_segments_and_spares_once_the_disk_and_the_tables_allow() {
+    let has_secret = |server: &Server| {
+        let mut segments = server.journal.disk().contents();
+        segments.any(|(_, bytes)| bytes.windows(6).any(|it| it == b"secret"))
+    };
+    let mut server = Server::new();
+    for index in 1..=12 {
+        let entry = Entry { term: 1, index, payload: b"secret".repeat(3_000).into() };
+        server.frame(index, Body::Entry(entry), true);
+        server.serve();
+    }
+    server.ask(Request::Durable { shard: 0, applied: 8 });
+    server.serve();
+    server.journal.disk_mut().capacity_bytes = 1;
+    server.ask(Request::Wipe(Wipe::Journal));
+    server.run(server.now + SECOND);
+    server.journal.disk_mut().capacity_bytes = 0;
+    server.run(server.now + SECOND);
+    assert!(server.notices.contains(&Notice::FlushWanted(0)));
+    assert!(has_secret(&server) && !server.notices.contains(&Notice::Wiped(Wipe::Journal)));
+
+    server.append(13, 100, true);
+    server.ask(Request::Durable { shard: 0, applied: 12 });
+    server.run(server.now + SECOND);
+    assert!(!has_secret(&server) && server.notices.contains(&Notice::Wiped(Wipe::Journal)));
+    let options = Options { segment_bytes: 64 << 10, prepared_max: 16, id: 1 };
+    let (_, recovered) = Journal::open(server.journal.into_disk(), options).unwrap();
+    assert_eq!(Vec::from_iter(recovered.shards[&0].entries.iter().map(|it| it.index)), [13]);
+}

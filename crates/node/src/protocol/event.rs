@@ -169,6 +169,8 @@ pub enum Event<'a> {
         /// The table, which is empty.
         table: Box<dyn Table>,
     },
+    /// The answer to [`Effect::Wipe`].
+    Wiped,
     /// The answer to [`Effect::ReadAhead`].
     WasRead(WasRead),
     /// Pauses the clients of a standalone node that is about to found a cluster. Answered by
@@ -307,6 +309,9 @@ pub enum Effect {
         /// The shard.
         shard: ShardId,
     },
+    /// Remove obsolete data from the node's files; answered by [`Event::Wiped`]. Only the first worker
+    /// asks, and for one wipe at a time.
+    Wipe(Wipe),
     /// Run a Redis sync task for a client; answered by [`Event::Controlled`].
     RedisSync {
         /// The connection.
@@ -357,6 +362,15 @@ pub enum Effect {
         /// The command.
         control: Control,
     },
+}
+
+/// The files that an [`Effect::Wipe`] covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wipe {
+    /// Persist the tables, and remove all present journal segments.
+    Journal,
+    /// Also rewrite the tables, and delete RDB files and corrupt files that were set aside.
+    AllFiles,
 }
 
 /// The journal records of one turn, which survive a crash together or not at all.

@@ -196,6 +196,11 @@ fn keep_tails(
 }
 
 impl Sending {
+    /// Whether the snapshot includes the entry at `index`.
+    pub(crate) fn includes(&self, index: Index) -> bool {
+        self.mark.applied >= index
+    }
+
     /// Counts a completed prefetch as progress, because the follower could not advance without it.
     pub(crate) fn was_read(&mut self, now: Millis) {
         self.tail.moved = now;

@@ -1,7 +1,7 @@
 //! Does this node's part of a rule's stage, and confirms it once all workers have.
 
-use super::Round;
 use super::admission::Admission;
+use super::{Round, purge, wipe};
 use crate::cluster::Change;
 use crate::cluster::known::KnownMap;
 use crate::cluster::residency::{ResidencyChange, Stage};
@@ -25,6 +25,7 @@ pub(crate) fn tick(worker: &mut Worker) {
     let pending = rules.filter(|rule| map.awaited_by(rule).any(|node| node == worker.links.node));
     let rounds: BTreeSet<Round> = pending.map(|rule| (rule.stage, rule.round)).collect();
     worker.cluster.residency.rounds.retain(|round, _| rounds.contains(round));
+    purge::tick(worker, &map);
     for round in rounds {
         let done = &worker.cluster.residency.rounds.entry(round).or_default().done;
         if done.contains(&worker.id) || work(worker, &map, round) {
@@ -42,6 +43,9 @@ pub(crate) fn on_done(worker: &mut Worker, by: WorkerId, (stage, round): Round) 
         worker.turn.send(0, Message::StageDone { stage, round });
     } else if progress.done.len() == usize::from(worker.config.workers) && now >= progress.retry_at
     {
+        if stage != Stage::Moving && !progress.is_wiped {
+            return wipe::request(worker, (stage, round));
+        }
         progress.retry_at = now + RETRY_MS;
         let node = worker.links.node;
         worker.submit_change(Change::Residency(ResidencyChange::Confirm { node, stage, round }));
@@ -59,7 +63,8 @@ fn work(worker: &mut Worker, map: &KnownMap, round: Round) -> bool {
             }
             is_done
         }
-        Stage::Purging | Stage::Wiping | Stage::Enforced => true,
+        Stage::Purging | Stage::Wiping => worker.cluster.residency.purge.is_complete,
+        Stage::Enforced => true,
     }
 }
 

@@ -30,6 +30,7 @@ mod redis_sync;
 mod region_monitoring;
 mod regions;
 mod residency_ledger;
+mod residency_wipe;
 mod restore;
 mod rotate_ca;
 mod scripts;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The scratch directory for a cluster's export.
-const SCRATCH_NAME: &str = "rdb.tmp";
+pub(super) const SCRATCH_NAME: &str = "rdb.tmp";
 
 /// Bytes per write.
 const PIECE_BYTES: usize = 1 << 20;

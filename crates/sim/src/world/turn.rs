@@ -198,6 +198,7 @@ impl World {
             | Effect::Replicate { .. } => self.cue(Cue::Effect { node, worker, effect }),
             Effect::OpenTable { shard } => self.ask_store(node, store::Request::Open(shard)),
             Effect::DropTable { shard } => self.ask_store(node, store::Request::Drop(shard)),
+            Effect::Wipe(wipe) => self.ask_journal(node, journal::Request::Wipe(wipe)),
             Effect::ReadAhead(ahead) => {
                 let us = machine.prng.below(READ_US_MAX);
                 let at = now + machine.disk_fault.stretch(now, us);
@@ -281,6 +282,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::PeerUp(node, _) => Event::PeerUp { node },
         Input::PeerDown(node) => Event::PeerDown { node },
         Input::PeerDistance(node, round_trip_ms) => Event::PeerDistance { node, round_trip_ms },
+        Input::Wiped => Event::Wiped,
         Input::Tick => Event::Tick,
         Input::Shutdown => Event::Shutdown,
         Input::Change(ticket, change) => Event::Change { ticket, change },
@@ -317,6 +319,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
             trace.add([11, *node]);
             trace.add_bytes(bytes);
         }
+        Input::Wiped => trace.add([41]),
         Input::Tick => trace.add([12]),
         Input::Shutdown => trace.add([13]),
         Input::Change(ticket, _) => trace.add([16, *ticket]),

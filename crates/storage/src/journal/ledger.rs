@@ -168,6 +168,12 @@ impl Ledger {
         pinned.unwrap_or(older)
     }
 
+    /// Returns the shards that may pin a segment below `number`.
+    pub(crate) fn pins_below(&self, number: u64) -> BTreeSet<ShardId> {
+        let older = self.segments.iter().take_while(|segment| segment.number < number);
+        older.flat_map(|segment| segment.pins.keys().copied()).collect()
+    }
+
     /// Removes the oldest segment.
     pub(crate) fn release(&mut self) -> Segment {
         assert!(self.segments.len() > 1, "the current segment stays");

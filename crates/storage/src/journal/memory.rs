@@ -68,6 +68,11 @@ impl MemoryDisk {
         self.segments.keys().copied().collect()
     }
 
+    /// Returns the number and bytes of every segment, including spares.
+    pub fn contents(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.segments.iter().map(|(number, segment)| (*number, &segment.bytes[..]))
+    }
+
     /// Returns a segment's bytes for inspection or corruption, if it exists.
     pub fn bytes_mut(&mut self, number: u64) -> Option<&mut Vec<u8>> {
         self.segments.get_mut(&number).map(|segment| &mut segment.bytes)

@@ -69,6 +69,7 @@ pub mod memory;
 mod recover;
 #[cfg(test)]
 mod tests;
+mod wipe;
 
 pub use disk::{Disk, FileDisk};
 pub use error::{JournalError, Lost, Rot};
@@ -158,6 +159,8 @@ pub struct Journal<D> {
     remains: Option<Remains>,
     /// Trimmed segments not yet recycled or removed, because the disk was full.
     released: VecDeque<Prepared>,
+    /// Segments below this number are removed instead of recycled.
+    wiped_below: u64,
     poison: Option<JournalError>,
 }
 
@@ -348,6 +351,11 @@ impl<D: Disk> Journal<D> {
         self.prepared.is_empty() && self.tail * 2 >= current
     }
 
+    /// Returns the underlying disk for inspection.
+    pub fn disk(&self) -> &D {
+        &self.disk
+    }
+
     /// Returns the underlying disk, for tests and the simulator.
     pub fn disk_mut(&mut self) -> &mut D {
         &mut self.disk
@@ -377,6 +385,11 @@ impl<D: Disk> Journal<D> {
         if self.ledger.current().is_some_and(|now| self.tail + bytes + reserve <= now.bytes) {
             return Ok(());
         }
+        self.switch_segment(bytes)
+    }
+
+    /// Begins the next segment, with space for a frame of `bytes`.
+    fn switch_segment(&mut self, bytes: u64) -> Result<(), JournalError> {
         let mut start = FrameBuffer::default();
         let start_bytes = start.fill(self.ledger.start_items());
         assert!(start_bytes <= FRAME_BYTES_MAX, "a start frame of {start_bytes} bytes is too long");
@@ -491,7 +504,7 @@ impl<D: Disk> Journal<D> {
     fn recycle(&mut self, segment: Prepared) -> Result<(), JournalError> {
         let Prepared { number, bytes } = segment;
         let fits = bytes == self.options.segment_bytes;
-        if fits && self.prepared.len() < self.options.prepared_max {
+        if fits && self.may_recycle(number) && self.prepared.len() < self.options.prepared_max {
             let to = self.next_number() + self.prepared.len() as u64;
             let done = self.disk.recycle(number, to);
             self.io_unless_full("recycling", number, 0, done)?;

@@ -434,6 +434,7 @@ fn finish<D: Disk>(
         buffer: FrameBuffer::default(),
         remains,
         released: VecDeque::new(),
+        wiped_below: 0,
         poison: None,
     };
     // On a full disk this is deferred to the next write.

@@ -8,6 +8,8 @@
 //! stay until the tree is reopened, so they are removed here. If the file `current` shows that the
 //! switch did happen, memory and disk disagree, and the shard stops.
 
+mod rewrite;
+
 use super::error::READ;
 use super::gone::{self, RangeTombstones};
 use super::keys;
@@ -61,6 +63,8 @@ pub(super) struct Generation {
     is_rest_damaged: AtomicBool,
     /// A compaction ran out of space, so size estimates no longer subtract deleted pairs.
     was_misjudged: AtomicBool,
+    /// The next compaction merges all levels.
+    must_rewrite: AtomicBool,
 }
 
 /// A planned compaction.
@@ -111,6 +115,7 @@ impl Generation {
             is_base_damaged: AtomicBool::new(false),
             is_rest_damaged: AtomicBool::new(false),
             was_misjudged: AtomicBool::new(false),
+            must_rewrite: AtomicBool::new(false),
         }))
     }
 
@@ -164,6 +169,9 @@ impl Generation {
             }
             Ok(()) => {}
         }
+        if matches!(plan.merge, Merge::All) {
+            self.must_rewrite.store(false, Ordering::Relaxed);
+        }
         // Snapshots own the files they read, so the tree itself need not remember older states.
         self.tree.get_version_history_lock().maintenance(&self.dir, SeqNo::MAX).map_err(fail)?;
         Ok(self.tree.current_version().id() != version.id())
@@ -200,6 +208,8 @@ impl Generation {
     fn plan(&self) -> Option<Plan> {
         if self.is_rest_damaged.load(Ordering::Relaxed) {
             return None;
+        } else if self.must_rewrite.load(Ordering::Relaxed) && !self.is_damaged() {
+            return Some(Plan { merge: Merge::All, bytes: self.tree.disk_space() });
         } else if self.tree.l0_run_count() < RUNS_MERGE {
             return self.plan_for_space();
         }
@@ -368,6 +378,7 @@ struct Writer {
     /// Replaced snapshots, kept until no reader holds them. Otherwise a reader could drop the last
     /// reference to an obsolete file and block on deleting it.
     replaced: Vec<Arc<Snapshot>>,
+    rewrite: Option<rewrite::Rewrite>,
     failed: Option<String>,
 }
 
@@ -395,6 +406,7 @@ impl Shard {
             superseded: None,
             retired: Vec::new(),
             replaced: Vec::new(),
+            rewrite: None,
             failed: None,
         };
         Self {
@@ -555,6 +567,9 @@ impl Shard {
             writer.retired.extend(writer.superseded.take());
         }
         writer.durable = writer.written;
+        if let Some(rewrite) = &mut writer.rewrite {
+            rewrite.on_persisted();
+        }
         Ok(())
     }
 

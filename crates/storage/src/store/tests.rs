@@ -961,3 +961,42 @@ fn an_emptied_cache_holds_no_blocks_and_takes_new_ones() {
         assert!(store.stats().cache_bytes < 100 << 10, "{:?}", store.stats());
     }
 }
+
+fn has_secret(path: &Path) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(mut entries) => entries.any(|entry| has_secret(&entry.unwrap().path())),
+        Err(_) => std::fs::read(path).unwrap().windows(6).any(|bytes| bytes == b"secret"),
+    }
+}
+
+#[test]
+fn a_rewrite_wipes_removed_pairs_under_load_once_their_readers_are_gone() {
+    for way in ["prefix", "keys", "clear", "drop"] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let keys = || (0..20).map(|n| format!("p{n}secret").into_bytes());
+        store.write(flush(0, 1, false, keys().map(|key| put(key, "secret")).collect())).unwrap();
+        store.persist(0).unwrap();
+        let reader = store.table(0).snapshot();
+        match way {
+            "prefix" => store.write(flush(0, 2, false, vec![TableOp::DeletePrefix(b"p".into())])),
+            "keys" => store.write(flush(0, 2, false, keys().map(TableOp::Delete).collect())),
+            "clear" => store.write(flush(0, 2, true, Vec::new())),
+            _ => store.drop_shard(0),
+        }
+        .unwrap();
+        assert_eq!(store.begin_rewrite(), [0]);
+        let step = |applied| {
+            while store.maintain(0).unwrap() {}
+            store.persist(0).unwrap();
+            store.write(flush(0, applied, false, vec![put("other", "kept")])).unwrap();
+            store.advance_rewrite(0).unwrap()
+        };
+        assert!(!(3..7).any(step) && has_secret(dir.path()), "{way}");
+        drop(reader);
+        assert!(step(7) && !has_secret(dir.path()), "{way}");
+        drop(store);
+        let kept = Model::from([(b"other".to_vec(), b"kept".to_vec())]);
+        assert_eq!(contents(&*open(dir.path()).table(0)).unwrap(), kept, "{way}");
+    }
+}

@@ -395,7 +395,7 @@ impl Replicator<'_> {
 
 impl EventualView<'_> {
     /// Whether the local replica may create batches.
-    pub(super) fn may_make_batches(&self, shard: ShardId) -> bool {
+    pub(crate) fn may_make_batches(&self, shard: ShardId) -> bool {
         self.shards.local_replica(shard).is_some()
             && self.shards.may_execute(shard)
             && self.shards.listed(shard).is_some_and(|listed| listed.state.writes())

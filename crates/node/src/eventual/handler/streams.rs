@@ -321,7 +321,7 @@ impl Replicator<'_> {
     }
 
     /// Logs what this turn has changed so far, and what `record` adds to it.
-    pub(super) fn make_batch(&mut self, shard: ShardId, record: impl FnOnce(&mut Keyspace)) {
+    pub(crate) fn make_batch(&mut self, shard: ShardId, record: impl FnOnce(&mut Keyspace)) {
         self.shards.touch(self.turn, shard);
         record(self.shards.db.shard(shard));
         self.proposer().propose_one(shard);
@@ -330,7 +330,7 @@ impl Replicator<'_> {
 
 impl EventualView<'_> {
     /// Whether the replica's log can accept background writes.
-    pub(super) fn can_log_batches(&self, shard: ShardId) -> bool {
+    pub(crate) fn can_log_batches(&self, shard: ShardId) -> bool {
         let is_held_up = self.stopping || self.disk.is_full || self.disk.throttled;
         self.shards.may_execute(shard) && !is_held_up && !self.journal.is_behind()
     }
