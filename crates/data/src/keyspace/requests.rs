@@ -43,6 +43,9 @@ pub const BYTES_MAX: usize = 16 << 20;
 /// Bytes accounted per outcome in addition to the reply.
 const OVERHEAD_BYTES: usize = 48;
 
+/// Replies that a purge keeps: they say only whether a write took place.
+const BARE_REPLIES: [&[u8]; 5] = [b"+OK\r\n", b":0\r\n", b"$-1\r\n", b"*-1\r\n", b"_\r\n"];
+
 /// Identifies a request within its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
@@ -161,7 +164,8 @@ impl Requests {
         for (_, outcome) in self.sessions.values_mut().flat_map(|it| it.executed.values_mut()) {
             // A single byte is a signal between nodes, which may mean "not executed".
             if let Outcome::Reply(reply) = outcome
-                && !matches!(&reply[..], [] | [_] | b"+OK\r\n")
+                && reply.len() > 1
+                && !BARE_REPLIES.contains(&&reply[..])
             {
                 self.bytes -= reply.len();
                 *outcome = Outcome::NotKept;
