@@ -4,14 +4,18 @@
 //! for an archiver only briefly. Other threads upload (`uploads.rs`).
 
 use crate::maintenance::{DeepChecks, Maintained, maintain};
-use crate::nodes::{Caller, Found, REPLY_TIMEOUT, report_to_nodes, send_marker};
+use crate::nodes::{
+    Caller, Found, REPLY_TIMEOUT, RESIDENCY, record_target, report_to_nodes, send_marker,
+};
 use crate::other_replicas::Collector;
 use crate::rate_limit::Pace;
 use crate::replicas::Replicas;
 use crate::repository::{Depth, Key, Repository, RepositoryError, Series, Writer};
+use crate::residency::{self, Contents};
 use crate::uploads::{UploadEvent, Uploader};
 use quorate_archive::{About, Archiver, Ask, Progress, Record};
 use quorate_base::Millis;
+use quorate_base::text::printable;
 use quorate_client::connection::Session;
 use quorate_client::os::random;
 use quorate_client::terminal::{age, bytes, count};
@@ -86,13 +90,20 @@ impl Plan<'_> {
     pub(crate) fn say(&self, text: &str) {
         self.clear_line();
         match self.caller {
-            Caller::Command(_) => eprintln!("quorate: {text}"),
+            Caller::Command(..) => eprintln!("quorate: {text}"),
             Caller::Node(_) => tracing::info!("the RDB export is delayed: {text}"),
         }
     }
 
+    /// Names the spaces that `follow` leaves out. `create` does so in its summary.
+    fn warn_of(&self, contents: &Contents) {
+        if self.follows {
+            contents.warnings().lines().skip(1).for_each(|line| self.say(&printable(line)));
+        }
+    }
+
     fn clear_line(&self) {
-        if matches!(self.caller, Caller::Command(_)) {
+        if matches!(self.caller, Caller::Command(..)) {
             quorate_client::progress::clear();
         }
     }
@@ -128,6 +139,7 @@ pub(crate) struct Done {
     pub(crate) progress: Option<Progress>,
     /// Nodes with eventual replicas that could not be asked for their writes.
     pub(crate) unreached: Vec<String>,
+    pub(crate) contents: Contents,
 }
 
 /// The state of the archiver loop.
@@ -164,7 +176,11 @@ struct Archiving<'a> {
     /// When error replies began since the last cut, and when they were last reported.
     trouble: Option<(Instant, Instant)>,
     /// An error that ends the run.
-    fatal: Option<String>,
+    fatal: Option<Ended>,
+    /// What the series holds so far, if the backup has a region.
+    contents: Option<Contents>,
+    /// The residency ledger has the backup's location.
+    is_recorded: bool,
     /// When a stop was requested. One more cut follows.
     stopped: Option<Millis>,
 }
@@ -176,6 +192,7 @@ pub(crate) fn write_series(
     writer: &Writer,
 ) -> Result<Done, Ended> {
     let (replicas, begun) = (Replicas(writer.clone()), Instant::now());
+    let inherited = writer.listing()?;
     let mut archiving = Archiving {
         plan,
         id: random().map_err(|error| error.to_string())?,
@@ -185,7 +202,8 @@ pub(crate) fn write_series(
         replicas,
         repository,
         writer,
-        inherited: writer.listing()?,
+        contents: plan.caller.region().and_then(|_| Contents::latest(repository, &inherited)),
+        inherited,
         session: None,
         asked: VecDeque::new(),
         markers: [0; 2],
@@ -202,8 +220,10 @@ pub(crate) fn write_series(
         lost: None,
         trouble: None,
         fatal: None,
+        is_recorded: false,
         stopped: None,
     };
+    archiving.contents.iter().for_each(|contents| plan.warn_of(contents));
     let cut = archiving.run();
     plan.clear_line();
     if matches!(cut, Err(Ended::Unusable(_) | Ended::OtherCluster(_))) {
@@ -212,7 +232,13 @@ pub(crate) fn write_series(
     }
     let (progress, unreached) =
         (Some(archiving.archiver.progress()), archiving.collector.unreached());
-    Ok(Done { series: writer.series(), cut: cut?, progress, unreached })
+    Ok(Done {
+        series: writer.series(),
+        cut: cut?,
+        progress,
+        unreached,
+        contents: archiving.contents.unwrap_or_default(),
+    })
 }
 
 impl Archiving<'_> {
@@ -245,7 +271,7 @@ impl Archiving<'_> {
                 self.tick_maintenance()?;
             }
             match self.plan.caller {
-                Caller::Command(_) => self.show(),
+                Caller::Command(..) => self.show(),
                 Caller::Node(host) => host.check_free_space()?,
             }
             if self.session.is_none() && !self.reconnect()? {
@@ -253,8 +279,8 @@ impl Archiving<'_> {
                 continue;
             }
             if let Err(why) = self.converse() {
-                if let Some(why) = self.fatal.take() {
-                    return Err(why.into());
+                if let Some(ended) = self.fatal.take() {
+                    return Err(ended);
                 }
                 self.lose(&why);
             }
@@ -298,6 +324,13 @@ impl Archiving<'_> {
             return Ok(());
         };
         let answer = match session.receive_value()? {
+            Value::Bulk(bytes) if ask == Some(Ask::About) => {
+                let answer = self.examine(ask.as_ref(), bytes)?;
+                self.restrict(answer)?
+            }
+            Value::Error(error) if ask == Some(Ask::About) && error.starts_with(RESIDENCY) => {
+                return Err(error);
+            }
             Value::Bulk(bytes) => Some(self.examine(ask.as_ref(), bytes)?),
             Value::Int(marker) => {
                 self.markers = [self.markers[1], marker.unsigned_abs()];
@@ -342,15 +375,57 @@ impl Archiving<'_> {
         Ok(answer)
     }
 
+    /// Leaves the shards that may not be in the backup's region out of the cluster's description.
+    fn restrict(&mut self, answer: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
+        let Some((region, mut about)) = self.plan.caller.region().zip(About::decode(&answer))
+        else {
+            return Ok(Some(answer));
+        };
+        if let Err(why) = residency::restrict(&mut about, region) {
+            return self.note_trouble(&why).map(|()| None);
+        }
+        let (old, new) = (self.contents.as_ref(), Contents::of(&about));
+        if let Some(space) = new.left_out().find(|it| old.is_some_and(|old| old.covers(&it.prefix)))
+        {
+            // The old series can be deleted only if nothing depends on it.
+            let (rule, series) = (space.describe_rule(), self.writer.series());
+            let why = format!("{rule} now, but {series} may hold its keys until you delete it");
+            self.fatal = Some(Ended::Unusable(why.clone()));
+            return Err(why);
+        }
+        if !self.is_recorded && new.map.rules().next().is_some() {
+            if let Err(error) = record_target(self.plan.caller, region, &self.repository.location())
+            {
+                let why = format!("cannot record the backup in the residency ledger: {error}");
+                if !error.starts_with("NOPERM") && !error.starts_with("ERR") {
+                    return self.note_trouble(&why).map(|()| None);
+                }
+                self.fatal = Some(why.clone().into());
+                return Err(why);
+            }
+            self.is_recorded = true;
+        }
+        if old.is_none_or(|old| old.warnings() != new.warnings()) {
+            self.plan.warn_of(&new);
+        }
+        self.contents = Some(new);
+        Ok(Some(about.encode()))
+    }
+
     fn keep(&mut self, mut records: Vec<Record>) {
         self.writer.update(|state| state.marker = self.markers[0]);
         records.iter_mut().for_each(|record| self.replicas.add_generations(record));
         records.iter().for_each(|record| self.collector.note(record));
         if let Some(cut) = records.iter().find_map(Record::cut) {
             self.trouble = None;
-            if let Caller::Command(at) = self.plan.caller {
+            if let Caller::Command(at, region) = self.plan.caller {
                 let say = |text: &str| self.plan.say(text);
-                self.uploader.keep(self.collector.collect(at, cut, !self.plan.follows, say));
+                self.uploader.keep(self.collector.collect(
+                    (at, region),
+                    cut,
+                    !self.plan.follows,
+                    say,
+                ));
             }
         }
         self.uploader.keep(records);
@@ -368,7 +443,7 @@ impl Archiving<'_> {
         self.last_error = Some(error.to_owned());
         let (since, reported) = *self.trouble.get_or_insert((now, now));
         if now.duration_since(since) > TROUBLE_MAX && !self.plan.follows {
-            self.fatal = Some(error.to_owned());
+            self.fatal = Some(error.to_owned().into());
             return Err(error.to_owned());
         }
         if now.duration_since(reported) > TROUBLE {
@@ -443,7 +518,7 @@ impl Archiving<'_> {
     fn end(&mut self, cut: Millis) -> Result<Millis, Ended> {
         // Discard the outstanding replies.
         self.session = None;
-        let Caller::Command(at) = self.plan.caller else { return Ok(cut) };
+        let Caller::Command(at, _) = self.plan.caller else { return Ok(cut) };
         self.uploader.finish();
         let series = self.writer.listing()?;
         self.repository.check(&series, Depth::Reused(&self.inherited))?;
@@ -482,6 +557,10 @@ impl Archiving<'_> {
                 Err(why) => why,
             },
             Ok(Found::OtherCluster(other)) => return Err(Ended::OtherCluster(other)),
+            Ok(Found::Forbidden(why)) => {
+                self.uploader.finish();
+                return Err(why.into());
+            }
             Ok(Found::OtherHistory) => {
                 return Err(Ended::Unusable(format!(
                     "the nodes have no record of where {} ends, as after an upgrade from 0.1.0 or \

@@ -3,6 +3,7 @@
 use clap::Args;
 use quorate_base::Millis;
 use quorate_client::args::{duration_flag, rate_flag};
+use quorate_node::cluster::regions;
 use std::path::PathBuf;
 
 /// The location and key of a repository.
@@ -16,7 +17,7 @@ pub struct Place {
     pub(crate) key_file: Option<PathBuf>,
 }
 
-/// The rate limit and retention of a backup.
+/// The rate limit, retention and region of a backup.
 #[derive(Debug, Args)]
 pub struct How {
     /// Maximum table bytes to read per second, such as 100mb [default: 32mb while serving clients,
@@ -26,4 +27,8 @@ pub struct How {
     /// Keep this period restorable, such as 7d, and delete this cluster's older backups
     #[arg(long, value_name = "TIME", value_parser = duration_flag)]
     pub keep: Option<Millis>,
+    /// Region of this machine and the repository; required with strict spaces, and leaves out those
+    /// that may not be there
+    #[arg(long, value_name = "NAME", value_parser = regions::parse_one)]
+    pub region: Option<String>,
 }

@@ -1,8 +1,9 @@
 //! The subcommands of `quorate backup`: create, follow and verify.
 
 use crate::archiving::{Done, Plan, now};
-use crate::nodes::{Caller, REPLY_TIMEOUT, about, report_to_nodes};
+use crate::nodes::{Caller, REPLY_TIMEOUT, about, declare_region, report_to_nodes};
 use crate::repository::{Key, Repository};
+use crate::residency::Contents;
 use crate::series::archive;
 use crate::{How, Place};
 use quorate_base::Millis;
@@ -10,10 +11,11 @@ use quorate_base::text::shell_quote;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::host::Host;
-use quorate_client::os::signal;
+use quorate_client::os::stop_on_signal;
+use quorate_client::residency::Destination;
 use quorate_client::terminal::{age, bytes, count};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 /// The intervals between cuts for `create`, which needs only one, and for `follow`.
 const CREATE_CUT_MS: Millis = 500;
@@ -36,13 +38,13 @@ pub fn create_for(host: &dyn Host, url: &str) -> Result<(), String> {
     archive(&plan).map(drop)
 }
 
-fn plan<'a>(at: &'a At, place: &'a Place, how: &How, follows: bool) -> Result<Plan<'a>, String> {
+fn plan<'a>(at: &'a At, place: &'a Place, how: &'a How, follows: bool) -> Result<Plan<'a>, String> {
     let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
     let every_ms = if follows { FOLLOW_CUT_MS } else { CREATE_CUT_MS };
     let stop = Arc::<AtomicBool>::default();
     let (url, rate, keep_ms) = (&place.url, how.rate, how.keep);
     Ok(Plan {
-        caller: Caller::Command(at),
+        caller: Caller::Command(at, how.region.as_deref()),
         url,
         key,
         follows,
@@ -60,6 +62,8 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
     let done =
         archive(&Plan { is_full, ..plan(at, place, how, false)? }).and_then(require_all_nodes)?;
     let ended = now();
+    let region =
+        how.region.as_ref().map(|it| format!(" --region {}", shell_quote(it))).unwrap_or_default();
     let how = match done.progress {
         Some(progress) => format!(
             "{} copied from {} in {}",
@@ -70,10 +74,11 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
         None => "archived by the running archiver".into(),
     };
     Ok(format!(
-        "{} is complete as of {} ago: {how}\nrestore it with: quorate restore {} --data DIR",
+        "{} is complete as of {} ago: {how}\nrestore it with: quorate restore {} --data DIR{region}{}",
         done.series,
         age(ended.saturating_sub(done.cut)),
         shell_quote(&place.url),
+        done.contents.warnings(),
     ))
 }
 
@@ -83,7 +88,12 @@ pub fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
     eprintln!("quorate: archiving changes to {} every ten seconds until stopped", place.url);
     stop_on_signal(Arc::clone(&plan.stop)).map_err(|error| error.to_string())?;
     let done = archive(&plan).and_then(require_all_nodes)?;
-    Ok(format!("{} is complete as of {} ago", done.series, age(now().saturating_sub(done.cut))))
+    Ok(format!(
+        "{} is complete as of {} ago{}",
+        done.series,
+        age(now().saturating_sub(done.cut)),
+        done.contents.warnings()
+    ))
 }
 
 fn require_all_nodes(done: Done) -> Result<Done, String> {
@@ -98,24 +108,12 @@ fn require_all_nodes(done: Done) -> Result<Done, String> {
     ))
 }
 
-/// The second signal ends the process at once.
-fn stop_on_signal(stop: Arc<AtomicBool>) -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    std::thread::spawn(move || {
-        if runtime.block_on(signal(false)).is_ok() {
-            stop.store(true, Ordering::Relaxed);
-            let _ = runtime.block_on(signal(false));
-            std::process::exit(1);
-        }
-    });
-    Ok(())
-}
-
 /// Reads a whole repository and reports what is restorable. Fails if it finds any problem.
 /// `trial_restore` is the additional check of `--deep`, and returns its part of the report.
 pub fn verify(
     at: &At,
     place: &Place,
+    destination: &Destination,
     trial_restore: Option<impl FnOnce(&Place) -> Result<String, String>>,
 ) -> Result<String, String> {
     let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
@@ -123,8 +121,10 @@ pub fn verify(
         Repository::open(&place.url, key.as_ref()).map_err(|error| error.to_string())?;
     let (mut said, mut is_sound, mut clusters) = (String::new(), true, Vec::new());
     for series in repository.series().map_err(|error| error.to_string())? {
+        let contents = Contents::latest(&repository, &series).unwrap_or_default();
+        destination.check(contents.held())?;
         let verified = repository.verify(&series).map_err(|error| error.to_string())?;
-        said += &format!("{}\n{}", series.name(), verified.report(now()));
+        said += &format!("{}{}\n{}", series.name(), contents.warnings(), verified.report(now()));
         is_sound &= verified.problems.is_empty();
         clusters.push(series.cluster());
     }
@@ -145,6 +145,7 @@ pub fn verify(
     }
     // Best effort: verifying does not need a running node.
     if let Ok(mut session) = Session::open(at, REPLY_TIMEOUT)
+        && declare_region(&mut session, repository.region().ok().flatten().as_deref()).is_ok()
         && about(&mut session).is_ok_and(|about| clusters.contains(&about.cluster))
     {
         report_to_nodes(&mut session, 0, now());

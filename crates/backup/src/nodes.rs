@@ -12,19 +12,44 @@ use std::time::Duration;
 /// The reply timeout, after which another node is tried.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The start of an error that a residency rule causes.
+pub(crate) const RESIDENCY: &str = "RESIDENCY ";
+
 /// Who started the archiver.
 #[derive(Clone, Copy)]
 pub(crate) enum Caller<'a> {
-    /// The command line, with the addresses of nodes.
-    Command(&'a At),
+    /// The command line, with the addresses of nodes and the backup's region.
+    Command(&'a At, Option<&'a str>),
     /// A node that needs a temporary export. This is not reported as a backup.
     Node(&'a dyn Host),
 }
 
-impl Caller<'_> {
+impl<'a> Caller<'a> {
+    pub(crate) fn region(self) -> Option<&'a str> {
+        match self {
+            Self::Command(_, region) => region,
+            Self::Node(_) => None,
+        }
+    }
+
+    /// Describes the cluster, through a node that may serve this backup.
+    pub(crate) fn about(self) -> Result<About, String> {
+        let ask = |mut session| {
+            declare_region(&mut session, self.region())?;
+            about(&mut session)
+        };
+        match (ask(self.session()?), self) {
+            (Err(why), Self::Command(at, _)) if why.starts_with(RESIDENCY) => {
+                let connect = |node: &String| Session::connect(at, node, REPLY_TIMEOUT);
+                at.nodes.iter().find_map(|node| connect(node).and_then(ask).ok()).ok_or(why)
+            }
+            (answer, _) => answer,
+        }
+    }
+
     pub(crate) fn session(self) -> Result<Session, String> {
         match self {
-            Self::Command(at) => Session::open(at, REPLY_TIMEOUT),
+            Self::Command(at, _) => Session::open(at, REPLY_TIMEOUT),
             Self::Node(host) => Session::over(host.connect()?, REPLY_TIMEOUT),
         }
     }
@@ -32,19 +57,29 @@ impl Caller<'_> {
     /// Connects to a node of `cluster`, if possible to one that knows `marker`.
     pub(crate) fn find(self, cluster: u64, marker: Millis) -> Result<Found, String> {
         let examine = |mut session| {
-            Ok(match about(&mut session)?.cluster {
+            declare_region(&mut session, self.region())?;
+            let about = match about(&mut session) {
+                Err(why) if why.starts_with(RESIDENCY) => return Ok(Found::Forbidden(why)),
+                answer => answer?,
+            };
+            Ok(match about.cluster {
                 other if other != cluster => Found::OtherCluster(other),
                 _ if knows(&mut session, marker)? => Found::Same(session),
                 _ => Found::OtherHistory,
             })
         };
-        let Self::Command(at) = self else { return examine(self.session()?) };
+        let Self::Command(at, _) = self else { return examine(self.session()?) };
         let (mut other_cluster, mut is_other_history, mut failures) = (None, false, Vec::new());
+        let mut refusals = 0;
         for address in &at.nodes {
             match Session::connect(at, address, REPLY_TIMEOUT).and_then(examine) {
                 Ok(Found::OtherCluster(other)) => other_cluster = other_cluster.or(Some(other)),
                 Ok(Found::OtherHistory) => is_other_history = true,
-                Ok(same) => return Ok(same),
+                Ok(Found::Forbidden(why)) if refusals + 1 < at.nodes.len() => {
+                    refusals += 1;
+                    failures.push(format!("{address} refuses: {why}"));
+                }
+                Ok(found) => return Ok(found),
                 Err(why) => failures.push(format!("no answer from {address}: {why}")),
             }
         }
@@ -65,6 +100,26 @@ pub(crate) enum Found {
     OtherHistory,
     /// The addresses now belong to the cluster or standalone node with this id.
     OtherCluster(u64),
+    /// A residency rule lets none of the nodes serve this backup.
+    Forbidden(String),
+}
+
+/// Records in the residency ledger where a backup is.
+pub(crate) fn record_target(
+    caller: Caller<'_>,
+    region: &str,
+    location: &str,
+) -> Result<(), String> {
+    match call(&mut caller.session()?, &["QUORATE", "RESIDENCY", "BACKUP", region, location])? {
+        Value::Error(error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Tells a node where the backup is, for the rest of the connection.
+pub(crate) fn declare_region(session: &mut Session, region: Option<&str>) -> Result<(), String> {
+    // Older releases reply with an error, and have no strict spaces.
+    region.map_or(Ok(()), |it| call(session, &["QUORATE", "ARCHIVE", "REGION", it]).map(drop))
 }
 
 /// Whether the node's data descends from what it was at a marker; 0 stands for an empty series.

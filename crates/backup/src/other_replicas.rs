@@ -1,8 +1,8 @@
 //! Collects the writes to eventual shards that the archived replica lacks. The other replicas'
 //! nodes are contacted directly, as they may be partitioned.
 
-use crate::nodes::about;
-use quorate_archive::{Cut, Record, UnsharedAnswer};
+use crate::nodes::declare_region;
+use quorate_archive::{About, Cut, Record, UnsharedAnswer};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_client::args::At;
@@ -72,12 +72,12 @@ impl Collector {
     /// Returns the records to store before `cut`. Reports unresponsive nodes through `say`.
     pub(crate) fn collect(
         &mut self,
-        at: &At,
+        (at, region): (&At, Option<&str>),
         cut: &Cut,
         is_last: bool,
         say: impl Fn(&str),
     ) -> Vec<Record> {
-        let Some(map) = ClusterMap::decode(&cut.about.map) else { return Vec::new() };
+        let Some(map) = archived_map(&cut.about) else { return Vec::new() };
         let bytes_max = if is_last { usize::MAX } else { CUT_BYTES_MAX };
         if is_last {
             self.kept.clear();
@@ -92,7 +92,7 @@ impl Collector {
                 let shards: Vec<_> = map.copies.keys().filter(has_copy).map(kept).collect();
                 if !shards.is_empty() {
                     let mut node = nodes.remove(&member.name).unwrap_or_default();
-                    let ask = move || (node.ask(at, member, shards, bytes_max), node);
+                    let ask = move || (node.ask((at, region), member, shards, bytes_max), node);
                     threads.push((&member.name, scope.spawn(ask)));
                 }
             }
@@ -119,9 +119,8 @@ impl Collector {
 }
 
 /// Returns the nodes that a [`Collector`] could not reach now.
-pub(crate) fn unreachable_nodes(at: &At) -> Result<Vec<String>, String> {
-    let cluster = about(&mut Session::open(at, REPLY_TIMEOUT)?)?;
-    let Some(map) = ClusterMap::decode(&cluster.map) else { return Ok(Vec::new()) };
+pub(crate) fn unreachable_nodes(at: &At, about: &About) -> Vec<String> {
+    let Some(map) = archived_map(about) else { return Vec::new() };
     let answers = |member: &Member| {
         Session::connect(at, &member.client_address, REPLY_TIMEOUT).is_ok_and(|mut session| {
             session.send(b"PING\r\n").and_then(|()| session.receive_value()).is_ok()
@@ -129,7 +128,14 @@ pub(crate) fn unreachable_nodes(at: &At) -> Result<Vec<String>, String> {
     };
     let is_asked = |id| map.copies.values().any(|copies| is_one_of_several(copies, id));
     let silent = map.nodes.iter().filter(|(id, member)| is_asked(**id) && !answers(member));
-    Ok(silent.map(|(_, member)| member.name.clone()).collect())
+    silent.map(|(_, member)| member.name.clone()).collect()
+}
+
+/// Returns the cluster map with the replica sets of only the archived shards.
+fn archived_map(about: &About) -> Option<ClusterMap> {
+    let mut map = ClusterMap::decode(&about.map)?;
+    map.copies.retain(|shard, _| about.shards.contains(shard));
+    Some(map)
 }
 
 fn is_one_of_several(copies: &ReplicaSet, node: NodeId) -> bool {
@@ -140,7 +146,7 @@ impl Node {
     /// Fetches this node's batches that the given version vectors do not cover.
     fn ask(
         &mut self,
-        at: &At,
+        (at, region): (&At, Option<&str>),
         member: &Member,
         mut shards: Vec<(ShardId, VersionVector)>,
         bytes_max: usize,
@@ -150,7 +156,11 @@ impl Node {
         }
         let mut session = match self.session.take() {
             Some(session) => session,
-            None => Session::connect(at, &member.client_address, REPLY_TIMEOUT)?,
+            None => {
+                let mut session = Session::connect(at, &member.client_address, REPLY_TIMEOUT)?;
+                declare_region(&mut session, region)?;
+                session
+            }
         };
         let (mut records, mut bytes) = (Vec::new(), 0);
         while !shards.is_empty() && bytes < bytes_max {

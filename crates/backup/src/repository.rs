@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! URL/quorate-backup.json                              format, id, check of the key     repository/head.rs
+//! URL/region                                           its --region as text, if any
 //! URL/<series>/                                        <UTC time>-<cluster>             repository/names.rs
 //!     table-<shard>-<copy>-<number>-<applied>-<log>[-end]
 //!     log-<number>[-<first cut>-<last cut>]
@@ -62,13 +63,16 @@ pub(crate) use storage::StorageError;
 pub(crate) use writer::{TableCopy, Writer};
 
 use names::{Name, SeriesName};
-use quorate_archive::Record;
+use quorate_archive::{Cut, Record};
 use quorate_base::Millis;
 use quorate_base::codec::Reader;
 use sealed::{Damage, Seal};
 use series::Object;
 use std::sync::Arc;
 use storage::Storage;
+
+/// The object that names the repository's region.
+const REGION: &str = "region";
 
 /// Why a backup cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -92,6 +96,11 @@ pub(crate) enum RepositoryError {
          repository for encrypted backups"
     )]
     KeyNeedless(String),
+    #[error(
+        "the backup at {0} is in region '{1}': each region needs its own repository. If that name is \
+         wrong, delete {0}/{REGION}"
+    )]
+    OtherRegion(String, String),
     #[error("{0}: {1}")]
     Damaged(String, Damage),
     #[error("table copy {1} of shard {0} is missing pieces")]
@@ -170,6 +179,38 @@ impl Repository {
             storage.put_if_absent(head::NAME, &head::new(key))?;
         }
         Self::open_at(storage, key)
+    }
+
+    /// Returns the absolute path or `s3://bucket/prefix`, which has no credentials.
+    pub(crate) fn location(&self) -> String {
+        let text = self.0.storage.to_string();
+        match self.0.storage {
+            Storage::Directory(_) => {
+                std::path::absolute(&text).map_or(text, |it| it.display().to_string())
+            }
+            Storage::Bucket(_) => text,
+        }
+    }
+
+    /// Returns the region that an archiver has stated.
+    pub(crate) fn region(&self) -> Result<Option<String>> {
+        Ok(self.0.storage.get(REGION)?.map(|text| String::from_utf8_lossy(&text).trim().to_owned()))
+    }
+
+    /// Records the repository's region. Backups for two regions would displace each other.
+    pub(crate) fn claim_region(&self, region: &str) -> Result<()> {
+        if self.region()?.is_none() {
+            self.0.storage.put_if_absent(REGION, region.as_bytes())?;
+        }
+        match self.region()?.filter(|known| known != region) {
+            Some(known) => Err(RepositoryError::OtherRegion(self.0.storage.to_string(), known)),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the newest cut of a series.
+    pub(crate) fn last_cut(&self, series: &Series) -> Result<Cut> {
+        plan::find_cut(&self.0, series, Millis::MAX).map(|(_, cut)| cut)
     }
 
     /// All series, the oldest first. Reads only names.

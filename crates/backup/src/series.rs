@@ -2,9 +2,10 @@
 
 use crate::archiving::{Done, Ended, Plan, now, write_series};
 use crate::maintenance::maintain;
-use crate::nodes::{Caller, about};
+use crate::nodes::Caller;
 use crate::other_replicas::unreachable_nodes;
 use crate::repository::{Depth, Repository, RepositoryError, Writer};
+use crate::residency::Contents;
 use crate::running_archiver;
 
 /// New series that one `backup create` may need.
@@ -13,10 +14,13 @@ const RESTARTS_MAX: u32 = 3;
 
 /// Makes a backup, or continues one until it is stopped or fails permanently.
 pub(crate) fn archive(plan: &Plan<'_>) -> Result<Done, String> {
-    let mut cluster = about(&mut plan.caller.session()?)?.cluster;
+    let mut cluster = plan.caller.about()?.cluster;
     // Create the repository only after a node has responded.
     let repository =
         Repository::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
+    if let Some(region) = plan.caller.region() {
+        repository.claim_region(region).map_err(|error| error.to_string())?;
+    }
     let (mut is_full, mut restarts) = (plan.is_full, 0);
     loop {
         let why = match attempt(plan, &repository, cluster, is_full) {
@@ -56,11 +60,18 @@ fn attempt(
         let maintained = maintain(repository, &series, Depth::Reused(&series), plan.keep_ms)?;
         maintained.deleted.iter().for_each(|text| plan.say(text));
         let cut = series.restorable().map_or(0, |(_, last)| last);
+        let about = repository.last_cut(&series)?.about;
         let unreached = match plan.caller {
-            Caller::Command(at) => unreachable_nodes(at)?,
+            Caller::Command(at, _) => unreachable_nodes(at, &about),
             Caller::Node(_) => Vec::new(),
         };
-        return Ok(Done { series: series.name(), cut, progress: None, unreached });
+        return Ok(Done {
+            series: series.name(),
+            cut,
+            progress: None,
+            unreached,
+            contents: Contents::of(&about),
+        });
     }
     let resumed = if is_full { None } else { resume(repository, cluster)? };
     let writer = resumed.map_or_else(|| repository.begin(cluster, now()), Ok)?;

@@ -2,6 +2,8 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Returns 64 random bits.
 pub fn random() -> std::io::Result<u64> {
@@ -27,4 +29,17 @@ pub async fn signal(hangup_counts: bool) -> std::io::Result<&'static str> {
         _ = term.recv() => "SIGTERM",
         _ = hung_up => "SIGHUP",
     })
+}
+
+/// Sets `stop` at a stop signal. The second signal ends the process at once.
+pub fn stop_on_signal(stop: Arc<AtomicBool>) -> std::io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    std::thread::spawn(move || {
+        if runtime.block_on(signal(false)).is_ok() {
+            stop.store(true, Ordering::Relaxed);
+            let _ = runtime.block_on(signal(false));
+            std::process::exit(1);
+        }
+    });
+    Ok(())
 }

@@ -317,7 +317,19 @@ impl<W> MembershipDriver<W> {
         (hash, lasts): (Vec<u8>, Millis),
         notices: &mut Vec<Notice<W>>,
     ) {
-        self.ask(now, Change::AddToken { hash, lasts }, Then::Token(who), notices);
+        self.add_regional_token(now, who, (hash, lasts), String::new(), notices);
+    }
+
+    /// Registers a join token that admits only nodes in `region`, unless that is empty.
+    pub fn add_regional_token(
+        &mut self,
+        now: Micros,
+        who: W,
+        (hash, lasts): (Vec<u8>, Millis),
+        region: String,
+        notices: &mut Vec<Notice<W>>,
+    ) {
+        self.ask(now, Change::AddToken { hash, lasts, region }, Then::Token(who), notices);
     }
 
     /// Starts a rotation to `authority`, unless one is in progress.

@@ -18,6 +18,7 @@ pub mod change;
 mod codec;
 pub(crate) mod definitions;
 pub mod elections;
+mod exports;
 mod kind;
 pub(crate) mod known;
 pub mod layout;
@@ -309,6 +310,8 @@ pub struct Token {
     pub hash: Vec<u8>,
     /// Unix time in milliseconds.
     pub expires: Millis,
+    /// The only region whose nodes it admits; empty for all.
+    pub region: String,
 }
 
 impl ClusterMap {

@@ -5,11 +5,13 @@
 //! | `cluster/residency.rs` | the rules and their stages, in the cluster map |
 //! | `links/fence.rs` | filters every message between nodes |
 //! | `admission.rs` | rejects requests that would break a rule |
+//! | `exports.rs` | does the same for backups, RDB files and `REPLICAOF` |
 //! | `worker.rs` | does this node's part of each stage, and confirms it |
 //! | `purge.rs` | removes a space's residue from replicas |
 //! | `wipe.rs` | has the runtime remove it from files |
 
 pub(crate) mod admission;
+pub(crate) mod exports;
 mod purge;
 pub(crate) mod wipe;
 pub(crate) mod worker;

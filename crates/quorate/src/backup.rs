@@ -11,8 +11,8 @@ pub(crate) fn backup(args: &BackupArgs) -> ExitCode {
     let done = match &args.verb {
         BackupVerb::Create { place, how, full } => create(&args.at, place, how, *full),
         BackupVerb::Follow { place, how } => follow(&args.at, place, how),
-        BackupVerb::Verify { place, deep } => {
-            verify(&args.at, place, deep.then_some(restore::try_last))
+        BackupVerb::Verify { place, deep, destination } => {
+            verify(&args.at, place, destination, deep.then_some(restore::try_last))
         }
     };
     match done {

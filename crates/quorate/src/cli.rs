@@ -151,6 +151,9 @@ pub(crate) enum ClusterVerb {
         /// Lifetime of the token: seconds, or a duration such as 30m or 7d
         #[arg(long, value_name = "TIME", default_value_t = 3_600, value_parser = seconds_flag)]
         expires: u64,
+        /// Admit only nodes with this --region
+        #[arg(long, value_name = "NAME", value_parser = quorate_node::cluster::regions::parse_one)]
+        region: Option<String>,
     },
     /// Turn a standalone node into a one-node cluster
     Init {
@@ -274,7 +277,7 @@ pub(crate) struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Start shards outside their space's regions if necessary
+    /// Start shards outside their space's regions if necessary, unless it is strict
     #[arg(long)]
     pub(crate) force: bool,
 }

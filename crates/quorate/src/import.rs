@@ -20,6 +20,7 @@ use check::{Discard, DryRun};
 use quorate_base::text::printable_lines;
 use quorate_client::progress::ProgressLine;
 use quorate_client::rdb::{MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX};
+use quorate_client::residency::Rules;
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
 pub(crate) use report::Report;
@@ -60,6 +61,7 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     if args.check {
         return read(
             args,
+            &Rules::default(),
             &mut Source::open(&args.file)?,
             "checking",
             &mut DryRun::new(args, report),
@@ -67,13 +69,14 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     }
     // Connect first, so that a wrong address fails before a long file is read.
     let mut writer = Writer::open(&args.at, (args.replace, args.keep), report)?;
+    let rules = writer.rules()?;
     let mut source = Source::open(&args.file)?;
     if source.bytes().is_some() {
-        read(args, &mut source, "checking", &mut Discard::default())
+        read(args, &rules, &mut source, "checking", &mut Discard::default())
             .map_err(|why| format!("{why}; nothing was written"))?;
         source = Source::open(&args.file)?;
     }
-    let done = read(args, &mut source, "writing", &mut writer);
+    let done = read(args, &rules, &mut source, "writing", &mut writer);
     // After bad input too, so that the report counts every key that was written.
     let finished = if writer.has_failed { Ok(()) } else { writer.finish() };
     // Values from a pipe are written before its checksum is known.
@@ -102,6 +105,7 @@ struct Key<'a> {
 /// Reads the whole file and passes the selected items to `sink`.
 fn read(
     args: &ImportArgs,
+    rules: &Rules,
     source: &mut Source,
     doing: &'static str,
     sink: &mut dyn Sink,
@@ -151,6 +155,7 @@ fn read(
                     } else if !value.is_whole() {
                         sink.report().leave("longer than 512 MiB", name, database);
                     } else {
+                        rules.check_key(into, name)?;
                         sink.key(into, &key)?;
                     }
                 }

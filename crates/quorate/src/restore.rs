@@ -8,12 +8,14 @@
 //! walk.rs      iterates over its keys
 //! into.rs      copies selected keys to a running node
 //! rdb.rs       writes all of them to a file for Redis
+//! residency.rs keeps strict spaces in their regions
 //! ```
 //!
 //! [`quorate_backup::restore`] rebuilds the tables, and [`Restoring`] the rest of the data directory.
 
 mod into;
 pub(crate) mod rdb;
+mod residency;
 mod trial;
 mod walk;
 
@@ -63,7 +65,9 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     if early_ms > EARLY_MS {
         eprintln!("quorate: the closest backup is {} before the requested time", age(early_ms));
     }
-    let what = describe(&moment, now);
+    let limits = residency::Limits::of(&moment)?;
+    let notes = limits.check(args)?;
+    let what = describe(&moment, now) + &notes;
     if let Some(path) = &args.rdb {
         let text = format!("{}: {what}", rdb::write(&moment, path)?);
         return Ok((text, ExitCode::SUCCESS));
@@ -72,7 +76,8 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         (Some(dir), _) => {
             let mut progress = show_progress(moment.bytes());
             let restoring = Restoring::begin(dir).map_err(|error| error.to_string())?;
-            let (restored, keys) = restore_to(&moment, restoring, &mut progress)?;
+            let (restored, keys) =
+                restore_to(&moment, restoring.at(args.destination.clone()), &mut progress)?;
             let next = what_next(dir, &moment.cut().about, &restored);
             Ok((
                 format!("restored {}: {what}\n\n{next}", count(keys as usize, "key")),
@@ -81,10 +86,10 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         }
         (None, Some(address)) => {
             eprintln!("{what}");
-            into::copy_keys(&moment, address, args)
+            into::copy_keys(&moment, &limits, address, args)
         }
         // clap's required group leaves only `--check`.
-        (None, None) => Ok((try_out(&moment)?, ExitCode::SUCCESS)),
+        (None, None) => Ok((try_out(&moment)? + &notes, ExitCode::SUCCESS)),
     }
 }
 

@@ -253,4 +253,6 @@ pub struct DrillArgs {
     /// Name of the drill; copies with the same name form one cluster
     #[arg(long, default_value = "drill", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) destination: quorate_client::residency::Destination,
 }

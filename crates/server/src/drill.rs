@@ -32,6 +32,11 @@ struct Copy {
 pub fn drill(args: &DrillArgs) -> Result<String, crate::Error> {
     // Validate every directory before changing any.
     let copies = args.copies.iter().map(|path| Copy::open(path)).collect::<Result<Vec<_>, _>>()?;
+    for ClusterMembership { node, map, .. } in copies.iter().filter_map(|it| it.belongs.as_ref()) {
+        let strict = map.rules().map(|(space, _)| space);
+        let held = strict.filter(|it| !it.is_enforced() || map.is_inside(&it.regions, *node));
+        args.destination.check(held).map_err(ServeError::Config)?;
+    }
     let mut said = String::new();
     for copy in copies {
         let _ = writeln!(said, "{}", copy.become_drill(&args.name)?);

@@ -18,6 +18,7 @@
 
 mod here;
 mod join;
+mod region;
 mod rotation;
 
 use here::Here;
@@ -455,6 +456,7 @@ impl MembershipThread {
             | Notice::Rotation(..) => {
                 unreachable!("only clients ask for tokens and rotations")
             }
+            Notice::NotIntroduced(why) if why.starts_with("RESIDENCY") => region::stop(&why),
             Notice::NotIntroduced(why) => {
                 tracing::warn!("cannot update this node's entry in the cluster map: {why}");
             }
@@ -470,14 +472,29 @@ impl MembershipThread {
                 Ok(password) => self.reply(client, format!("${digits}\r\n{password}\r\n").into()),
                 Err(error) => self.refuse(client, &format!("cannot generate a password: {error}")),
             },
-            Control::Token { lasts } => match secret() {
+            Control::FindMark { ref digest } => self.find_mark(client, digest.clone()),
+            Control::Token { lasts, ref region } => match secret() {
                 Ok(secret) => {
                     let token = (tls::hash(&secret), lasts);
                     let who = Waiting::Client(client, secret);
-                    self.drive(|driver, now, notices| driver.add_token(now, who, token, notices));
+                    self.drive(|driver, now, notices| {
+                        driver.add_regional_token(now, who, token, region.clone(), notices);
+                    });
                 }
                 Err(error) => self.refuse(client, &format!("cannot generate a token: {error}")),
             },
+        }
+    }
+
+    fn find_mark(&self, client: Client, digest: String) {
+        let (dir, inboxes) = (self.dir.clone(), self.around.inboxes.clone());
+        let Client { worker, conn, slot } = client;
+        let search = move || {
+            let reply = crate::marks::answer(&dir, &digest);
+            inboxes.send(worker, Input::Controlled { conn, slot, reply });
+        };
+        if let Err(error) = spawn("marks".into(), search) {
+            self.refuse(client, &error.to_string());
         }
     }
 
@@ -488,6 +505,9 @@ impl MembershipThread {
         }
         if let Err(error) = member.store(map, &self.dir) {
             self.fatal.stop(&error);
+        }
+        if let Err(why) = region::check(map, member.driver.node(), &self.config.region) {
+            region::stop(&why);
         }
         if !self.drive(|driver, now, notices| driver.on_map(now, map.clone(), notices)) {
             self.leave();
@@ -591,7 +611,7 @@ fn password(digits: usize) -> std::io::Result<String> {
     Ok(password)
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text

@@ -19,6 +19,7 @@ use crate::tls::{self, Authority, NodeCredentials};
 use quorate_archive::About;
 use quorate_base::ShardId;
 use quorate_client::os::random;
+use quorate_client::residency::Destination;
 use quorate_data::table::Checkpoint;
 use quorate_drivers::start::only_replica;
 use quorate_node::cluster::MetaShard;
@@ -38,6 +39,7 @@ const TEXT: &str =
 pub struct Restoring {
     path: PathBuf,
     keeps_size_limits: bool,
+    destination: Destination,
     _lock: File,
 }
 
@@ -77,12 +79,17 @@ impl Restoring {
                 if is_dir { std::fs::remove_dir_all(part) } else { std::fs::remove_file(part) };
             gone.map_err(|source| failed("remove an earlier attempt's files from", source))?;
         }
-        Ok(Self { path, keeps_size_limits: true, _lock: lock })
+        Ok(Self { path, keeps_size_limits: true, destination: Destination::default(), _lock: lock })
     }
 
     /// For a node that only exports the data: it must not evict from a cache that was above its limit.
     pub fn without_size_limits(self) -> Self {
         Self { keeps_size_limits: false, ..self }
+    }
+
+    /// Sets the node's region, and whether the residency rules that exclude it are lifted.
+    pub fn at(self, destination: Destination) -> Self {
+        Self { destination, ..self }
     }
 
     /// Opens the empty store.
@@ -123,8 +130,7 @@ impl Restoring {
             let spaces = belongs.map.spaces.iter();
             restored.spaces =
                 spaces.map(|space| (space.name.clone(), space.prefix.clone())).collect();
-            // The node's region is not known until it starts.
-            let elsewhere = belongs.map.spaces_elsewhere("").into_iter();
+            let elsewhere = belongs.map.spaces_elsewhere(self.destination.region()).into_iter();
             restored.elsewhere = elsewhere.map(str::to_owned).collect();
             for (&shard, &own) in marks {
                 let mark = if shard == meta { mark } else { own };
@@ -161,12 +167,18 @@ impl Restoring {
         let unusable = |reason| ServeError::Backup(reason);
         let mut shard = MetaShard::new(meta, seed, store.table(meta)).map_err(unusable)?;
         let mut map = shard.map().map_err(unusable)?;
+        map.empty_left_out(&has);
+        for space in map.spaces.iter_mut().filter(|space| self.destination.releases(space)) {
+            space.residency = None;
+        }
         let mut shards = map.shards_in_use().into_iter();
         if let Some(shard) = shards.find(|shard| !has(*shard) && !map.founders.contains_key(shard))
         {
             return Err(unusable(format!("it lacks shard {shard}")));
         }
-        let own = Config::default().member(directory, None, None).map_err(ServeError::Config)?;
+        let mut own =
+            Config::default().member(directory, None, None).map_err(ServeError::Config)?;
+        self.destination.region().clone_into(&mut own.region);
         let node = map.become_restored(random().map_err(ServeError::Thread)?, own);
         if !self.keeps_size_limits {
             map.spaces.iter_mut().for_each(|space| space.size.bytes = 0);

@@ -2,6 +2,7 @@
 
 use super::time;
 use crate::repository::{Key, Place, Plan, Repository, RepositoryError, Series};
+use crate::residency::Contents;
 use quorate_archive::{Cut, Record};
 use quorate_base::Millis;
 use quorate_client::terminal::{age, bytes};
@@ -160,6 +161,15 @@ impl RestorePoint {
     /// Returns the consistent cut that is restored.
     pub fn cut(&self) -> &Cut {
         &self.plan.cut
+    }
+
+    /// Reads the newest cut of the same cluster, which may have further residency rules.
+    pub fn latest_contents(&self) -> Result<Contents, String> {
+        let all = self.repository.series_of(self.cut().about.cluster);
+        let mut all = all.map_err(|error| error.to_string())?;
+        all.sort_by_key(|series| series.restorable().map(|(_, last)| last));
+        let latest = all.iter().rev().find_map(|series| Contents::latest(&self.repository, series));
+        Ok(latest.unwrap_or_default())
     }
 
     /// Returns the total size of the objects to read.

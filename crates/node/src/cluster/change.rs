@@ -86,6 +86,8 @@ pub enum Change {
         hash: Vec<u8>,
         /// Its TTL.
         lasts: Millis,
+        /// See [`Token::region`].
+        region: String,
     },
     /// Starts or cancels draining a node.
     Drain {
@@ -248,10 +250,13 @@ impl Change {
                 put_varint(out, *node);
                 put_member(out, candidate);
             }
-            Self::AddToken { hash, lasts } => {
-                out.push(4);
+            Self::AddToken { hash, lasts, region } => {
+                out.push(if region.is_empty() { 4 } else { 58 });
                 put_bytes(out, hash);
                 put_varint(out, *lasts);
+                if !region.is_empty() {
+                    put_bytes(out, region.as_bytes());
+                }
             }
             Self::Drain { node, on } => {
                 out.push(5);
@@ -357,7 +362,11 @@ impl Change {
                 newer_than: if kind == 2 { None } else { Some(reader.varint()?) },
             },
             3 => Self::Introduce { node: reader.varint()?, candidate: member(reader)? },
-            4 => Self::AddToken { hash: reader.bytes()?.to_vec(), lasts: reader.varint()? },
+            kind @ (4 | 58) => Self::AddToken {
+                hash: reader.bytes()?.to_vec(),
+                lasts: reader.varint()?,
+                region: if kind == 4 { String::new() } else { text(reader)? },
+            },
             5 => Self::Drain { node: text(reader)?, on: reader.u8()? == 1 },
             6 => Self::Remove { node: text(reader)? },
             7 => Self::KeepSecrets(reader.bytes()?.to_vec()),
@@ -463,6 +472,7 @@ impl Change {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
             Self::Ledger(_) => RESIDENCY_LEVEL,
+            Self::AddToken { region, .. } if !region.is_empty() => RESIDENCY_LEVEL,
             Self::SetOrigin { .. } => LOCALITY_LEVEL,
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
@@ -507,6 +517,7 @@ impl Change {
         }
         let mut new = old.clone();
         let answer = self.change(&mut new, now)?;
+        new.check_follower()?;
         ca::advance(&mut new);
         residency::advance(old, &mut new, now)?;
         new.tokens.retain(|token| token.expires > now);
@@ -527,7 +538,7 @@ impl Change {
                 return admit(map, hash, candidate, *newer_than, now);
             }
             Self::Introduce { node, candidate } => introduce(map, *node, candidate)?,
-            Self::AddToken { hash, lasts } => {
+            Self::AddToken { hash, lasts, region } => {
                 map.tokens.retain(|token| token.expires > now && token.hash != *hash);
                 if map.tokens.len() >= TOKENS_MAX {
                     return Err(format!(
@@ -536,7 +547,7 @@ impl Change {
                     ));
                 }
                 let expires = now.saturating_add(*lasts);
-                map.tokens.push(Token { hash: hash.clone(), expires });
+                map.tokens.push(Token { hash: hash.clone(), expires, region: region.clone() });
             }
             Self::Drain { node, on } => {
                 let node = find(map, node)?;
@@ -631,14 +642,20 @@ fn admit(
     newer_than: Option<NodeId>,
     now: Millis,
 ) -> Result<i64, String> {
-    if !map.tokens.iter().any(|token| token.hash == hash && token.expires > now) {
+    let Some(token) = map.tokens.iter().find(|it| it.hash == hash && it.expires > now) else {
         return Err(
             "ERR the token is not valid or has expired; run `quorate cluster token` on a node \
              of the cluster to get a new one"
                 .into(),
         );
-    }
+    };
     check(candidate)?;
+    if !token.region.is_empty() && token.region != candidate.region {
+        return Err(format!(
+            "ERR the token admits only nodes with --region {}",
+            shell_quote(&token.region)
+        ));
+    }
     // A candidate retries if the reply was lost.
     let again = map.nodes.iter().find(|(_, member)| member.directory == candidate.directory);
     let node = match (again, map.named(&candidate.name)) {

@@ -77,6 +77,7 @@ impl ClusterMap {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, token.expires);
             put_bytes(&mut bytes, &token.hash);
+            bytes.extend(token.region.as_bytes());
             put(&mut out, 11, &bytes);
         }
         put_number(&mut out, 12, self.repair_after_ms);
@@ -149,7 +150,8 @@ impl ClusterMap {
                 11 => {
                     let mut reader = Reader::new(bytes);
                     let (expires, hash) = (reader.varint()?, reader.bytes()?.to_vec());
-                    map.tokens.push(Token { hash, expires });
+                    let region = String::from_utf8(reader.rest().to_vec()).ok()?;
+                    map.tokens.push(Token { hash, expires, region });
                 }
                 12 => map.repair_after_ms = number(bytes)?,
                 13 => map.last_space = number(bytes)?,

@@ -24,6 +24,14 @@ pub fn parse(text: &str) -> Result<Vec<String>, &'static str> {
     }
 }
 
+/// Parses the name of the one region in which something is.
+pub fn parse_one(text: &str) -> Result<String, &'static str> {
+    match parse(text).as_deref() {
+        Ok([name]) if name.len() <= 255 && !name.contains(char::is_control) => Ok(name.clone()),
+        _ => Err("expected the name of one region"),
+    }
+}
+
 /// Whether a restriction to `regions` allows `region`. The empty list allows all.
 pub fn allows(regions: &[String], region: &str) -> bool {
     regions.is_empty() || regions.iter().any(|allowed| allowed == region)

@@ -62,6 +62,7 @@ impl ClusterMap {
         self.secrets.clear();
         self.ca = CaState::default();
         self.give_shards_to(self.last_node);
+        self.restore_rules(self.last_node);
         // No node would hold the links to the source, and all writes would be refused.
         if let Some(mut definitions) = Definitions::decode(&self.functions.1)
             && definitions.authority().server.is_some()
@@ -72,13 +73,14 @@ impl ClusterMap {
         self.last_node
     }
 
-    /// Returns the spaces whose restrictions exclude `region`. The restored node serves them
-    /// anyway.
+    /// Returns the spaces whose restrictions exclude `region` but are not strict. The restored
+    /// node serves them anyway.
     pub fn spaces_elsewhere(&self, region: &str) -> Vec<&str> {
         let is_elsewhere = |regions: &[String]| {
             !regions.is_empty() && !regions.iter().any(|allowed| allowed == region)
         };
-        let spaces = self.spaces.iter().filter(|space| is_elsewhere(&space.regions));
+        let spaces =
+            self.spaces.iter().filter(|it| it.residency.is_none() && is_elsewhere(&it.regions));
         spaces.map(|space| space.name.as_str()).collect()
     }
 }
@@ -122,7 +124,7 @@ mod tests {
             nodes: [(1, node("a")), (3, node("c"))].into(),
             spaces: vec![space(0, "default", b"", &[]), space(1, "people", b"user:", &["eu"])],
             founders: [(3, 1)].into(),
-            tokens: vec![Token { hash: vec![1], expires: 1 }],
+            tokens: vec![Token { hash: vec![1], expires: 1, ..Token::default() }],
             secrets: b"key".to_vec(),
             ..ClusterMap::default()
         };

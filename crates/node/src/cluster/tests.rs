@@ -24,7 +24,7 @@ fn map() -> ClusterMap {
         level: 1,
         last_node: 1,
         spaces: vec![space(0, "default", "", 0), space(1, "carts", "cart:", 4)],
-        tokens: vec![Token { hash: vec![1; 32], expires: 1_000 }],
+        tokens: vec![Token { hash: vec![1; 32], expires: 1_000, ..Token::default() }],
         secrets: b"key".to_vec(),
         other: vec![(200, b"later".to_vec())],
         ..ClusterMap::default()

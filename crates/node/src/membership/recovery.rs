@@ -10,6 +10,7 @@
 //! 3. recreates, empty, each shard that has no replica left.
 //!
 //! Steps 1 and 3 are refused at a node outside the shard's regions, unless the operator forces them.
+//! They cannot be forced for a strict space.
 //!
 //! The newest log, by last term and then length, holds everything that any survivor knows to be
 //! committed, because an entry committed in one term is in the logs of all later leaders.
@@ -35,7 +36,7 @@ impl Worker {
                 replica.locations.all().map(|node| node.to_string()).collect();
             let text = format!(
                 "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
-                 restricted={} allowed={} founded={}",
+                 restricted={} allowed={} founded={}{}",
                 u8::from(self.shards.db.map().meta() == Some(shard)),
                 u8::from(replica.is_here()),
                 u8::from(whole),
@@ -45,6 +46,7 @@ impl Worker {
                 u8::from(!map.regions_of(shard).is_empty()),
                 u8::from(map.region_allows(shard, self.links.node)),
                 u8::from(map.is_founded(shard)),
+                map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
             );
             Some((u64::from(shard), text))
         };

@@ -215,6 +215,13 @@ pub enum Control {
     Token {
         /// Its TTL.
         lasts: Millis,
+        /// The only region whose nodes it admits; empty for all.
+        region: String,
+    },
+    /// `QUORATE CLUSTER FIND-MARK`: list the files that hold a mark of `quorate residency test`.
+    FindMark {
+        /// The mark's SHA-256 hash, in lower-case hexadecimal.
+        digest: String,
     },
     /// `ACL GENPASS`: generate a secure random password.
     Password {

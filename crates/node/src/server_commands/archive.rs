@@ -5,6 +5,7 @@ use crate::clients::conn::Conn;
 use crate::cluster::ARCHIVE_LEVEL;
 use crate::cluster::change::NOT_YET;
 use crate::protocol::marker::Marker;
+use crate::residency::exports;
 use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
 use quorate_data::parse::is_word;
@@ -24,6 +25,9 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let knows_copies = worker.topology.has_eventual;
     let mut ask = |verb: &[u8]| match shard.filter(|_| is_known) {
         Some(shard) => {
+            if let Err(text) = check_rules(worker, conn, Some(shard as ShardId)) {
+                return conn.error(&text);
+            }
             let args = [&[verb], rest].concat();
             worker.ask_for_archive(conn, shard as ShardId, &args);
         }
@@ -32,6 +36,9 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match (rest.len(), numbers.len()) {
         (0, _) if is_word(verb, "about") => match worker.shards.db.map().meta() {
             Some(meta) => {
+                if let Err(text) = check_rules(worker, conn, None) {
+                    return conn.error(&text);
+                }
                 let shard = meta.to_string();
                 worker.ask_for_archive(conn, meta, &[b"about", shard.as_bytes()]);
             }
@@ -40,6 +47,17 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 conn.reply().bulk(&about);
             }
         },
+        (1, _) if is_word(verb, "region") => match super::membership::region_of(rest[0]) {
+            Ok(region) => {
+                conn.backup_region = Some(region.into());
+                conn.reply().ok();
+            }
+            Err(text) => conn.error(&text),
+        },
+        (0, _) if is_word(verb, "rules") => {
+            let rules = exports::rules(&worker.topology);
+            conn.reply().bulk(&rules.map(|map| map.encode()).unwrap_or_default());
+        }
         (0, _) if is_word(verb, "history") => conn.reply().bulk(&worker.backup_history.encode()),
         (0, _) if is_word(verb, "databases") => {
             conn.reply().bulk(worker.databases.numbers.show().as_bytes());
@@ -61,7 +79,12 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => conn.error(
             "ERR QUORATE ARCHIVE has these actions: ABOUT, MOMENT time [backed-up verified], \
              LOG shard archiver [after term], TABLE shard archiver since [from], UNSHARED shard \
-             context, HISTORY and DATABASES",
+             context, REGION name, RULES, HISTORY and DATABASES",
         ),
     }
+}
+
+fn check_rules(worker: &Worker, conn: &Conn, shard: Option<ShardId>) -> Result<(), String> {
+    let archiver = (conn.is_trusted, conn.backup_region.as_deref());
+    exports::check_archiver(&worker.topology, archiver, shard)
 }

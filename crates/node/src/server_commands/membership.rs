@@ -2,11 +2,13 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::change::NOT_YET;
-use crate::cluster::{Change, SHARD_BYTES_MAX, SHARD_LOAD_MAX};
+use crate::cluster::{Change, RESIDENCY_LEVEL, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
 use crate::protocol::event::{Control, Effect};
 use crate::protocol::message::Question;
 use crate::protocol::peer::message::Body;
+use crate::residency::admission::outside;
 use crate::worker::Worker;
+use quorate_base::mutation::ResidencyBug;
 use quorate_base::units::{self, SECOND_MS};
 use quorate_base::{Millis, ShardId};
 use quorate_data::parse::is_word;
@@ -27,6 +29,10 @@ const SHARD_LOAD_MIN: u64 = 100;
 const NO_MAP: &str = "ERR This node is not part of a cluster that nodes can join or leave; \
      create one with `quorate cluster init`";
 
+const CLUSTER_USAGE: &str = "ERR QUORATE CLUSTER has these actions: INIT [NAME name], TOKEN \
+     [EXPIRES seconds] [REGION name], EXPLAIN shard, SET REPAIR-AFTER seconds, SET SHARD-SIZE size, \
+     SET SHARD-LOAD requests, FIND-MARK digest and ROTATE-CA [STATUS]";
+
 /// `QUORATE CLUSTER verb …`.
 pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let verb = args[2];
@@ -41,16 +47,11 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 _ => conn.error("ERR A cluster name must be 1 to 255 bytes of UTF-8"),
             }
         }
-        [] if is_word(verb, "token") => token(worker, conn, TOKEN_LASTS_S * SECOND_MS),
-        [word, time] if is_word(verb, "token") && is_word(word, "expires") => {
-            match duration_up_to(time, TOKEN_LASTS_S_MAX) {
-                Ok(lasts) => token(worker, conn, lasts),
-                Err(why) => conn.error(&format!(
-                    "ERR A token must expire after 1 to {TOKEN_LASTS_S_MAX} seconds (thirty \
-                     days){why}"
-                )),
-            }
-        }
+        options if is_word(verb, "token") => match token_options(options) {
+            Ok((lasts, region)) => token(worker, conn, lasts, region),
+            Err(text) => conn.error(&text),
+        },
+        [digest] if is_word(verb, "find-mark") => find_mark(worker, conn, digest),
         [shard] if is_word(verb, "explain") => {
             let shard = quorate_data::parse::integer(shard).and_then(|s| ShardId::try_from(s).ok());
             match (shard, worker.shards.db.map().meta()) {
@@ -89,12 +90,44 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                 )),
             }
         }
-        _ => conn.error(
-            "ERR QUORATE CLUSTER has these actions: INIT [NAME name], TOKEN [EXPIRES seconds], \
-             EXPLAIN shard, SET REPAIR-AFTER seconds, SET SHARD-SIZE size, SET SHARD-LOAD \
-             requests and ROTATE-CA [STATUS]",
-        ),
+        _ => conn.error(CLUSTER_USAGE),
     }
+}
+
+/// Parses `[EXPIRES seconds] [REGION name]`.
+fn token_options(words: &[&[u8]]) -> Result<(Millis, String), String> {
+    let (mut lasts, mut region) = (TOKEN_LASTS_S * SECOND_MS, String::new());
+    for pair in words.chunks(2) {
+        match pair {
+            [word, time] if is_word(word, "expires") => {
+                lasts = duration_up_to(time, TOKEN_LASTS_S_MAX).map_err(|why| {
+                    format!(
+                        "ERR A token must expire after 1 to {TOKEN_LASTS_S_MAX} seconds (thirty \
+                         days){why}"
+                    )
+                })?;
+            }
+            [word, name] if is_word(word, "region") => region = region_of(name)?,
+            _ => return Err(CLUSTER_USAGE.into()),
+        }
+    }
+    Ok((lasts, region))
+}
+
+/// Parses the argument of `REGION`.
+pub(super) fn region_of(name: &[u8]) -> Result<String, String> {
+    let name = std::str::from_utf8(name).map_err(|_| "it is not UTF-8");
+    name.and_then(regions::parse_one).map_err(|why| format!("ERR invalid REGION: {why}"))
+}
+
+fn find_mark(worker: &mut Worker, conn: &mut Conn, digest: &[u8]) {
+    if !worker.topology.is_dynamic() {
+        return conn.error(NO_MAP);
+    } else if digest.len() != 64 || !digest.iter().all(u8::is_ascii_hexdigit) {
+        return conn.error("ERR invalid digest: expected 64 hexadecimal digits");
+    }
+    let digest = String::from_utf8_lossy(digest).to_ascii_lowercase();
+    ask_runtime(worker, conn, Control::FindMark { digest });
 }
 
 /// `DEFAULT` or `OFF`.
@@ -163,6 +196,12 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error("ERR QUORATE RECOVER expects LIST or shard [EMPTY] [FORCE]"),
     };
     let node = worker.links.node;
+    if let Some(map) = worker.topology.cluster_map()
+        && let Some(space) = map.excludes(shard, node)
+        && !ResidencyBug::RecoverOutside.is_active()
+    {
+        return conn.error(&outside(map, space));
+    }
     match worker.topology.cluster_map().filter(|map| !is_forced && !map.region_allows(shard, node))
     {
         Some(map) => conn.error(&format!(
@@ -226,14 +265,20 @@ fn init(worker: &mut Worker, conn: &mut Conn, name: &str) {
     ask_runtime(worker, conn, Control::Init { name: name.to_owned() });
 }
 
-fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis) {
+fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis, region: String) {
     if follows(worker, conn) {
         return;
     }
     if worker.topology.in_cluster() && !worker.topology.is_dynamic() {
         return conn.error(NO_MAP);
     }
-    ask_runtime(worker, conn, Control::Token { lasts });
+    if !region.is_empty()
+        && worker.topology.in_cluster()
+        && !worker.topology.has_level(RESIDENCY_LEVEL)
+    {
+        return conn.error(NOT_YET);
+    }
+    ask_runtime(worker, conn, Control::Token { lasts, region });
 }
 
 /// Parks the client until the runtime replies.

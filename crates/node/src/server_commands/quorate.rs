@@ -140,6 +140,7 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             "Serve tables and logs to quorate backup; for internal use.",
         ),
         ("CLUSTER EXPLAIN <shard>", "Explain a shard's placement and its next planned change."),
+        ("CLUSTER FIND-MARK <digest>", "Search this node's files for quorate residency test."),
         ("CLUSTER INIT [NAME <name>]", "Turn a standalone node into a one-node cluster."),
         (
             "CLUSTER ROTATE-CA [STATUS]",
@@ -153,7 +154,10 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             "CLUSTER SET SHARD-SIZE|SHARD-LOAD <n>|DEFAULT|OFF",
             "Set the size, or the requests per second, above which a shard is split.",
         ),
-        ("CLUSTER TOKEN [EXPIRES <seconds>]", "Issue a join token for quorate serve --token."),
+        (
+            "CLUSTER TOKEN [EXPIRES <seconds>] [REGION <name>]",
+            "Issue a join token for quorate serve --token.",
+        ),
         ("CONFLICTS <space>", "List recent values that lost a conflict in an eventual space."),
         (
             "CROSSSLOT REFUSE|ALLOW",

@@ -5,6 +5,7 @@ use crate::clients::conn::{Conn, Parked};
 use crate::cluster::definitions::{Change, Server};
 use crate::protocol::event::Effect;
 use crate::protocol::redis_sync::{Source, SyncTask};
+use crate::residency::exports::check_all_keys;
 use crate::worker::Worker;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
@@ -62,6 +63,9 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let (Ok(host), Some(port)) = (std::str::from_utf8(args[1]), port) else {
         return conn.error("ERR Invalid master port");
     };
+    if let Err(text) = check_all_keys(&worker.topology) {
+        return conn.error(&text);
+    }
     if conn.is_trusted {
         let (node, host) = (worker.links.node, host.to_owned());
         return worker.set_authority(conn, Some(Server { node, host, port }));
@@ -115,11 +119,17 @@ fn bgsave(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 fn save(worker: &mut Worker, conn: &mut Conn, waits: bool) {
+    if let Err(text) = check_all_keys(&worker.topology) {
+        return conn.error(&text);
+    }
     ask_runtime(worker, conn, SyncTask::Save { waits });
 }
 
 /// Passes the connection to the runtime, which sends the RDB file.
 fn replicate(worker: &mut Worker, conn: &mut Conn, names: bool) {
+    if let Err(text) = check_all_keys(&worker.topology) {
+        return conn.error(&text);
+    }
     worker.turn.effects.push(Effect::Replicate { conn: conn.id, names });
     conn.parked = Some(Parked::Closing);
 }

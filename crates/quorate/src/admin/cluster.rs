@@ -38,7 +38,7 @@ pub(crate) fn cluster(args: &ClusterArgs) -> ExitCode {
         ClusterVerb::Status { shards, json } => {
             return status(&StatusArgs { at: at.clone(), shards: *shards, json: *json });
         }
-        ClusterVerb::Token { expires } => token(at, *expires),
+        ClusterVerb::Token { expires, region } => token(at, *expires, region.as_deref()),
         ClusterVerb::Init { name: None } => ask(at, &["QUORATE", "CLUSTER", "INIT"]).map(founded),
         ClusterVerb::Init { name: Some(name) } => {
             ask(at, &["QUORATE", "CLUSTER", "INIT", "NAME", name]).map(founded)
@@ -95,8 +95,15 @@ fn text(value: Value) -> String {
     }
 }
 
-fn token(at: &At, expires: u64) -> Result<String, String> {
-    let reply = ask(at, &["QUORATE", "CLUSTER", "TOKEN", "EXPIRES", &expires.to_string()])?;
+fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> {
+    let seconds = expires.to_string();
+    let mut words = vec!["QUORATE", "CLUSTER", "TOKEN", "EXPIRES", &seconds];
+    words.extend(region.into_iter().flat_map(|region| ["REGION", region]));
+    let reply = ask(at, &words).map_err(|why| match why.starts_with("QUORATE CLUSTER has") {
+        true => "that node runs a release without --region for tokens; upgrade it first".into(),
+        false => why,
+    })?;
+    let region = region.map(|it| format!(" --region {}", shell_quote(it))).unwrap_or_default();
     let part = |at: usize| reply.get(at).and_then(Value::as_str);
     let (Some(address), Some(token)) = (part(0), part(1)) else {
         return Err("invalid answer from the node".into());
@@ -111,7 +118,7 @@ fn token(at: &At, expires: u64) -> Result<String, String> {
         format!("Run this on each new machine within {time}:")
     };
     let (address, token) = (shell_quote(address), shell_quote(token));
-    Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}"))
+    Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}{region}"))
 }
 
 /// Formats seconds in the largest unit that divides them.

@@ -48,6 +48,8 @@ struct Stuck {
     from: Option<usize>,
     /// The shard would restart outside its regions.
     is_outside: bool,
+    /// Its space is strict, so that cannot be forced.
+    is_strict: bool,
     /// The survivor that restarts the shard empty if no replica is left; `None` if all are
     /// gateways.
     founder: Option<usize>,
@@ -74,6 +76,7 @@ struct Copy {
     worth: (bool, u64, u64),
     /// The shard exists and is restricted to some regions.
     is_restricted: bool,
+    is_strict: bool,
     /// The node is outside those regions.
     is_outside: bool,
     /// At least half of the shard's members were forgotten.
@@ -138,8 +141,8 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     // While all nodes answer, a shard without a majority is only waiting for a link or an election.
     stuck.retain(|stuck| !gone.is_empty() || stuck.was_left_down);
     let (down, stuck): (Vec<_>, Vec<_>) =
-        stuck.into_iter().partition(|stuck| stuck.is_outside && !args.force);
-    let mut still_down: Vec<String> = staying_down(&down).into_iter().collect();
+        stuck.into_iter().partition(|stuck| stuck.is_outside && (stuck.is_strict || !args.force));
+    let mut still_down: Vec<String> = staying_down(&down);
     still_down.extend(eventual_spaces_down(at, &survey, &left)?);
     let still_down = (!still_down.is_empty()).then(|| still_down.join(". "));
     if gone.is_empty() && stuck.is_empty() {
@@ -147,7 +150,8 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
         return still_down.map_or(Ok(nothing.into()), Err);
     }
     let loss = if gone.is_empty() { EventualLoss::default() } else { find_eventual_loss(&survey) };
-    print!("{}", forecast(&left, &gone, (&stuck, &down), &loss));
+    let rules = stuck.iter().any(|it| it.meta).then(|| surviving_rules(at, &left)).transpose()?;
+    print!("{}{}", forecast(&left, &gone, (&stuck, &down), &loss), rules.unwrap_or_default());
     if !args.yes && !consents() {
         return Err("nothing was changed".into());
     }
@@ -166,15 +170,54 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
 }
 
 /// Returns advice for shards that cannot restart inside their regions.
-fn staying_down(down: &[Stuck]) -> Option<String> {
-    (!down.is_empty()).then(|| {
-        format!(
+fn staying_down(down: &[Stuck]) -> Vec<String> {
+    let ways_out = [
+        (false, "--force starts them outside"),
+        (
+            true,
+            "their space is strict, so --force starts them outside only after `quorate space alter \
+             NAME --no-strict --release`",
+        ),
+    ];
+    let advice = |(is_strict, way_out)| {
+        let mut shards = down.iter().filter(|stuck| stuck.is_strict == is_strict).peekable();
+        shards.peek()?;
+        Some(format!(
             "Left down, because they could only restart outside their space's regions: {}. For \
-             those without a replica, add a node there and run this again; --force starts them \
-             outside",
-            shard_list(down.iter())
-        )
-    })
+             those without a replica, add a node there and run this again; {way_out}",
+            shard_list(shards)
+        ))
+    };
+    ways_out.into_iter().filter_map(advice).collect()
+}
+
+/// Lists the residency rules that the recovered map will have. Fails unless all survivors know the
+/// same ones, since the map continues from that of any one of them.
+fn surviving_rules(at: &At, left: &[Survivor]) -> Result<String, String> {
+    let mut lists = BTreeSet::new();
+    for node in left {
+        let spaces = command(at, &node.address, &["QUORATE", "SPACE", "LIST"], PATIENCE)??;
+        let strict =
+            spaces.as_array().into_iter().flatten().filter(|it| !it["residency"].is_null());
+        let text = |value: &Value| printable(value.as_str().unwrap_or_default());
+        let line =
+            |space: &Value| format!("  {}: {}\n", text(&space["name"]), text(&space["regions"]));
+        lists.insert(strict.map(line).collect::<String>());
+    }
+    if lists.len() > 1 {
+        return Err(
+            "the surviving nodes know different residency rules, so one could be lost; let \
+             them reach each other, and run this again"
+                .into(),
+        );
+    }
+    let heading =
+        "\nThese spaces stay strict. A later rule reached no survivor, and must be set again:";
+    Ok(lists
+        .pop_first()
+        .filter(|it| !it.is_empty())
+        .map(|it| format!("{heading}\n{it}"))
+        .unwrap_or_default())
 }
 
 /// Returns advice for each eventual space that has lost a shard and all nodes in its regions.
@@ -198,10 +241,11 @@ fn eventual_spaces_down(
         if !regions.is_empty() && !regions.split(',').any(has_host) {
             advice.push(format!(
                 "Left down, because no node is left in its regions ({}): the eventual space '{}'. It \
-                 restarts when a node joins there, or outside after: quorate space alter {} --regions any{}",
+                 restarts when a node joins there, or outside after: quorate space alter {} --regions any{}{}",
                 printable(regions),
                 printable(name),
                 shell_quote(name),
+                if space["residency"].is_null() { "" } else { " --release" },
                 at.flags()
             ));
         }
@@ -232,6 +276,7 @@ fn read_copies(
             quorum: is("quorum")?,
             worth: (is("whole")?, number("term")?, number("last")?),
             is_restricted: is("restricted") == Some(true) && is("founded") == Some(true),
+            is_strict: is("strict") == Some(true),
             is_outside: is("allowed") == Some(false),
             has_lost_members: !forgotten.is_empty() && forgotten.len() >= known.len(),
         };
@@ -261,6 +306,7 @@ fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
             meta: said.iter().any(|(_, copy)| copy.meta),
             from: best.map(|(at, _)| *at),
             is_outside: best.or(founder).is_some_and(|(_, copy)| copy.is_outside),
+            is_strict: said.iter().any(|(_, copy)| copy.is_strict),
             founder: founder.map(|(at, _)| *at),
             was_left_down: said.iter().all(|(_, copy)| copy.is_restricted)
                 && best.is_none_or(|(_, copy)| copy.has_lost_members),

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use quorate_backup::{How, Place};
 use quorate_client::args::At;
+use quorate_client::residency::Destination;
 
 const BACKUP_ABOUT: &str = "\
 Take a consistent backup of a running node or cluster, to a directory or S3-compatible storage. \
@@ -62,5 +63,7 @@ pub(crate) enum BackupVerb {
         /// Also restore the latest state and start a temporary node on it
         #[arg(long)]
         deep: bool,
+        #[command(flatten)]
+        destination: Destination,
     },
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use quorate_backup::Place;
 use quorate_client::args::Secured;
+use quorate_client::residency::Destination;
 use std::path::PathBuf;
 
 const RESTORE_ABOUT: &str = "\
@@ -71,6 +72,8 @@ pub(crate) struct RestoreArgs {
     /// Overwrite existing keys
     #[arg(long, requires = "into")]
     pub(crate) replace: bool,
+    #[command(flatten)]
+    pub(crate) destination: Destination,
     #[command(flatten)]
     pub(crate) secured: Secured,
 }

@@ -89,7 +89,7 @@ fn durations() {
             let Command::Cluster(args) = command("cluster token --expires {}", text)? else {
                 return None;
             };
-            let ClusterVerb::Token { expires } = args.verb else { return None };
+            let ClusterVerb::Token { expires, .. } = args.verb else { return None };
             Some(expires * 1_000)
         },
         |text| match command("sim --seconds {}", text)? {

@@ -6,6 +6,7 @@ use quorate_base::Millis;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::rdb::put_restore;
+use quorate_client::residency::Rules;
 use quorate_resp::write_request;
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -32,8 +33,15 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 const PASSING: [&str; 6] = ["TRYAGAIN", "NOQUORUM", "UNKNOWN", "LOADING", "BUSY ", "CLUSTERDOWN"];
 
 /// Errors that the next key would get as well.
-const FATAL: [&str; 6] =
-    ["MISCONF", "NOPERM", "NOAUTH", "OOM", "READONLY", "EVENTUAL The write was not executed"];
+const FATAL: [&str; 7] = [
+    "MISCONF",
+    "NOPERM",
+    "NOAUTH",
+    "OOM",
+    "READONLY",
+    "RESIDENCY",
+    "EVENTUAL The write was not executed",
+];
 
 pub(crate) struct Writer<'a> {
     session: Session,
@@ -91,6 +99,11 @@ impl<'a> Writer<'a> {
             libraries: None,
             has_failed: false,
         })
+    }
+
+    /// Asks for the node's residency rules. Nothing may have been written yet.
+    pub(crate) fn rules(&mut self) -> Result<Rules, String> {
+        Rules::ask(&mut self.session)
     }
 
     /// Waits for all answers.

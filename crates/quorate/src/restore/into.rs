@@ -1,5 +1,6 @@
 //! `quorate restore --into`: copies keys from a backup to a running node.
 
+use super::residency::{Limits, check_copy};
 use super::trial::{ASK_NUMBERS, Trial, number_of};
 use super::walk::walk;
 use crate::cli::RestoreArgs;
@@ -9,6 +10,7 @@ use quorate_backup::restore::RestorePoint;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_data::database;
+use quorate_resp::Value;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -32,6 +34,7 @@ struct Wanted {
 /// Copies the selected keys from a temporary node to the first node in `address` that answers.
 pub(super) fn copy_keys(
     moment: &RestorePoint,
+    limits: &Limits,
     address: &str,
     args: &RestoreArgs,
 ) -> Result<(String, ExitCode), String> {
@@ -43,6 +46,12 @@ pub(super) fn copy_keys(
     // Connect first, so that a wrong address fails before a long restore.
     let mut writer = Writer::open(&at, (args.replace, false), &mut report)?;
     let (trial, mut client) = Trial::start(moment)?;
+    let target_rules = writer.rules()?;
+    let Value::Bulk(numbers) = client.ask(&ASK_NUMBERS)? else {
+        return Err("the restored node does not list its databases".into());
+    };
+    let source_rules =
+        if args.destination.release { Vec::new() } else { limits.rules(&numbers).into() };
     let rename = args.rename.as_ref().map(|prefix| prefix.clone().into_bytes());
     let wanted = match &args.space {
         Some(name) => Wanted::of_space(&spaces(&trial), name)?,
@@ -64,8 +73,15 @@ pub(super) fn copy_keys(
     };
     let copied = databases.into_iter().try_for_each(|(source, target)| {
         client.ask(&["SELECT", &source.to_string()])?;
+        // This waits until every shard serves.
+        client.count()?;
         walk(&mut client, &wanted.pattern(), &|key| wanted.has(key), &mut |key, expiry, payload| {
-            writer.restore(target.into(), &wanted.name(key), expiry, payload)
+            let name = wanted.name(key);
+            for space in source_rules.iter().filter_map(|it| it.strict_space(source.into(), key)) {
+                check_copy(space, target_rules.strict_space(target.into(), &name))?;
+            }
+            target_rules.check_key(target.into(), &name)?;
+            writer.restore(target.into(), &name, expiry, payload)
         })
     });
     // The connection may have been idle for long while the backup was restored.

@@ -5,6 +5,7 @@ use super::{Watch, restore_to, show_progress, spaces_file};
 use quorate_backup::restore::RestorePoint;
 use quorate_client::dial::socket_pair;
 use quorate_client::os::{random, signal};
+use quorate_client::residency::Destination;
 use quorate_data::database::{self, DATABASES};
 use quorate_resp::{ReplyDecoder, Value, write_request};
 use quorate_server::{Restored, Restoring};
@@ -179,6 +180,8 @@ impl Trial {
             .map_err(|error| format!("cannot locate the quorate executable: {error}"))?;
         let restoring =
             Restoring::begin(&scratch.0.join("data")).map_err(|error| error.to_string())?;
+        // The node has no peers, and must list all keys. Its callers check the residency rules.
+        let restoring = restoring.at(Destination { region: None, release: true });
         let (restored, _) = restore_to(moment, restoring.without_size_limits(), watch)?;
         let failed = |error: std::io::Error| format!("cannot start a temporary node: {error}");
         std::fs::write(scratch.0.join("spaces.toml"), spaces_file(&moment.cut().about))

@@ -1,6 +1,6 @@
 //! Joins an empty node to a cluster, before its threads start.
 
-use super::{SECRET_BYTES, Start, unhex};
+use super::{SECRET_BYTES, Start, region, unhex};
 use crate::call::{self, Answer, Call};
 use crate::cluster_identity::ClusterMembership;
 use crate::config::{Config, PEER_PORT_OFFSET};
@@ -65,6 +65,8 @@ pub(crate) fn join(
         return Ok(Some(Start { belongs, listener, own }));
     }
     let Some(belongs) = dir.belongs.clone() else { return Ok(None) };
+    region::check(&belongs.map, belongs.node, &config.region)
+        .map_err(|why| ServeError::Config(format!("{why}. {}", region::ADVICE)))?;
     let listener = listen(config)?;
     let known = belongs.map.nodes.get(&belongs.node);
     let own = config.member(dir.identity.node, known, None).map_err(ServeError::Config)?;

@@ -60,7 +60,10 @@ fn confirm(map: &mut ClusterMap, node: NodeId, phase: Phase) {
 }
 
 fn add_token(map: &mut ClusterMap) {
-    assert_eq!(apply(map, &Change::AddToken { hash: vec![1], lasts: 1_000 }), Ok(0));
+    assert_eq!(
+        apply(map, &Change::AddToken { hash: vec![1], lasts: 1_000, region: String::new() }),
+        Ok(0)
+    );
 }
 
 fn admit(map: &mut ClusterMap) -> Result<i64, String> {

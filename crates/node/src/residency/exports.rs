@@ -1,0 +1,56 @@
+//! Rejects the backups and transfers of whole data sets that would break a residency rule.
+//!
+//! The client's node checks by its own map. That suffices, because no rule is enforced before every
+//! node knows it.
+
+use super::admission::outside;
+use crate::cluster::ClusterMap;
+use crate::topology::Topology;
+use quorate_base::ShardId;
+
+/// Checks that this node may handle the keys of all spaces.
+pub(crate) fn check_all_keys(topology: &Topology) -> Result<(), String> {
+    let Some(map) = topology.cluster_map() else { return Ok(()) };
+    map.any_excluding(topology.node()).map_or(Ok(()), |space| Err(outside(map, space)))
+}
+
+/// Checks an archiver's request for a shard or, without one, whether this node can serve its backup.
+pub(crate) fn check_archiver(
+    topology: &Topology,
+    (is_runtime, region): (bool, Option<&str>),
+    shard: Option<ShardId>,
+) -> Result<(), String> {
+    let Some(map) = topology.cluster_map() else { return Ok(()) };
+    let Some((strict, _)) = map.rules().next() else { return Ok(()) };
+    if is_runtime {
+        // The runtime is writing an RDB file.
+        return check_all_keys(topology);
+    }
+    let Some(region) = region else {
+        return Err(format!(
+            "RESIDENCY {}; say where the archiver and its repository are with `quorate backup \
+             --region REGION`, and upgrade the archiver if it lacks that option",
+            strict.describe_rule()
+        ));
+    };
+    let Some(shard) = shard else {
+        let mut held = map.rules().map(|(space, _)| space).filter(|it| !it.forbids(region));
+        let excluding = held.find(|space| !map.is_inside(&space.regions, topology.node()));
+        return excluding.map_or(Ok(()), |space| Err(outside(map, space)));
+    };
+    if let Some(space) = map.forbidding(shard, region) {
+        return Err(format!("RESIDENCY {}, and the backup is in {region}", space.describe_rule()));
+    } else if !map.is_in_use(shard) {
+        // The map does not say which space an ended shard belonged to.
+        return Err("ERR There is no such shard".into());
+    }
+    // Admission rejects the request if this node is outside.
+    map.check_separated(region)
+}
+
+/// Returns a map with only the spaces and this node, by which tools check keys before they send them.
+pub(crate) fn rules(topology: &Topology) -> Option<ClusterMap> {
+    let (map, node) = (topology.cluster_map()?, topology.node());
+    let nodes = [(node, map.nodes.get(&node)?.clone())].into();
+    Some(ClusterMap { meta: map.meta, nodes, spaces: map.spaces.clone(), ..ClusterMap::default() })
+}

@@ -1,0 +1,87 @@
+//! Keeps a restore from taking strict spaces out of their regions, or from dropping a rule unnoticed.
+
+use crate::cli::RestoreArgs;
+use quorate_backup::Contents;
+use quorate_backup::restore::RestorePoint;
+use quorate_client::residency::Rules;
+use quorate_node::cluster::Space;
+
+/// The rules of a restore point, and those of the newest backup: an earlier time escapes no rule.
+pub(super) struct Limits {
+    restored: Contents,
+    latest: Contents,
+}
+
+impl Limits {
+    pub(super) fn of(moment: &RestorePoint) -> Result<Self, String> {
+        let about = &moment.cut().about;
+        let latest = about.meta.map(|_| moment.latest_contents()).transpose()?;
+        Ok(Self { restored: Contents::of(about), latest: latest.unwrap_or_default() })
+    }
+
+    /// Fails if the restore is not allowed. Otherwise returns lines to append to its summary.
+    pub(super) fn check(&self, args: &RestoreArgs) -> Result<String, String> {
+        let (Self { restored, .. }, destination) = (self, &args.destination);
+        destination.check(restored.held().chain(self.later_rules()))?;
+        let is_wanted = |space: &&Space| {
+            let covering =
+                args.prefix.as_ref().and_then(|it| restored.map.space_covering(it.as_bytes()));
+            args.space.as_ref() == Some(&space.name) || covering == Some(*space)
+        };
+        if let Some(space) = restored.left_out().find(is_wanted) {
+            return Err(format!("{}, and is not in this backup", space.describe_rule()));
+        }
+        let mut notes = restored.warnings();
+        if args.rdb.is_some() {
+            for space in restored.held().chain(self.later_rules()) {
+                notes +=
+                    &format!("\nwarning: {}, but the file carries no rule", space.describe_rule());
+            }
+        } else if args.data.is_some() {
+            for (space, _) in restored.map.rules() {
+                if destination.releases(space) {
+                    notes += &format!("\nRELEASED: space '{}' is no longer strict", space.name);
+                } else if destination.region.is_none() {
+                    let rule = space.describe_rule();
+                    return Err(format!("RESIDENCY {rule}, so the restored node needs a --region"));
+                }
+            }
+            for space in self.later_rules() {
+                let rule = space.describe_rule();
+                notes +=
+                    &format!("\nRULE NOT RESTORED: {rule} only in later backups; set it again");
+            }
+        }
+        Ok(notes)
+    }
+
+    /// Returns the rules for the keys of the restored node, given its numbering of databases.
+    pub(super) fn rules(&self, databases: &[u8]) -> [Rules; 2] {
+        [&self.restored, &self.latest].map(|contents| Rules {
+            map: contents.map.clone(),
+            databases: databases.to_vec(),
+            ..Rules::default()
+        })
+    }
+
+    /// Returns the spaces that have restored keys, and became strict or narrower afterwards.
+    fn later_rules(&self) -> impl Iterator<Item = &Space> {
+        self.latest.map.rules().map(|(space, _)| space).filter(|space| {
+            let then = self.restored.map.space_covering(&space.prefix);
+            self.restored.covers(&space.prefix)
+                && !then.is_some_and(|then| then.is_confined_to(&space.regions))
+        })
+    }
+}
+
+/// Checks that a key of the strict space `source` is as confined in the space that receives it.
+pub(super) fn check_copy(source: &Space, target: Option<&Space>) -> Result<(), String> {
+    if target.is_some_and(|it| it.is_enforced() && it.is_confined_to(&source.regions)) {
+        return Ok(());
+    }
+    Err(format!(
+        "RESIDENCY {}, but the target shows no such enforced rule for its keys: create one (the user \
+         must be allowed QUORATE ARCHIVE to see it), or use --release",
+        source.describe_rule()
+    ))
+}
