@@ -14,6 +14,7 @@ mod show;
 mod text;
 mod verify;
 
+use crate::residency_test;
 use clap::{Args, Subcommand};
 use quorate_base::text::printable_lines;
 use quorate_client::args::{At, seconds_flag};
@@ -50,6 +51,8 @@ enum ResidencyVerb {
         #[arg(long)]
         json: bool,
     },
+    /// Try each way out of a strict space's regions, on a throwaway space
+    Test(residency_test::TestArgs),
     /// Have every node sign a statement, then print the ledger and its summary
     Report {
         /// Print one self-contained web page
@@ -76,6 +79,7 @@ enum ResidencyVerb {
 pub(crate) fn residency(args: &ResidencyArgs) -> ExitCode {
     let result = match &args.verb {
         ResidencyVerb::Show { json } => show::show(&args.at, *json),
+        ResidencyVerb::Test(test) => residency_test::run(&args.at, test),
         ResidencyVerb::Report { html, timeout, .. } => report::report(&args.at, *html, *timeout),
         ResidencyVerb::Verify { file, head } => verify::verify(file, head),
     };

@@ -29,6 +29,7 @@ mod recover_regions;
 mod redis_sync;
 mod region_monitoring;
 mod regions;
+mod residency;
 mod residency_ledger;
 mod residency_wipe;
 mod restore;

@@ -1,0 +1,124 @@
+//! The nodes of a residency test, and commands to them.
+
+use quorate_backup::call;
+use quorate_client::args::At;
+use quorate_client::connection::{Session, ask_any, command};
+use quorate_client::residency::Rules;
+use quorate_client::survey::Survey;
+use quorate_node::status::MemberStatus;
+use quorate_resp::Value;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a residency test waits for its space to be created or dropped.
+/// At the bound: the test fails.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) region: String,
+    /// Its client address, or why it does not answer.
+    pub(super) address: Result<String, String>,
+    at: At,
+    /// The number of the database with the spaces, which `SWAPDB` changes.
+    database: usize,
+}
+
+pub(super) struct Connection {
+    session: Session,
+    /// The messages and invalidations received so far.
+    pub(super) pushed: Vec<Value>,
+}
+
+/// Fetches the cluster's spaces.
+pub(super) fn rules(at: &At) -> Result<Rules, String> {
+    // This names a missing permission, which would otherwise look like a cluster without rules.
+    ask_any(at, &["QUORATE", "ARCHIVE", "DATABASES"], REPLY_TIMEOUT)?;
+    Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)
+}
+
+/// Repeats `attempt` while it fails with a transient error.
+pub(super) fn retry<T>(
+    stop: &AtomicBool,
+    mut attempt: impl FnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match attempt() {
+            Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < deadline => {
+                check_stop(stop)?
+            }
+            done => return done,
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+pub(super) fn check_stop(stop: &AtomicBool) -> Result<(), String> {
+    if stop.load(Ordering::Relaxed) { Err("interrupted".into()) } else { Ok(()) }
+}
+
+impl Node {
+    pub(super) fn all(at: &At, survey: &Survey, rules: &Rules) -> Vec<Self> {
+        let node = |member: &MemberStatus| {
+            let asked = survey.nodes.iter().find(|asked| asked.node == member.node);
+            let address = match asked.map(|asked| (&asked.answer, &asked.address)) {
+                Some((Ok(_), Some(address))) => Ok(address.clone()),
+                Some((Err(silence), _)) => Err(silence.to_string()),
+                _ => Err("its client address is unknown".into()),
+            };
+            let (name, region) = (member.name.clone(), member.region.clone());
+            Self {
+                name,
+                region,
+                address,
+                at: at.clone(),
+                database: rules.number_of(0).unwrap_or(0),
+            }
+        };
+        survey.members().iter().map(node).collect()
+    }
+
+    pub(super) fn connect(&self) -> Result<Connection, String> {
+        self.connect_with(REPLY_TIMEOUT)
+    }
+
+    pub(super) fn connect_with(&self, timeout: Duration) -> Result<Connection, String> {
+        let session = Session::connect(&self.at, self.address.as_ref()?, timeout)?;
+        let mut connection = Connection { session, pushed: Vec::new() };
+        connection.expect(&["SELECT", &self.database.to_string()])?;
+        Ok(connection)
+    }
+
+    /// Describes a space, if the node knows it.
+    pub(super) fn space(&self, name: &str) -> Result<Option<serde_json::Value>, String> {
+        let words = ["QUORATE", "SPACE", "SHOW", name];
+        match command(&self.at, self.address.as_ref()?, &words, REPLY_TIMEOUT)? {
+            Err(error) if error.starts_with("ERR no such space") => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+}
+
+impl Connection {
+    /// Returns the reply to a command.
+    pub(super) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, String> {
+        let mut reply = call(&mut self.session, words)?;
+        while matches!(reply, Value::Push(_)) && !words[0].as_ref().ends_with(b"SUBSCRIBE") {
+            self.pushed.push(std::mem::replace(&mut reply, self.session.receive_value()?));
+        }
+        Ok(reply)
+    }
+
+    /// Like [`Self::call`], but an error reply fails.
+    pub(super) fn expect(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, String> {
+        match self.call(words)? {
+            Value::Error(error) => Err(error),
+            reply => Ok(reply),
+        }
+    }
+}
