@@ -27,6 +27,7 @@ mod merge;
 mod partial;
 mod record;
 mod report;
+mod residency;
 mod settings;
 mod sharding;
 mod split_brain;
@@ -39,7 +40,7 @@ pub use settings::{Settings, Who};
 use std::ops::RangeInclusive;
 
 /// All experiments. Each builds on the previous ones.
-pub const EXPERIMENTS: [&Experiment; 10] = [
+pub const EXPERIMENTS: [&Experiment; 11] = [
     &crash::EXPERIMENT,
     &election::EXPERIMENT,
     &lost_reply::EXPERIMENT,
@@ -50,6 +51,7 @@ pub const EXPERIMENTS: [&Experiment; 10] = [
     &gray::EXPERIMENT,
     &sharding::EXPERIMENT,
     &latency::EXPERIMENT,
+    &residency::EXPERIMENT,
 ];
 
 /// A runnable experiment.

@@ -9,6 +9,7 @@
 //! manual/clients.rs  connections, requests and replies
 //! manual/faults.rs   injecting and healing faults
 //! manual/cluster.rs  joins, spaces, replicas and leaders
+//! manual/marks.rs    where a marked value has been
 //! manual/runtime.rs  a stand-in for the runtime around the workers
 //! ```
 //!
@@ -18,6 +19,7 @@
 mod clients;
 mod cluster;
 mod faults;
+mod marks;
 mod runtime;
 mod setup;
 
@@ -45,6 +47,7 @@ pub struct ManualCluster {
     joining: cluster::Joining,
     observer: runtime::Observer,
     events: VecDeque<Event>,
+    tap: Option<marks::Tap>,
 }
 
 /// An event that a real node would log.
@@ -106,6 +109,7 @@ impl ManualCluster {
             joining: cluster::Joining::default(),
             observer: runtime::Observer::new(nodes),
             events: VecDeque::new(),
+            tap: None,
         };
         cluster.set_time(setup.time_us);
         for _ in 1..nodes - setup.spare {
@@ -163,6 +167,7 @@ impl ManualCluster {
                 Some(What::ToClient { conn, what, .. }) => self.on_arrival(conn, what),
                 Some(what) => {
                     self.clients.note_delivery(&what);
+                    self.tap.iter_mut().for_each(|tap| tap.note_delivery(&what));
                     self.world.happen(what);
                 }
                 None => {}

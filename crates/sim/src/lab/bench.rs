@@ -107,6 +107,12 @@ impl Bench {
         Ok(bench)
     }
 
+    /// Records the messages and events of another shard, in place of the first.
+    pub(super) fn focus(&mut self, shard: ShardId) {
+        self.take_notes();
+        self.shards[0] = shard;
+    }
+
     /// Starts the record and its clock afresh. No call may be waiting.
     pub(super) fn begin(&mut self) {
         (self.record, self.began) = (Record::default(), self.cluster.now());

@@ -1,6 +1,6 @@
 //! Experiments narrate what their settings cause, and detect violated guarantees.
 
-use quorate_base::mutation::{self, Mutation, StaleBug};
+use quorate_base::mutation::{self, Mutation, ResidencyBug, StaleBug};
 use quorate_log::ElectionRule;
 use quorate_sim::lab::{EXPERIMENTS, Error, Report, Settings, Step, Who};
 use quorate_sim::{MILLISECOND, SECOND};
@@ -248,5 +248,22 @@ fn a_bug_in_the_nodes_breaks_a_promise() {
         mutation::set(Some(bug));
         let report = play(name, &settings).expect("it runs to its end");
         assert!(!report.is_sound(), "{name} does not notice {bug:?}");
+    }
+}
+
+#[test]
+fn placement_leaks_and_a_strict_rule_does_not() {
+    for report in reports("residency", &plain()) {
+        let enforced = when(&report, "is `enforced`");
+        let leaks = steps(&report, "The secret reaches the US");
+        assert!(leaks.len() == 3 && leaks.iter().all(|step| step.at < enforced), "{leaks:?}");
+        assert_eq!(row(&report, "GET user:1")[1], "RESIDENCY; 0 packets out");
+        assert_eq!(row(&report, "the disk in the US"), ["still has the secret", "has no secret"]);
+    }
+    for (bug, check) in [(ResidencyBug::MixedTransaction, 0), (ResidencyBug::RecoverOutside, 2)] {
+        mutation::set(Some(Mutation::Residency(bug)));
+        let report = play("residency", &plain());
+        mutation::set(None);
+        assert!(!report.unwrap().checks[check].kept, "{bug:?}");
     }
 }
