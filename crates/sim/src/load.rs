@@ -18,7 +18,7 @@
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
 //! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
-//! `backups` and `stale`.
+//! `backups`, `stale` and `residency`.
 
 mod backups;
 mod blobs;
@@ -32,6 +32,7 @@ mod mixed;
 mod model;
 mod players;
 mod queues;
+pub(crate) mod residency;
 mod scans;
 pub(crate) mod stale;
 #[cfg(test)]
@@ -223,7 +224,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 18] = [
+pub const NAMES: [&str; 19] = [
     "registers",
     "counters",
     "lists",
@@ -242,6 +243,7 @@ pub const NAMES: [&str; 18] = [
     "backups",
     "equivalence",
     "stale",
+    "residency",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -314,6 +316,9 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "backups" => play(backups::Backups::new(options), &options),
         "equivalence" => Box::new(equivalence::Equivalence::new(options)),
         "stale" => play(stale::Stale::new(options), &options),
+        "residency" => {
+            play(residency::Residency::default(), &Options { pause_max_us: 100_000, ..options })
+        }
         "outcomes" => {
             keyed(kinds::ListKind::new("outcome"), Options { ask_outcomes: true, ..options })
         }

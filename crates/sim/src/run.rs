@@ -5,7 +5,7 @@ use crate::chance::{between, magnitude, one, part};
 use crate::fault::{Kind, Planned, schedule};
 use crate::load::{self, Load, Tally};
 use crate::queue::{Micros, SECOND};
-use crate::shape::Shape;
+use crate::shape::{RULE_NODES, Shape};
 use crate::trace::{Story, Trace};
 use crate::world::World;
 use quorate_base::rare::Reached;
@@ -171,14 +171,21 @@ pub struct Failure {
 
 /// Runs a seed. On failure, shrinks the fault schedule and records the story of the shrunk run.
 pub fn run_seed(seed: u64, options: &Options) -> Outcome {
-    // Databases and users need a cluster that nodes can join.
-    let grows = options.grows || options.load == Some("equivalence");
-    let options = &Options { grows, ..options.clone() };
+    // Databases, users and rules need a cluster that nodes can join.
+    let grows = options.grows || matches!(options.load, Some("equivalence" | "residency"));
+    let nodes = match options.load {
+        Some("residency") => {
+            Some(options.nodes.unwrap_or(RULE_NODES + seed as usize % 2).max(RULE_NODES))
+        }
+        _ => options.nodes,
+    };
+    let options = &Options { grows, nodes, ..options.clone() };
     let mut shape = Shape::draw(seed, options);
     match draw_load(seed, &shape, options) {
         _ if options.eventual => {}
         "blobs" => shape.fit_big_values(seed),
         "equivalence" => shape.fit_one_stream(seed, options),
+        "residency" => shape.fit_rules(),
         _ => {}
     }
     let mut faults = schedule(seed, &shape, options.faults_us);
@@ -215,6 +222,10 @@ fn run_once(
     // read.
     let ended = catch_unwind(AssertUnwindSafe(|| {
         world.run(shape.warm_up_us() + options.faults_us);
+        if shape.has_rules {
+            // No region may hold a backup of all spaces.
+            return;
+        }
         world.restore_backup(match shape.eventual_load() {
             // A restart changes the estimated size of a cache, which may then evict more.
             Some(load) => !matches!(load, EventualLoad::Cache(_)),
@@ -261,6 +272,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "backups",
         "equivalence",
         "stale",
+        "residency",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

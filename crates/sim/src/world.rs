@@ -17,6 +17,7 @@
 //! world/cache.rs         checks the size limit of an eventual space
 //! world/stability.rs     checks that distance alone breaks nothing
 //! world/inspect.rs       periodic checks of all replicas
+//! world/residency.rs     changes residency rules, and searches outside nodes for marks
 //! world/sequential.rs    reports the cluster's state to a sequential load
 //! world/end.rs           the final liveness checks and replica comparison
 //! world/backup.rs        the backup and restore after a run
@@ -34,6 +35,7 @@ mod links;
 mod members;
 mod promptness;
 mod recovery;
+mod residency;
 mod rotation;
 mod sequential;
 mod stability;
@@ -194,6 +196,7 @@ pub(crate) struct World {
     growth: Option<growth::Growth>,
     upgrade: upgrade::Upgrade,
     rotations: Option<rotation::Rotations>,
+    promises: residency::Promises,
     clones: Option<cloned_nodes::Clones>,
     /// Present if there is an eventual space.
     operator: Option<eventual::Operator>,
@@ -274,6 +277,7 @@ impl World {
             reached: Reached::default(),
             growth: None,
             rotations: None,
+            promises: residency::Promises::default(),
             upgrade: upgrade::Upgrade::new(seed, &shape),
             clones: shape.clones.then(|| cloned_nodes::Clones::new(seed)),
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),

@@ -9,7 +9,9 @@ use fake::{Fake, Faults, Flaw, NO_FAULTS, SOME_FAULTS};
 /// Returns all loads but `backups`, `equivalence` and `stale`, which need a real node and are covered by
 /// `tests/mutations.rs`.
 fn served() -> impl Iterator<Item = &'static str> {
-    NAMES.into_iter().filter(|name| !["backups", "equivalence", "stale"].contains(name))
+    NAMES
+        .into_iter()
+        .filter(|name| !["backups", "equivalence", "stale", "residency"].contains(name))
 }
 
 fn run(name: &str, flaw: Flaw, faults: Faults, seed: u64) -> (Result<(), Violation>, Tally) {

@@ -115,6 +115,7 @@ impl Setup {
             gateway: None,
             zones: vec![0; nodes],
             level: LEVEL,
+            has_rules: false,
             follows: false,
             workers: 1,
             shards: self.shards,

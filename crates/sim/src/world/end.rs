@@ -40,6 +40,10 @@ impl World {
         self.run_until(end + LAST_MAX + CALM);
         self.check_stability(deposed_at_first);
         self.place_all();
+        if self.shape.has_rules {
+            // The last rule may only just have been enforced.
+            self.run_until(self.now + 2 * SECOND);
+        }
         self.end_sequential();
         self.answer_all();
         self.outwait_abandoned();
@@ -51,6 +55,7 @@ impl World {
         self.await_convergence();
         self.come_to_rest();
         self.stop_all();
+        self.search_disks();
         for node in 0..self.shape.nodes {
             self.collect_reached(node);
         }

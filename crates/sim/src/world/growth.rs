@@ -3,10 +3,12 @@
 
 mod locality;
 
+use super::residency;
 use super::{What, World};
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::shape::RULE_NODES;
 use crate::shape::Shape;
 use crate::trace::NoteKind;
 use locality::{holding_in, regions_of, space_with_locality};
@@ -64,7 +66,11 @@ impl Growth {
     pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
         let mut prng = part(seed, 7);
         // The operator of an eventual space sets a pace of its own, once the space is made.
-        let pause_max = if shape.eventual.is_some() { 50 * MILLISECOND } else { 4 * SECOND };
+        let pause_max = match (shape.eventual.is_some(), shape.has_rules) {
+            (true, _) => 50 * MILLISECOND,
+            (_, true) => 400 * MILLISECOND,
+            _ => 4 * SECOND,
+        };
         Self {
             repair_after_ms: magnitude(&mut prng, 500, 20_000),
             pause: magnitude(&mut prng, 50 * MILLISECOND, pause_max),
@@ -90,7 +96,9 @@ impl World {
         }
         growth.asked = None;
         let step = growth.step;
-        if let Some(change) = self.urgent_change().or_else(|| self.draw_locality()) {
+        if let Some(change) =
+            self.urgent_change().or_else(|| self.draw_locality()).or_else(|| self.draw_rule())
+        {
             return self.ask_change(change);
         } else if self.operator_rests() {
             return self.plan_growth();
@@ -210,7 +218,10 @@ impl World {
             return Some(draw_layout(&mut growth.prng, &map));
         }
         let nodes: Vec<(&NodeId, &Member)> = map.nodes.iter().collect();
-        let (_, member) = *nodes.get(growth.prng.below(nodes.len() as u64) as usize)?;
+        let (id, member) = *nodes.get(growth.prng.below(nodes.len() as u64) as usize)?;
+        if self.shape.has_rules && *id as usize <= RULE_NODES {
+            return None;
+        }
         let holding = map.nodes.values().filter(|member| holds_data(member)).count();
         let node = member.name.clone();
         if !member.draining {
@@ -321,6 +332,8 @@ impl World {
         }
         if let Some(undone) = self.undone(map).or_else(|| self.unrotated(map)) {
             return Some(undone);
+        } else if let Some(why) = residency::unenforced(map).filter(|_| self.shape.has_rules) {
+            return Some(why);
         }
         map.shards_in_use().into_iter().find_map(|shard| {
             let holders = self.holders(shard);
@@ -331,6 +344,7 @@ impl World {
             if let Some(unmet) = space.and_then(|it| self.unmet_locality(map, it, shard, waited)) {
                 return Some(format!("{unmet}: {}", self.migrations(shard)));
             }
+            let space = map.spaces.iter().find(|space| space.places().has(shard));
             let eligible = holding_in(map, space.map_or(&[], |space| space.voter_regions()));
             let crowded = zones(map, &holders) < zones(map, &eligible).min(wanted)
                 || regions_of(map, &holders).len() < regions_of(map, &eligible).len().min(wanted);

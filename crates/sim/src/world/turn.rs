@@ -213,7 +213,10 @@ impl World {
             | Effect::CutByBackup
             | Effect::Unfollow => {}
             Effect::Log { .. } => {}
-            Effect::Map(map) => self.on_map(node, &map),
+            Effect::Map(map) => {
+                self.on_map(node, &map);
+                self.witness_rules(&map);
+            }
             Effect::Changed { ticket, reply } => {
                 self.drive_membership(node, |driver, now, notices| {
                     driver.on_changed(now, ticket, &reply, notices);
@@ -225,6 +228,7 @@ impl World {
                 // A message for one session must not be sent in the next.
                 let session = process.slots[usize::from(worker)].sessions.get(&to).copied();
                 if let Some(session) = session {
+                    self.witness_message(node, to, &bytes);
                     self.send_in(node, to, session, &bytes);
                 }
             }

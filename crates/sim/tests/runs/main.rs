@@ -6,4 +6,5 @@ mod lab;
 mod locality;
 mod manual;
 mod modes;
+mod residency;
 mod sweeps;

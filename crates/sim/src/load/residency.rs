@@ -1,0 +1,178 @@
+//! Clients that try every way to take marked keys, values and channels out of their regions, at any
+//! node. `world/residency.rs` changes the rules and looks for the marks.
+//!
+//! No command stores a mark under another prefix: before a rule exists, that would be legitimate.
+
+use super::players::{Play, Requests};
+use super::wire::{Answer, Command, command};
+use super::{FinalView, Tally, Violation};
+use crate::chance::one;
+use quorate_base::prng::Prng;
+use quorate_node::ledger::{GapKind, Report};
+use quorate_resp::{Value as Reply, write_request};
+use std::collections::BTreeSet;
+
+/// The prefixes that get rules, each with the mark of its keys and values. The second is nested.
+pub(crate) const MARKED: [(&str, &str); 3] = [("a:", "~ma~~"), ("a:b:", "~mb~~"), ("c:", "~mc~~")];
+
+/// A key without a rule, which transactions increment.
+const COUNTER: &str = "plain";
+
+const COUNT_AND_READ: &str =
+    "local v = redis.call('get', KEYS[2]) redis.call('incr', KEYS[1]) return v";
+
+/// Reads an undeclared key, whose name is not in the request.
+const READ_REVERSED: &str = "return redis.call('get', ARGV[1]:reverse())";
+
+/// Errors with which rules and eventual spaces reject these commands.
+const REJECTIONS: [&str; 3] = ["RESIDENCY", "CROSSSLOT", "EVENTUAL"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tag {
+    /// If the command executes, it increments [`COUNTER`].
+    Counts,
+    Other,
+}
+
+#[derive(Default)]
+pub(super) struct Residency {
+    subscribed: BTreeSet<usize>,
+    /// The increments that were acknowledged, and those that were not refused.
+    counted: (u64, u64),
+    tally: Tally,
+}
+
+impl Residency {
+    /// Draws a pipeline, and the tag of its last command.
+    fn draw(&mut self, client: usize, prng: &mut Prng) -> (Vec<Command>, Tag) {
+        let (prefix, mark) = one(prng, &MARKED);
+        let [key, other] = [(); 2].map(|()| format!("{prefix}{mark}{}", prng.below(8)));
+        let (list, pattern) = (format!("{key}list"), format!("{prefix}{mark}*"));
+        let counting = |command| {
+            (
+                vec![command!["MULTI"], command, command!["INCR", COUNTER], command!["EXEC"]],
+                Tag::Counts,
+            )
+        };
+        let commands = match prng.below(22) {
+            0 => return counting(command!["GET", key]),
+            1 => return counting(command!["PUBLISH", key, mark]),
+            2 => return (vec![command!["EVAL", COUNT_AND_READ, 2, COUNTER, key]], Tag::Counts),
+            3 => vec![command![
+                "EVAL",
+                READ_REVERSED,
+                1,
+                COUNTER,
+                String::from_iter(key.chars().rev())
+            ]],
+            4 => vec![command!["RPUSH", list, mark], command!["BLPOP", "empty", list, "0.05"]],
+            5 => vec![command!["BLPOP", list, "0.05"], command!["DEL", list]],
+            6 => vec![command!["MGET", key, COUNTER], command!["MSET", key, mark, other, mark]],
+            7 => vec![command!["WATCH", key, COUNTER], command!["UNWATCH"]],
+            8 => vec![command!["KEYS", one(prng, &["*", &pattern])], command!["RANDOMKEY"]],
+            9 => {
+                vec![command!["SCAN", 0, "MATCH", one(prng, &["*", &pattern])], command!["DBSIZE"]]
+            }
+            10 => vec![command!["PUBLISH", key, mark], command!["SPUBLISH", key, mark]],
+            11 => vec![command!["PUBSUB", "CHANNELS"], command!["PUBSUB", "NUMSUB", key]],
+            12 => {
+                self.subscribed.insert(client);
+                vec![command!["SUBSCRIBE", format!("__keyspace@0__:{key}unused")]]
+            }
+            13 => vec![command!["CONFIG", "SET", "notify-keyspace-events", "KEA"]],
+            14 => vec![command!["CLIENT", "TRACKING", one(prng, &["ON", "OFF"])]],
+            15 => vec![command!["SELECT", 1], command!["GET", key], command!["SELECT", 0]],
+            16 => vec![command!["QUORATE", "STALE", 2_000], command!["GET", key]],
+            17 => vec![command!["SET", key, mark, "PX", 300]],
+            18 => vec![command!["GETSET", key, mark]],
+            _ => vec![command!["SET", key, format!("{mark}{client}")], command!["GET", other]],
+        };
+        (commands, Tag::Other)
+    }
+}
+
+impl Play for Residency {
+    type Tag = Tag;
+
+    fn name(&self) -> &'static str {
+        "residency"
+    }
+
+    fn ask(&mut self, client: usize, _: u64, prng: &mut Prng, requests: &mut Requests<'_, Tag>) {
+        if self.subscribed.remove(&client) {
+            return requests.send(&command!["UNSUBSCRIBE"], Tag::Other);
+        }
+        let (commands, tag) = self.draw(client, prng);
+        self.counted.1 += u64::from(tag == Tag::Counts);
+        for (at, command) in commands.iter().enumerate() {
+            requests.send(command, if at + 1 == commands.len() { tag } else { Tag::Other });
+        }
+    }
+
+    fn hear(&mut self, _: usize, tag: Tag, reply: Reply, _: u64) -> Result<(), String> {
+        let counts = u64::from(tag == Tag::Counts);
+        match Answer::from(reply) {
+            Answer::Wrong(text) if !REJECTIONS.iter().any(|it| text.starts_with(it)) => {
+                return Err(text);
+            }
+            Answer::Wrong(_) | Answer::Refused => {
+                self.tally.refused += 1;
+                self.counted.1 -= counts;
+            }
+            Answer::Unknown(_) => self.tally.unknown += 1,
+            Answer::Executed(_) => {
+                self.tally.acknowledged += 1;
+                self.counted.0 += counts;
+            }
+        }
+        Ok(())
+    }
+
+    fn lose(&mut self, client: usize, _: Vec<Tag>) {
+        self.subscribed.remove(&client);
+    }
+
+    fn final_requests(&self) -> Vec<Vec<u8>> {
+        let encode = |command: Command| {
+            let mut bytes = Vec::new();
+            write_request(&mut bytes, &command);
+            bytes
+        };
+        vec![
+            encode(command!["INCRBY", COUNTER, 0]),
+            encode(command!["QUORATE", "RESIDENCY", "READ", 0]),
+        ]
+    }
+
+    fn finish(&mut self, view: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
+        let (least, most) = self.counted;
+        self.tally.keys += 1;
+        check_ledger(&view.answer(1, &self.final_requests()[1])?)
+            .map_err(|why| Violation::new(format!("residency: the ledger {why}")))?;
+        match view.answer(0, &self.final_requests()[0])? {
+            Reply::Int(count) if (least..=most).contains(&count.unsigned_abs()) => Ok(()),
+            reply => Err(Violation::new(format!(
+                "residency: {least} to {most} transactions executed, but the counter is {reply:?}"
+            ))),
+        }
+    }
+
+    fn tally(&self) -> Tally {
+        self.tally
+    }
+}
+
+/// Checks the first page of the ledger. The witness has found no leak, and the faults destroy no data.
+fn check_ledger(page: &Reply) -> Result<(), String> {
+    let Reply::Array(records) = page else { return Err(format!("is {page:?}")) };
+    let records =
+        records.iter().map(|it| if let Reply::Bulk(bytes) = it { &bytes[..] } else { &[] });
+    let summary =
+        Report::from_records(records).map_err(|why| format!("is invalid: {why}"))?.summary;
+    let possible = [GapKind::NoStatement, GapKind::NotEnforced, GapKind::NotWiped];
+    match summary.gaps.iter().find(|gap| !possible.contains(&gap.kind)) {
+        Some(gap) => Err(format!("has the gap {gap:?}")),
+        None if summary.spaces.is_empty() => Err("has no rule".into()),
+        None => Ok(()),
+    }
+}

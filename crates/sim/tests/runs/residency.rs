@@ -1,0 +1,21 @@
+//! Whole runs with changing residency rules.
+use quorate_sim::{Options, SECOND, run_seed};
+
+#[track_caller]
+fn check(seeds: impl IntoIterator<Item = u64>, reshapes: bool) {
+    let (load, faults_us) = (Some("residency"), 10 * SECOND);
+    let options =
+        Options { load, grows: true, reshapes, faults_us, shrink_max: 0, ..Options::default() };
+    for seed in seeds {
+        let outcome = run_seed(seed, &options);
+        assert_eq!(outcome.failure.map(|it| it.what), None, "seed {seed}");
+        assert!(outcome.stats.faults["changes of enforced residency rules"] > 0, "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn no_mark_leaves_its_regions() {
+    check(0..10, false);
+    check(10..20, true);
+}
