@@ -18,7 +18,7 @@ pub(crate) mod worker;
 
 use crate::cluster::residency::Stage;
 use crate::protocol::ids::WorkerId;
-use quorate_base::Millis;
+use quorate_base::{Millis, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A stage, and the map version at which it began. Rules that changed together share their rounds.
@@ -42,4 +42,11 @@ struct Progress {
     is_wiped: bool,
     /// When the confirmation may be sent again.
     retry_at: Millis,
+}
+
+impl Residency {
+    /// Whether the local leader may add a replica. The new one's node may have confirmed its wipe already.
+    pub(crate) fn may_seed(&self, shard: ShardId) -> bool {
+        !self.purge.is_pending(shard)
+    }
 }

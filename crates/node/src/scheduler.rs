@@ -259,6 +259,12 @@ impl Worker {
         let Members { voters, learners, .. } = &mut members;
         let Some(map) = self.topology.cluster_map() else { return };
         match action {
+            // The planner repeats the order.
+            Action::AddReplica { .. } | Action::AddReader { .. }
+                if !self.cluster.residency.may_seed(shard) =>
+            {
+                return;
+            }
             Action::AddReplica { node, .. } | Action::AddReader { node } => learners.push(node),
             // The order predates a change of the space's settings.
             Action::Promote { node } | Action::Replace { new: node, .. }

@@ -84,7 +84,7 @@ fn lower_priority() {
 }
 
 /// A request to the compaction thread.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Compact {
     /// This shard may need work.
     Shard(ShardId),

@@ -570,7 +570,7 @@ impl World {
             store::Notice::CompactionWanted(_) => {}
             // A persisted simulated table has no obsolete pairs.
             store::Notice::RewriteWanted | store::Notice::Wiped => {
-                self.deliver(node, 0, Input::Wiped)
+                self.deliver(node, 0, Input::Wiped);
             }
         }
     }

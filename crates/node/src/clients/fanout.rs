@@ -10,7 +10,7 @@ use crate::protocol::peer::answer::RESTART;
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
-use crate::residency::admission::Admission;
+use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -87,7 +87,7 @@ impl Whole {
     }
 
     /// Leaves out the shards whose keys this node may not list. Fails if the command asks only for those.
-    fn apply_rules(&self, rules: Admission<'_>, shards: &mut Vec<ShardId>) -> Result<(), String> {
+    fn apply_rules(&self, rules: RuleCheck<'_>, shards: &mut Vec<ShardId>) -> Result<(), String> {
         let (database, prefix) = match self.scope {
             Scope::Matching(database) => (database, scan::literal_prefix(self.command.slices()[1])),
             Scope::Place(database, _) => (database, scan::prefix_of(&self.command)),
@@ -262,7 +262,7 @@ impl Worker {
             let text = "ERR the space no longer exists; see `quorate space list`";
             return self.on_reply(whole.conn, whole.slot, replies::error(text));
         }
-        if let Some(rules) = Admission::local(&self.topology, &self.commands)
+        if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
             && let Err(text) = whole.apply_rules(rules, &mut shards)
         {
             let origin = Origin::Slot { conn: whole.conn, slot: whole.slot };

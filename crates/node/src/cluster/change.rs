@@ -516,7 +516,10 @@ impl Change {
             return Err(NOT_YET.into());
         }
         let mut new = old.clone();
-        let answer = self.change(&mut new, now)?;
+        let mut answer = self.change(&mut new, now)?;
+        if let Some(instead) = residency::isolate_released(old, &new) {
+            (new, answer) = (instead, residency::POSTPONED);
+        }
         new.check_follower()?;
         ca::advance(&mut new);
         residency::advance(old, &mut new, now)?;

@@ -325,6 +325,11 @@ impl ClusterMap {
             ..Space::default()
         };
         space.residency = self.rule_for(&space, &around, new.residency)?;
+        let parent = self.around(&new.prefix);
+        if let Some(rule) = &mut self.spaces[parent].residency {
+            // Its shards are about to hold traces of the new space.
+            rule.is_isolated = false;
+        }
         space.locality = around.locality.inherited_by(&space, &new.locality);
         space.locality = new.locality.of(&space, self)?;
         let space = self.add_space(space)?;

@@ -33,6 +33,8 @@ pub struct Rule {
     pub fence: Vec<String>,
     /// The names of outside nodes that left the cluster before they had wiped their disks.
     pub not_wiped: BTreeSet<String>,
+    /// The space is about to be released, and shares no transactions; see [`isolate_released`].
+    pub is_isolated: bool,
 }
 
 /// The steps towards an enforced rule.
@@ -115,6 +117,12 @@ impl Space {
     pub fn is_enforced(&self) -> bool {
         self.residency.as_ref().is_some_and(|rule| rule.stage == Stage::Enforced)
     }
+
+    /// Whether it may share a transaction with another space that has the same regions. Until its rule
+    /// is enforced, it may have replicas outside.
+    pub(crate) fn may_share(&self) -> bool {
+        self.is_enforced() && self.residency.as_ref().is_some_and(|rule| !rule.is_isolated)
+    }
 }
 
 impl ResidencyChange {
@@ -184,6 +192,7 @@ impl ClusterMap {
             self.check_nested(space)?;
         }
         let mut rule = previous.residency.clone().unwrap_or_default();
+        rule.is_isolated &= !widens && new.is_strict.is_none() && space.name == previous.name;
         if !rule.fence.is_empty() {
             add_missing(&mut rule.fence, &space.regions);
         }
@@ -251,14 +260,14 @@ impl ClusterMap {
         if space.residency.is_some() && disposal == Disposal::Discard {
             // A write that raced with the deletion must not migrate.
             space.discards = true;
-            return Ok(());
         }
         let stays_inside = parent.is_enforced() && parent.is_confined_to(&space.regions);
-        if space.residency.is_some() && !stays_inside && disposal != Disposal::Release {
+        if space.residency.is_some() && !stays_inside && disposal == Disposal::Keep {
             return Err(needs_release(space, ", or drop them with --delete"));
         }
         let was_inside = space.is_enforced() && space.is_confined_to(&parent.regions);
         match (&mut space.residency, parent.is_enforced()) {
+            _ if disposal == Disposal::Discard => {}
             (Some(rule), true) => {
                 add_missing(&mut space.regions, &parent.regions);
                 if !rule.fence.is_empty() {
@@ -287,6 +296,36 @@ impl ClusterMap {
         !self.is_inside(&space.regions, node)
             && space.places().shards().any(|shard| self.assigns(shard, node))
     }
+}
+
+/// The answer to a change that [`isolate_released`] has postponed, and its reply.
+pub(crate) const POSTPONED: i64 = -1;
+pub(crate) const POSTPONED_REPLY: &str = "TRYAGAIN the space may hold traces of other strict spaces, \
+     which are being wiped first; it has not been released yet";
+
+/// Postpones a release that could take another strict space's data along: a space has that in its logs and
+/// recorded replies after a shared transaction, or as the parent of a nested space. Returns the map to
+/// store instead of `new`, in which the space is isolated and passes through the stages again.
+pub(super) fn isolate_released(old: &ClusterMap, new: &ClusterMap) -> Option<ClusterMap> {
+    let mut instead = None;
+    for (at, before) in old.spaces.iter().enumerate() {
+        let Some(rule) = &before.residency else { continue };
+        let Some(after) = new.spaces.iter().find(|it| it.id == before.id) else { continue };
+        let endangers = |(other, theirs): (&Space, &Rule)| {
+            other.id != before.id
+                && before.is_confined_to(&theirs.fence)
+                && !after.is_confined_to(&theirs.fence)
+        };
+        let is_clean = rule.is_isolated && before.is_enforced();
+        let is_lost = !old.nodes.keys().any(|node| old.is_inside(&before.regions, *node));
+        if !is_clean && !is_lost && new.rules().any(endangers) {
+            let rule = instead.get_or_insert_with(|| old.clone()).spaces[at].residency.as_mut()?;
+            if !std::mem::replace(&mut rule.is_isolated, true) {
+                rule.begin(Stage::Moving);
+            }
+        }
+    }
+    instead
 }
 
 /// Checks a change of the map against the rules, and advances those whose stage is complete.

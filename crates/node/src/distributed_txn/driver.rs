@@ -20,7 +20,7 @@ use crate::protocol::plan::{Division, Part, Replies, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::redis_sync::RedisSync;
-use crate::residency::admission::Admission;
+use crate::residency::admission::RuleCheck;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
@@ -483,7 +483,7 @@ impl Worker {
                 SpaceKind::Strong => true,
                 SpaceKind::Eventual => false,
             });
-        let rules = Admission::local(&self.topology, &self.commands);
+        let rules = RuleCheck::local(&self.topology, &self.commands);
         let next = match rules.and_then(|rules| rules.check_transaction(&what.division).err()) {
             Some(text) => Next::Answer(replies::error(&text)),
             None if what.division.writes || locks => Next::Name,

@@ -44,7 +44,7 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::plan::{Chance, Division, Part, Step, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::Args;
-use crate::residency::admission::Admission;
+use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::routing::CROSS_SLOT;
@@ -489,7 +489,7 @@ impl Driver<'_> {
         }
         whole.coordinator = whole.coordinator.or(division.parts.keys().last().copied());
         division.whole = Some(whole);
-        if let Some(rules) = Admission::local(self.topology, self.commands) {
+        if let Some(rules) = RuleCheck::local(self.topology, self.commands) {
             rules.check_transaction(&division)?;
         }
         Ok(division)

@@ -12,6 +12,7 @@ use crate::clients::registry::Pause;
 use crate::cluster::change::BEING_REPAIRED;
 use crate::cluster::definitions::Definitions;
 use crate::cluster::known::KnownMap;
+use crate::cluster::residency::{POSTPONED, POSTPONED_REPLY};
 use crate::cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use crate::config::Cluster;
 use crate::executor::Done;
@@ -567,7 +568,7 @@ impl Membership<'_> {
                     self.turn.effects.push(Effect::Notice(text));
                 }
             }
-            Ok(answer)
+            if answer == POSTPONED { Err(POSTPONED_REPLY.into()) } else { Ok(answer) }
         });
         let own_reply = match change {
             Change::Ledger(request) if result.is_ok() => {

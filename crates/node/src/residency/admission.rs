@@ -14,12 +14,12 @@ use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
-use quorate_data::command::{KeyPositions, Split};
+use quorate_data::command::{Channels, KeyPositions, Split};
 use quorate_data::database;
 
 /// Checks the requests of one node's clients.
 #[derive(Clone, Copy)]
-pub(crate) struct Admission<'a> {
+pub(crate) struct RuleCheck<'a> {
     map: &'a KnownMap,
     commands: &'a Commands,
     node: NodeId,
@@ -27,13 +27,13 @@ pub(crate) struct Admission<'a> {
 
 /// Collects the names of a request, which must all have the same rule.
 struct Names<'a> {
-    admission: Admission<'a>,
+    rules: RuleCheck<'a>,
     strict: Option<&'a Space>,
     has_other_rule: bool,
     result: Result<(), String>,
 }
 
-impl<'a> Admission<'a> {
+impl<'a> RuleCheck<'a> {
     pub(crate) fn new(map: &'a KnownMap, commands: &'a Commands, node: NodeId) -> Self {
         Self { map, commands, node }
     }
@@ -65,9 +65,15 @@ impl<'a> Admission<'a> {
         for channel in channels {
             self.check_inside(self.map.strict_space_of_channel(channel))?;
         }
-        let Command::Data(spec) = command else { return Ok(()) };
         let mut positions = KeyPositions::new();
-        spec.key_positions(args, &mut positions);
+        match command {
+            Command::Data(spec) => spec.key_positions(args, &mut positions),
+            // Sharded channels are declared as keys.
+            Command::Server(spec) if spec.channels == Channels::None => {
+                spec.key_positions(args, &mut positions)
+            }
+            Command::Server(_) => return Ok(()),
+        };
         positions
             .iter()
             .filter_map(|&at| args.get(at))
@@ -140,7 +146,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Checks the internal name of a key, and returns its space if that is strict.
-    fn check_key(self, key: &[u8]) -> Result<Option<&'a Space>, String> {
+    pub(crate) fn check_key(self, key: &[u8]) -> Result<Option<&'a Space>, String> {
         let space = self.map.strict_space_of_key(key);
         if let (1.., name) = database::split(key)
             && let Some(named) = self.map.strict_space_of_key(&database::key(0, name))
@@ -163,16 +169,16 @@ impl<'a> Admission<'a> {
     }
 
     fn names(self) -> Names<'a> {
-        Names { admission: self, strict: None, has_other_rule: false, result: Ok(()) }
+        Names { rules: self, strict: None, has_other_rule: false, result: Ok(()) }
     }
 }
 
 impl<'a> Names<'a> {
     fn add_all(&mut self, watched: &[(Vec<u8>, bool, u64)], commands: &[Args]) {
-        let admission = self.admission;
+        let rules = self.rules;
         watched.iter().for_each(|(key, ..)| self.add_key(key));
         for args in commands.iter().map(Args::slices) {
-            match admission.commands.get(args[0]) {
+            match rules.commands.get(args[0]) {
                 Some(Command::Data(spec)) => {
                     let mut positions = KeyPositions::new();
                     spec.key_positions(&args, &mut positions);
@@ -185,7 +191,7 @@ impl<'a> Names<'a> {
                 Some(command) => {
                     let names = channels(command, &args).0.iter();
                     names
-                        .filter_map(|it| admission.map.strict_space_of_channel(it))
+                        .filter_map(|it| rules.map.strict_space_of_channel(it))
                         .for_each(|it| self.add_space(it));
                 }
                 None => {}
@@ -194,7 +200,7 @@ impl<'a> Names<'a> {
     }
 
     fn add_key(&mut self, key: &[u8]) {
-        match self.admission.check_key(key) {
+        match self.rules.check_key(key) {
             Ok(Some(space)) => self.add_space(space),
             Ok(None) => self.has_other_rule = true,
             Err(text) => self.result = Err(text),
@@ -203,12 +209,11 @@ impl<'a> Names<'a> {
 
     fn add_space(&mut self, space: &'a Space) {
         let first = *self.strict.get_or_insert(space);
-        // A rule that is not enforced yet may still have replicas outside.
         let is_same = first.id == space.id
             || first.is_confined_to(&space.regions)
                 && space.is_confined_to(&first.regions)
-                && first.is_enforced()
-                && space.is_enforced();
+                && first.may_share()
+                && space.may_share();
         self.has_other_rule |= !is_same;
     }
 

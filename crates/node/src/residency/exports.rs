@@ -44,7 +44,7 @@ pub(crate) fn check_archiver(
         // The map does not say which space an ended shard belonged to.
         return Err("ERR There is no such shard".into());
     }
-    // Admission rejects the request if this node is outside.
+    // RuleCheck rejects the request if this node is outside.
     map.check_separated(region)
 }
 

@@ -40,6 +40,14 @@ struct ReplicaPurge {
     entry: Option<Index>,
     /// Since when the table includes the purge entry.
     flushed_at: Option<Millis>,
+    is_clean: bool,
+}
+
+impl Purge {
+    /// Whether a purge is running and has not reached this replica yet.
+    pub(super) fn is_pending(&self, shard: ShardId) -> bool {
+        self.id != 0 && !self.replicas.get(&shard).is_some_and(|it| it.is_clean)
+    }
 }
 
 /// Advances the purge. It continues after this node has confirmed, which may still gain replicas, or
@@ -104,7 +112,8 @@ impl ReplicaPurge {
             }
             SpaceKind::Eventual => self.entry.or_else(|| self.purge_eventual(worker, map, shard)),
         };
-        entry.is_some_and(|index| self.drop_before(worker, shard, index))
+        self.is_clean = entry.is_some_and(|index| self.drop_before(worker, shard, index));
+        self.is_clean
     }
 
     /// On the leader: logs the purge entry once nothing older is pending, and returns its index.

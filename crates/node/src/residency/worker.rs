@@ -1,6 +1,6 @@
 //! Does this node's part of a rule's stage, and confirms it once all workers have.
 
-use super::admission::Admission;
+use super::admission::RuleCheck;
 use super::{Round, purge, wipe};
 use crate::cluster::Change;
 use crate::cluster::known::KnownMap;
@@ -70,16 +70,16 @@ fn work(worker: &mut Worker, map: &KnownMap, round: Round) -> bool {
 
 /// Ends the requests that predate a rule and break it. Returns whether none was left.
 fn end_forbidden_requests(worker: &mut Worker, map: &KnownMap) -> bool {
-    let admission = Admission::new(map, &worker.commands, worker.links.node);
+    let rules = RuleCheck::new(map, &worker.commands, worker.links.node);
     let mut requests = Vec::new();
     for slot in worker.shards.iter() {
         let pending = slot.replica.iter().flat_map(|replica| replica.gateway.bodies());
-        let forbidden = pending.filter(|(_, body)| admission.check_request(slot.id, body).is_err());
+        let forbidden = pending.filter(|(_, body)| rules.check_request(slot.id, body).is_err());
         requests.extend(forbidden.map(|(ticket, _)| (slot.id, ticket)));
     }
     let running = worker.cluster.transactions.running.values().map(|it| &it.what);
     let transactions: Vec<_> = running
-        .filter_map(|what| Some((what.origin, admission.check_transaction(&what.division).err()?)))
+        .filter_map(|what| Some((what.origin, rules.check_transaction(&what.division).err()?)))
         .collect();
     // Requests that are not blocked end by themselves.
     for (shard, ticket) in worker.blocked_requests(|_| true) {
@@ -109,7 +109,7 @@ pub(crate) fn explain_unblocking(
     }
     let body = worker.shards.gateway(shard).client_body(ticket)?;
     let text =
-        Admission::local(&worker.topology, &worker.commands)?.check_request(shard, body).err()?;
+        RuleCheck::local(&worker.topology, &worker.commands)?.check_request(shard, body).err()?;
     Some(replies::error(&text))
 }
 
@@ -122,7 +122,7 @@ fn has_moved(worker: &Worker, map: &KnownMap, round: Round) -> bool {
             let replica = worker.shards.get(shard).and_then(|slot| slot.replica.as_ref());
             replica.is_some_and(|it| !matches!(it.phase, Phase::Absent) || it.dropping)
         };
-        !map.moving.iter().any(|it| places.has(it.to) && !places.has(it.from))
+        !map.moving.iter().any(|it| places.has(it.to) != places.has(it.from))
             && !map.misplaces(space, node)
             && (map.is_inside(&space.regions, node) || !places.shards().any(is_hosted))
     })

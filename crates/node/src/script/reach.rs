@@ -23,6 +23,7 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::plan::Whole;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, PendingRequest, ReplyTo};
+use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
@@ -160,6 +161,12 @@ impl Worker {
         wanted.iter().for_each(|key| put_bytes(&mut reply, key));
         if takes_scripts_back(self, &asked).is_none() {
             reply = replies::error(NOT_INTRODUCED);
+        } else if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
+            && let ReplyTo::Peer { node, .. } = asked.reply_to
+            && let Some(text) =
+                wanted.iter().find_map(|key| rules.of_peer(node).check_key(key).err())
+        {
+            reply = replies::error(&text);
         }
         self.refuse_part(asked, reply);
         self.wake_waiters(asked.shard);

@@ -52,6 +52,7 @@ fn an_outside_node_counts_and_flushes_but_names_no_key() {
             "GET user:1",
             "MGET plain user:1",
             "MULTI; SET user:1 b",
+            "WATCH user:1",
             "KEYS user:*",
             "SCAN 0 MATCH user:1*",
             "PUBLISH user:1 a",

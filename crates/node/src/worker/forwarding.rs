@@ -11,7 +11,7 @@ use crate::protocol::peer::answer::{ELSEWHERE, MORE_KEYS, MOVED};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
 use crate::protocol::replies::{forgotten, no_quorum};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
-use crate::residency::admission::Admission;
+use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
 use crate::stats::calls::Caller;
 use crate::worker::command::Command;
@@ -62,7 +62,7 @@ impl Worker {
         if let Some(refusal) = self.refuse_unserved(&[shard]) {
             return self.turn.replies.push((origin, refusal));
         }
-        if let Some(rules) = Admission::local(&self.topology, &self.commands)
+        if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
             && let Err(text) = rules.check_request(shard, &body)
         {
             id.into_iter().for_each(|id| self.shards.gateway(shard).drop_name(id));

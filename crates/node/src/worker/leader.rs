@@ -17,7 +17,7 @@ use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request
 use crate::protocol::peer::{Address, MESSAGE_BATCH_BYTES_MAX};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
-use crate::residency::admission::Admission;
+use crate::residency::admission::RuleCheck;
 use crate::scheduler::origins;
 use crate::script::functions;
 use crate::stats::calls::Caller;
@@ -116,7 +116,7 @@ impl Worker {
             self.hold_answer(asked, 0, 0, replies::error(READ_ONLY));
             return Ok(());
         }
-        if let Some(rules) = Admission::local(&self.topology, &self.commands)
+        if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
             && let ReplyTo::Peer { node, .. } = asked.reply_to
             && let Err(text) = rules.of_peer(node).check_request(shard, &body)
         {
@@ -705,6 +705,6 @@ fn is_about_keys(commands: &Commands, body: &Body) -> bool {
 fn lost_reply(turn: &Turn, shard: ShardId, id: RequestId) -> Vec<u8> {
     let id = turn.request_ids.format(shard, id);
     replies::error(&format!(
-        "UNKNOWN {id} the command was executed; its reply was too long to keep"
+        "UNKNOWN {id} the command was executed; its reply was too long to keep, or was purged"
     ))
 }

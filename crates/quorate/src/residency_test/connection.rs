@@ -50,7 +50,7 @@ pub(super) fn retry<T>(
     loop {
         match attempt() {
             Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < deadline => {
-                check_stop(stop)?
+                check_stop(stop)?;
             }
             done => return done,
         }

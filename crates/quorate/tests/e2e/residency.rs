@@ -54,7 +54,7 @@ impl Regions {
     }
 
     fn run(&self, line: &str) -> (bool, String) {
-        let output = self.command(line).output().unwrap();
+        let output = self.command(line).output().expect("the binary runs");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         (output.status.success(), text)
     }
@@ -73,13 +73,22 @@ impl Regions {
     }
 
     fn spawn(&self, line: &str, log: &str) -> Running {
-        let log = fs::File::create(self.place.data(log)).unwrap();
-        Running(self.command(line).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
+        let log = fs::File::create(self.place.data(log)).expect("the file system works");
+        Running(
+            self.command(line)
+                .stdout(log.try_clone().expect("the file system works"))
+                .stderr(log)
+                .spawn()
+                .expect("the binary runs"),
+        )
     }
 
     fn await_log(&self, log: &str, says: &str) {
         eventually(says, || {
-            fs::read_to_string(self.place.data(log)).unwrap().contains(says).then_some(())
+            fs::read_to_string(self.place.data(log))
+                .expect("the file system works")
+                .contains(says)
+                .then_some(())
         });
     }
 }

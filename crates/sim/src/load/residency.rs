@@ -84,6 +84,11 @@ impl Residency {
             15 => vec![command!["SELECT", 1], command!["GET", key], command!["SELECT", 0]],
             16 => vec![command!["QUORATE", "STALE", 2_000], command!["GET", key]],
             17 => vec![command!["SET", key, mark, "PX", 300]],
+            19 => {
+                let (prefix, mark) = one(prng, &MARKED);
+                let write = command!["SET", format!("{prefix}{mark}0"), mark];
+                vec![command!["MULTI"], command!["GET", key], write, command!["EXEC"]]
+            }
             18 => vec![command!["GETSET", key, mark]],
             _ => vec![command!["SET", key, format!("{mark}{client}")], command!["GET", other]],
         };

@@ -20,6 +20,8 @@ pub(super) struct Promises {
     map_version: u64,
     /// For each of [`MARKED`], the regions that it is confined to.
     regions: [Option<Vec<String>>; MARKED.len()],
+    /// The states that the marked spaces have gone through, for reports.
+    history: Vec<String>,
 }
 
 impl World {
@@ -29,6 +31,10 @@ impl World {
             return;
         }
         self.promises.map_version = map.version;
+        self.promises
+            .history
+            .push(MARKED.map(|(prefix, _)| describe(space_of(map, prefix))).join("; "));
+        self.promises.history.dedup();
         let regions = std::array::from_fn(|at| {
             let space = space_of(map, MARKED[at].0);
             let rule = space.residency.as_ref().filter(|rule| !rule.fence.is_empty())?;
@@ -59,8 +65,8 @@ impl World {
         for (prefix, mark) in self.forbidden_at(to as usize - 1) {
             if let Some(at) = bytes.windows(mark.len()).position(|it| it == mark.as_bytes()) {
                 let context = bytes[at.saturating_sub(60)..bytes.len().min(at + 30)].escape_ascii();
-                return self.violate(format!(
-                    "residency: node {} sent data of {prefix} to node {to}: {context}",
+                return self.report_leak(&format!(
+                    "node {} sent data of {prefix} to node {to}: {context}",
                     from + 1
                 ));
             }
@@ -74,13 +80,20 @@ impl World {
                 self.newest_map().is_some_and(|map| map.nodes.contains_key(&(node as NodeId + 1)));
             for (prefix, mark) in self.forbidden_at(node).into_iter().filter(|_| is_member) {
                 if let Some(place) = self.machines[node].find_on_disk(mark.as_bytes()) {
-                    return self.violate(format!(
-                        "residency: node {} has data of {prefix} in {place}",
+                    return self.report_leak(&format!(
+                        "node {} has data of {prefix} in {place}",
                         node + 1
                     ));
                 }
             }
         }
+    }
+
+    fn report_leak(&mut self, what: &str) {
+        let history = self.promises.history.join("\n  ");
+        self.violate(format!(
+            "residency: {what}\nThe spaces of the marked prefixes were:\n  {history}"
+        ));
     }
 
     fn forbidden_at(&self, node: usize) -> Vec<(&'static str, &'static str)> {
@@ -121,7 +134,11 @@ pub(super) fn unenforced(map: &ClusterMap) -> Option<String> {
 }
 
 fn draw_change(prng: &mut Prng, map: &ClusterMap) -> Change {
-    let prefix = one(prng, &MARKED).0;
+    // A postponed release is repeated.
+    let isolated =
+        map.rules().find(|(_, rule)| rule.is_isolated).map(|(space, _)| &space.prefix[..]);
+    let isolated = MARKED.into_iter().find(|(prefix, _)| Some(prefix.as_bytes()) == isolated);
+    let prefix = isolated.unwrap_or(one(prng, &MARKED)).0;
     let regions =
         Vec::from_iter(one(prng, &[&[0][..], &[0], &[1], &[0, 1]]).iter().copied().map(region));
     let residency =
@@ -156,6 +173,13 @@ fn draw_change(prng: &mut Prng, map: &ClusterMap) -> Change {
 fn space_of<'a>(map: &'a ClusterMap, key: &str) -> &'a Space {
     let around = map.spaces.iter().filter(|space| key.as_bytes().starts_with(&space.prefix));
     around.max_by_key(|space| space.prefix.len()).expect("the default space has the empty prefix")
+}
+
+fn describe(space: &Space) -> String {
+    let stage = space.residency.as_ref().map(|rule| rule.stage);
+    let shards = Vec::from_iter(space.places().shards());
+    let leaving = if space.leaving { " leaving" } else { "" };
+    format!("{} {shards:?} {} {stage:?}{leaving}", space.kind.name(), space.regions.join(","))
 }
 
 fn region(number: usize) -> String {

@@ -1,7 +1,7 @@
 //! Encoding of residency rules and their changes.
 //!
 //! ```text
-//! rule     stage u8 │ round │ since │ fence texts │ not wiped texts │ count │ count × node
+//! rule     stage u8 │ isolated u8 │ round │ since │ fence texts │ not wiped texts │ count │ count × node
 //! options  strict + 1, or 0 for unchanged │ releases u8
 //! change   1 CONFIRM node │ stage u8 │ round      2 RELEASE AND DROP name
 //! ```
@@ -19,7 +19,7 @@ impl Stage {
 
 impl Rule {
     pub(in crate::cluster) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![self.stage as u8];
+        let mut out = vec![self.stage as u8, u8::from(self.is_isolated)];
         put_varint(&mut out, self.round);
         put_varint(&mut out, self.since_ms);
         put_texts(&mut out, &self.fence);
@@ -32,6 +32,7 @@ impl Rule {
     pub(in crate::cluster) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         Some(Self {
             stage: Stage::decode(reader)?,
+            is_isolated: reader.u8()? != 0,
             round: reader.varint()?,
             since_ms: reader.varint()?,
             fence: texts(reader)?,

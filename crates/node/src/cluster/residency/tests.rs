@@ -178,3 +178,16 @@ fn no_change_puts_a_replica_outside() {
         assert!(apply(&mut map, &change).unwrap_err().starts_with("RESIDENCY"), "{change:?}");
     }
 }
+
+#[test]
+fn a_space_is_purged_of_its_neighbours_before_it_is_released() {
+    let mut map = with_rule("eu");
+    settle(&mut map, &create("ab", "any", KEEP));
+    let release = alter("a", "eu,us", RELEASE);
+    apply(&mut map, &release).unwrap();
+    assert_eq!(rule(&map, 1).stage, Stage::Moving);
+    settle(&mut map, &release);
+    assert!(map.spaces[1].regions == ["eu"] && !map.spaces[1].may_share());
+    apply(&mut map, &release).unwrap();
+    assert!(map.spaces[1].regions == ["eu", "us"] && map.spaces[1].may_share());
+}
