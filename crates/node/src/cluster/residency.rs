@@ -11,7 +11,7 @@ mod lookup;
 mod tests;
 
 use super::{ClusterMap, Space};
-pub(crate) use lookup::RuleIndex;
+pub(crate) use lookup::{RuleIndex, outside};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::{Millis, ShardId};

@@ -51,6 +51,10 @@ use std::sync::Arc;
 /// The interval of a worker's periodic cluster checks.
 pub(crate) const LOOK_MS: Millis = 250;
 
+/// How long a stopping node passes on leaderships. Nodes that stop together pass them in circles.
+/// At the bound: it keeps them, and the others elect new leaders once it is gone.
+const STOP_TRANSFERS_MS: Millis = 5_000;
+
 /// The ticket of the internal request that founds a cluster. The runtime never uses it.
 const FOUNDING: u64 = 0;
 
@@ -85,6 +89,8 @@ pub(crate) struct Dynamic {
     /// Requests for shards that this node does not know yet, with their deadlines.
     pub(crate) unroutable: Vec<(Millis, ShardId, (Origin, Proto, Body))>,
     pub(crate) moving: Moving,
+    /// See [`STOP_TRANSFERS_MS`].
+    transfers_until: Option<Millis>,
 }
 
 /// The state of a standalone node that is about to found a cluster. From now on its logs retain
@@ -113,6 +119,7 @@ impl Dynamic {
             next_ordered: 0,
             unroutable: Vec::new(),
             moving: Moving::default(),
+            transfers_until: None,
         }
     }
 
@@ -176,7 +183,10 @@ impl Worker {
                 self.end_if_over(shard);
             }
         }
-        if self.stopping {
+        if self.stopping
+            && let Some(dynamic) = &mut self.cluster.dynamic
+            && now < *dynamic.transfers_until.get_or_insert(now + STOP_TRANSFERS_MS)
+        {
             // The planner may not know of the shutdown, and may have made this node a leader.
             self.transfer_leaderships(RarePath::TransferBeforeStop);
         }

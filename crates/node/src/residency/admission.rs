@@ -5,6 +5,7 @@
 
 use crate::cluster::Space;
 use crate::cluster::known::KnownMap;
+use crate::cluster::residency::outside;
 use crate::protocol::peer::message::Body;
 use crate::protocol::plan::Division;
 use crate::protocol::request::Args;
@@ -232,18 +233,4 @@ impl<'a> Names<'a> {
             strict => Ok(strict),
         }
     }
-}
-
-/// Returns the error of a node that is outside the regions of `space`.
-pub(crate) fn outside(map: &KnownMap, space: &Space) -> String {
-    let inside = map.nodes.values().filter(|member| space.regions.contains(&member.region));
-    let hint = match inside.min_by_key(|member| (member.draining, member.client_address.is_empty()))
-    {
-        Some(member) if member.client_address.is_empty() => {
-            format!("connect to node '{}'", member.name)
-        }
-        Some(member) => format!("connect to node '{}' at {}", member.name, member.client_address),
-        None => "the cluster has no node there".into(),
-    };
-    format!("RESIDENCY space '{}' is confined to {}; {hint}", space.name, space.regions.join(", "))
 }

@@ -3,8 +3,8 @@
 //! The client's node checks by its own map. That suffices, because no rule is enforced before every
 //! node knows it.
 
-use super::admission::outside;
 use crate::cluster::ClusterMap;
+use crate::cluster::residency::outside;
 use crate::topology::Topology;
 use quorate_base::ShardId;
 

@@ -2,11 +2,11 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::change::NOT_YET;
+use crate::cluster::residency::outside;
 use crate::cluster::{Change, RESIDENCY_LEVEL, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
 use crate::protocol::event::{Control, Effect};
 use crate::protocol::message::Question;
 use crate::protocol::peer::message::Body;
-use crate::residency::admission::outside;
 use crate::worker::Worker;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::units::{self, SECOND_MS};

@@ -19,3 +19,9 @@ fn no_mark_leaves_its_regions() {
     check(0..10, false);
     check(10..20, true);
 }
+
+#[test]
+#[ignore = "long"]
+fn nodes_that_stop_together_do_not_pass_leaderships_forever() {
+    check([289], true);
+}

@@ -66,3 +66,17 @@ impl KnownMap {
         self.rules().map(|(space, _)| space).find(|space| !self.is_inside(&space.regions, node))
     }
 }
+
+/// Returns the error of a node that is outside the regions of `space`.
+pub(crate) fn outside(map: &KnownMap, space: &Space) -> String {
+    let inside = map.nodes.values().filter(|member| space.regions.contains(&member.region));
+    let hint = match inside.min_by_key(|member| (member.draining, member.client_address.is_empty()))
+    {
+        Some(member) if member.client_address.is_empty() => {
+            format!("connect to node '{}'", member.name)
+        }
+        Some(member) => format!("connect to node '{}' at {}", member.name, member.client_address),
+        None => "the cluster has no node there".into(),
+    };
+    format!("RESIDENCY space '{}' is confined to {}; {hint}", space.name, space.regions.join(", "))
+}

@@ -191,3 +191,11 @@ fn a_space_is_purged_of_its_neighbours_before_it_is_released() {
     apply(&mut map, &release).unwrap();
     assert!(map.spaces[1].regions == ["eu", "us"] && map.spaces[1].may_share());
 }
+
+#[test]
+fn deleting_a_wider_nested_space_wipes_its_prefix() {
+    let mut map = with_rule("eu");
+    settle(&mut map, &create("ab", "eu,us", RELEASE));
+    apply(&mut map, &Change::DiscardSpace("ab".into())).unwrap();
+    assert_eq!(rule(&map, 1).stage, Stage::Moving);
+}
