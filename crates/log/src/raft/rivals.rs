@@ -31,7 +31,9 @@ impl RaftLog {
         let is_grant = |it: &Message| {
             it.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !it.reject
         };
+        // A learner has no campaign to delay. Winding back its timer could make it ignore the vote request.
         if self.pace.is_far
+            && self.raft.promotable()
             && self.raft.msgs.last().is_some_and(is_grant)
             && now >= self.yields_until + 3 * self.tick_ms()
         {

@@ -25,3 +25,12 @@ fn no_mark_leaves_its_regions() {
 fn nodes_that_stop_together_do_not_pass_leaderships_forever() {
     check([289], true);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_voter_that_has_not_heard_of_its_promotion_votes() {
+    let (load, kinds) = (Some("residency"), vec![quorate_sim::Kind::Partition]);
+    let options =
+        Options { load, kinds, faults_us: 15 * SECOND, shrink_max: 0, ..Options::default() };
+    assert_eq!(run_seed(12, &options).failure.map(|it| it.what), None);
+}

@@ -182,3 +182,18 @@ fn a_broken_link_does_not_shorten_the_timeout_of_an_awake_follower() {
     };
     assert_eq!(campaigns_at(true).unwrap(), campaigns_at(false).unwrap());
 }
+
+/// Its leader has promoted it, and needs its vote before it can say so.
+#[test]
+fn a_learner_that_grants_a_pre_vote_also_grants_the_vote() {
+    for seed in 0..64 {
+        let mut log = RaftLog::joining(SHARD, 1, &[3], Restored::default(), seed).unwrap();
+        set_round_trip(&mut log, 50);
+        log.step(clocks(0), 3, &fast_heartbeat());
+        let mut pre_vote = VOTE;
+        pre_vote[0] = 5;
+        log.step(clocks(1_000), 3, &pre_vote);
+        log.step(clocks(1_050), 3, &VOTE);
+        assert_eq!(log.term(), 2, "seed {seed}");
+    }
+}
