@@ -28,7 +28,7 @@ Loads: registers, counters, lists, sets, transfers, spans (transfers between sha
 (scripts over two shards), expiry, queues, waits (queues in several shards), groups (stream \
 consumers), scans (SCAN during writes), mixed, outcomes, blobs (values of several MiB), backups \
 (each is restored), equivalence (any command on a growing cluster, compared with a standalone \
-node), stale (reads with bounded staleness), residency (marked data under changing
+node), stale (reads with bounded staleness), residency (marked data under changing \
 rules, on 6 or 7 nodes).
 
 Examples:

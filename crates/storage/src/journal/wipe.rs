@@ -31,6 +31,15 @@ impl<D: Disk> Journal<D> {
 
     fn switch_to_zeroed(&mut self) -> Result<(), JournalError> {
         self.overwrite_remains()?;
+        if !ResidencyBug::RecycleSegments.is_active() {
+            self.replace_spares()?;
+        }
+        self.switch_segment(0)?;
+        self.wiped_below = self.current_number();
+        Ok(())
+    }
+
+    fn replace_spares(&mut self) -> Result<(), JournalError> {
         // Create first: on a full disk the spares are the reserve for writes that free space.
         self.create(self.options.segment_bytes)?;
         let prepared_max = self.options.prepared_max;
@@ -39,8 +48,6 @@ impl<D: Disk> Journal<D> {
         if self.prepared.len() > 1 {
             return Err(JournalError::Full { needed_bytes: 0 });
         }
-        self.switch_segment(0)?;
-        self.wiped_below = self.current_number();
         Ok(())
     }
 }
