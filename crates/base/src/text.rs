@@ -58,6 +58,19 @@ fn escape(text: &str, needs_escape: impl Fn(char) -> bool) -> String {
     out
 }
 
+/// Returns the glob that matches the names with this prefix.
+pub fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
+    let mut pattern = Vec::new();
+    for &byte in prefix {
+        if b"*?[]\\^".contains(&byte) {
+            pattern.push(b'\\');
+        }
+        pattern.push(byte);
+    }
+    pattern.push(b'*');
+    pattern
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,8 @@ pub fn rule_problem(rule: &Rule) -> Option<Problem> {
     let region = shell_quote(rule.regions.first()?);
     let add_or_lift = |nodes: &[u64], what| {
         let advice = format!(
-            "add a node with --region {region}, free up disk space there, or lift the rule"
+            "add a node with --region {region}, free up disk space there, lower --replicas, or \
+             lift the rule"
         );
         let lift = format!("quorate space alter {} --regions any --release", shell_quote(space));
         let token = format!("quorate cluster token --region {region}");

@@ -93,7 +93,7 @@ impl Whole {
             Scope::Place(database, _) => (database, scan::prefix_of(&self.command)),
             _ => (0, Vec::new()),
         };
-        if !prefix.is_empty() {
+        if database > 0 {
             rules.check_name(database, &prefix)?;
         }
         let (body, first) = (self.request(0, shards.len()), shards[0]);

@@ -235,7 +235,7 @@ impl ClusterMap {
         found.map(|(at, _)| at).expect("the empty prefix encloses every other")
     }
 
-    fn check_at_rest(&self, space: &Space) -> Result<(), String> {
+    pub(super) fn check_at_rest(&self, space: &Space) -> Result<(), String> {
         let busy = space.places().shards().any(|shard| self.is_moving(shard));
         if !busy && !space.leaving {
             return Ok(());

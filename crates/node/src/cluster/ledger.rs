@@ -138,11 +138,7 @@ impl ClusterMap {
 
     /// Describes the spaces that take keys with the prefix of `space` out of its rule.
     pub(crate) fn exempt_from(&self, space: &Space) -> Vec<String> {
-        let exempt = self.spaces.iter().filter(|it| {
-            it.prefix.starts_with(&space.prefix)
-                && it.database() == 0
-                && !it.is_confined_to(&space.regions)
-        });
+        let exempt = self.uncovered_by(space).into_iter();
         exempt.map(|it| format!("'{}' (prefix {})", it.name, shown_prefix(it))).collect()
     }
 }

@@ -206,21 +206,30 @@ impl ClusterMap {
         Ok(Some(rule))
     }
 
+    /// Returns the outermost spaces that are nested in `space`, but not confined to its regions.
+    pub(super) fn uncovered_by(&self, space: &Space) -> Vec<&Space> {
+        let is_within = |inner: &Space, outer: &Space| {
+            inner.prefix.len() > outer.prefix.len() && inner.prefix.starts_with(&outer.prefix)
+        };
+        let all = self.spaces.iter().filter(|it| {
+            is_within(it, space) && it.database() == 0 && !it.is_confined_to(&space.regions)
+        });
+        let all = Vec::from_iter(all);
+        all.iter().copied().filter(|it| !all.iter().any(|outer| is_within(it, outer))).collect()
+    }
+
     /// Rejects a rule that would not cover all keys with the space's prefix.
     fn check_nested(&self, space: &Space) -> Result<(), String> {
-        let escapes = |other: &&Space| {
-            other.prefix.len() > space.prefix.len()
-                && other.prefix.starts_with(&space.prefix)
-                && other.database() == 0
-                && !other.leaving
-                && !other.is_confined_to(&space.regions)
-        };
-        let Some(nested) = self.spaces.iter().find(escapes) else { return Ok(()) };
+        let nested = self.uncovered_by(space);
+        nested.iter().filter(|it| it.leaving).try_for_each(|it| self.check_at_rest(it))?;
+        if nested.is_empty() {
+            return Ok(());
+        }
         Err(format!(
-            "RESIDENCY the nested space '{}' is not confined to {}; make it strict first, or \
-             exempt it with --release (RELEASE yes)",
-            nested.name,
-            space.regions.join(", ")
+            "RESIDENCY these nested spaces are not confined to {}: {}; confine them first, or exempt \
+             them with --release (RELEASE yes)",
+            space.regions.join(", "),
+            Vec::from_iter(nested.iter().map(|it| it.name.as_str())).join(", ")
         ))
     }
 
@@ -298,9 +307,11 @@ impl ClusterMap {
     }
 }
 
-/// The answer to a change that [`isolate_released`] has postponed, and its reply.
+/// The answer to a change that [`isolate_released`] has postponed.
 pub(crate) const POSTPONED: i64 = -1;
-pub(crate) const POSTPONED_REPLY: &str = "TRYAGAIN the space may hold traces of other strict spaces, \
+
+/// The reply to a release that waits for a wipe.
+pub const POSTPONED_REPLY: &str = "TRYAGAIN the space may hold traces of other strict spaces, \
      which are being wiped first; it has not been released yet";
 
 /// Postpones a release that could take another strict space's data along: a space has that in its logs and

@@ -156,7 +156,7 @@ impl<'a> RuleCheck<'a> {
         {
             return Err(format!(
                 "RESIDENCY keys with the prefix of the strict space '{}' cannot be used in this \
-                 database, which is not confined to {}",
+                 database; to reach existing ones, confine its space to {} too",
                 named.name,
                 named.regions.join(", ")
             ));

@@ -34,6 +34,14 @@ pub(crate) fn check_archiver(
         ));
     };
     let Some(shard) = shard else {
+        let named = || map.rules().flat_map(|(space, _)| &space.regions);
+        if let Some(meant) = named().find(|it| it.eq_ignore_ascii_case(region))
+            && named().all(|it| it != region)
+        {
+            return Err(format!(
+                "RESIDENCY no rule has the region '{region}'; did you mean '{meant}'?"
+            ));
+        }
         let mut held = map.rules().map(|(space, _)| space).filter(|it| !it.forbids(region));
         let excluding = held.find(|space| !map.is_inside(&space.regions, topology.node()));
         return excluding.map_or(Ok(()), |space| Err(outside(map, space)));
@@ -44,7 +52,7 @@ pub(crate) fn check_archiver(
         // The map does not say which space an ended shard belonged to.
         return Err("ERR There is no such shard".into());
     }
-    // RuleCheck rejects the request if this node is outside.
+    // `RuleCheck` rejects the request if this node is outside.
     map.check_separated(region)
 }
 

@@ -181,6 +181,12 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         return conn.error("ERR A space needs a PREFIX, which selects its keys");
     };
     log_empty_regions(worker, &options);
+    // `ANY` inherits the parent's regions, but must not silently inherit its rule.
+    let parent = worker.topology.cluster_map().and_then(|map| map.strict_space_of_key(&prefix));
+    let mut residency = options.residency;
+    if parent.is_some() && options.regions.as_ref().is_some_and(Vec::is_empty) {
+        residency.is_strict.get_or_insert(false);
+    }
     let new = NewSpace {
         name: name_of(name),
         prefix,
@@ -192,7 +198,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         shards: options.shards.unwrap_or(SHARDS),
         consistency: options.consistency,
         locality: options.locality,
-        residency: options.residency,
+        residency,
     };
     change(worker, conn, Change::CreateSpace(Box::new(new)));
 }
@@ -203,6 +209,10 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
             "ERR PREFIX and SHARDS cannot be altered: the prefix is fixed, and shards split and \
              merge automatically",
         );
+    }
+    let NewResidency { is_strict, releases } = options.residency;
+    if releases && is_strict.is_none() && options.regions.is_none() {
+        return conn.error("ERR --release (RELEASE) only confirms a change: add --no-strict (STRICT no) or --regions");
     }
     log_empty_regions(worker, &options);
     let Options { replicas, durability, elections, regions, size, consistency, locality, .. } =

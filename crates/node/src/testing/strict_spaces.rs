@@ -145,3 +145,27 @@ fn dropping_a_strict_space_deletes_its_keys_or_releases_them() {
         check(&mut cluster, OUTSIDE, "EXISTS user:1", left);
     }
 }
+
+#[test]
+fn an_exempt_space_stays_usable_outside_a_strict_default_space() {
+    let mut cluster = two_regions();
+    check(
+        &mut cluster,
+        INSIDE,
+        "QUORATE SPACE ALTER default REGIONS eu REPLICAS 1 STRICT yes",
+        ":0|",
+    );
+    await_rule(&mut cluster);
+    let create = "QUORATE SPACE CREATE open PREFIX open: SHARDS 1 REGIONS any";
+    assert_rejected(&mut cluster, INSIDE, create);
+    check(&mut cluster, INSIDE, &format!("{create} RELEASE yes"), ":1|");
+    cluster.advance(10_000);
+    check(&mut cluster, INSIDE, "SET other 1", "+OK|");
+    check(&mut cluster, OUTSIDE, "SET open:1 1", "+OK|");
+    check(&mut cluster, OUTSIDE, "KEYS o*", "*1|$6|open:1|");
+    assert!(ask(&mut cluster, OUTSIDE, "SUBSCRIBE __redis__:invalidate").starts_with("*3"));
+    assert_rejected(&mut cluster, OUTSIDE, "SUBSCRIBE news");
+    assert!(
+        ask(&mut cluster, INSIDE, "QUORATE SPACE ALTER default RELEASE yes").starts_with("-ERR")
+    );
+}

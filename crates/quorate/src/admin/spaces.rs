@@ -11,6 +11,7 @@ use quorate_client::connection::ask_any;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{Cell, cell, table};
 use quorate_node::cluster::elections::name_of;
+use quorate_node::cluster::residency::POSTPONED_REPLY;
 use quorate_node::cluster::{locality, regions};
 use quorate_node::status::MemberStatus;
 use serde_json::Value;
@@ -30,6 +31,9 @@ const WIDTH: usize = 200;
 
 /// `quorate space`.
 pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
+    if let Err(why) = enforcement::check_databases(args) {
+        return end(Err(why));
+    }
     let done = match &args.verb {
         SpaceVerb::List => {
             ask(args, &["LIST"]).map(|spaces| list(&spaces) + promised(args, &spaces))
@@ -251,7 +255,12 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
         match ask(args, &words) {
             Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < until => {
                 if !told {
-                    eprintln!("waiting for an earlier cluster change to finish");
+                    match why == POSTPONED_REPLY {
+                        true => {
+                            eprintln!("wiping traces of other strict spaces before the release")
+                        }
+                        false => eprintln!("waiting for an earlier cluster change to finish"),
+                    }
                     told = true;
                 }
                 sleep(SETTLING_PAUSE);

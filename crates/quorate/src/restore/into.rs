@@ -7,6 +7,7 @@ use crate::cli::RestoreArgs;
 use crate::import::{Report, Writer};
 use quorate_backup::call;
 use quorate_backup::restore::RestorePoint;
+use quorate_base::text::prefix_pattern;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_data::database;
@@ -85,9 +86,10 @@ pub(super) fn copy_keys(
         })
     });
     // The connection may have been idle for long while the backup was restored.
-    copied
-        .and_then(|()| writer.finish())
-        .map_err(|why| format!("{why}. Keys already written remain; run it again to continue"))?;
+    copied.and_then(|()| writer.finish()).map_err(|why| {
+        let advice = if why.starts_with("RESIDENCY") { "" } else { "; run it again to continue" };
+        format!("{why}. Keys already written remain{advice}")
+    })?;
     let code = if report.has_left() { ExitCode::from(LEFT_OUT) } else { ExitCode::SUCCESS };
     Ok((report.text(false).trim_end().to_owned(), code))
 }
@@ -126,15 +128,7 @@ impl Wanted {
 
     /// Returns the `SCAN` pattern for the prefix.
     fn pattern(&self) -> Vec<u8> {
-        let mut pattern = Vec::new();
-        for &byte in &self.prefix {
-            if b"*?[]\\^".contains(&byte) {
-                pattern.push(b'\\');
-            }
-            pattern.push(byte);
-        }
-        pattern.push(b'*');
-        pattern
+        prefix_pattern(&self.prefix)
     }
 
     fn has(&self, key: &[u8]) -> bool {

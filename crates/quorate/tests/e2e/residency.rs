@@ -247,3 +247,19 @@ fn a_rule_on_the_default_space_survives_the_loss_of_the_meta_group() {
     let joined = it.place.join("us2", &token(&it.eu, ""), &["--region", "us"]);
     await_reply(&joined, "GET a", "RESIDENCY");
 }
+
+#[test]
+#[ignore = "long"]
+fn mistakes_that_would_leave_data_uncovered_are_rejected() {
+    let regions = Regions::new();
+    let mut client = regions.us.client();
+    eventually("the database exists", || (client.line("SELECT 2").text() == "OK").then_some(()));
+    assert_eq!(client.line("SET eu:old 1").text(), "OK");
+    regions.fails(
+        "space create eu --prefix eu: --regions eu --strict --at @us",
+        "database 2 has keys",
+    );
+    assert_eq!(client.line("DEL eu:old").number(), Some(1));
+    regions.confine("eu", "strong");
+    regions.fails("backup create repository --region EU --at @eu", "did you mean 'eu'");
+}

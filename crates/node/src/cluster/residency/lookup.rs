@@ -47,6 +47,10 @@ impl KnownMap {
 
     /// A channel or pattern falls under the rule of the key with its name, or whose events it carries.
     pub(crate) fn strict_space_of_channel(&self, channel: &[u8]) -> Option<&Space> {
+        if channel == b"__redis__:invalidate" {
+            // Invalidations are filtered by their keys.
+            return None;
+        }
         let event_key = channel.strip_prefix(b"__key").and_then(|rest| {
             let colon = rest.iter().position(|byte| *byte == b':')?;
             (!rest.starts_with(b"event")).then(|| &rest[colon + 1..])

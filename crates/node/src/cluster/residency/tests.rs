@@ -141,11 +141,13 @@ fn a_nested_space_inherits_the_rule_and_returns_without_a_release() {
 #[test]
 fn an_exempt_nested_space_is_named_and_its_return_starts_over() {
     let mut map = map();
-    settle(&mut map, &create("ab", "us", KEEP));
-    assert!(apply(&mut map, &create("a", "eu", STRICT)).unwrap_err().contains("nested space 'ab'"));
+    for prefix in ["ab", "ac", "acd"] {
+        settle(&mut map, &create(prefix, "us", KEEP));
+    }
+    assert!(apply(&mut map, &create("a", "eu", STRICT)).unwrap_err().contains("to eu: ab, ac;"));
     settle(&mut map, &create("a", "eu", NewResidency { releases: true, ..STRICT }));
     apply(&mut map, &Change::DropSpace("ab".into())).unwrap();
-    assert_eq!(rule(&map, 2).stage, Stage::Moving);
+    assert_eq!(rule(&map, 4).stage, Stage::Moving);
 }
 
 #[test]

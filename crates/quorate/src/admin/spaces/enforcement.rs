@@ -1,14 +1,65 @@
-//! Waits until the rule of a strict space is enforced.
+//! Checks a new residency rule, and waits until it is enforced.
 
-use super::{SETTLING_PATIENCE, SETTLING_PAUSE, ask, field};
-use crate::cli::{SpaceArgs, SpaceOptions};
+use super::{PATIENCE, SETTLING_PATIENCE, SETTLING_PAUSE, ask, field};
+use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
+use quorate_backup::call;
+use quorate_base::text::prefix_pattern;
+use quorate_client::connection::Session;
+use quorate_client::residency::Rules;
 use quorate_node::cluster::regions;
+use quorate_resp::Value as Reply;
 use serde_json::Value;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// How long the node may lack the changed map before the space is taken not to be strict.
 const MAP_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Fails if another database has keys with the prefix of a space that is to become strict. They would
+/// stay outside, and clients could no longer reach them.
+pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
+    let (name, prefix) = match &args.verb {
+        SpaceVerb::Create { name, prefix, options, .. } if options.strict => {
+            (name, Some(prefix.as_bytes()))
+        }
+        SpaceVerb::Alter { name, options } if options.strict => (name, None),
+        _ => return Ok(()),
+    };
+    let mut session = Session::open(&args.at, PATIENCE)?;
+    let rules = Rules::ask(&mut session)?;
+    let unruled = || rules.map.spaces.iter().filter(|space| space.residency.is_none());
+    let altered = unruled().find(|space| space.name == *name && space.database() == 0);
+    let Some(prefix) = prefix.or(altered.map(|it| &it.prefix[..])).filter(|it| !it.is_empty())
+    else {
+        return Ok(());
+    };
+    for space in unruled().filter(|space| space.database() > 0) {
+        let Some(number) = rules.number_of(space.database()) else { continue };
+        let is_selected = call(&mut session, &["SELECT", &number.to_string()])?.is_simple("OK");
+        if is_selected && has_keys(&mut session, prefix)? {
+            return Err(format!(
+                "database {number} has keys with this prefix, which the rule would not cover; rename \
+                 or delete them, or make space '{}' strict first",
+                space.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Scans the selected database. A user who may not do that can still set the rule.
+fn has_keys(session: &mut Session, prefix: &[u8]) -> Result<bool, String> {
+    let (pattern, mut cursor) = (prefix_pattern(prefix), b"0".to_vec());
+    loop {
+        let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"10000"];
+        let Reply::Array(page) = call(session, &scan)? else { return Ok(false) };
+        match &page[..] {
+            [_, Reply::Array(keys)] if !keys.is_empty() => return Ok(true),
+            [Reply::Bulk(next), _] if next != b"0" => cursor.clone_from(next),
+            _ => return Ok(false),
+        }
+    }
+}
 
 /// Returns `report` if the space is not strict. Otherwise prints it, and returns once the rule holds.
 pub(super) fn wait(
