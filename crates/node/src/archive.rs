@@ -132,6 +132,13 @@ impl Archived {
         self.archivers.iter().map(|one| one.after).min()
     }
 
+    /// Ends the copies of tables from before `index`. Their archivers start them again.
+    pub(crate) fn drop_copies_before(&mut self, index: Index) {
+        for archiver in &mut self.archivers {
+            archiver.table.take_if(|table| table.mark().applied < index);
+        }
+    }
+
     /// Drops idle archivers. Returns whether there were any.
     fn forget_silent(&mut self, now: Millis) -> bool {
         let before = self.archivers.len();

@@ -39,7 +39,8 @@ pub fn rule_problem(rule: &Rule) -> Option<Problem> {
     } else if rule.has(Cause::Unreachable) {
         let nodes = nodes(Cause::Unreachable);
         let advice = "every node must confirm the rule, so start or reconnect those missing, or \
-             drain and remove them and erase their disks";
+             drain and remove them (`quorate recover` if they have eventual replicas) and erase \
+             their disks";
         Problem::new(Degraded, &nodes, stuck(format!("it waits for {}", called(&nodes))), advice)
     } else if rule.has(Cause::TooFewNodes) {
         add_or_lift(&[], stuck("too few nodes there can take its replicas".into()))

@@ -175,6 +175,7 @@ impl ReplicaPurge {
         }
         // Their receivers ask again.
         worker.shards.replica(shard).sending.retain(|_, snapshot| snapshot.includes(index));
+        worker.shards[shard].archived.drop_copies_before(index);
         if worker.shards[shard].log.journal_from() < index {
             // An idle log has not been compacted since the flush.
             worker.drain(shard);

@@ -255,11 +255,10 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
         match ask(args, &words) {
             Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < until => {
                 if !told {
-                    match why == POSTPONED_REPLY {
-                        true => {
-                            eprintln!("wiping traces of other strict spaces before the release")
-                        }
-                        false => eprintln!("waiting for an earlier cluster change to finish"),
+                    if why == POSTPONED_REPLY {
+                        eprintln!("wiping traces of other strict spaces before the release");
+                    } else {
+                        eprintln!("waiting for an earlier cluster change to finish");
                     }
                     told = true;
                 }
