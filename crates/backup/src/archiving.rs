@@ -389,7 +389,7 @@ impl Archiving<'_> {
         {
             // The old series can be deleted only if nothing depends on it.
             let (rule, series) = (space.describe_rule(), self.writer.series());
-            let why = format!("{rule} now, but {series} may hold its keys until you delete it");
+            let why = format!("{rule} now, but {series} may hold its keys until it is deleted");
             self.fatal = Some(Ended::Unusable(why.clone()));
             return Err(why);
         }

@@ -105,10 +105,9 @@ impl Collector {
         for (name, (answer, mut node)) in answers {
             match answer {
                 Ok(more) => records.extend(more),
-                Err(why) if node.failed.replace(Instant::now()).is_none() => say(&format!(
-                    "node {name} does not answer, so its unreplicated writes to eventual spaces \
-                     are not in the backup: {why}"
-                )),
+                Err(why) if node.failed.replace(Instant::now()).is_none() => {
+                    say(&unreached_warning(name, &why));
+                }
                 Err(_) => {}
             }
             self.nodes.insert(name.clone(), node);
@@ -116,6 +115,19 @@ impl Collector {
         records.iter().for_each(|record| self.note(record));
         records
     }
+}
+
+fn unreached_warning(node: &str, error: &str) -> String {
+    if error.starts_with("RESIDENCY") {
+        return format!(
+            "a strict space is moving away from node {node}; that node's writes to eventual spaces \
+             reach the backup once they have replicated"
+        );
+    }
+    format!(
+        "node {node} does not answer, so its unreplicated writes to eventual spaces are not in the \
+         backup: {error}"
+    )
 }
 
 /// Returns the nodes that a [`Collector`] could not reach now.

@@ -74,11 +74,20 @@ fn attempt(
         });
     }
     let resumed = if is_full { None } else { resume(repository, cluster)? };
+    let is_new = resumed.is_none();
     let writer = resumed.map_or_else(|| repository.begin(cluster, now()), Ok)?;
     let done = write_series(plan, repository, &writer);
     // After a failure of `follow` the storage may be unreachable, and exiting matters more.
     if !(plan.follows && matches!(done, Err(Ended::Failed(_)))) {
         writer.release();
+    }
+    if is_new && writer.last_cut().is_none() && matches!(done, Err(Ended::Unusable(_))) {
+        // Nothing can continue or restore it, and it would fail `backup verify`.
+        let series = writer.listing()?;
+        if series.restorable().is_none() {
+            repository.delete(&series)?;
+            plan.say(&format!("deleted {}, which had no restore point yet", series.name()));
+        }
     }
     done
 }

@@ -66,7 +66,11 @@ enum ResidencyVerb {
         timeout: u64,
     },
     /// Check a report against a head that you kept, without a cluster
-    #[command(after_help = VERIFY_HELP)]
+    #[command(
+        after_help = VERIFY_HELP,
+        // The generated line demands --at if QUORATE_AT is set.
+        override_usage = "quorate residency verify [OPTIONS] --head <HASH> <FILE>"
+    )]
     Verify {
         /// A JSON or HTML report, or - for standard input
         file: PathBuf,

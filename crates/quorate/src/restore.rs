@@ -161,8 +161,9 @@ fn what_next(dir: &Path, about: &About, restored: &Restored) -> String {
     for space in &restored.elsewhere {
         let _ = write!(
             text,
-            "\n\nSpace '{space}' is restricted to certain regions, but was restored here. Set \
-             this node's region with --region; `quorate space show {}` lists the allowed ones.",
+            "\n\nSpace '{space}' is restricted to certain regions, but was restored here. \
+             `quorate space show {}` lists them. Serve with one of them as --region, or change \
+             them with `quorate space alter`.",
             shell_quote(space)
         );
     }

@@ -42,15 +42,21 @@ impl Repository {
                     trimmed => trimmed?,
                 }
             } else {
-                remove(&self.0, series, NEVER, &series.objects.iter().map(|o| o.name).collect())?;
-                self.0.storage.delete(&[series.name.path(&mark(NEVER))])?;
-                self.0.storage.tidy(&series.name());
+                self.delete(series)?;
                 retired.series.push(series.name());
                 retired.objects += series.objects.len() as u64;
                 retired.bytes += series.bytes();
             }
         }
         Ok(retired)
+    }
+
+    /// Deletes a whole series.
+    pub(crate) fn delete(&self, series: &Series) -> Result<()> {
+        remove(&self.0, series, NEVER, &series.objects.iter().map(|o| o.name).collect())?;
+        self.0.storage.delete(&[series.name.path(&mark(NEVER))])?;
+        self.0.storage.tidy(&series.name());
+        Ok(())
     }
 
     /// The shards to copy again so that the log from before `since` can be deleted. None as long as

@@ -170,6 +170,24 @@ fn a_new_rule_stops_or_narrows_a_running_backup() {
 
 #[test]
 #[ignore = "long"]
+fn a_series_that_a_rule_ends_before_its_first_restore_point_is_deleted() {
+    let (_turn, it) = (alone(), Regions::new());
+    await_reply(&it.us, "SET plain 1", "OK");
+    let mut client = it.us.client();
+    // The first copy cannot finish at this rate while the keys are in the backup.
+    for key in 0..1000 {
+        assert_eq!(client.line(&format!("SET eu:{key} {}", "v".repeat(4000))).text(), "OK");
+    }
+    let _us = it.spawn("backup create b --region us --rate 50kb --at @us", "us.log");
+    eventually("it archives", || it.place.data("b").exists().then_some(()));
+    it.confine("eu", "strong");
+    it.await_log("us.log", "which had no restore point yet");
+    it.await_log("us.log", "is complete");
+    it.ok("backup verify b --deep --region us --at @us", "serves 1 key");
+}
+
+#[test]
+#[ignore = "long"]
 fn a_node_keeps_its_region_even_if_it_missed_the_rule() {
     let (_turn, mut it) = (alone(), Regions::new());
     it.ok("cluster token --region eu --at @us", " --region eu\n");
