@@ -17,9 +17,11 @@
 
 mod read;
 mod shape;
+mod split;
 mod write;
 
 pub use read::{Item, RdbError, RdbReader, StoredValue};
+pub use split::split_payload;
 pub use write::RdbWriter;
 
 #[cfg(test)]

@@ -42,6 +42,8 @@ pub struct Settings {
     pub command_bytes_max: usize,
     /// Whether PFCOUNT caches its result in the value; not a Redis setting
     pub records_counts: bool,
+    /// The most bytes that the compressed parts of a `RESTORE` payload may expand to.
+    pub expanded_bytes_max: usize,
 }
 
 impl Default for Settings {
@@ -66,6 +68,7 @@ impl Default for Settings {
             tracking_table_max_keys: 1_000_000,
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
+            expanded_bytes_max: usize::MAX,
         }
     }
 }

@@ -35,8 +35,9 @@ impl Settings {
         coll: &Coll,
         names: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), Error> {
-        // An element is larger in memory than its removal is in the log.
-        if coll.bytes() <= self.command_bytes_max {
+        if coll.elements.content_bytes() + coll.elements.len() * ELEMENT_BYTES
+            <= self.command_bytes_max
+        {
             return Ok(());
         }
         self.check_logged(names.map(|name| element_bytes(name, b"")).sum())

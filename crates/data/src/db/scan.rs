@@ -84,7 +84,9 @@ impl Keyspace {
         let (mut held, mut held_next) = (Vec::new(), Some(from));
         while let Some(start) = held_next {
             let open = held.last().map_or(group(from), |&(place, _)| group(place));
-            if held.len() > limit && group(start) > open {
+            // With a key beyond the last group, the cursor does not depend on the index's segments.
+            let has_next = held.len() > limit && open > group(held[limit.max(1) - 1].0);
+            if has_next && group(start) > open {
                 break;
             }
             held_next = self.index.some_from(start, limit, GROUP_BITS, &mut held);

@@ -386,6 +386,9 @@ impl<'a> Editor<'a> {
 
 /// Replies an entry: its id and its fields and values.
 pub(crate) fn reply_entry(reply: &mut Reply<'_>, id: Id, value: &[u8]) {
+    if reply.is_over_limit() {
+        return;
+    }
     reply.array(2);
     id.reply(reply);
     let mut reader = Reader::new(value);

@@ -58,6 +58,7 @@ pub struct Sorted {
     len: usize,
     /// The memory that the chunks take.
     bytes: usize,
+    content_bytes: usize,
 }
 
 impl Clone for Sorted {
@@ -65,7 +66,13 @@ impl Clone for Sorted {
         // Cloned chunks have other capacities.
         let groups = self.groups.clone();
         let bytes = groups.iter().flat_map(|group| &group.chunks).map(Chunk::bytes).sum();
-        Self { groups, lows: self.lows.clone(), len: self.len, bytes }
+        Self {
+            groups,
+            lows: self.lows.clone(),
+            len: self.len,
+            bytes,
+            content_bytes: self.content_bytes,
+        }
     }
 }
 
@@ -186,6 +193,11 @@ impl Sorted {
     /// About how many bytes of memory the elements take.
     pub fn bytes(&self) -> usize {
         self.bytes + self.groups.len() * size_of::<Group>()
+    }
+
+    /// The total length of names and values, which does not depend on how the map was built.
+    pub(crate) fn content_bytes(&self) -> usize {
+        self.content_bytes
     }
 
     /// The value of `sub`.
@@ -404,6 +416,7 @@ impl Sorted {
             at = self.split(at, sub);
         }
         self.len += 1;
+        self.content_bytes += sub.len() + val.len();
         let group = &mut self.groups[at.group];
         group.len += 1;
         group.changed |= mark;
@@ -418,6 +431,8 @@ impl Sorted {
         let group = &mut self.groups[at.group];
         let chunk = &mut group.chunks[at.chunk];
         let before = chunk.bytes();
+        let (sub, val) = chunk.get(at.item);
+        self.content_bytes -= sub.len() + val.len();
         let old = chunk.remove(at.item);
         self.bytes = self.bytes + chunk.bytes() - before;
         group.len -= 1;

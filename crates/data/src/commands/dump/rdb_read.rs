@@ -27,10 +27,11 @@ enum Content {
 
 /// Decodes a value; `None` if it is malformed or has trailing bytes.
 pub(super) fn read(bytes: &[u8], settings: &Settings) -> Option<Value> {
-    let mut source = Source(Reader::new(bytes));
-    let kind = source.0.u8()?;
+    let mut source =
+        Source { reader: Reader::new(bytes), expansion_bytes: settings.expanded_bytes_max };
+    let kind = source.reader.u8()?;
     let content = read_content(&mut source, kind, bytes.len())?;
-    if !source.0.is_empty() {
+    if !source.reader.is_empty() {
         return None;
     }
     into_value(content, settings)
@@ -38,7 +39,7 @@ pub(super) fn read(bytes: &[u8], settings: &Settings) -> Option<Value> {
 
 /// Returns whether `bytes` decode as a supported value of type `kind`.
 pub(super) fn is_readable(kind: u8, bytes: &[u8]) -> bool {
-    let mut source = Source(Reader::new(bytes));
+    let mut source = Source { reader: Reader::new(bytes), expansion_bytes: usize::MAX };
     read_content(&mut source, kind, bytes.len()).is_some()
 }
 
@@ -200,7 +201,11 @@ fn decimal(number: i64) -> Sub {
 }
 
 /// A cursor over a payload.
-pub(crate) struct Source<'a>(Reader<'a>);
+pub(crate) struct Source<'a> {
+    reader: Reader<'a>,
+    /// The remaining budget for decompression.
+    pub(super) expansion_bytes: usize,
+}
 
 /// What the first byte of a string says.
 enum Head {
@@ -213,15 +218,15 @@ enum Head {
 
 impl<'a> Source<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self(Reader::new(bytes))
+        Self { reader: Reader::new(bytes), expansion_bytes: usize::MAX }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        self.0.take(len)
+        self.reader.take(len)
     }
 
     pub(crate) fn u64(&mut self) -> Option<u64> {
-        self.0.u64()
+        self.reader.u64()
     }
 
     /// Reads a length-encoded unsigned integer.
@@ -233,13 +238,13 @@ impl<'a> Source<'a> {
     }
 
     fn head(&mut self) -> Option<Head> {
-        let head = self.0.u8()?;
+        let head = self.reader.u8()?;
         let low = u64::from(head & 0x3f);
         Some(match head {
             0..0x40 => Head::Len(low),
-            0x40..0x80 => Head::Len(low << 8 | u64::from(self.0.u8()?)),
-            0x80 => Head::Len(u64::from(self.0.u32()?.swap_bytes())),
-            0x81 => Head::Len(self.0.u64()?.swap_bytes()),
+            0x40..0x80 => Head::Len(low << 8 | u64::from(self.reader.u8()?)),
+            0x80 => Head::Len(u64::from(self.reader.u32()?.swap_bytes())),
+            0x81 => Head::Len(self.reader.u64()?.swap_bytes()),
             0xc0 => Head::Number(1),
             0xc1 => Head::Number(2),
             0xc2 => Head::Number(4),
@@ -251,13 +256,14 @@ impl<'a> Source<'a> {
     /// Reads a string in any encoding.
     pub(crate) fn string(&mut self) -> Option<Cow<'a, [u8]>> {
         match self.head()? {
-            Head::Len(len) => Some(Cow::Borrowed(self.0.take(usize::try_from(len).ok()?)?)),
-            Head::Number(width) => Some(Element::Number(signed(self.0.take(width)?)).text()),
+            Head::Len(len) => Some(Cow::Borrowed(self.reader.take(usize::try_from(len).ok()?)?)),
+            Head::Number(width) => Some(Element::Number(signed(self.reader.take(width)?)).text()),
             Head::Compressed => {
                 let compressed = usize::try_from(self.len()?).ok()?;
                 let len =
                     usize::try_from(self.len()?).ok().filter(|&len| len <= VALUE_BYTES_MAX)?;
-                lzf::decompress(self.0.take(compressed)?, len).map(Cow::Owned)
+                self.expansion_bytes = self.expansion_bytes.checked_sub(len)?;
+                lzf::decompress(self.reader.take(compressed)?, len).map(Cow::Owned)
             }
         }
     }
@@ -266,7 +272,7 @@ impl<'a> Source<'a> {
     fn many<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let len = self.len()?;
         // Every item takes a byte at least.
-        if len > self.0.rest().len() as u64 {
+        if len > self.reader.rest().len() as u64 {
             return None;
         }
         (0..len).map(|_| item(self)).collect()
@@ -274,17 +280,17 @@ impl<'a> Source<'a> {
 
     /// A score in binary.
     fn score(&mut self) -> Option<f64> {
-        self.0.u64().map(f64::from_bits)
+        self.reader.u64().map(f64::from_bits)
     }
 
     /// A score as Redis before 4 wrote it: text after its length, or a length that stands for
     /// infinity.
     fn text_score(&mut self) -> Option<f64> {
-        match self.0.u8()? {
+        match self.reader.u8()? {
             255 => Some(f64::NEG_INFINITY),
             254 => Some(f64::INFINITY),
             253 => None,
-            len => parse::number(self.0.take(usize::from(len))?),
+            len => parse::number(self.reader.take(usize::from(len))?),
         }
     }
 }

@@ -155,8 +155,8 @@ pub(super) fn read(
     payload_bytes: usize,
 ) -> Option<PortableStream<'static>> {
     let mut stream = PortableStream::default();
-    let mut entries =
-        Entries { entries: Vec::new(), budget: payload_bytes.saturating_mul(EXPANSION_MAX) };
+    let budget = payload_bytes.saturating_mul(EXPANSION_MAX).min(source.expansion_bytes);
+    let mut entries = Entries { entries: Vec::new(), budget };
     for _ in 0..source.len()? {
         let master = u128::from_be_bytes(source.string()?.as_ref().try_into().ok()?);
         entries.read_node(master, &source.string()?)?;
