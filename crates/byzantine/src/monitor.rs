@@ -1,0 +1,181 @@
+//! One member's view of the replicas, from their heartbeats and from the faults that it has seen
+//! itself. Nothing here affects consensus.
+
+use crate::agreement::CLOCK_SKEW_MS_MAX;
+use crate::charter::{Charter, MemberId};
+use crate::wire::Heartbeat;
+use quorate_base::{Index, Millis, Time};
+use std::collections::BTreeMap;
+
+/// A replica is down after this long without a heartbeat, and behind if it lags by this long.
+const LATE_MS: Millis = 2_000;
+
+/// A replica counts as wrong for this long after its last fault.
+const WRONG_MS: Millis = 60_000;
+
+/// The state of a space. Each figure is the highest that f+1 replicas vouch for.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// The version of the charter in effect; 0 if unknown.
+    pub charter_version: u64,
+    /// The last executed block.
+    pub index: Index,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size that the charter limits.
+    pub bytes: u64,
+    /// The leader that f+1 replicas name.
+    pub leader: Option<MemberId>,
+    /// The charter's replicas.
+    pub replicas: Vec<ReplicaReport>,
+}
+
+/// The state of one replica.
+#[derive(Clone, Debug)]
+pub struct ReplicaReport {
+    /// The replica.
+    pub id: MemberId,
+    /// Its condition.
+    pub state: ReplicaState,
+    /// The last block that it claims to have executed.
+    pub index: Index,
+    /// How far its clock is ahead of the local one.
+    pub clock_offset_ms: i64,
+    /// Its faults since this process started.
+    pub faults: u64,
+    /// What it last did wrong; empty if nothing.
+    pub last_fault: &'static str,
+}
+
+/// The condition of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// It is up to date.
+    Ok,
+    /// Its heartbeats do not arrive.
+    Down,
+    /// It has recently sent something wrong, or found its state corrupt.
+    Wrong,
+    /// It is fetching a snapshot.
+    Fetching,
+    /// Its charter has the local version, but different content.
+    OtherCharter,
+    /// Its clock is too far from the local one to accept each other's blocks.
+    ClockSkew,
+    /// It lags.
+    Behind,
+}
+
+impl ReplicaState {
+    /// Returns the name that `status` shows.
+    pub fn name(self) -> &'static str {
+        ["ok", "down", "wrong", "fetching", "other-charter", "clock-skew", "behind"][self as usize]
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Monitor {
+    peers: BTreeMap<MemberId, Peer>,
+    /// Two earlier values of the space's index, and when the newer one is replaced.
+    samples: [Index; 2],
+    samples_at: Millis,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Peer {
+    heartbeat: Heartbeat,
+    heard_at: Option<Time>,
+    faults: u64,
+    last_fault: &'static str,
+    wrong_until: Millis,
+}
+
+impl Monitor {
+    pub(crate) fn on_heartbeat(&mut self, now: Time, from: MemberId, heartbeat: Heartbeat) {
+        let peer = self.peers.entry(from).or_default();
+        let is_repairing = peer.heard_at.is_some() && heartbeat.repairs > peer.heartbeat.repairs;
+        (peer.heartbeat, peer.heard_at) = (heartbeat, Some(now));
+        if is_repairing {
+            self.on_fault(now.mono, from, "found its data corrupt and discarded it");
+        }
+    }
+
+    pub(crate) fn on_link_down(&mut self, peer: MemberId) {
+        self.peers.entry(peer).or_default().heard_at = None;
+    }
+
+    /// Records a fault. Returns true unless the member already counts as wrong.
+    pub(crate) fn on_fault(&mut self, now: Millis, id: MemberId, what: &'static str) -> bool {
+        let peer = self.peers.entry(id).or_default();
+        (peer.faults, peer.last_fault) = (peer.faults + 1, what);
+        std::mem::replace(&mut peer.wrong_until, now + WRONG_MS) <= now
+    }
+
+    pub(crate) fn tick(&mut self, now: Millis, charter: &Charter) {
+        if now >= self.samples_at {
+            self.samples = [self.samples[1], self.vouched(charter, |it| it.executed)];
+            self.samples_at = now + LATE_MS;
+        }
+    }
+
+    pub(crate) fn report(&self, now: Millis, charter: &Charter) -> Report {
+        let fingerprint = charter.fingerprint();
+        let replicas = charter.replicas().map(|id| {
+            let Peer { heartbeat, heard_at, faults, last_fault, wrong_until } = self.peer(id);
+            let offset = |at: Time| (heartbeat.wall as i64).wrapping_sub(at.wall as i64);
+            let clock_offset_ms = heard_at.map_or(0, offset);
+            let state = if heard_at.is_none_or(|at| now >= at.mono + LATE_MS) {
+                ReplicaState::Down
+            } else if heartbeat.charter_version == charter.version
+                && heartbeat.fingerprint != fingerprint
+            {
+                ReplicaState::OtherCharter
+            } else if now < wrong_until {
+                ReplicaState::Wrong
+            } else if heartbeat.charter_version == 0 {
+                ReplicaState::Fetching
+            } else if clock_offset_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX {
+                ReplicaState::ClockSkew
+            } else if heartbeat.executed < self.samples[0] {
+                ReplicaState::Behind
+            } else {
+                ReplicaState::Ok
+            };
+            ReplicaReport {
+                id,
+                state,
+                index: heartbeat.executed,
+                clock_offset_ms,
+                faults,
+                last_fault,
+            }
+        });
+        let leads = |id: &MemberId| {
+            self.vouched(charter, |it| u64::from(it.charter_version > 0 && it.leader == *id)) == 1
+        };
+        Report {
+            charter_version: self.charter_version(charter),
+            index: self.vouched(charter, |it| it.executed),
+            keys: self.vouched(charter, |it| it.keys),
+            bytes: self.vouched(charter, |it| it.bytes),
+            leader: charter.replicas().find(leads),
+            replicas: replicas.collect(),
+        }
+    }
+
+    pub(crate) fn charter_version(&self, charter: &Charter) -> u64 {
+        self.vouched(charter, |it| it.charter_version)
+    }
+
+    /// Returns the highest value that f+1 replicas have reached, which liars cannot inflate.
+    fn vouched(&self, charter: &Charter, value: impl Fn(&Heartbeat) -> u64) -> u64 {
+        let mut values =
+            Vec::from_iter(charter.replicas().map(|id| value(&self.peer(id).heartbeat)));
+        values.sort_unstable();
+        values[values.len() - charter.weak_quorum()]
+    }
+
+    fn peer(&self, id: MemberId) -> Peer {
+        self.peers.get(&id).copied().unwrap_or_default()
+    }
+}

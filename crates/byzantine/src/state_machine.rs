@@ -1,0 +1,313 @@
+//! Executes decided blocks deterministically.
+//!
+//! All data is in memory. The table changes only at checkpoints, which every replica takes at the
+//! same index, so honest replicas have equal tables. A checkpoint waits until the next block has
+//! confirmed the state hash, and forgets whatever a restart would forget.
+//!
+//! ```text
+//! table key     value (besides the records of `quorate_data::keyspace::flush`)
+//! 0xa0 member   the answer to its last batch
+//! 0xa1          time │ leader │ state hash 32 │ charter │ (member │ approved fingerprint) …
+//! ```
+
+mod executor;
+pub(crate) mod rules;
+
+use crate::bug::{self, Bug};
+use crate::charter::{Charter, MemberId};
+use crate::crypto::{Digest, Domain, Hasher};
+use crate::request::Request;
+use crate::wire::{Answer, Batch, Block, Heartbeat, array, member};
+use executor::Executor;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::{Index, Millis, Prng};
+use quorate_data::Keyspace;
+use quorate_data::table::{Flush, Table, TableError, TableOp};
+use quorate_data::value::entry::Entry;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The version of the execution rules: commands, limits, replies, effects and table records. All
+/// replicas must compute these identically, so any change needs a new version that a charter selects.
+pub const RULES: u64 = 1;
+
+const ANSWER_PREFIX: u8 = 0xa0;
+
+/// The last key of a table, whose presence shows that the table is complete.
+pub(crate) const HEAD_KEY: &[u8] = &[0xa1];
+
+/// A checkpoint is due after this many blocks, or bytes of batches and effects.
+const CHECKPOINT_BLOCKS: Index = 1024;
+const CHECKPOINT_BYTES: usize = 4 << 20;
+
+/// Replies to one batch of a byzantine gateway.
+/// At the bound: the gateway sends the remaining requests in its next batch.
+const REPLIES_BYTES_MAX: usize = 1 << 20;
+
+/// Data that the requests of one such batch may process.
+/// At the bound: the gateway sends the remaining requests in its next batch.
+const BATCH_WORK_BYTES_MAX: u64 = 16 << 20;
+
+/// Expired keys that a block removes, plus one per request.
+const EXPIRED_MAX: usize = 1024;
+
+/// Leadership rotates after this many timeouts, so that a leader which is just fast enough to stay
+/// slows the space only for its share of the time.
+const TERM_TIMEOUTS: u64 = 10;
+
+pub(crate) struct StateMachine {
+    executor: Executor,
+    charter: Arc<Charter>,
+    fingerprint: Digest,
+    index: Index,
+    time: Millis,
+    /// The first replica with at least this id proposes round 0 of the next index.
+    leader: MemberId,
+    state_hash: Digest,
+    /// The number of each gateway's last batch, and the answer.
+    answers: BTreeMap<MemberId, (u64, Vec<u8>)>,
+    approvals: BTreeMap<MemberId, Digest>,
+    checkpoint: Index,
+    bytes_since: usize,
+}
+
+impl StateMachine {
+    /// Creates an empty space, and returns the flush of its first checkpoint.
+    pub(crate) fn genesis(charter: &Charter, table: Box<dyn Table>) -> (Self, Flush) {
+        let mut machine = Self::new(charter.clone(), table, 0);
+        machine.state_hash = charter.fingerprint();
+        machine.executor.keyspace().distrust_table();
+        let flush = machine.checkpoint();
+        (machine, flush)
+    }
+
+    /// Loads a checkpoint. Returns `None` if the table is incomplete.
+    pub(crate) fn open(table: Box<dyn Table>) -> Result<Option<Self>, TableError> {
+        let Some(head) = table.get(HEAD_KEY)? else { return Ok(None) };
+        let mut answers = BTreeMap::new();
+        table.scan(&[ANSWER_PREFIX], Some(HEAD_KEY), &mut |key, value| {
+            let last =
+                value.and_then(|bytes| Some((Answer::decode(bytes)?.number, bytes.to_vec())));
+            answers.extend(member(&mut Reader::new(&key[1..])).zip(last));
+            true
+        })?;
+        let (index, mut reader) = (table.mark().applied, Reader::new(&head));
+        let read = || {
+            let (time, leader) = (reader.varint()?, member(&mut reader)?);
+            let state_hash = array(&mut reader)?;
+            let mut machine = Self::new(Charter::decode(reader.bytes()?)?, table, index);
+            while !reader.is_empty() {
+                machine.approvals.insert(member(&mut reader)?, array(&mut reader)?);
+            }
+            Some(Self { time, leader, state_hash, answers, ..machine })
+        };
+        let mut machine =
+            { read }().ok_or_else(|| TableError("the table's head record is corrupt".into()))?;
+        machine.executor.load()?;
+        Ok(Some(machine))
+    }
+
+    fn new(charter: Charter, table: Box<dyn Table>, index: Index) -> Self {
+        let seed = u64::from_le_bytes(*charter.space.first_chunk().expect("it has 32 bytes"));
+        Self {
+            executor: Executor::new(Box::new(Keyspace::new(0, seed, table)), seed, index),
+            fingerprint: charter.fingerprint(),
+            charter: Arc::new(charter),
+            index,
+            time: 0,
+            leader: 0,
+            state_hash: Digest::default(),
+            answers: BTreeMap::new(),
+            approvals: BTreeMap::new(),
+            checkpoint: index,
+            bytes_since: 0,
+        }
+    }
+
+    pub(crate) fn charter(&self) -> &Arc<Charter> {
+        &self.charter
+    }
+
+    /// The index of the next block.
+    pub(crate) fn next(&self) -> Index {
+        self.index + 1
+    }
+
+    pub(crate) fn time(&self) -> Millis {
+        self.time
+    }
+
+    /// Returns the proposer of round 0: the last block's author, until its term ends.
+    pub(crate) fn leader(&self) -> MemberId {
+        self.charter.replicas_from(self.leader).next().expect("a charter has replicas")
+    }
+
+    pub(crate) fn state_hash(&self) -> Digest {
+        self.state_hash
+    }
+
+    pub(crate) fn has_state_hash_of(&self, block: &Block) -> bool {
+        block.state_hash == self.state_hash || bug::active(Bug::StateHashUnchecked)
+    }
+
+    pub(crate) fn last_number(&self, member: MemberId) -> u64 {
+        self.answers.get(&member).map_or(0, |(number, _)| *number)
+    }
+
+    pub(crate) fn last_answer(&self, member: MemberId) -> Option<&[u8]> {
+        self.answers.get(&member).map(|(_, answer)| &answer[..])
+    }
+
+    pub(crate) fn is_next(&self, batch: &Batch) -> bool {
+        batch.number == self.last_number(batch.member) + 1
+    }
+
+    pub(crate) fn block_of(
+        &self,
+        author: MemberId,
+        wall: Millis,
+        batches: Vec<Arc<Batch>>,
+    ) -> Block {
+        Block::new((self.next(), author), wall.max(self.time), self.state_hash, batches)
+    }
+
+    /// Executes the next block.
+    pub(crate) fn execute(&mut self, block: &Block) {
+        assert_eq!(block.index, self.next(), "blocks are executed in order");
+        let term = |time: Millis| time / (TERM_TIMEOUTS * self.charter.timeout_ms);
+        let is_over = self.index > 0 && term(block.time) != term(self.time);
+        self.leader = block.author.wrapping_add(MemberId::from(is_over));
+        (self.index, self.time) = (block.index, block.time);
+        let mut state_hash = Hasher::new(Domain::State);
+        state_hash.add(&block.digest);
+        let mut prng =
+            Prng::new(u64::from_le_bytes(*block.digest.first_chunk().expect("32 bytes")));
+        let (mut approved, mut requests) = (None, 0);
+        self.executor.keyspace().begin_batch(block.index, block.time);
+        for batch in &block.batches {
+            let answer = Answer {
+                number: batch.number,
+                batch: batch.digest,
+                index: block.index,
+                time: block.time,
+                charter_version: self.charter.version,
+                replies: &self.execute_batch(batch, &mut prng, &mut approved),
+            };
+            let answer = answer.encode();
+            state_hash.add(&answer);
+            self.add_effects(&mut state_hash);
+            self.answers.insert(batch.member, (batch.number, answer));
+            requests += batch.requests().count();
+        }
+        self.executor.expire(EXPIRED_MAX + requests);
+        self.add_effects(&mut state_hash);
+        state_hash.add(&self.executor.bytes().to_le_bytes());
+        self.bytes_since += block.bytes();
+        self.state_hash = state_hash.finish();
+        if let Some(next) = approved {
+            (self.fingerprint, self.charter) = (next.fingerprint(), Arc::new(next));
+            self.approvals.clear();
+        }
+    }
+
+    /// Executes requests until a limit is reached, and returns their replies.
+    fn execute_batch(
+        &mut self,
+        batch: &Batch,
+        prng: &mut Prng,
+        approved: &mut Option<Charter>,
+    ) -> Vec<u8> {
+        let (mut replies, mut reply, mut work_bytes) = (Vec::new(), Vec::new(), 0);
+        let charter = Arc::clone(&self.charter);
+        let Some(gateway) = charter.members.get(&batch.member) else { return replies };
+        for request in batch.requests() {
+            reply.clear();
+            match Request::decode(request) {
+                Some((Request::Approve(next), _)) => {
+                    *approved = self.approve(batch.member, next, &mut reply).or(approved.take());
+                }
+                request => {
+                    work_bytes += self.executor.run((&charter, gateway), request, prng, &mut reply);
+                }
+            }
+            put_bytes(&mut replies, &reply);
+            if replies.len() >= REPLIES_BYTES_MAX || work_bytes >= BATCH_WORK_BYTES_MAX {
+                break;
+            }
+        }
+        replies
+    }
+
+    fn add_effects(&mut self, state_hash: &mut Hasher) {
+        let effects = self.executor.keyspace().take_batch();
+        self.bytes_since += effects.len();
+        state_hash.add(&effects);
+    }
+
+    /// Returns the charter once a quorum has approved it.
+    fn approve(&mut self, by: MemberId, next: Charter, reply: &mut Vec<u8>) -> Option<Charter> {
+        if self.charter.replica_key(by).is_none() || self.charter.check_successor(&next).is_err() {
+            reply.extend_from_slice(b"-ERR only replicas approve, and only the next charter\r\n");
+            return None;
+        }
+        let fingerprint = next.fingerprint();
+        self.approvals.insert(by, fingerprint);
+        let count = self.approvals.values().filter(|other| **other == fingerprint).count();
+        let missing = self.charter.approvals_for(&next).saturating_sub(count);
+        reply.extend_from_slice(format!(":{missing}\r\n").as_bytes());
+        (missing == 0 || bug::active(Bug::OneApprovalSuffices)).then_some(next)
+    }
+
+    /// Whether [`Self::checkpoint`] must precede the next block.
+    pub(crate) fn is_checkpoint_due(&self) -> bool {
+        self.index - self.checkpoint >= self.charter.profile.choose(CHECKPOINT_BLOCKS, 16)
+            || self.bytes_since >= CHECKPOINT_BYTES
+    }
+
+    pub(crate) fn checkpoint(&mut self) -> Flush {
+        (self.checkpoint, self.bytes_since) = (self.index, 0);
+        let mut flush = self.executor.checkpoint(self.index);
+        for (member, (_, answer)) in &self.answers {
+            let mut key = vec![ANSWER_PREFIX];
+            put_varint(&mut key, u64::from(*member));
+            flush.ops.push(TableOp::Put(key, answer.clone()));
+        }
+        let mut head = Vec::new();
+        put_varint(&mut head, self.time);
+        put_varint(&mut head, u64::from(self.leader));
+        head.extend_from_slice(&self.state_hash);
+        put_bytes(&mut head, &self.charter.encode());
+        for (member, fingerprint) in &self.approvals {
+            put_varint(&mut head, u64::from(*member));
+            head.extend_from_slice(fingerprint);
+        }
+        flush.ops.push(TableOp::Put(HEAD_KEY.to_vec(), head));
+        flush
+    }
+
+    /// Returns the fingerprint of the next charter that each replica has approved.
+    pub(crate) fn approvals(&self) -> &BTreeMap<MemberId, Digest> {
+        &self.approvals
+    }
+
+    /// Returns the fields of a heartbeat that describe the state.
+    pub(crate) fn heartbeat(&self) -> Heartbeat {
+        Heartbeat {
+            executed: self.index,
+            charter_version: self.charter.version,
+            fingerprint: self.fingerprint,
+            leader: self.leader(),
+            keys: self.executor.data().keys(),
+            bytes: self.executor.bytes(),
+            ..Heartbeat::default()
+        }
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.executor.data().entries()
+    }
+
+    pub(crate) fn corrupt(&mut self, key: &[u8], value: &[u8]) {
+        self.executor.corrupt(key, value);
+    }
+}

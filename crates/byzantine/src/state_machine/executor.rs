@@ -1,0 +1,349 @@
+//! Executes requests within the charter's rights and within limits that are equal on all replicas.
+//!
+//! A decided request executes everywhere, and again after each restart, so one that exhausted memory
+//! would stop the space for good. A request that exceeds a limit is therefore rolled back.
+
+use super::rules::{self, Allowed, KEY_BYTES_MAX, STRING_BYTES_MAX};
+use crate::bug::{self, Bug};
+use crate::charter::{Access, Charter, Member};
+use crate::request::Request;
+use crate::wire::BATCH_BYTES_MAX;
+use quorate_base::{Index, Prng};
+use quorate_data::command::{KeyPositions, flag};
+use quorate_data::commands::in_database;
+use quorate_data::keyspace::version_index;
+use quorate_data::parse::is_word;
+use quorate_data::place::{SpaceMap, SpaceShards};
+use quorate_data::settings::Settings;
+use quorate_data::table::{Flush, TableError};
+use quorate_data::{Ctx, Db, Error, Expiry, Keyspace};
+use quorate_resp::{Proto, Reply};
+
+/// The length of a reply from a byzantine space.
+/// At the bound: an error reply, and the request is rolled back.
+const REPLY_BYTES_MAX: usize = 5 << 20;
+
+/// Data that one command or transaction may process in a byzantine space.
+/// At the bound: an error reply, and the request is rolled back.
+const WORK_BYTES_MAX: u64 = 256 << 20;
+
+/// Effects of one command in a byzantine space.
+/// At the bound: an error reply.
+const EFFECTS_BYTES_MAX: usize = 64 << 20;
+
+const MALFORMED: Error = Error::text("ERR malformed request");
+const LONG_KEY: Error = Error::text("BYZANTINE Keys are limited to 1 KiB in a byzantine space");
+const CANNOT_BLOCK: Error =
+    Error::text("BYZANTINE Commands cannot block in a byzantine space; poll instead");
+const TOO_LONG: Error = Error::text(
+    "BYZANTINE The reply would exceed 5 MiB, so nothing was changed; request the data in parts",
+);
+const TOO_COSTLY: Error = Error::text(
+    "BYZANTINE The request would process more than 256 MiB, so nothing was changed; split it",
+);
+const FULL: Error = Error::text("OOM The byzantine space would exceed its charter's max-size");
+
+pub(super) struct Executor {
+    db: Db,
+    commands: Vec<Allowed>,
+    settings: Settings,
+    checkpoint: Index,
+    /// The size of the content; see `Keyspace::content_bytes_of`.
+    bytes: u64,
+}
+
+/// The state of one request.
+struct Run<'a> {
+    charter: &'a Charter,
+    gateway: &'a Member,
+    proto: Proto,
+    prng: &'a mut Prng,
+    out: &'a mut Vec<u8>,
+    in_transaction: bool,
+    /// The charter's limit, or the size at the start if a new charter has set the limit below that.
+    bytes_max: u64,
+    work_bytes: u64,
+}
+
+impl Executor {
+    pub(super) fn new(keyspace: Box<Keyspace>, seed: u64, checkpoint: Index) -> Self {
+        let mut db = Db::new(SpaceMap::new(vec![SpaceShards::equal(0, "", 0, 1)], seed));
+        db.insert(keyspace);
+        let settings = Settings {
+            proto_max_bulk_len: STRING_BYTES_MAX,
+            // Elements become table keys, three of which must fit in a piece of a snapshot.
+            expanded_bytes_max: BATCH_BYTES_MAX,
+            command_bytes_max: EFFECTS_BYTES_MAX,
+            ..Settings::default()
+        };
+        Self { db, commands: rules::allowed(), settings, checkpoint, bytes: 0 }
+    }
+
+    /// Loads the whole table, which is never read again.
+    pub(super) fn load(&mut self) -> Result<(), TableError> {
+        self.keyspace().load_some(usize::MAX)?;
+        self.bytes = self.data().count_content_bytes();
+        Ok(())
+    }
+
+    pub(super) fn keyspace(&mut self) -> &mut Keyspace {
+        self.db.shard(0)
+    }
+
+    pub(super) fn data(&self) -> &Keyspace {
+        self.db.get(0).expect("the space has one shard")
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn checkpoint(&mut self, index: Index) -> Flush {
+        self.checkpoint = index;
+        if !bug::active(Bug::KeepCursors) {
+            // The cache of HSCAN cursors is not in the table.
+            let keyspace = self.db.remove(0).expect("the space has one shard");
+            self.db = Db::new(self.db.map().clone());
+            self.db.insert(keyspace);
+        }
+        let flush = self.keyspace().flush_now(index, 0);
+        // SCAN counts tombstones, so dropping them must not depend on the speed of the disk.
+        self.keyspace().flushed(flush.mark);
+        flush
+    }
+
+    /// Removes up to `limit` expired keys.
+    pub(super) fn expire(&mut self, limit: usize) {
+        let freed: u64 = std::iter::from_fn(|| self.keyspace().expire_first()).take(limit).sum();
+        self.bytes = self.bytes.saturating_sub(freed);
+    }
+
+    /// Writes the reply to `out`, which must be empty. Returns the bytes processed.
+    pub(super) fn run(
+        &mut self,
+        (charter, gateway): (&Charter, &Member),
+        request: Option<(Request<'_>, Proto)>,
+        prng: &mut Prng,
+        out: &mut Vec<u8>,
+    ) -> u64 {
+        let proto = request.as_ref().map_or(Proto::Resp2, |(_, proto)| *proto);
+        let bytes_max = charter.bytes_max.max(self.bytes);
+        let mut run = Run {
+            charter,
+            gateway,
+            proto,
+            prng,
+            out,
+            in_transaction: false,
+            bytes_max,
+            work_bytes: 0,
+        };
+        let result = match request.map(|(request, _)| request) {
+            Some(Request::Command(args)) => self.execute_all(&mut run, &[args]),
+            Some(Request::Watch(keys)) => self.watch(&mut run, &keys),
+            Some(Request::Exec { watched, commands }) => {
+                self.exec(&mut run, &watched, &commands).map_err(|why| {
+                    Error::owned(format!("EXECABORT Transaction discarded because of: {why}"))
+                })
+            }
+            Some(Request::Approve(_)) | None => Err(MALFORMED),
+        };
+        if let Err(error) = result {
+            run.out.clear();
+            run.reply().error(error.to_string().as_bytes());
+        }
+        run.work_bytes.min(WORK_BYTES_MAX)
+    }
+
+    fn watch(&mut self, run: &mut Run<'_>, keys: &[&[u8]]) -> Result<(), Error> {
+        run.reply().array(keys.len());
+        for key in keys {
+            let token = self.token(run, key)?;
+            run.reply().bulk(token.as_bytes());
+        }
+        run.check_reply()
+    }
+
+    /// Returns a text that changes whenever `key` does.
+    fn token(&mut self, run: &Run<'_>, key: &[u8]) -> Result<String, Error> {
+        run.check_access(Access::Read, key)?;
+        let (is_live, version) = self.keyspace().watch_token(key)?;
+        // The table does not record when keys were deleted.
+        let is_forgotten = !is_live && version_index(version) <= self.checkpoint;
+        if is_forgotten && !bug::active(Bug::RawWatchTokens) {
+            return Ok(format!("<{}", self.checkpoint));
+        }
+        Ok(format!("{}{version}", if is_live { '+' } else { '-' }))
+    }
+
+    fn exec(
+        &mut self,
+        run: &mut Run<'_>,
+        watched: &[&[u8]],
+        commands: &[Vec<&[u8]>],
+    ) -> Result<(), Error> {
+        for pair in watched.chunks_exact(2) {
+            if self.token(run, pair[0])?.as_bytes() != pair[1] {
+                run.reply().null_array();
+                return Ok(());
+            }
+        }
+        run.in_transaction = true;
+        run.reply().array(commands.len());
+        self.execute_all(run, commands)
+    }
+
+    /// Executes all commands, or none if one is refused or exceeds a limit.
+    fn execute_all(&mut self, run: &mut Run<'_>, commands: &[Vec<&[u8]>]) -> Result<(), Error> {
+        let mut touched = Vec::new();
+        self.keyspace().prepare_undo();
+        let result = commands.iter().try_for_each(|args| {
+            if reply_without_data(&mut run.reply(), args) {
+                return run.check_reply();
+            }
+            let start = touched.len();
+            let command = self.admit(run, args, &mut touched)?;
+            self.execute(run, command, args, &mut touched[start..])
+        });
+        if result.is_ok() {
+            self.keyspace().keep();
+        } else {
+            // Expired keys are not brought back, so the size may differ from that at the start.
+            touched.sort_unstable();
+            let before = self.bytes_of(&touched);
+            self.keyspace().undo()?;
+            self.bytes = (self.bytes + self.bytes_of(&touched)).saturating_sub(before);
+            run.work_bytes = run.work_bytes.saturating_add(self.data().batch().len() as u64);
+        }
+        result
+    }
+
+    /// Looks up a command, checks that the gateway may call it, and appends its keys to `keys`.
+    fn admit<'a>(
+        &self,
+        run: &Run<'_>,
+        args: &[&'a [u8]],
+        keys: &mut Vec<&'a [u8]>,
+    ) -> Result<Allowed, Error> {
+        let name = args.first().ok_or(MALFORMED)?.iter().map(u8::to_ascii_lowercase);
+        let at = self.commands.binary_search_by(|it| it.spec.name.bytes().cmp(name.clone()));
+        let command = self.commands[at.map_err(|_| rules::refusal(args[0]))?];
+        let mut spec = command.spec;
+        if !spec.accepts(args.len()) {
+            return Err(Error::WrongArity(spec.name.into()));
+        } else if spec.is(flag::CONTAINER) {
+            spec = spec.sub(args)?;
+        }
+        rules::check_options(spec.name, args)?;
+        let mut positions = KeyPositions::new();
+        if matches!(spec.name, "keys" | "scan") {
+            let (start, all) = (rules::pattern_start(spec.name, args), &run.charter.prefix);
+            run.check_access(Access::Read, if start.starts_with(all) { start } else { all })?;
+        } else if !spec.key_positions(args, &mut positions)
+            || in_database::named(spec, args) > Some(0)
+        {
+            return Err(rules::unavailable(rules::OUTSIDE));
+        }
+        let access = rules::access(spec, args);
+        for key in positions.iter().filter_map(|at| args.get(*at)) {
+            run.check_access(access, key)?;
+            keys.push(key);
+        }
+        Ok(command)
+    }
+
+    /// Executes one command. Its own errors become its reply; this fails only at a limit.
+    fn execute(
+        &mut self,
+        run: &mut Run<'_>,
+        command: Allowed,
+        args: &[&[u8]],
+        keys: &mut [&[u8]],
+    ) -> Result<(), Error> {
+        keys.sort_unstable();
+        let size = |same: &[&[u8]]| (self.data().content_bytes_of(same[0]), same.len() as u64);
+        let sizes = Vec::from_iter(keys.chunk_by(PartialEq::eq).map(size));
+        let names_bytes = self.bytes.min(self.data().keys() * KEY_BYTES_MAX as u64);
+        run.charge(command.work_bytes(args, &sizes, names_bytes))?;
+        let (start, logged) = (run.out.len(), self.data().batch().len());
+        // PFCOUNT caches its result in the value, which a reader must not change.
+        self.settings.records_counts =
+            command.spec.name == "pfcount" && run.gateway.may(Access::Write, args[1]);
+        let mut ctx = Ctx {
+            now: self.data().now(),
+            db: &mut self.db,
+            prng: run.prng,
+            reply: Reply::new(run.out, run.proto).limited_to(REPLY_BYTES_MAX),
+            settings: &self.settings,
+            in_transaction: run.in_transaction,
+            retried: false,
+            blocked: None,
+        };
+        let result = (command.spec.run)(&mut ctx, args);
+        if let Some(error) = result.err().or(ctx.blocked.map(|_| CANNOT_BLOCK)) {
+            ctx.reply.truncate(start);
+            ctx.reply.error(error.to_string().as_bytes());
+        }
+        let (before, after) = (sizes.iter().map(|(bytes, _)| bytes).sum(), self.bytes_of(keys));
+        self.bytes = (self.bytes + after).saturating_sub(before);
+        run.charge((self.data().batch().len() - logged) as u64 + after.saturating_sub(before))?;
+        run.check_reply()?;
+        if self.bytes > run.bytes_max { Err(FULL) } else { Ok(()) }
+    }
+
+    /// Adds up the sizes of sorted keys, counting each once.
+    fn bytes_of(&self, keys: &[&[u8]]) -> u64 {
+        keys.chunk_by(PartialEq::eq).map(|same| self.data().content_bytes_of(same[0])).sum()
+    }
+
+    pub(super) fn corrupt(&mut self, key: &[u8], value: &[u8]) {
+        self.db.set_string(key, value, Expiry::Keep, false).expect("all data is in memory");
+        self.keyspace().take_batch();
+    }
+}
+
+impl Run<'_> {
+    fn reply(&mut self) -> Reply<'_> {
+        Reply::new(self.out, self.proto)
+    }
+
+    fn check_access(&self, access: Access, key: &[u8]) -> Result<(), Error> {
+        if key.len() > KEY_BYTES_MAX {
+            return Err(LONG_KEY);
+        } else if self.gateway.may(access, key) || bug::active(Bug::RightsUnchecked) {
+            return Ok(());
+        }
+        Err(Error::owned(format!(
+            "NOPERM The charter gives member '{}' no right to {} '{}'",
+            self.gateway.name,
+            access.name(),
+            key[..key.len().min(128)].escape_ascii()
+        )))
+    }
+
+    fn charge(&mut self, bytes: u64) -> Result<(), Error> {
+        self.work_bytes = self.work_bytes.saturating_add(bytes);
+        if self.work_bytes > WORK_BYTES_MAX { Err(TOO_COSTLY) } else { Ok(()) }
+    }
+
+    fn check_reply(&mut self) -> Result<(), Error> {
+        if self.out.len() <= REPLY_BYTES_MAX {
+            return Ok(());
+        }
+        // The command may have gone through far more data than it has written.
+        self.work_bytes = WORK_BYTES_MAX;
+        Err(TOO_LONG)
+    }
+}
+
+/// Replies to the connection commands that clients queue in transactions. Returns false for others.
+fn reply_without_data(reply: &mut Reply<'_>, args: &[&[u8]]) -> bool {
+    match args {
+        [name] if is_word(name, "ping") => reply.simple("PONG"),
+        [name, text] if is_word(name, "ping") || is_word(name, "echo") => reply.bulk(text),
+        [name] if is_word(name, "unwatch") => reply.ok(),
+        [name, b"0"] if is_word(name, "select") => reply.ok(),
+        _ => return false,
+    }
+    true
+}

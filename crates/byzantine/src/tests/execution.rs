@@ -1,0 +1,173 @@
+use super::{WRITER, charter, key_of, words};
+use crate::crypto::{Domain, Hasher};
+use crate::state_machine::{StateMachine, rules};
+use crate::wire::{Answer, Batch, strings};
+use crate::{Charter, Request};
+use quorate_base::hex::hex;
+use quorate_data::testing::MemoryTable;
+use quorate_resp::Proto;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A state machine that executes one request per block.
+struct Space {
+    machine: StateMachine,
+    table: MemoryTable,
+    proto: Proto,
+}
+
+impl Space {
+    fn new(bytes_max: u64) -> Self {
+        let (charter, table) = (Charter { bytes_max, ..charter(4, 1) }, MemoryTable::default());
+        let (machine, flush) = StateMachine::genesis(&charter, Box::new(table.clone()));
+        table.apply(&flush);
+        Self { machine, table, proto: Proto::Resp2 }
+    }
+
+    fn execute(&mut self, request: &Request<'_>) -> Vec<u8> {
+        let (index, request) = (self.machine.next(), request.encode(self.proto));
+        let signer = (&**self.machine.charter(), &key_of(WRITER));
+        let batch = Batch::sign(signer, (WRITER, index, 0), false, [&request[..]].into_iter());
+        self.machine.execute(&self.machine.block_of(
+            0,
+            1_000_000 + 10 * index,
+            vec![Arc::new(batch)],
+        ));
+        let answer = Answer::decode(self.machine.last_answer(WRITER).unwrap()).unwrap();
+        strings(answer.replies).next().unwrap().to_vec()
+    }
+
+    /// Executes a command, or a transaction of commands that semicolons separate.
+    fn call(&mut self, line: &str) -> String {
+        let request = match (line.strip_prefix("watch "), line.contains(';')) {
+            (Some(keys), _) => Request::Watch(words(keys)),
+            (_, true) => Request::Exec {
+                watched: Vec::new(),
+                commands: line.split(';').map(words).collect(),
+            },
+            (_, false) => Request::Command(words(line)),
+        };
+        String::from_utf8_lossy(&self.execute(&request)).replace("\r\n", "|")
+    }
+
+    #[track_caller]
+    fn check(&mut self, line: &str, expected: &str) {
+        let reply = self.call(line);
+        assert!(reply.contains(expected), "{line:.60}: {reply:.200}");
+    }
+
+    fn restart(&mut self) {
+        self.table.apply(&self.machine.checkpoint());
+        let before = self.machine.heartbeat();
+        self.machine = StateMachine::open(Box::new(self.table.clone())).unwrap().unwrap();
+        assert_eq!(self.machine.heartbeat(), before);
+    }
+}
+
+/// If this fails, replicas of this build would disagree with released ones and halt their space.
+/// Never update the digest: keep the old behaviour for these rules, and raise `RULES` for the new.
+#[test]
+fn the_corpus_has_the_digest_of_rules_1() {
+    let mut digest = Hasher::new(Domain::State);
+    let mut unused = BTreeSet::from_iter(rules::allowed().iter().map(|it| it.spec.name));
+    for proto in [Proto::Resp2, Proto::Resp3] {
+        let mut space = Space { proto, ..Space::new(1 << 20) };
+        for line in include_str!("corpus.txt").lines() {
+            if line == "restart" {
+                space.restart();
+                space
+                    .table
+                    .pairs()
+                    .iter()
+                    .for_each(|(key, value)| digest.add(&[&key[..], value].concat()));
+            } else if let Some((from, to)) =
+                line.strip_prefix("restore ").and_then(|it| it.split_once(" as "))
+            {
+                let reply = space.execute(&Request::Command(vec![b"dump", from.as_bytes()]));
+                let payload =
+                    &reply[reply.iter().position(|it| *it == b'\n').unwrap() + 1..reply.len() - 2];
+                let restore = Request::Command(vec![b"restore", to.as_bytes(), b"0", payload]);
+                assert_eq!(space.execute(&restore), b"+OK\r\n");
+                unused.remove("restore");
+            } else if !space.call(line).starts_with('-') {
+                unused.remove(line.split(' ').next().unwrap());
+            }
+        }
+        digest.add(&space.machine.state_hash());
+    }
+    assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
+    assert_eq!(
+        hex(&digest.finish()),
+        "20361bc7a492926c90eb42639fa04bd9593a8e411a843897f542f51fa7374fcc"
+    );
+}
+
+#[test]
+fn every_data_command_is_allowed_or_refused_with_a_reason() {
+    let refused = rules::REFUSED.iter().flat_map(|(names, _)| names.split(' '));
+    let listed = BTreeSet::from_iter(rules::allowed().iter().map(|it| it.spec.name).chain(refused));
+    let all = BTreeSet::from_iter(quorate_data::commands::all().map(|spec| spec.name));
+    assert_eq!(&listed ^ &all, BTreeSet::new());
+}
+
+#[test]
+fn the_size_limit_rolls_back_whole_transactions_and_allows_deletions() {
+    let mut space = Space::new(1 << 20);
+    space.check("set l:balance 100;set l:brief v px 1;setrange l:fill 1000000 x", "*3|");
+    space.check(
+        "decrby l:balance 30;setrange l:log 100000 x",
+        "-EXECABORT Transaction discarded because of: OOM",
+    );
+    space.check("copy l:fill l:other", "-OOM");
+    space.check("mget l:balance l:log l:other", "*3|$3|100|$-1|$-1|");
+    space.restart();
+    space.check("del l:fill;setrange l:log 100000 x", "*2|:1|:100001|");
+}
+
+#[test]
+#[ignore = "long"]
+fn no_request_takes_unbounded_memory() {
+    let (mut space, big) = (Space::new(64 << 20), "x".repeat(900_000));
+    space.check("setrange l:s 4194303 x", ":4194304|");
+    space.check("get l:s", "$4194304|");
+    space.check("append l:s x", "-ERR string exceeds");
+    for start in ["hset l:h f", "sadd l:m", "xadd l:x 1 f"].into_iter().chain(["rpush l:l"; 7]) {
+        assert!(!space.call(&format!("{start} {big}")).starts_with('-'));
+    }
+    space.check("xgroup create l:x g 0;xreadgroup group g c streams l:x >", "*2|+OK|*1|");
+    let before = space.machine.heartbeat().bytes;
+    let many = |start: &str, repeated: &str| format!("{start}{}", repeated.repeat(20_000));
+    for (line, expected) in [
+        (many("hmget l:h", " f"), "would exceed 5 MiB"),
+        (many("xclaim l:x g d 0", " 1"), "would exceed 5 MiB"),
+        (many("ping", ";get l:s"), "would exceed 5 MiB"),
+        ("srandmember l:m -100000".into(), "would exceed 5 MiB"),
+        ("lpop l:l 7".into(), "would exceed 5 MiB"),
+        ("srandmember l:m -16000000".into(), "more than 256 MiB"),
+        ("lcs l:s l:s".into(), "more than 256 MiB"),
+        (many("mget", " l:s"), "more than 256 MiB"),
+        (many("bitop or l:t", " l:s"), "more than 256 MiB"),
+        (many(&many("xread streams", " l:x"), " 0"), "more than 256 MiB"),
+        (many("ping", ";copy l:s l:t;del l:t"), "more than 256 MiB"),
+        (many("ping", ";setrange l:t 4000000 x;del l:t"), "more than 256 MiB"),
+        (many("bitop and l:t l:s", " l:absent"), "more than 256 MiB"),
+        (many("sdiff l:m", " l:absent"), "more than 256 MiB"),
+        (many("ping", ";expire l:s 9;persist l:s"), "more than 256 MiB"),
+        (
+            many(&many(&format!("xreadgroup group g {big:.50000} streams"), " l:n"), " >"),
+            "more than 256 MiB",
+        ),
+        (
+            format!("ping{}", format!(";sscan l:m 0 match *{:y>500}", "").repeat(20)),
+            "more than 256 MiB",
+        ),
+        (many(&format!("bitfield l:{big:.50000}"), " incrby u8 0 1"), "limited to 1 KiB"),
+        (many("sort l:l alpha", " get #"), "not available"),
+        (many("keys l:", "*a"), "limited to 512 bytes"),
+    ] {
+        space.check(&line, expected);
+        assert_eq!(space.machine.heartbeat().bytes, before, "{line:.40}");
+    }
+    space.restart();
+    space.check("llen l:l", ":7|");
+}
