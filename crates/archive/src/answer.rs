@@ -36,6 +36,8 @@ pub struct About {
     pub shards: Vec<ShardId>,
     /// The encoded cluster map, which contains secrets; empty for a standalone node.
     pub map: Vec<u8>,
+    /// The names of the byzantine spaces, which backups leave out.
+    pub byzantine: Vec<String>,
 }
 
 /// A space of a standalone node.
@@ -155,6 +157,7 @@ impl About {
         if !self.map.is_empty() {
             put(10, &self.map);
         }
+        self.byzantine.iter().for_each(|name| put(11, name.as_bytes()));
         out
     }
 
@@ -187,6 +190,7 @@ impl About {
                     }
                 }
                 10 => about.map = value.to_vec(),
+                11 => about.byzantine.push(text(value)?),
                 _ => {}
             }
         }

@@ -225,6 +225,7 @@ mod tests {
             eventual: true,
         };
         let about = About {
+            byzantine: vec!["ledger".into()],
             cluster: 1 << 60,
             name: "shop".into(),
             seed: 9,

@@ -177,7 +177,7 @@ struct Archiving<'a> {
     trouble: Option<(Instant, Instant)>,
     /// An error that ends the run.
     fatal: Option<Ended>,
-    /// What the series holds so far, if the backup has a region.
+    /// What the series holds so far.
     contents: Option<Contents>,
     /// The residency ledger has the backup's location.
     is_recorded: bool,
@@ -377,8 +377,9 @@ impl Archiving<'_> {
 
     /// Leaves the shards that may not be in the backup's region out of the cluster's description.
     fn restrict(&mut self, answer: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
-        let Some((region, mut about)) = self.plan.caller.region().zip(About::decode(&answer))
-        else {
+        let Some(mut about) = About::decode(&answer) else { return Ok(Some(answer)) };
+        let Some(region) = self.plan.caller.region() else {
+            self.set_contents(Contents::of(&about));
             return Ok(Some(answer));
         };
         if let Err(why) = residency::restrict(&mut about, region) {
@@ -405,11 +406,15 @@ impl Archiving<'_> {
             }
             self.is_recorded = true;
         }
-        if old.is_none_or(|old| old.warnings() != new.warnings()) {
+        self.set_contents(new);
+        Ok(Some(about.encode()))
+    }
+
+    fn set_contents(&mut self, new: Contents) {
+        if self.contents.as_ref().is_none_or(|old| old.warnings() != new.warnings()) {
             self.plan.warn_of(&new);
         }
         self.contents = Some(new);
-        Ok(Some(about.encode()))
     }
 
     fn keep(&mut self, mut records: Vec<Record>) {

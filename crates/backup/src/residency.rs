@@ -12,6 +12,7 @@ pub struct Contents {
     /// The cluster map; empty for a standalone node.
     pub map: ClusterMap,
     shards: Vec<ShardId>,
+    byzantine: Vec<String>,
 }
 
 impl Contents {
@@ -20,6 +21,7 @@ impl Contents {
         Self {
             map: ClusterMap::decode(&about.map).unwrap_or_default(),
             shards: about.shards.clone(),
+            byzantine: about.byzantine.clone(),
         }
     }
 
@@ -48,7 +50,11 @@ impl Contents {
         let line = |space: &Space| {
             format!("\nNOT IN THIS BACKUP: {}, and needs a backup there", space.describe_rule())
         };
-        self.left_out().map(line).collect()
+        let byzantine = self.byzantine.iter().map(|name| {
+            format!("\nNOT IN THIS BACKUP: space '{name}' is byzantine; use `quorate space export`. A restored \
+                 node treats its prefix as an ordinary one until it joins the space")
+        });
+        self.left_out().map(line).chain(byzantine).collect()
     }
 
     fn lacks(&self, space: &Space) -> bool {

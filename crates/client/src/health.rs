@@ -7,9 +7,11 @@
 //! replicas.rs      missing, lagging and unmovable replicas
 //! locality.rs      voter and reader regions that lack their replicas
 //! residency.rs     residency rules that are stuck or violated
+//! byzantine.rs     faulty replicas and pending charters of byzantine spaces
 //! eventual.rs      unreachable, lagging and retired eventual replicas; clock skew
 //! ```
 
+mod byzantine;
 mod eventual;
 mod locality;
 mod nodes;
@@ -23,6 +25,7 @@ mod tests;
 use crate::args::At;
 use crate::survey::Survey;
 use crate::terminal::age;
+pub use byzantine::byzantine_problems;
 pub use eventual::LAG_MS_MAX;
 pub use nodes::has_slow_disk;
 use quorate_base::Millis;
@@ -143,6 +146,7 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
     locality::find(survey, &mut found);
     residency::find(survey, &mut found);
     eventual::find(survey, &mut found);
+    found.extend(survey.byzantine().iter().flat_map(byzantine_problems));
     found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
     found
 }

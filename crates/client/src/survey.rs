@@ -1,5 +1,6 @@
 //! Collects the status of every node and merges the reports.
 
+pub mod byzantine;
 pub mod eventual;
 pub mod locality;
 pub mod residency;

@@ -7,10 +7,10 @@ use crate::changes::Event;
 use crate::layout::{self, Column, Grouping, Link};
 use crate::locality::Locality;
 use crate::recorder::{Cursor, EVENTS_MAX, Report, SAMPLES_MAX, Sample, push};
-use crate::residency;
 use crate::scene::Scene;
 use crate::spaces::{self, Space};
 use crate::{Level, named};
+use crate::{byzantine, residency};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::terminal::count;
@@ -48,6 +48,7 @@ pub struct View {
     events: Vec<ListedEvent>,
     locality: Locality,
     residency: Vec<residency::Rule>,
+    byzantine: Vec<byzantine::Space>,
 }
 
 /// One point per second, ending at `end_ms`. A point is `None` if no node has a sample for it.
@@ -119,6 +120,7 @@ impl Observer {
             verdict: answers::verdict(&scene, grouping, &columns, &spaces, &tolerance),
             locality: Locality::new(&scene, &tolerance),
             residency: residency::rules(&scene.survey),
+            byzantine: byzantine::spaces(&scene.survey),
             problems: answers::troubles(&scene),
             links: layout::links(&scene, &columns),
             history: self.history(now_ms),

@@ -31,6 +31,8 @@ pub(crate) enum Action {
     MendDisk { node: Node },
     SkewClock { node: Node },
     MendClock { node: Node },
+    Lie { node: Node },
+    StopLying { node: Node },
     Heal,
     Lead { region: Leaders },
     LocalReads { on: bool },
@@ -79,12 +81,15 @@ impl Action {
             Self::MendDisk { node } => sim.slow_disk(node.0, 1),
             Self::SkewClock { node } => sim.skew_clock(node.0, SKEW_S * 1_000_000),
             Self::MendClock { node } => sim.skew_clock(node.0, 0),
+            Self::Lie { node } => sim.set_lying(node.0, true),
+            Self::StopLying { node } => sim.set_lying(node.0, false),
             Self::Lead { .. } | Self::LocalReads { .. } => {}
             Self::Heal => {
                 sim.heal_links();
                 for node in 0..NODES.len() {
                     sim.slow_disk(node, 1);
                     sim.skew_clock(node, 0);
+                    sim.set_lying(node, false);
                     sim.thaw(node);
                     sim.start(node);
                 }
@@ -102,6 +107,7 @@ impl Action {
         all.extend(nodes().filter(|(_, it)| it.frozen).map(|(node, _)| Self::Freeze { node }));
         let cut = LINKS.into_iter().filter(|(a, b, _)| is_cut(sim, *a, *b));
         all.extend(cut.map(|(a, b, _)| Self::Cut { link: [Region(a), Region(b)] }));
+        all.extend(nodes().filter(|(_, it)| it.lies).map(|(node, _)| Self::Lie { node }));
         let slow = nodes().filter(|(_, it)| it.disk_factor > 1);
         all.extend(slow.map(|(node, _)| Self::SlowDisk { node }));
         let skewed = nodes().filter(|(_, it)| it.clock_offset_us != 0);
@@ -126,6 +132,8 @@ impl Action {
             Self::MendDisk { node } => format!("The disk of {} is fast again", node.name()),
             Self::SkewClock { node } => format!("The clock of {} jumped ahead", node.name()),
             Self::MendClock { node } => format!("The clock of {} was corrected", node.name()),
+            Self::Lie { node } => format!("{} began to lie in the byzantine space", node.name()),
+            Self::StopLying { node } => format!("{} stopped lying", node.name()),
             Self::Heal => "Everything was healed".into(),
             Self::Lead { region } => Setting::Leaders(region).describe(),
             Self::LocalReads { on } => Setting::LocalReads(on).describe(),

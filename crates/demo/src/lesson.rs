@@ -50,11 +50,12 @@ enum Step {
     Freeze,
     SlowDisk,
     SkewClock,
+    Lie,
     Heal,
 }
 
-const STEPS: [Step; 6] =
-    [Step::Cut, Step::Kill, Step::Freeze, Step::SlowDisk, Step::SkewClock, Step::Heal];
+const STEPS: [Step; 7] =
+    [Step::Cut, Step::Kill, Step::Freeze, Step::SlowDisk, Step::SkewClock, Step::Lie, Step::Heal];
 
 impl Lesson {
     pub(crate) fn of(show: &Show) -> Self {
@@ -83,6 +84,7 @@ impl Step {
             Self::Freeze => "Freeze a node".into(),
             Self::SlowDisk => "Slow a disk".into(),
             Self::SkewClock => "Skew a clock".into(),
+            Self::Lie => "Make a node lie".into(),
             Self::Heal => "Heal everything".into(),
         }
     }
@@ -99,6 +101,7 @@ impl Step {
             Self::Freeze => first(|node| Action::Freeze { node }),
             Self::SlowDisk => first(|node| Action::SlowDisk { node }),
             Self::SkewClock => first(|node| Action::SkewClock { node }),
+            Self::Lie => first(|node| Action::Lie { node }),
             Self::Heal => (!show.faults.is_empty()).then_some(Action::Heal),
         }
     }
@@ -226,6 +229,7 @@ fn next(show: &Show) -> (Step, String) {
             }
             Some(Step::SlowDisk) => "Slow the leader's disk, and watch the write latency.",
             Some(Step::SkewClock) => "Skew a clock, and see whether it matters.",
+            Some(Step::Lie) => "Make a node lie, and watch a byzantine space outvote it.",
             Some(Step::Heal) | None => "Try several at once: cut off Tokyo, then kill nodes.",
         };
         return (step.unwrap_or(Step::Cut), advice.into());
@@ -240,6 +244,11 @@ fn next(show: &Show) -> (Step, String) {
             let advice =
                 format!("Kill the current leader too. A majority is {MAJORITY} of {nodes} nodes.");
             return (Step::Kill, advice);
+        }
+        Action::Lie { .. } => {
+            let liars = (0..nodes).filter(|node| show.sim.condition(*node).lies).count();
+            let advice = show.vault.iter().map(|vault| vault.lesson(liars)).collect();
+            return (if liars > 1 { Step::Heal } else { Step::Lie }, advice);
         }
         Action::Freeze { .. } => "Heal the node, and watch it catch up.",
         Action::Cut { .. } => "Heal the link, or cut another to isolate a region.",

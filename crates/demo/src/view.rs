@@ -10,6 +10,7 @@ use crate::lesson::Lesson;
 use crate::load::{Load, Sample};
 use crate::show::{Event, Show};
 use crate::tuning;
+use crate::vault::Vault;
 use quorate_sim::{MILLISECOND, Micros};
 use serde::Serialize;
 
@@ -32,6 +33,7 @@ pub(crate) struct View {
     skew_s: i64,
     events: Vec<Event>,
     tuning: Tuning,
+    vault: Option<Vault>,
 }
 
 /// The strong space's latency settings.
@@ -63,6 +65,7 @@ struct Station {
     role: Role,
     slow_disk: bool,
     wrong_clock: bool,
+    lies: bool,
 }
 
 /// A node's role in the strong space.
@@ -187,6 +190,7 @@ impl View {
             },
             slow_sync_ms: SLOW_SYNC_MS,
             skew_s: SKEW_S,
+            vault: show.vault.clone(),
             events: show.events.iter().cloned().collect(),
             tuning: Tuning {
                 leaders: tuning::locality(sim, SPACES[STRONG].name)
@@ -242,6 +246,7 @@ fn station(show: &Show, node: usize) -> Station {
         role,
         slow_disk: condition.disk_factor > 1,
         wrong_clock: condition.clock_offset_us != 0,
+        lies: condition.lies,
     }
 }
 

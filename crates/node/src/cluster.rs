@@ -26,6 +26,7 @@ pub mod ledger;
 pub mod locality;
 pub mod regions;
 pub mod replica_sets;
+pub mod reserved;
 pub mod residency;
 mod restored;
 pub(crate) mod rollout;
@@ -46,7 +47,7 @@ use quorate_data::place::{Migration, SpaceMap};
 use quorate_log::ElectionRule;
 use replica_sets::ReplicaSet;
 pub use restored::MetaShard;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The key of the map, in the shard of the meta group.
 pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
@@ -152,6 +153,9 @@ pub(crate) const EVENT_TAGS_LEVEL: u32 = 15;
 /// Strict spaces and their ledger.
 pub const RESIDENCY_LEVEL: u32 = 16;
 
+/// The map reserves the prefixes of byzantine spaces.
+pub(crate) const BYZANTINE_LEVEL: u32 = 16;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 
@@ -225,6 +229,10 @@ pub struct ClusterMap {
     pub functions: (u64, Vec<u8>),
     /// The end of the residency ledger, which begins with the first strict space.
     pub ledger: Option<ledger::LedgerMark>,
+    /// The prefixes of byzantine spaces, by name.
+    pub reserved: BTreeMap<String, Vec<u8>>,
+    /// The nodes that are members of a byzantine space, as they report themselves.
+    pub byzantine_members: BTreeSet<NodeId>,
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
 }

@@ -13,6 +13,7 @@
 //! ids.rs          ids of connections, workers and jobs
 //! ```
 
+pub(crate) mod byzantine;
 pub(crate) mod event;
 pub(crate) mod ids;
 pub(crate) mod redis_sync;

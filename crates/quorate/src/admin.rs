@@ -8,8 +8,10 @@
 //! drain.rs      `quorate node drain --wait`
 //! recover.rs    `quorate recover`
 //! spaces.rs     `quorate space`
+//! byzantine.rs  its verbs for byzantine spaces, some of which also need the node's files
 //! ```
 
+mod byzantine;
 mod cluster;
 mod drain;
 mod recover;

@@ -1,6 +1,7 @@
 //! The command line.
 
 mod backup;
+pub(crate) mod byzantine;
 mod completions;
 mod help;
 mod read;
@@ -16,6 +17,7 @@ pub(crate) use completions::completions;
 pub(crate) use restore::RestoreArgs;
 pub(crate) use sim::SimArgs;
 
+use byzantine::{ByzantineVerb, MemberOptions, NewConsistency};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use quorate_client::args::{
     At, Consensus, Consistency, Durability, SplitTransactions, UnsafeCommands, regions_flag,
@@ -324,9 +326,11 @@ pub(crate) enum SpaceVerb {
         shards: Option<u32>,
         /// Consistency model; cannot be altered later [default: that of the parent space]
         #[arg(long, value_enum)]
-        consistency: Option<Consistency>,
+        consistency: Option<NewConsistency>,
         #[command(flatten)]
         options: SpaceOptions,
+        #[command(flatten)]
+        members: MemberOptions,
     },
     /// Change a space's settings
     Alter {
@@ -358,6 +362,8 @@ pub(crate) enum SpaceVerb {
         #[arg(long, conflicts_with = "delete")]
         release: bool,
     },
+    #[command(flatten)]
+    Byzantine(ByzantineVerb),
 }
 
 /// The settings of a space that can be altered.

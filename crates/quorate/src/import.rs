@@ -7,10 +7,12 @@
 //! source.rs   reads the input and diagnoses other formats
 //! check.rs    reading without writing
 //! writer.rs   a pipeline of RESTORE to one node
+//! parts.rs    values that are too large for one command
 //! report.rs   the summary and the progress text
 //! ```
 
 mod check;
+mod parts;
 mod report;
 mod source;
 mod writer;

@@ -138,6 +138,9 @@ fn find(name: &str) -> Result<&'static Experiment, String> {
         let title = experiment.title.to_lowercase();
         let words = title.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 3);
         let is_topic = words.into_iter().any(|word| asked.split('-').any(|part| part == word));
+        if asked.contains('-') && is_topic && title.contains(&asked.replace('-', " ")) {
+            return 1.0;
+        }
         strsim::jaro_winkler(&asked, experiment.name).max(if is_topic { ALIKE } else { 0.0 })
     };
     let ranked = EXPERIMENTS.into_iter().map(|it| (alike(it), it.name));

@@ -11,7 +11,7 @@
 mod html;
 mod report;
 mod show;
-mod text;
+pub(crate) mod text;
 mod verify;
 
 use crate::residency_test;

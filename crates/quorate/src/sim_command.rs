@@ -100,8 +100,13 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     let load = match args.load.as_deref() {
         None => None,
         Some(name) => {
-            let names: &[&'static str] =
-                if args.eventual { &EventualLoad::NAMES } else { &load::NAMES };
+            let names: &[&'static str] = if args.eventual {
+                &EventualLoad::NAMES
+            } else if args.byzantine {
+                &quorate_sim::BYZANTINE_LOADS.map(|(name, _)| name)
+            } else {
+                &load::NAMES
+            };
             let known = names.iter().copied().find(|known| *known == name);
             let names = names.join(", ");
             Some(known.ok_or_else(|| format!("there is no load {name:?}; there are {names}"))?)
@@ -119,7 +124,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         return Err("--copies needs a static cluster, but this load adds nodes".into());
     }
     let most = quorate_sim::NODES_MAX;
-    let least = if grows { 2 } else { 1 };
+    let least = if args.byzantine { 4 } else { 1 + usize::from(grows) };
     if args.nodes.is_some_and(|nodes| !(least..=most).contains(&nodes)) {
         return Err(format!("--nodes must be between {least} and {most} in this mode"));
     }
@@ -154,6 +159,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         eventual: args.eventual,
         reshapes: args.reshape,
         copies: args.copies,
+        byzantine: args.byzantine,
         far: args.far,
         elections: args.consensus.map(Consensus::rule),
         load,
@@ -271,6 +277,7 @@ fn command(args: &SimArgs, seed: u64) -> String {
         ("reshape", args.reshape),
         ("copies", args.copies),
         ("eventual", args.eventual),
+        ("byzantine", args.byzantine),
         ("far", args.far),
     ] {
         command += &if is_given { format!(" --{name}") } else { String::new() };

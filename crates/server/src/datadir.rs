@@ -12,6 +12,7 @@
 //!   restoring       a backup is being restored into the directory (restored.rs)
 //!   journal/        the write-ahead log
 //!   store/<shard>/  one LSM tree per shard
+//!   byzantine/      one directory per byzantine space (byzantine/directory.rs)
 //! ```
 
 use crate::cluster_identity::ClusterMembership;
@@ -72,6 +73,10 @@ pub(crate) struct Identity {
     /// directory because of this field.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) databases: bool,
+    /// The node is a member of a byzantine space. Older releases would store its keys elsewhere, and
+    /// reject the directory because of this field.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) byzantine: bool,
     /// Set if the directory belongs to a drill (`drill.rs`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) drill: Option<Drill>,
@@ -237,6 +242,7 @@ impl Identity {
             journal: random()?,
             spaces: Vec::new(),
             databases: false,
+            byzantine: false,
             drill: None,
             cluster,
         };

@@ -84,6 +84,13 @@ impl Copy {
         self.identity.drill = Some(drill);
         let failed =
             |source| ServeError::DataDir { doing: "write to", path: self.path.clone(), source };
+        // A copy with a member's key would act as that member in the original space.
+        let byzantine = self.path.join(crate::byzantine::directory::ROOT);
+        let mut note = "";
+        if byzantine.exists() {
+            std::fs::rename(&byzantine, byzantine.with_extension("original")).map_err(failed)?;
+            note = "; its byzantine spaces are not part of the drill, and were moved to byzantine.original";
+        }
         self.identity.save(&self.path.join("node.json")).map_err(failed)?;
         let (node, cluster) = match (&mut self.belongs, &self.identity.cluster) {
             (Some(belongs), _) => {
@@ -96,7 +103,7 @@ impl Copy {
             (None, None) => unreachable!("`open` rejects a standalone node"),
         };
         Ok(format!(
-            "{}: now node {node} of the cluster '{cluster}', which is separate from the original",
+            "{}: now node {node} of the cluster '{cluster}', which is separate from the original{note}",
             self.path.display()
         ))
     }

@@ -65,6 +65,7 @@ pub(crate) struct Outlets {
     pub(crate) peers: Arc<Outboxes>,
     pub(crate) membership: Sender<membership::Request>,
     pub(crate) redis_sync: Sender<redis_sync::Request>,
+    pub(crate) byzantine: Arc<crate::byzantine::Spaces>,
     pub(crate) observed: Arc<Observed>,
     pub(crate) shard_events: Arc<ShardEvents>,
     pub(crate) backup_history: Arc<HistoryFile>,
@@ -340,6 +341,10 @@ impl Shared {
                 let client = membership::Client { worker: self.id, conn, slot };
                 self.ask_membership(membership::Request::Control { client, control });
             }
+            Effect::Byzantine { conn, slot, task } => {
+                let client = membership::Client { worker: self.id, conn, slot };
+                self.outlets.byzantine.submit(client, *task);
+            }
             Effect::RedisSync { conn, slot, task } => {
                 let client = membership::Client { worker: self.id, conn, slot };
                 self.ask_redis_sync(redis_sync::Request::SyncTask { client, task });
@@ -518,6 +523,17 @@ impl Shared {
             Input::Map(map) => self.step(Event::Map(map)),
             Input::Controlled { conn, slot, reply } => {
                 self.step(Event::Controlled { conn, slot, reply });
+            }
+            Input::ByzantineSpaces(hosted) => {
+                if self.id == 0 {
+                    self.ask_membership(membership::Request::HostsByzantine(!hosted.is_empty()));
+                }
+                self.step(Event::ByzantineSpaces(hosted));
+            }
+            Input::ByzantineReplies(replies) => {
+                for (conn, slot, reply) in replies {
+                    self.step(Event::ByzantineReply { conn, slot, reply });
+                }
             }
             Input::Shutdown => self.step(Event::Shutdown),
             Input::End => {

@@ -93,6 +93,14 @@ fn readiness(status: &NodeStatus, uri: &Uri) -> Response {
     }
     let mut reasons = Vec::from_iter(stopping(status).into_iter().chain(turned_away(status)));
     for name in names {
+        if let Some(space) = status.byzantine.iter().find(|space| space.name == *name) {
+            if !space.rights.iter().any(|right| right.gateway == space.member) {
+                reasons.push(format!("this node is not a running gateway of space {name}"));
+            } else if !space.available {
+                reasons.push(format!("too few replicas of space {name} answer"));
+            }
+            continue;
+        }
         let find = |name: &str| status.availability.iter().find(|space| space.name == name);
         // A database gets shards on first use, placed like those of the default space.
         let is_database = (1..DATABASES).any(|number| *name == format!("database-{number}"));
@@ -151,6 +159,9 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         count => warnings.push(format!("{count} of {shards} shards have no leader")),
     }
     warnings.extend(without_copy(status));
+    for space in status.byzantine.iter().filter(|it| !it.member.is_empty() && !it.available) {
+        warnings.push(format!("the byzantine space {} is unavailable", space.name));
+    }
     let copies = || status.shards.iter().filter_map(|shard| shard.copy.as_ref());
     if copies().any(EventualStatus::refuses_writes) {
         warnings.push(

@@ -86,6 +86,9 @@ pub(crate) enum Input {
     },
     /// A cluster map from a node without a link.
     Map(Box<ClusterMap>),
+    ByzantineSpaces(Vec<quorate_node::byzantine::Space>),
+    /// Replies from byzantine spaces, each with its connection and reply id.
+    ByzantineReplies(Vec<(ConnId, u64, Vec<u8>)>),
     /// The reply to a command that the runtime executed.
     Controlled {
         conn: ConnId,

@@ -3,7 +3,7 @@
 //! A mark is a fixed tag and 128 random bits. The request has only its hash, so it cannot plant the mark.
 //! Only text in the form of a mark is compared, so the search reveals nothing about other data.
 
-use crate::membership::hex;
+use quorate_base::hex::hex;
 use quorate_base::text::printable;
 use quorate_client::os::random;
 use quorate_resp::{Proto, Reply};

@@ -23,6 +23,7 @@ mod rotation;
 
 use here::Here;
 pub(crate) use join::join;
+use quorate_base::hex::{hex, unhex};
 use quorate_client::os::random;
 
 use crate::call::{Answer, Call};
@@ -40,7 +41,6 @@ use quorate_drivers::membership::{self, Copy, FOUNDER, MembershipDriver, Notice,
 use quorate_node::cluster::{ClusterMap, Member};
 use quorate_node::{ConnId, Control, WorkerId, config, home};
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -66,6 +66,8 @@ pub(crate) enum Request {
     Quiet { databases: BTreeSet<u8> },
     /// A database other than 0 is now in use.
     UsesDatabases,
+    /// Whether the node is now a member of a byzantine space.
+    HostsByzantine(bool),
     /// There is a newer cluster map.
     Map(Arc<ClusterMap>),
     /// The meta group has answered.
@@ -215,6 +217,7 @@ impl MembershipThread {
             Request::Control { client, control } => self.on_control(client, control),
             Request::Quiet { databases } => self.on_quiet(databases),
             Request::UsesDatabases => self.note_databases(),
+            Request::HostsByzantine(hosts) => self.note_byzantine(hosts),
             Request::Map(map) => self.on_map(&map),
             Request::Changed { ticket, reply } => {
                 self.drive(|driver, now, notices| driver.on_changed(now, ticket, &reply, notices));
@@ -243,6 +246,14 @@ impl MembershipThread {
                 "cannot record in node.json that databases other than 0 are in use: do not roll \
                  back to a release without databases"
             );
+        }
+    }
+
+    fn note_byzantine(&mut self, hosts: bool) {
+        if std::mem::replace(&mut self.identity.byzantine, hosts) != hosts
+            && let Err(error) = self.identity.save(&self.dir.join("node.json"))
+        {
+            tracing::warn!(%error, "cannot record byzantine spaces in node.json");
         }
     }
 
@@ -609,20 +620,6 @@ fn password(digits: usize) -> std::io::Result<String> {
     }
     password.truncate(digits);
     Ok(password)
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
-/// Decodes the output of [`hex`].
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    (digits.len().is_multiple_of(2)).then(|| digits.chunks(2).map(byte).collect()).flatten()
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@
 use crate::peers::Places;
 use quorate_base::ids::NodeId;
 use quorate_node::Histogram;
-use quorate_node::status::{CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts};
+use quorate_node::status::{
+    ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts,
+};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -22,6 +24,7 @@ pub(crate) struct Observed {
     journal: Mutex<SeenJournal>,
     links: Mutex<BTreeMap<NodeId, LinkFacts>>,
     certificates: Mutex<Vec<CertificateStatus>>,
+    byzantine: Mutex<BTreeMap<String, ByzantineStatus>>,
     disk_free_bytes: AtomicU64,
     refused_clients: AtomicU64,
 }
@@ -43,6 +46,7 @@ impl Default for Observed {
             journal: Mutex::default(),
             links: Mutex::default(),
             certificates: Mutex::default(),
+            byzantine: Mutex::default(),
             disk_free_bytes: AtomicU64::new(UNKNOWN),
             refused_clients: AtomicU64::new(0),
         }
@@ -74,6 +78,11 @@ impl Observed {
     /// Records the certificates in use.
     pub(crate) fn certificates(&self, facts: Vec<CertificateStatus>) {
         *locked(&self.certificates) = facts;
+    }
+
+    /// Returns the status of the hosted byzantine spaces, by name.
+    pub(crate) fn byzantine(&self) -> MutexGuard<'_, BTreeMap<String, ByzantineStatus>> {
+        locked(&self.byzantine)
     }
 
     /// Records the journal's size.
@@ -142,6 +151,7 @@ impl Observed {
             links: locked(&self.links).values().cloned().collect(),
             journal,
             certificates: locked(&self.certificates).clone(),
+            byzantine: self.byzantine().values().cloned().collect(),
             disk_free_bytes: self.free_bytes(),
             process_bytes: process_bytes(),
             machine_bytes: kib_of("/proc/meminfo", "MemTotal:"),

@@ -12,6 +12,7 @@
 //! member    tracks cluster membership (membership.rs)
 //! http      records recent status (watch.rs); serves metrics, health and the dashboard (http.rs)
 //! history   stores the backup markers that the node has seen (backup_history.rs)
+//! byzantine manages byzantine spaces, which have further threads (byzantine.rs)
 //! renewal   reloads certificates and warns of their expiry (renewal.rs)
 //! ```
 
@@ -31,8 +32,8 @@ use crate::startup::Found;
 use crate::tls::Tls;
 use crate::watch::Watch;
 use crate::{
-    backup_history, event_loop, first_password, http, ignored_settings, journal, membership, peers,
-    queue, redis_files, redis_sync, renewal, startup, store, watch,
+    backup_history, byzantine, event_loop, first_password, http, ignored_settings, journal,
+    membership, peers, queue, redis_files, redis_sync, renewal, startup, store, watch,
 };
 use quorate_base::text::printable;
 use quorate_client::args::Durability;
@@ -107,12 +108,14 @@ impl Fatal {
 }
 
 /// Aborts on any panic, in every build profile: a node that has lost a thread or task must not keep
-/// serving.
+/// serving. A panic in a byzantine space stops only that space.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         report(info);
-        std::process::abort();
+        if !byzantine::is_space_thread() {
+            std::process::abort();
+        }
     }));
 }
 
@@ -317,6 +320,13 @@ impl Node {
             peers: Arc::clone(&outboxes),
             membership: membership_sender.clone(),
             redis_sync: redis_sync_sender.clone(),
+            byzantine: byzantine::Spaces::open(
+                &dir.path,
+                config.listen.port(),
+                (&inboxes, &observed),
+                &[],
+            )
+            .map_err(ServeError::Config)?,
             observed: Arc::clone(&observed),
             shard_events: Arc::default(),
             backup_history: backup_history::HistoryFile::open(&dir.path)?,

@@ -86,6 +86,8 @@ pub(crate) struct Clients {
     pub(crate) moved: u64,
     /// Clients of an eventual space roam; otherwise they would all stay with the first node.
     moves_ppm: u64,
+    /// Clients connect to this node and the following ones.
+    first_node: usize,
     /// Clients send no new requests.
     pub(crate) stopping: bool,
     /// A sequential load should make its final checks.
@@ -124,6 +126,7 @@ impl Clients {
             follow: shape.follows,
             moved: 0,
             moves_ppm: if shape.eventual.is_some() { MOVES_PPM } else { 0 },
+            first_node: shape.byzantine.as_ref().map_or(0, |plan| plan.first_gateway),
             stopping: false,
             is_ending: false,
             are_backing_up: false,
@@ -189,7 +192,8 @@ impl Clients {
         match self.all[client].state {
             State::Away if self.is_stopping(client) => {}
             State::Away => {
-                let node = self.prng.below(nodes as u64) as usize;
+                let node =
+                    self.first_node + self.prng.below((nodes - self.first_node) as u64) as usize;
                 let node = self.all[client].next.take().unwrap_or(node);
                 self.last_conn += 1;
                 let conn = self.last_conn;

@@ -14,6 +14,7 @@
 //! Every other file in `lab/` is one experiment. Text may have `code` between backticks.
 
 mod bench;
+mod byzantine;
 mod calls;
 mod cap;
 mod crash;
@@ -40,7 +41,7 @@ pub use settings::{Settings, Who};
 use std::ops::RangeInclusive;
 
 /// All experiments. Each builds on the previous ones.
-pub const EXPERIMENTS: [&Experiment; 11] = [
+pub const EXPERIMENTS: [&Experiment; 12] = [
     &crash::EXPERIMENT,
     &election::EXPERIMENT,
     &lost_reply::EXPERIMENT,
@@ -52,6 +53,7 @@ pub const EXPERIMENTS: [&Experiment; 11] = [
     &sharding::EXPERIMENT,
     &latency::EXPERIMENT,
     &residency::EXPERIMENT,
+    &byzantine::EXPERIMENT,
 ];
 
 /// A runnable experiment.

@@ -40,6 +40,8 @@ pub(crate) enum Input {
         slot: u64,
         reply: Vec<u8>,
     },
+    ByzantineSpace(Box<quorate_node::byzantine::Space>),
+    ByzantineReply(ConnId, u64, Vec<u8>),
     Message(WorkerId, Box<Message>),
     Persisted(u64),
     Flushed(ShardId, Checkpoint),
@@ -158,6 +160,8 @@ pub(crate) struct Machine {
     notices_damage: bool,
     /// The seed for corrupting the journal before the next start.
     pub(crate) rot: Option<u64>,
+    /// A lie: the node replaces the first word with the equally long second in all that it sends.
+    pub(crate) rewrites: Option<[&'static str; 2]>,
     sync_us: Micros,
     disk: MemoryDisk,
     tables: Vec<Content>,
@@ -187,6 +191,7 @@ impl Machine {
             starting: false,
             notices_damage: true,
             rot: None,
+            rewrites: None,
             sync_us: shape.knobs.sync_us,
             disk: MemoryDisk::default(),
             tables: vec![Content::default(); shape.shards as usize],
@@ -217,6 +222,7 @@ impl Machine {
             starting: false,
             notices_damage: true,
             rot: None,
+            rewrites: None,
             sync_us: self.sync_us,
             disk: self.disk.clone(),
             tables: self.tables.clone(),
@@ -227,6 +233,16 @@ impl Machine {
     pub(crate) fn has_met(&self, other: &Self) -> bool {
         let met = self.starts.met().get(&other.id()).map(|process| process.start);
         met.is_some() && met == other.starts.own().last().copied()
+    }
+
+    /// Applies [`Self::rewrites`] to a message.
+    pub(crate) fn rewrite(&self, bytes: &mut [u8]) {
+        let Some([truth, lie]) = self.rewrites else { return };
+        for at in 0..bytes.len() {
+            if bytes[at..].starts_with(truth.as_bytes()) {
+                bytes[at..][..truth.len()].copy_from_slice(lie.as_bytes());
+            }
+        }
     }
 
     /// The id of its node.

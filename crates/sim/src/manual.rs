@@ -9,6 +9,7 @@
 //! manual/clients.rs  connections, requests and replies
 //! manual/faults.rs   injecting and healing faults
 //! manual/cluster.rs  joins, spaces, replicas and leaders
+//! manual/byzantine.rs  a byzantine space, and lies
 //! manual/marks.rs    where a marked value has been
 //! manual/runtime.rs  a stand-in for the runtime around the workers
 //! ```
@@ -16,6 +17,7 @@
 //! Nodes are numbered from 0; a node's id is its number plus one. No history of writes is kept, so
 //! a cluster can run for days. Checking the replies is up to the caller.
 
+mod byzantine;
 mod clients;
 mod cluster;
 mod faults;

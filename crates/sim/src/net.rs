@@ -15,9 +15,12 @@ use crate::shape::Shape;
 use crate::trace::{NoteKind, Trace};
 use crate::wan::Wan;
 use quorate_base::Prng;
+use quorate_byzantine::message_name;
+use quorate_node::peer::{Gist, Says};
 use quorate_node::peer_session::Link;
 use quorate_node::process_identity::Greeting;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// The delay of a retransmission.
 const RESEND: Micros = 200 * MILLISECOND;
@@ -37,6 +40,8 @@ pub(crate) enum Payload {
     Reset,
     /// A frame of a link, or a segment of one.
     Frame(Vec<u8>),
+    /// A message of a byzantine space, whose TLS links may lose messages but never alter them.
+    Byzantine(Arc<Vec<u8>>),
 }
 
 /// A packet on its way.
@@ -151,8 +156,15 @@ impl Net {
         self.sent += 1;
         let noise = self.noise_now();
         let (from, to) = (packet.from, packet.to);
-        let frame = if let Payload::Frame(frame) = &packet.payload { &frame[..] } else { &[] };
-        let (bytes, gists) = (frame.len(), trace.gists(frame));
+        let (bytes, gists) = match &packet.payload {
+            Payload::Frame(frame) => (frame.len(), trace.gists(frame)),
+            Payload::Byzantine(message) => {
+                let gist =
+                    message_name(message).map(|it| Gist { shard: None, says: Says::Byzantine(it) });
+                (message.len(), Vec::from_iter(gist))
+            }
+            Payload::Dial | Payload::Accept | Payload::Reset => (0, Vec::new()),
+        };
         let told = |arrives, damaged| {
             move || NoteKind::Packet { from, to, arrives, bytes, damaged, gists }
         };
@@ -183,7 +195,8 @@ impl Net {
         }
         let mut packet = packet;
         let mut damaged = false;
-        if is_frame && ppm(&mut self.prng, noise.damage) {
+        let is_sealed = matches!(packet.payload, Payload::Byzantine(_));
+        if is_frame && !is_sealed && ppm(&mut self.prng, noise.damage) {
             damaged = true;
             self.damaged += 1;
             flip(&mut packet, &mut self.prng);

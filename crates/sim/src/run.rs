@@ -1,6 +1,7 @@
 //! Runs one seed, and shrinks its fault schedule if it fails.
 
 use crate::EventualLoad;
+use crate::byzantine::ByzantinePlan;
 use crate::chance::{between, magnitude, one, part};
 use crate::fault::{Kind, Planned, schedule};
 use crate::load::{self, Load, Tally};
@@ -40,6 +41,8 @@ pub struct Options {
     pub copies: bool,
     /// Clients use an eventual space in a growing cluster, with their own loads.
     pub eventual: bool,
+    /// Clients use a byzantine space with faulty replicas, on at least four nodes of a static cluster.
+    pub byzantine: bool,
     /// Regions are up to 200 ms apart one way, on links that may be narrow and lose packets.
     pub far: bool,
     /// How shards elect their leaders.
@@ -68,6 +71,7 @@ impl Default for Options {
             reshapes: false,
             copies: false,
             eventual: false,
+            byzantine: false,
             far: false,
             elections: None,
             load: None,
@@ -177,10 +181,14 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         Some("residency") => {
             Some(options.nodes.unwrap_or(RULE_NODES + seed as usize % 2).max(RULE_NODES))
         }
+        _ if options.byzantine => {
+            options.nodes.or(Some(one(&mut part(seed, 171), &[4, 4, 5, 5, 6, 6, 7])))
+        }
         _ => options.nodes,
     };
     let options = &Options { grows, nodes, ..options.clone() };
     let mut shape = Shape::draw(seed, options);
+    shape.byzantine = options.byzantine.then(|| ByzantinePlan::draw(seed, &shape, options));
     match draw_load(seed, &shape, options) {
         _ if options.eventual => {}
         "blobs" => shape.fit_big_values(seed),
@@ -192,6 +200,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     if !options.eventual && draw_load(seed, &shape, options) == "stale" {
         load::stale::add_stalls(seed, &shape, options.faults_us, &mut faults);
     }
+    shape.byzantine.iter().for_each(|plan| plan.fit_faults(&mut faults));
     let focus = options.focus.or_else(|| faults.iter().map(|it| it.at).max()).unwrap_or(0);
     let trace =
         if options.records_story { Trace::with_story_around(focus) } else { Trace::default() };
@@ -222,8 +231,8 @@ fn run_once(
     // read.
     let ended = catch_unwind(AssertUnwindSafe(|| {
         world.run(shape.warm_up_us() + options.faults_us);
-        if shape.has_rules {
-            // No region may hold a backup of all spaces.
+        if shape.has_rules || options.byzantine {
+            // No backup holds all spaces.
             return;
         }
         world.restore_backup(match shape.eventual_load() {
@@ -260,6 +269,9 @@ fn run_once(
 
 /// The name of a seed's workload.
 fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
+    if let Some(plan) = &shape.byzantine {
+        return plan.load;
+    }
     // With clock jumps the error is unbounded, so a key could expire at any time.
     let fits = |name: &&str| *name != "expiry" || !shape.kinds.contains(&Kind::Clock);
     let apart = [
@@ -324,6 +336,8 @@ fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) ->
         "equivalence" if shape.kinds.contains(&Kind::Clock) => 20_000 * SECOND,
         // The reference executes a command when its outcome is known.
         "equivalence" => 100 * SECOND,
+        // A liar can move a block's time 5 s away from clocks that are themselves 2 s off.
+        _ if options.byzantine => 8 * SECOND,
         _ => load_options.tolerance_us,
     };
     load::by_name(name, load::Options { tolerance_us, ..load_options })

@@ -12,6 +12,7 @@
 //! world/recovery.rs      recovery from a permanent loss of quorum
 //! world/cloned_nodes.rs  clones of nodes that run next to the originals
 //! world/eventual.rs      creates and alters an eventual space, and awaits convergence
+//! world/byzantine.rs     runs and checks a byzantine space
 //! world/witness.rs       tracks eventual writes that were adopted or may be lost
 //! world/promptness.rs    checks that partitioned eventual replicas stay available
 //! world/cache.rs         checks the size limit of an eventual space
@@ -24,6 +25,7 @@
 //! ```
 
 mod backup;
+mod byzantine;
 mod cache;
 mod cloned_nodes;
 mod end;
@@ -138,6 +140,11 @@ pub(crate) enum What {
         node: usize,
         life: u32,
     },
+    Byzantine {
+        node: usize,
+        life: u32,
+        due: byzantine::Due,
+    },
     Fault(usize),
     FaultEnds(faults::Ending),
 }
@@ -152,6 +159,7 @@ impl What {
             | Self::Journal { node, .. }
             | Self::Store { node, .. }
             | Self::Membership { node, .. }
+            | Self::Byzantine { node, .. }
             | Self::Dial { node, .. }
             | Self::CheckLink { node, .. }
             | Self::ToNode { node, .. } => Some(*node),
@@ -197,6 +205,7 @@ pub(crate) struct World {
     upgrade: upgrade::Upgrade,
     rotations: Option<rotation::Rotations>,
     promises: residency::Promises,
+    pub(crate) byzantine: byzantine::Members,
     clones: Option<cloned_nodes::Clones>,
     /// Present if there is an eventual space.
     operator: Option<eventual::Operator>,
@@ -229,6 +238,7 @@ impl World {
             rotations: rotation::Rotations::draw(seed, &shape),
             ..Self::unplanned(seed, shape, load, trace)
         };
+        world.plan_byzantine_space();
         if let Some(growth) = &world.growth {
             let map = world.shape.first_map(growth.repair_after_ms);
             world.machines[0].map = Some(map);
@@ -278,6 +288,7 @@ impl World {
             growth: None,
             rotations: None,
             promises: residency::Promises::default(),
+            byzantine: byzantine::Members::default(),
             upgrade: upgrade::Upgrade::new(seed, &shape),
             clones: shape.clones.then(|| cloned_nodes::Clones::new(seed)),
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),
@@ -322,7 +333,11 @@ impl World {
             What::Membership { node, life } if self.lives(node, life) => {
                 self.tick_membership(node);
             }
+            What::Byzantine { node, life, due } if self.lives(node, life) => {
+                self.on_byzantine_due(node, due);
+            }
             What::Turn { .. }
+            | What::Byzantine { .. }
             | What::Tick { .. }
             | What::Mail { .. }
             | What::Journal { .. }
@@ -409,6 +424,7 @@ impl World {
         }
         self.trace.record(now, || NoteKind::Running { node, runs: true });
         self.cue(Cue::Started { node });
+        self.start_byzantine(node);
         for worker in 0..self.shape.workers {
             self.end_turn(node, worker, Vec::new());
         }
@@ -437,6 +453,7 @@ impl World {
             self.witness.on_lost(node);
         }
         self.machines[node].stop(end);
+        self.stop_byzantine(node, end);
         self.last_exit_at = self.now;
         self.back_up(node);
         let now = self.now;

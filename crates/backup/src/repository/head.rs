@@ -11,9 +11,10 @@
 //! repository is raised before its first object that needs it, so older releases read it until then.
 
 use super::RepositoryError;
-use super::key::{Key, hex};
+use super::key::Key;
 use super::sealed::{Seal, random};
 use super::storage::Storage;
+use quorate_base::hex::hex;
 use serde::{Deserialize, Serialize};
 
 pub(super) const NAME: &str = "quorate-backup.json";

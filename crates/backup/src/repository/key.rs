@@ -1,6 +1,7 @@
 //! The user's key of an encrypted backup: 32 bytes, written as 64 hexadecimal digits.
 
 use super::RepositoryError;
+use quorate_base::hex::unhex;
 use ring::hmac;
 use std::path::Path;
 
@@ -53,16 +54,6 @@ impl Key {
         let tag = hmac::sign(&key, format!("quorate backup {id} {purpose}").as_bytes());
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
-    let byte = |pair: &[u8]| Some(digit(&pair[0])? << 4 | digit(pair.get(1)?)?);
-    text.as_bytes().chunks(2).map(byte).collect()
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! Writes a series: copies of tables, several at a time, and the log in its order.
 
 use super::coverage::Coverage;
-use super::key::hex;
 use super::names::{Name, SeriesName};
 use super::sealed::random;
 use super::series::{Series, copy_for, follows};
 use super::{ArchiverState, RepositoryError, Result, Store, head};
 use quorate_archive::{Checkpoint, Record};
+use quorate_base::hex::hex;
 use quorate_base::{Index, Millis, ShardId, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -4,7 +4,7 @@ use super::locality::UNNAMED;
 use super::{Led, Survey};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
-use quorate_node::status::ReplicaState;
+use quorate_node::status::{ByzantineStatus, ReplicaState};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,15 +103,32 @@ impl Survey {
         Some(Group { needed: voters.len() / 2 + 1, voters, live })
     }
 
+    /// Returns the running replicas of each byzantine space. Those outside the cluster have the id 0.
+    fn byzantine_groups(&self) -> Vec<(String, Group)> {
+        let group = |space: ByzantineStatus| {
+            let running = space.replicas.iter().filter(|it| it.state != "down").map(|replica| {
+                let is_it =
+                    |it: &ByzantineStatus| it.name == space.name && it.member == replica.name;
+                self.answers().find(|it| it.byzantine.iter().any(is_it)).map_or(0, |it| it.node)
+            });
+            let live = Vec::from_iter(running);
+            (space.name, Group { voters: live.clone(), live, needed: space.quorum })
+        };
+        self.byzantine().into_iter().map(|space| group(space.status)).collect()
+    }
+
     /// Works out what may fail next.
     pub fn tolerance(&self) -> Tolerance {
         let shards =
             Vec::from_iter(self.shards().iter().map(|it| (it.shard.space, it.group(self))));
-        let meta = self.meta_group();
+        let (meta, byzantine) = (self.meta_group(), self.byzantine_groups());
         let risk = |(name, nodes): (String, Vec<NodeId>)| {
             let stopped = shards.iter().filter(|(_, group)| group.depends_on(&nodes));
-            let spaces =
+            let mut spaces =
                 BTreeSet::from_iter(stopped.map(|(id, _)| self.space_name(*id).to_owned()));
+            spaces.extend(
+                byzantine.iter().filter(|it| it.1.depends_on(&nodes)).map(|it| it.0.clone()),
+            );
             let cluster_map = meta.as_ref().is_some_and(|group| group.depends_on(&nodes));
             (cluster_map || !spaces.is_empty()).then_some(Risk { name, spaces, cluster_map })
         };

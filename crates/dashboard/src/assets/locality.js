@@ -1,9 +1,10 @@
-// Residency, placement by region, bounded reads and risks, from `residency.rs` and `locality.rs`.
+// The text sections, from `byzantine.rs`, `residency.rs` and `locality.rs`.
 
 import { attr, fill, h, put } from './dom.js';
 
 export function locality() {
   return [
+    section('Byzantine spaces', (view) => view.byzantine),
     section('Residency', (view) => view.residency),
     section('Placement', (view) => view.locality.placement),
     section('Bounded reads', (view) => view.locality.reads),

@@ -40,7 +40,7 @@ function station(act) {
     update(node, data) {
       items = choices(node, data);
       const [role, radius, path] = ROLES[node.role];
-      const troubles = [node.slow_disk && 'slow disk', node.wrong_clock && `clock +${data.skew_s} s`].filter(Boolean);
+      const troubles = [node.slow_disk && 'slow disk', node.wrong_clock && `clock +${data.skew_s} s`, node.lies && 'lies'].filter(Boolean);
       attr(dot, 'r', radius);
       attr(mark, 'd', path);
       attr(menu, 'aria-label', node.name);
@@ -53,7 +53,7 @@ function station(act) {
 }
 
 /** Each is a verb of the API, a label and an explanation. */
-function choices({ role, slow_disk, wrong_clock }, { slow_sync_ms, skew_s }) {
+function choices({ role, slow_disk, wrong_clock, lies }, { slow_sync_ms, skew_s }) {
   if (role === 'killed') return [['start', 'Start it', 'with the data on its disk']];
   return [
     role === 'frozen'
@@ -66,6 +66,9 @@ function choices({ role, slow_disk, wrong_clock }, { slow_sync_ms, skew_s }) {
     wrong_clock
       ? ['mend-clock', 'Correct its clock', `${skew_s} seconds back`]
       : ['skew-clock', 'Skew its clock', `${skew_s} seconds ahead`],
+    lies
+      ? ['stop-lying', 'Make it honest', 'its byzantine replica answers correctly again']
+      : ['lie', 'Make it lie', 'its byzantine replica sends wrong answers'],
   ];
 }
 

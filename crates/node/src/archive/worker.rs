@@ -268,6 +268,7 @@ impl Worker {
                 spaces: Vec::new(),
                 shards: map.shards_in_use().into_iter().collect(),
                 map: map.encode(),
+                byzantine: map.reserved.keys().cloned().collect(),
             })
         });
         (about.map(|about| about.encode()), observed)
@@ -303,6 +304,7 @@ impl Worker {
             spaces: spaces.collect(),
             shards: (0..map.shards()).collect(),
             map: Vec::new(),
+            byzantine: self.clients.byzantine.names(),
         }
     }
 

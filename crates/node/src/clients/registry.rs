@@ -1,5 +1,6 @@
 //! The clients of one worker, and the queues and limits that they share.
 
+use crate::byzantine;
 use crate::clients::conn::{Client, Conn, Parked};
 use crate::clients::long_input::LongInput;
 use crate::clients::memory::ClientMemory;
@@ -30,6 +31,7 @@ pub(crate) struct Clients {
     pub(crate) unread: Unread,
     pub(crate) memory: ClientMemory,
     pub(crate) denials: DenialLog,
+    pub(crate) byzantine: byzantine::spaces::Spaces,
 }
 
 impl Clients {
@@ -45,6 +47,7 @@ impl Clients {
             unread: Unread::new(config),
             memory: ClientMemory::new(worker, config),
             denials: DenialLog::default(),
+            byzantine: Default::default(),
         }
     }
 

@@ -4,6 +4,7 @@
 //! commands; what they change reaches the journal in one frame, so a crash keeps all of it or
 //! nothing.
 
+use crate::byzantine;
 use crate::clients::conn::{Conn, Watched};
 use crate::clients::job::Work;
 use crate::clients::{key_names, memory};
@@ -161,6 +162,10 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         conn.error(&text);
         return;
     }
+    if let Some(space) = conn.byzantine.watched.as_ref().map(|it| &it.0).or(multi.byzantine.first())
+    {
+        return byzantine::requests::exec(&space.clone(), worker, conn);
+    }
     let mut shards = ShardList::new();
     let mut some = ShardList::new();
     for (command, args) in &multi.queued {
@@ -256,6 +261,7 @@ impl Worker {
 
     /// Forgets all watched keys of a client.
     pub(crate) fn unwatch(&mut self, conn: &mut Conn) {
+        conn.byzantine.watched = None;
         if self.topology.in_cluster() {
             // A cluster compares tokens at EXEC, so shards keep no watch state.
             return conn.watched.clear();

@@ -7,9 +7,9 @@ use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
 use super::{
-    ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL, LOCALITY_LEVEL,
-    Member, RESIDENCY_LEVEL, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token,
-    elections,
+    BYZANTINE_LEVEL, ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL,
+    LOCALITY_LEVEL, Member, RESIDENCY_LEVEL, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL,
+    Token, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -177,6 +177,12 @@ pub enum Change {
     Residency(ResidencyChange),
     /// Reads or extends the residency ledger; `ledger/store.rs` executes it.
     Ledger(LedgerRequest),
+    /// Reserves the name and prefix of a byzantine space.
+    Reserve(String, Vec<u8>),
+    /// Ends a reservation.
+    Unreserve(String),
+    /// Records whether a node is a member of any byzantine space.
+    SetByzantineMember(NodeId, bool),
     /// Records where the requests for a shard come from, if its leader follows them.
     SetOrigin {
         /// The shard.
@@ -226,6 +232,20 @@ impl Change {
             Self::Ledger(request) => {
                 out.push(60);
                 request.encode(out);
+            }
+            Self::Reserve(name, prefix) => {
+                out.push(61);
+                put_bytes(out, name.as_bytes());
+                put_bytes(out, prefix);
+            }
+            Self::SetByzantineMember(node, is_member) => {
+                out.push(63);
+                put_varint(out, *node);
+                out.push(u8::from(*is_member));
+            }
+            Self::Unreserve(name) => {
+                out.push(62);
+                put_bytes(out, name.as_bytes());
             }
             Self::Ca(change) => {
                 out.push(49);
@@ -402,6 +422,9 @@ impl Change {
             54 => Self::SetOrigin { shard: id(reader)?, region: text(reader)? },
             56 => Self::Residency(ResidencyChange::decode(reader)?),
             60 => Self::Ledger(LedgerRequest::decode(reader)?),
+            61 => Self::Reserve(text(reader)?, reader.bytes()?.to_vec()),
+            62 => Self::Unreserve(text(reader)?),
+            63 => Self::SetByzantineMember(reader.varint()?, reader.u8()? != 0),
             _ => return None,
         };
         let said = (elections, size, consistency, locality, residency);
@@ -471,6 +494,9 @@ impl Change {
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
+            Self::Reserve(..) | Self::Unreserve(_) | Self::SetByzantineMember(..) => {
+                BYZANTINE_LEVEL
+            }
             Self::Ledger(_) => RESIDENCY_LEVEL,
             Self::AddToken { region, .. } if !region.is_empty() => RESIDENCY_LEVEL,
             Self::SetOrigin { .. } => LOCALITY_LEVEL,
@@ -521,6 +547,7 @@ impl Change {
             (new, answer) = (instead, residency::POSTPONED);
         }
         new.check_follower()?;
+        new.check_reserved()?;
         ca::advance(&mut new);
         residency::advance(old, &mut new, now)?;
         new.tokens.retain(|token| token.expires > now);
@@ -537,6 +564,12 @@ impl Change {
     fn change(&self, map: &mut ClusterMap, now: Millis) -> Result<i64, String> {
         match self {
             Self::Found(_) | Self::Ledger(_) => {}
+            Self::Reserve(name, prefix) => map.reserve(name, prefix)?,
+            Self::Unreserve(name) => drop(map.reserved.remove(name)),
+            Self::SetByzantineMember(node, is_member) => {
+                map.byzantine_members.retain(|it| it != node && map.nodes.contains_key(it));
+                map.byzantine_members.extend(is_member.then_some(*node));
+            }
             Self::Admit { hash, candidate, newer_than } => {
                 return admit(map, hash, candidate, *newer_than, now);
             }

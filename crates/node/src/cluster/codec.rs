@@ -114,6 +114,13 @@ impl ClusterMap {
         if let Some(ledger) = &self.ledger {
             put(&mut out, 24, &ledger.encode());
         }
+        for (name, prefix) in &self.reserved {
+            let mut bytes = Vec::new();
+            put_bytes(&mut bytes, name.as_bytes());
+            bytes.extend_from_slice(prefix);
+            put(&mut out, 25, &bytes);
+        }
+        self.byzantine_members.iter().for_each(|node| put_number(&mut out, 26, *node));
         if self.functions.0 > 0 {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, self.functions.0);
@@ -172,6 +179,11 @@ impl ClusterMap {
                 }
                 22 => map.ca = CaState::decode(&mut Reader::new(bytes))?,
                 24 => map.ledger = Some(LedgerMark::decode(&mut Reader::new(bytes))?),
+                26 => drop(map.byzantine_members.insert(number(bytes)?)),
+                25 => {
+                    let mut reader = Reader::new(bytes);
+                    map.reserved.insert(text(reader.bytes()?)?, reader.rest().to_vec());
+                }
                 40 => {
                     let mut reader = Reader::new(bytes);
                     map.functions = (reader.varint()?, reader.rest().to_vec());

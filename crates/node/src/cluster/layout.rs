@@ -647,7 +647,7 @@ fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn check_prefix(prefix: &[u8]) -> Result<(), String> {
+pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     if prefix.is_empty() || prefix.len() > TEXT_BYTES_MAX {
         return Err(format!("ERR a space's prefix must be 1 to {TEXT_BYTES_MAX} bytes long"));
     }

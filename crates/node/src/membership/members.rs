@@ -6,12 +6,14 @@
 //! scheduler.rs   moves that the meta group's leader plans and shard leaders execute
 //! ```
 
+use crate::byzantine;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{State, Work};
 use crate::clients::registry::Pause;
 use crate::cluster::change::BEING_REPAIRED;
 use crate::cluster::definitions::Definitions;
 use crate::cluster::known::KnownMap;
+use crate::cluster::reserved::STILL_A_MEMBER;
 use crate::cluster::residency::{POSTPONED, POSTPONED_REPLY};
 use crate::cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use crate::config::Cluster;
@@ -194,6 +196,7 @@ impl Worker {
         self.retry_unroutable();
         self.restart_gathers();
         residency::worker::tick(self);
+        byzantine::admin::tick(self);
         self.replan_transactions();
         if let Some(request) = signer(self).tick() {
             self.submit_change(Change::Ledger(request));
@@ -303,6 +306,7 @@ impl Worker {
         let new = Arc::new(KnownMap::new(Arc::clone(map)));
         let old = self.topology.replace_map(Arc::clone(&new));
         self.links.fence.follow(&new);
+        self.clients.byzantine.follow(map);
         self.follow_map_functions(&map.functions);
         self.turn.request_ids = RequestIds::of(map);
         self.links.link(map.nodes.keys().copied().collect());
@@ -636,6 +640,9 @@ impl Membership<'_> {
         };
         let id = map.named(node).or_else(|| node.parse().ok());
         let Some(id) = id else { return Ok(()) };
+        if map.byzantine_members.contains(&id) {
+            return Err(format!("ERR node '{node}' {STILL_A_MEMBER}"));
+        }
         let copies = map.copies_on(id);
         if copies > 0 && id != self.links.node && !self.links.is_up(id) {
             return Err(format!(

@@ -51,6 +51,13 @@ pub(crate) struct ClientTracking {
 }
 
 impl ClientTracking {
+    /// Whether the client may cache what its next command reads under this key prefix.
+    pub(crate) fn may_cache(&self, prefix: &[u8]) -> bool {
+        let TrackingOptions { mode, prefixes, .. } = &self.options;
+        let overlaps = prefixes.iter().any(|it| it.starts_with(prefix) || prefix.starts_with(it));
+        self.remembers() || *mode == TrackingMode::Broadcast && (overlaps || prefixes.is_empty())
+    }
+
     /// Whether the next command's keys are tracked.
     fn remembers(&self) -> bool {
         match self.options.mode {

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Change, ClusterMap};
 use crate::config::Cluster;
+use crate::protocol::byzantine;
 use crate::protocol::ids::JobId;
 use crate::protocol::message::Message;
 use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts, SyncTask};
@@ -192,6 +193,17 @@ pub enum Event<'a> {
     },
     /// A cluster map from a node without a link. Sent to the meta group's home worker.
     Map(Box<ClusterMap>),
+    /// The byzantine spaces whose charters this node has accepted. Sent to every worker.
+    ByzantineSpaces(Vec<byzantine::Space>),
+    /// The answer to [`Effect::Byzantine`].
+    ByzantineReply {
+        /// The connection.
+        conn: ConnId,
+        /// The reply id.
+        slot: u64,
+        /// The reply in RESP.
+        reply: Vec<u8>,
+    },
     /// The answer to [`Effect::Control`].
     Controlled {
         /// The connection.
@@ -359,6 +371,15 @@ pub enum Effect {
         ticket: u64,
         /// A number or an error, in RESP.
         reply: Vec<u8>,
+    },
+    /// Pass a client's command to a byzantine space; answered by [`Event::ByzantineReply`].
+    Byzantine {
+        /// The connection.
+        conn: ConnId,
+        /// The reply id.
+        slot: u64,
+        /// The command.
+        task: Box<byzantine::Task>,
     },
     /// Execute a client's command in the runtime; answered by [`Event::Controlled`].
     Control {

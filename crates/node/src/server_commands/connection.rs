@@ -209,6 +209,7 @@ fn reset(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     worker.notifier().end_tracking(conn);
     conn.proto = Proto::Resp2;
     conn.name.clear();
+    conn.byzantine = Default::default();
     conn.reply_mode = ReplyMode::On;
     (conn.no_evict, conn.no_touch, conn.one_slot) = (false, false, false);
     conn.redirects = Redirects::Never;

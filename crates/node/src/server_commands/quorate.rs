@@ -1,6 +1,7 @@
 //! `QUORATE`: the commands that Redis does not have.
 
 use super::{ServerSpec, command, container, help, run_sub};
+use crate::byzantine;
 use crate::clients::conn::Conn;
 use crate::cluster::SpaceKind;
 use crate::protocol::message::Question;
@@ -34,6 +35,10 @@ const SUBS: &[ServerSpec] = &[
         "action [arg...]",
         "Serves tables and logs to the archiver (quorate backup); for internal use.",
     ),
+    command("byzantine", -3, ADMIN, byzantine::admin::command).doc(
+        "action [arg...]",
+        "Makes this connection's FLUSHALL, KEYS and SCAN skip byzantine spaces, or manages them.",
+    ),
     command("cluster", -3, ADMIN, cluster).doc(
         "action [arg...]",
         "Creates a cluster, issues join tokens, changes cluster \
@@ -52,6 +57,10 @@ const SUBS: &[ServerSpec] = &[
     command("outcome", 3, LATER, |worker, conn, args| worker.ask_outcome(conn, args[2]))
         .categories(&["connection"])
         .doc("id", "Reports whether a command that returned UNKNOWN was executed."),
+    command("receipt", -3, LATER, byzantine::requests::receipt).categories(&["connection"]).doc(
+        "command [arg...]",
+        "Executes a command in a byzantine space, and returns its reply with a signed receipt.",
+    ),
     command("recover", -3, ADMIN, super::membership::recover).doc(
         "action [arg...]",
         "Restarts a shard that has permanently lost its quorum; may lose acknowledged writes.",
@@ -139,6 +148,10 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             "ARCHIVE ABOUT | MOMENT <time> | LOG ... | TABLE ...",
             "Serve tables and logs to quorate backup; for internal use.",
         ),
+        (
+            "BYZANTINE OMIT",
+            "Make FLUSHALL, KEYS and SCAN skip byzantine spaces on this connection.",
+        ),
         ("CLUSTER EXPLAIN <shard>", "Explain a shard's placement and its next planned change."),
         ("CLUSTER FIND-MARK <digest>", "Search this node's files for quorate residency test."),
         ("CLUSTER INIT [NAME <name>]", "Turn a standalone node into a one-node cluster."),
@@ -166,6 +179,10 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         ("NODE DRAIN|UNDRAIN|REMOVE <node>", "Drain a node, cancel a drain, or remove a node."),
         ("NODE FORGET <node>", "Remove a permanently lost node and give up its replicas."),
         ("OUTCOME <id>", "Report whether a command that returned UNKNOWN <id> was executed."),
+        (
+            "RECEIPT <command> [<arg> ...]",
+            "Return a byzantine space's reply with a signed receipt.",
+        ),
         (
             "RECOVER LIST|<shard> [EMPTY] [FORCE]",
             "Restart a shard that has permanently lost its quorum; see quorate recover.",

@@ -1,5 +1,6 @@
 //! `QUORATE SPACE`: lists, creates, alters and drops spaces.
 
+use crate::byzantine;
 use crate::clients::conn::Conn;
 use crate::cluster::known::KnownMap;
 use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
@@ -40,6 +41,9 @@ pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let verb = args[2];
     if !is_word(verb, "list") && !is_word(verb, "show") {
         worker.log_request(conn, args);
+    }
+    if byzantine::admin::space_command(worker, conn, args) {
+        return;
     }
     match &args[3..] {
         [] if is_word(verb, "list") => list(worker, conn),
@@ -96,6 +100,11 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
             options.elections =
                 Some(elections::named(value).ok_or("ERR CONSENSUS must be raft or paxos")?);
         } else if is_word(word, "consistency") {
+            if is_word(value, "byzantine") {
+                return Err(
+                    "ERR A byzantine space needs a charter: use `quorate space create`".into()
+                );
+            }
             let kind =
                 SpaceKind::named(value).ok_or("ERR CONSISTENCY must be strong or eventual")?;
             options.consistency.kind = Some(kind);
@@ -314,9 +323,12 @@ fn shown(worker: &Worker) -> impl Iterator<Item = &SpaceShards> {
 fn list(worker: &mut Worker, conn: &mut Conn) {
     let mut ids: Vec<SpaceId> = shown(worker).map(|space| space.id).collect();
     ids.sort_unstable();
-    conn.reply().array(ids.len());
+    conn.reply().array(ids.len() + byzantine::admin::spaces(worker).len());
     for id in ids {
         describe(worker, conn, id, false);
+    }
+    for space in byzantine::admin::spaces(worker) {
+        byzantine::admin::describe(&mut conn.reply(), space);
     }
 }
 

@@ -4,7 +4,7 @@
 //! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
 //! meaning. Readers skip unknown fields and use defaults for those that an older node omits.
 
-use super::{Availability, LocalityStatus, ResidencyStatus, StaleReadsStatus};
+use super::{Availability, ByzantineStatus, LocalityStatus, ResidencyStatus, StaleReadsStatus};
 use crate::cluster::replica_sets::EventualState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
@@ -78,6 +78,8 @@ pub struct NodeStatus {
     pub availability: Vec<Availability>,
     /// Residency rules and their ledger; `None` if the cluster never had a strict space.
     pub residency: Option<ResidencyStatus>,
+    /// The byzantine spaces that the node hosts or its cluster reserves.
+    pub byzantine: Vec<ByzantineStatus>,
 }
 
 /// Progress reported by `quorate backup`.

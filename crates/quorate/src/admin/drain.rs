@@ -6,6 +6,7 @@ use quorate_client::connection::ask_any;
 use quorate_client::health::kept_from_leaving;
 use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
+use quorate_node::cluster::reserved::STILL_A_MEMBER;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +41,8 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
         let eventual = survey.eventual_copies_on(id);
         let left = left.map(|left| left.max(eventual));
         let is_away = !numbers(&survey).contains(&id) && !survey.is_linked(id);
+        let own = survey.answers().filter(|facts| facts.node == id);
+        let is_byzantine_member = own.flat_map(|it| &it.byzantine).any(|it| !it.member.is_empty());
         match left {
             Some(left @ 1..) if left == eventual && is_away => {
                 return Err(format!(
@@ -49,6 +52,9 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
                     count(left, "replica"),
                     at.flags()
                 ));
+            }
+            Some(0) if is_byzantine_member => {
+                return Err(format!("node '{node}' {STILL_A_MEMBER}"));
             }
             Some(0) => {
                 return Ok(format!(

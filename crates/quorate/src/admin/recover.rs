@@ -152,6 +152,9 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     let loss = if gone.is_empty() { EventualLoss::default() } else { find_eventual_loss(&survey) };
     let rules = stuck.iter().any(|it| it.meta).then(|| surviving_rules(at, &left)).transpose()?;
     print!("{}{}", forecast(&left, &gone, (&stuck, &down), &loss), rules.unwrap_or_default());
+    for space in survey.byzantine().iter().filter(|_| !gone.is_empty()) {
+        println!("{}", super::byzantine::recovery_warning(&space.status));
+    }
     if !args.yes && !consents() {
         return Err("nothing was changed".into());
     }

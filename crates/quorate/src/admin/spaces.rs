@@ -1,12 +1,12 @@
 //! `quorate space`: a wrapper around `QUORATE SPACE`.
 
-mod enforcement;
+pub(super) mod enforcement;
 mod placement;
 
-use super::end;
+use super::{byzantine, end};
+use crate::cli::byzantine::NewConsistency;
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
 use quorate_base::text::{printable, shell_quote};
-use quorate_client::args::Consistency;
 use quorate_client::connection::ask_any;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{Cell, cell, table};
@@ -35,26 +35,52 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         return end(Err(why));
     }
     let done = match &args.verb {
+        SpaceVerb::Byzantine(verb) => byzantine::run(&args.at, verb),
+        SpaceVerb::Create {
+            name,
+            prefix,
+            shards,
+            consistency: Some(NewConsistency::Byzantine),
+            options,
+            members,
+        } => {
+            let mut given =
+                words_of(options).into_iter().step_by(2).chain(shards.map(|_| "SHARDS".into()));
+            match given.find(|word| !["REPLICAS", "MAXSIZE", "REGIONS"].contains(&word.as_str())) {
+                Some(word) => Err(format!(
+                    "--{} does not apply to a byzantine space, which takes --replicas, --regions, \
+                     --max-size, --gateways and --members",
+                    word.to_lowercase()
+                )),
+                None => byzantine::create(&args.at, (name, prefix), options, members),
+            }
+        }
+        SpaceVerb::Create { members, .. }
+            if !members.gateways.is_empty() || !members.members.is_empty() =>
+        {
+            Err("--gateways and --members need --consistency byzantine".into())
+        }
         SpaceVerb::List => {
             ask(args, &["LIST"]).map(|spaces| list(&spaces) + promised(args, &spaces))
         }
         SpaceVerb::Show { name } => {
             ask(args, &["SHOW", name]).map(|space| match is_eventual(&space) {
+                _ if is_byzantine(&space) => byzantine::show(&args.at, name),
                 true => show(&space),
                 false => show(&space) + &placement::describe(&space, &Survey::take(&args.at)),
             })
         }
-        SpaceVerb::Create { name, prefix, shards, consistency, options } => {
+        SpaceVerb::Create { name, prefix, shards, consistency, options, .. } => {
             let mut words =
                 vec!["CREATE".to_owned(), name.clone(), "PREFIX".into(), prefix.clone()];
             words.extend(shards.iter().flat_map(|n| ["SHARDS".into(), n.to_string()]));
-            let kind = consistency.map(|consistency| consistency.kind().name());
-            words.extend(kind.into_iter().flat_map(|kind| ["CONSISTENCY".into(), kind.into()]));
+            let kind = consistency.map(|kind| format!("{kind:?}").to_lowercase());
+            words.extend(kind.into_iter().flat_map(|kind| ["CONSISTENCY".into(), kind]));
             words.extend(words_of(options));
             let made =
                 format!("created space '{name}' for keys that begin with '{}'", printable(prefix));
             let made = match consistency {
-                Some(Consistency::Eventual) => format!(
+                Some(NewConsistency::Eventual) => format!(
                     "{made}\nit serves on both sides of a partition once `quorate space show \
                      {name}` says settled"
                 ),
@@ -77,6 +103,11 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             changed.and_then(|changed| conclude(args, name, options, changed))
         }
         SpaceVerb::Drop { name, keep, kept_as, delete, release } => {
+            if ask(args, &["SHOW", name]).is_ok_and(|space| is_byzantine(&space))
+                && let Err(why) = byzantine::check_forgotten(&args.at, name)
+            {
+                return end(Err(why));
+            }
             let mut words = vec!["DROP".to_owned(), name.clone()];
             words.extend(keep.then(|| "KEEP".to_owned()));
             words.extend(kept_as.map(|consistency| consistency.kind().name().to_owned()));
@@ -317,6 +348,7 @@ fn field(space: &Value, name: &str) -> String {
         // Older releases have only strong spaces, and omit the field.
         Value::Null if name == "consistency" => "strong".into(),
         _ if (name == "consensus" || LOCALITY.contains(&name)) && is_eventual(space) => "-".into(),
+        _ if name == "replicas" && space["state"] == "reserved" => "-".into(),
         Value::String(text) => printable(text),
         Value::Null => String::new(),
         other => other.to_string(),
@@ -325,6 +357,10 @@ fn field(space: &Value, name: &str) -> String {
 
 fn is_eventual(space: &Value) -> bool {
     space["consistency"] == "eventual"
+}
+
+fn is_byzantine(space: &Value) -> bool {
+    space["consistency"] == "byzantine"
 }
 
 const TITLES: [&str; 9] = [

@@ -76,6 +76,7 @@ fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
         "stale_reads": survey.stale_reads(),
         "tolerance": survey.tolerance(),
         "residency": survey.residency(),
+        "byzantine": survey.byzantine(),
     })
 }
 
@@ -117,6 +118,9 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
     let residency = survey.residency();
     if !residency.rules.is_empty() {
         section("Residency", crate::residency::status_lines(&residency, width));
+    }
+    for space in survey.byzantine().iter().filter(|space| !space.replicas.is_empty()) {
+        section(&super::byzantine::title(space), super::byzantine::replicas(space, width));
     }
     if let Some(line) = backup(survey) {
         section("Backup", line.wrapped(width));

@@ -67,6 +67,9 @@ pub(crate) struct SimArgs {
     /// Like --grow, with the keys in an eventual space, to which --shards applies
     #[arg(long, conflicts_with = "copies")]
     pub(crate) eventual: bool,
+    /// Put the keys in a byzantine space, whose replicas lie, have corrupt memory, and are replaced
+    #[arg(long, conflicts_with_all = ["grow", "reshape", "eventual", "copies"])]
+    pub(crate) byzantine: bool,
     /// Start clones of nodes alongside the originals, as when testing a backup
     #[arg(long, conflicts_with_all = ["grow", "reshape"])]
     pub(crate) copies: bool,

@@ -1,7 +1,7 @@
 //! Writes keys to a node in pipelined batches.
 
 use super::report::Report;
-use super::{Key, NO_DATABASE, Sink};
+use super::{Key, NO_DATABASE, Sink, parts};
 use quorate_base::Millis;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
@@ -55,6 +55,8 @@ pub(crate) struct Writer<'a> {
     next: Batch,
     /// Batches awaiting replies, oldest first.
     sent: VecDeque<Batch>,
+    /// Keys to write in parts once the pipeline is empty, each with its request and error.
+    oversized: Vec<(Vec<u8>, Vec<u8>, String)>,
     /// When the current run of retries began.
     repeating: Option<Instant>,
     /// The node's function libraries before the import.
@@ -95,6 +97,7 @@ impl<'a> Writer<'a> {
             has_database: true,
             next: Batch::default(),
             sent: VecDeque::new(),
+            oversized: Vec::new(),
             repeating: None,
             libraries: None,
             has_failed: false,
@@ -112,6 +115,13 @@ impl<'a> Writer<'a> {
             self.send()?;
             while let Some(batch) = self.sent.pop_front() {
                 self.settle(&batch)?;
+            }
+        }
+        for (key, request, error) in std::mem::take(&mut self.oversized) {
+            match parts::restore(&mut self.session, (&request, error), self.replace)? {
+                Ok(()) => self.report.taken += 1,
+                Err(error) if is_there(&error) && self.keep => {}
+                Err(error) => self.report.leave(reason(&error), &key, self.database),
             }
         }
         Ok(())
@@ -178,7 +188,7 @@ impl<'a> Writer<'a> {
             let Some(batch) = self.sent.pop_front() else { break };
             self.settle(&batch)?;
         }
-        Ok(())
+        if self.oversized.is_empty() { Ok(()) } else { self.finish() }
     }
 
     fn unanswered_bytes(&self) -> usize {
@@ -216,6 +226,8 @@ impl<'a> Writer<'a> {
                 self.next.requests.push(Request { end, key, is_repeated });
             } else if FATAL.iter().any(|fatal| error.starts_with(fatal)) {
                 return Err(format!("the node rejected a write: {error}"));
+            } else if let Some(key) = request.key.as_ref().filter(|_| parts::may_help(&error)) {
+                self.oversized.push((key.clone(), bytes.to_vec(), error));
             } else if is_there(&error) && request.is_repeated {
                 self.took(request);
             } else if !(is_there(&error) && self.keep) {

@@ -71,7 +71,7 @@ pub(super) fn end(ms: Option<Millis>) -> String {
     ms.map_or("the end of this report".into(), time)
 }
 
-pub(super) fn time(ms: Millis) -> String {
+pub(crate) fn time(ms: Millis) -> String {
     match i64::try_from(ms).map(Timestamp::from_millisecond) {
         Ok(Ok(time)) => time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
         _ => format!("{ms} ms after 1970"),

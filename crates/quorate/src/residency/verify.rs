@@ -1,6 +1,7 @@
 //! `quorate residency verify`: checks a report without a cluster.
 
 use super::{html, text};
+use quorate_base::text::decode_file;
 use quorate_client::terminal::count;
 use quorate_ledger::Report;
 use std::fs::File;
@@ -52,7 +53,7 @@ fn read(file: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn parse(bytes: &[u8]) -> Result<Report, String> {
-    let text = decode(bytes).ok_or("it is neither UTF-8 nor UTF-16 text")?;
+    let text = decode_file(bytes).ok_or("it is neither UTF-8 nor UTF-16 text")?;
     let text = text.trim_start_matches('\u{feff}').trim();
     if !text.starts_with('<') {
         return Report::from_json(text);
@@ -65,17 +66,6 @@ fn parse(bytes: &[u8]) -> Result<Report, String> {
         );
     }
     Ok(report)
-}
-
-/// Windows PowerShell redirects output as UTF-16 with a byte order mark.
-fn decode(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! - `QUORATE_DIFFERENTIAL_FAILURES`: the number of distinct differences to stop at (1).
 //! - `QUORATE_REDIS_SERVER`: the binary to compare with (redis-server).
 
+mod byzantine;
 mod compare;
 mod events;
 mod eviction;
@@ -292,14 +293,14 @@ impl Pair {
         }
         for database in DATABASES {
             self.call(&words(&format!("SELECT {database}")))?;
-            self.compare_database()?;
+            self.call(&words("DBSIZE"))?;
+            self.compare_keys("*")?;
         }
         Ok(())
     }
 
-    fn compare_database(&mut self) -> Result<(), Difference> {
-        self.call(&words("DBSIZE"))?;
-        let keys = self.call(&words("KEYS *"))?;
+    fn compare_keys(&mut self, pattern: &str) -> Result<(), Difference> {
+        let keys = self.call(&words(&format!("KEYS {pattern}")))?;
         for key in keys.items() {
             let about = |command: &str| {
                 let with_key = |word: Vec<u8>| match word.as_slice() {

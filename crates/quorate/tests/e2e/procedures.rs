@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
-const NOT_RUN: [(&str, &str, &str); 15] = [
+const NOT_RUN: [(&str, &str, &str); 19] = [
     ("README.md", "Demo", "runs until it is stopped; demo.rs does the same"),
     ("docs/demo.md", "The demo", "the same"),
     ("docs/demo.md", "Scripting", "the same"),
@@ -28,6 +28,10 @@ const NOT_RUN: [(&str, &str, &str); 15] = [
     ),
     ("docs/benchmarks.md", "Benchmarks", "takes up to an hour"),
     ("docs/residency.md", "Set a rule", "residency.rs and residency_ledger.rs run them"),
+    ("docs/byzantine.md", "Create a space", "byzantine.rs runs them"),
+    ("docs/byzantine.md", "Change it", "byzantine.rs runs them"),
+    ("docs/byzantine.md", "Receipts", "byzantine.rs runs them"),
+    ("docs/byzantine.md", "Export", "byzantine.rs runs them"),
     ("docs/lab.md", "The lab", "lab.rs runs them"),
     ("docs/residency-ledger.md", "Residency reports", "residency_ledger.rs runs them"),
     ("docs/residency-ledger.md", "Format", "needs a report; quorate-ledger's tests pin the hashes"),

@@ -3,6 +3,7 @@
 
 pub(crate) mod archived;
 pub(crate) mod browser;
+pub(crate) mod byzantine;
 pub(crate) mod certificates;
 pub(crate) mod client;
 pub(crate) mod disk;

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 // A new feature of the node keeps its state in its own module and brings a handler.
 const WORKER_FIELDS_MAX: usize = 30;
 const WORKER_METHODS_MAX: usize = 650;
-const BINARY_LINES_MAX: usize = 9_000;
+const BINARY_LINES_MAX: usize = 9_700;
 const DATA_TOP_FILES_MAX: usize = 15;
 const TEST_BINARIES_MAX: usize = 8;
 
@@ -64,6 +64,13 @@ const POLICIES: &[Policy] = &[
         outer: &["mlua", "scoped-tls-hkt", "sha1_smol", "smallvec"],
         rules: Rules::Pure,
     },
+    // Beside the node: neither depends on the other.
+    Policy {
+        name: "byzantine",
+        inner: &["base", "resp", "data"],
+        outer: &["malachite-driver", "malachite-types", "ring"],
+        rules: Rules::Pure,
+    },
     Policy {
         name: "node",
         inner: &["base", "resp", "log", "data", "placement", "archive", "script", "ledger"],
@@ -79,7 +86,7 @@ const POLICIES: &[Policy] = &[
     // Between the node and its files, which do not know each other.
     Policy {
         name: "drivers",
-        inner: &["base", "log", "data", "node", "storage"],
+        inner: &["base", "resp", "log", "data", "node", "storage", "byzantine"],
         outer: &["thiserror"],
         rules: Rules::Pure,
     },
@@ -87,7 +94,17 @@ const POLICIES: &[Policy] = &[
     // of `resp` what a client needs.
     Policy {
         name: "sim",
-        inner: &["base", "resp", "log", "data", "archive", "node", "storage", "drivers"],
+        inner: &[
+            "base",
+            "resp",
+            "log",
+            "data",
+            "archive",
+            "node",
+            "storage",
+            "drivers",
+            "byzantine",
+        ],
         outer: &[],
         rules: Rules::Simulated,
     },
@@ -155,6 +172,7 @@ const POLICIES: &[Policy] = &[
             "drivers",
             "client",
             "dashboard",
+            "byzantine",
         ],
         outer: &[
             "axum",
@@ -170,6 +188,7 @@ const POLICIES: &[Policy] = &[
             "strsim",
             "thiserror",
             "tokio",
+            "tokio-rustls",
             "toml",
             "tracing",
             "tracing-subscriber",
@@ -185,8 +204,18 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "quorate",
         inner: &[
-            "base", "resp", "data", "archive", "node", "sim", "client", "backup", "server", "demo",
+            "base",
+            "resp",
+            "data",
+            "archive",
+            "node",
+            "sim",
+            "client",
+            "backup",
+            "server",
+            "demo",
             "ledger",
+            "byzantine",
         ],
         outer: &[
             "clap",

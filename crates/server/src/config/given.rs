@@ -4,6 +4,7 @@
 //! errors can name the source.
 
 use super::redis_conf;
+use quorate_base::text::decode_file;
 use quorate_client::environment::{unquoted, without_line_end};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -321,17 +322,8 @@ fn text_of(path: &Path) -> Result<String, String> {
         }
         _ => format!("cannot read the configuration file {file}: {error}"),
     })?;
-    let wide = |decode: fn([u8; 2]) -> u16| {
-        let units = bytes[2..].chunks_exact(2).map(|pair| decode([pair[0], pair[1]]));
-        char::decode_utf16(units).collect::<Result<String, _>>().ok()
-    };
-    let text = match &bytes[..] {
-        [0xFF, 0xFE, ..] => wide(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] => wide(u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        _ => String::from_utf8(bytes).ok(),
-    };
-    text.ok_or_else(|| format!("{file} is not valid UTF-8; save it in that encoding"))
+    decode_file(&bytes)
+        .ok_or_else(|| format!("{file} is not valid UTF-8; save it in that encoding"))
 }
 
 /// Converts a TOML value to text, so that quotes around numbers are optional.

@@ -3,6 +3,7 @@
 //! Names begin with `quorate_` and use base units. Labels have low cardinality: spaces, peers,
 //! roles and states, but never shards, keys, clients or commands.
 
+mod byzantine;
 mod eventual;
 mod locality;
 mod residency;
@@ -34,6 +35,7 @@ pub(super) fn text(status: &NodeStatus) -> String {
     eventual::all(status, &mut out);
     locality::all(status, &mut out);
     residency::all(status.residency.as_ref(), &mut out);
+    byzantine::all(&status.byzantine, &mut out);
     peers(status, &mut out);
     disk(&status.disk, &status.journal, &mut out);
     certificates(&status.certificates, &mut out);

@@ -262,6 +262,7 @@ pub(crate) fn label(says: Says) -> (String, Tone) {
         Says::Request => ("request", Tone::Plain),
         Says::Outcome => ("outcome?", Tone::Plain),
         Says::Answer => ("answer", Tone::Plain),
+        Says::Byzantine(name) => (name, Tone::Plain),
         Says::Changes => ("changes", Tone::Plain),
     };
     (label.into(), tone)

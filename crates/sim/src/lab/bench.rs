@@ -113,6 +113,12 @@ impl Bench {
         self.shards[0] = shard;
     }
 
+    /// Starts a record that leaves out all shards, for a byzantine space.
+    pub(super) fn ignore_shards(&mut self) {
+        self.focus(ShardId::MAX);
+        self.begin();
+    }
+
     /// Starts the record and its clock afresh. No call may be waiting.
     pub(super) fn begin(&mut self) {
         (self.record, self.began) = (Record::default(), self.cluster.now());

@@ -23,6 +23,8 @@ pub struct Condition {
     pub disk_factor: u64,
     /// How far its wall clock is ahead.
     pub clock_offset_us: i64,
+    /// Its byzantine replica lies.
+    pub lies: bool,
 }
 
 /// Fault state that the world does not track.
@@ -181,6 +183,7 @@ impl ManualCluster {
             frozen: troubles.held.is_some(),
             disk_factor: machine.disk_fault.slow_factor.max(1),
             clock_offset_us: troubles.clock_offset_us,
+            lies: self.world.byzantine.lies(node),
         }
     }
 
@@ -190,7 +193,11 @@ impl ManualCluster {
             return Some(what);
         };
         // Drop dials: peers keep retrying, and each attempt would time out before the thaw.
-        if !matches!(what, What::Packet(Packet { payload: Payload::Dial, .. })) {
+        // Byzantine links would close too, and their messages are resent.
+        if !matches!(
+            what,
+            What::Packet(Packet { payload: Payload::Dial | Payload::Byzantine(_), .. })
+        ) {
             held.push(what);
         }
         None

@@ -141,6 +141,7 @@ impl ManualCluster {
         Some(RuntimeFacts {
             links: (0..self.nodes()).filter(|peer| *peer != node).map(link).collect(),
             journal: process.journal.facts(&seen.older),
+            byzantine: self.world.byzantine_status(node).into_iter().collect(),
             ..RuntimeFacts::default()
         })
     }

@@ -116,6 +116,7 @@ impl Setup {
             zones: vec![0; nodes],
             level: LEVEL,
             has_rules: false,
+            byzantine: None,
             follows: false,
             workers: 1,
             shards: self.shards,

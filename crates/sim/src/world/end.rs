@@ -50,6 +50,7 @@ impl World {
         self.lose_most();
         self.await_convergence();
         self.finish_eviction();
+        self.check_byzantine_agreement();
         self.read_last();
         // Reads may have found a damaged table, or made a cache evict.
         self.await_convergence();

@@ -15,7 +15,7 @@ use quorate_node::process_identity::{Greeted, Greeting, Process, Starts, TurnedA
 const CLUSTER: u64 = 0x5155_4f52_4154_4531;
 
 impl World {
-    fn transmit(&mut self, from: usize, to: usize, session: u64, payload: Payload) {
+    pub(super) fn transmit(&mut self, from: usize, to: usize, session: u64, payload: Payload) {
         let packet = Packet { from, to, session, payload };
         let mut arrivals = std::mem::take(&mut self.arrivals);
         self.net.send(self.now, packet, &mut self.trace, &mut arrivals);
@@ -113,6 +113,7 @@ impl World {
             Payload::Frame(bytes) if known == Some(session) => self.on_frame(to, from, &bytes),
             Payload::Frame(_) => self.transmit(to, from, session, Payload::Reset),
             Payload::Reset => {}
+            Payload::Byzantine(bytes) => self.on_byzantine_message(to, from, &bytes),
         }
     }
 

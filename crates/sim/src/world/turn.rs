@@ -130,10 +130,13 @@ impl World {
         self.plan_turn(node, worker);
     }
 
-    fn carry_out(&mut self, node: usize, worker: WorkerId, effect: Effect) {
+    fn carry_out(&mut self, node: usize, worker: WorkerId, mut effect: Effect) {
         let now = self.now;
         let machine = &mut self.machines[node];
         let life = machine.life;
+        if let Effect::Send { bytes, .. } | Effect::Peer { bytes, .. } = &mut effect {
+            machine.rewrite(bytes);
+        }
         let Some(process) = &mut machine.process else { return };
         match effect {
             Effect::Send { conn, bytes } => {
@@ -196,6 +199,9 @@ impl World {
             | Effect::Control { .. }
             | Effect::RedisSync { .. }
             | Effect::Replicate { .. } => self.cue(Cue::Effect { node, worker, effect }),
+            Effect::Byzantine { conn, slot, task } => {
+                self.on_byzantine_task(node, (worker, conn, slot), *task);
+            }
             Effect::OpenTable { shard } => self.ask_store(node, store::Request::Open(shard)),
             Effect::DropTable { shard } => self.ask_store(node, store::Request::Drop(shard)),
             Effect::Wipe(wipe) => self.ask_journal(node, journal::Request::Wipe(wipe)),
@@ -287,6 +293,8 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::PeerDown(node) => Event::PeerDown { node },
         Input::PeerDistance(node, round_trip_ms) => Event::PeerDistance { node, round_trip_ms },
         Input::Wiped => Event::Wiped,
+        Input::ByzantineSpace(space) => Event::ByzantineSpaces(vec![*space]),
+        Input::ByzantineReply(conn, slot, reply) => Event::ByzantineReply { conn, slot, reply },
         Input::Tick => Event::Tick,
         Input::Shutdown => Event::Shutdown,
         Input::Change(ticket, change) => Event::Change { ticket, change },
@@ -324,6 +332,8 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
             trace.add_bytes(bytes);
         }
         Input::Wiped => trace.add([41]),
+        Input::ByzantineSpace(_) => trace.add([42]),
+        Input::ByzantineReply(conn, slot, _) => trace.add([43, *conn, *slot]),
         Input::Tick => trace.add([12]),
         Input::Shutdown => trace.add([13]),
         Input::Change(ticket, _) => trace.add([16, *ticket]),

@@ -267,3 +267,12 @@ fn placement_leaks_and_a_strict_rule_does_not() {
         assert!(!report.unwrap().checks[check].kept, "{bug:?}");
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn a_lie_corrupts_a_strong_space_and_a_byzantine_one_only_with_a_second_liar() {
+    for report in reports("byzantine", &plain()) {
+        assert_eq!(row(&report, "Bob reads"), ["defend", "attack", "defend"]);
+        assert_eq!(row(&report, "after the lies end"), ["defend", "attack", "attack"]);
+    }
+}

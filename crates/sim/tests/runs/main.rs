@@ -1,5 +1,6 @@
 //! Whole runs of the simulator.
 
+mod byzantine;
 mod eventual_spaces;
 mod far;
 mod lab;

@@ -83,3 +83,8 @@ fn a_cluster_answers_like_a_standalone_node() {
 fn an_eventual_space() {
     check(&Options { eventual: true, load: Some("merges"), ..small() });
 }
+
+#[test]
+fn a_byzantine_space_with_a_faulty_replica() {
+    check(&Options { byzantine: true, nodes: Some(4), clients: Some(1), ..small() });
+}

@@ -1,8 +1,8 @@
 //! Stores objects as files. Each is written to a temporary dot file, synced, and renamed.
 
 use super::{Result, StorageError};
-use crate::repository::key::hex;
 use crate::repository::sealed::random;
+use quorate_base::hex::hex;
 use std::fmt::{Display, Formatter};
 use std::fs::{DirBuilder, File, FileType};
 use std::io::{Error, ErrorKind, Write as _};

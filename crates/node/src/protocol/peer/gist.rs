@@ -47,6 +47,8 @@ pub enum Says {
     Answer,
     /// Batches from a replica of an eventual shard.
     Changes,
+    /// A message on the separate links of a byzantine space.
+    Byzantine(&'static str),
 }
 
 /// Summarizes the messages of a batch, skipping malformed ones.

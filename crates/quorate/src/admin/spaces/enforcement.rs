@@ -48,11 +48,17 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
 }
 
 /// Scans the selected database. A user who may not do that can still set the rule.
-fn has_keys(session: &mut Session, prefix: &[u8]) -> Result<bool, String> {
+pub(in crate::admin) fn has_keys(session: &mut Session, prefix: &[u8]) -> Result<bool, String> {
     let (pattern, mut cursor) = (prefix_pattern(prefix), b"0".to_vec());
     loop {
         let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"10000"];
-        let Reply::Array(page) = call(session, &scan)? else { return Ok(false) };
+        let page = match call(session, &scan)? {
+            Reply::Array(page) => page,
+            Reply::Error(why) if !why.starts_with("RESIDENCY") => {
+                return Err(format!("cannot check for existing keys with the prefix: {why}"));
+            }
+            _ => return Ok(false),
+        };
         match &page[..] {
             [_, Reply::Array(keys)] if !keys.is_empty() => return Ok(true),
             [Reply::Bulk(next), _] if next != b"0" => cursor.clone_from(next),

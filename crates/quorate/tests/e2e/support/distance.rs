@@ -1,11 +1,9 @@
 //! Adds latency with a relay in front of a peer port. Unlike `netem`, it needs no kernel support.
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use std::fs::File;
+use super::network::within;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::AsFd as _;
-use std::sync::mpsc::{channel, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
@@ -16,21 +14,17 @@ const PIECES_MAX: usize = 1_024;
 /// Forwards `outside` to `inside` in a network namespace, adding `delay` in each direction. Runs
 /// until the process exits.
 pub(crate) fn relay(namespace: &str, outside: SocketAddr, inside: SocketAddr, delay: Duration) {
-    let namespace = File::open(format!("/run/netns/{namespace}")).expect("the namespace is there");
-    let (listens, ready) = channel();
-    spawn(move || {
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
-            .expect("who can make a namespace can enter it");
+    within(namespace, || {
         let listener = TcpListener::bind(outside).expect("nobody else listens in the namespace");
-        listens.send(()).expect("the test waits for it");
-        for far in listener.incoming().flatten() {
-            // The node may be down.
-            let Ok(near) = TcpStream::connect(inside) else { continue };
-            pass(&far, &near, delay);
-            pass(&near, &far, delay);
-        }
+        spawn(move || {
+            for far in listener.incoming().flatten() {
+                // The node may be down.
+                let Ok(near) = TcpStream::connect(inside) else { continue };
+                pass(&far, &near, delay);
+                pass(&near, &far, delay);
+            }
+        });
     });
-    ready.recv().expect("the relay listens");
 }
 
 /// Forwards one direction until either end closes.

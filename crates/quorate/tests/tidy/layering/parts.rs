@@ -14,6 +14,9 @@ const WORKER_DIRECTORIES: &[&str] = &["server_commands", "worker"];
 /// a part or a handler, not on this list.
 const KNOW_THE_WORKER: &[&str] = &[
     "archive::worker",
+    "byzantine::admin",
+    "byzantine::keyspace",
+    "byzantine::requests",
     "clients::acquire",
     "clients::blocked",
     "clients::databases::worker",
@@ -76,6 +79,7 @@ const KNOW_THE_WORKER: &[&str] = &[
 /// Modules that may import other items from the modules above, such as a handler or the command
 /// table, but not `Worker` itself.
 const SHARE_TYPES: &[&str] = &[
+    "byzantine::spaces",
     "clients::conn",
     "clients::job",
     "clients::registry",

@@ -2,9 +2,9 @@
 //! reference.
 
 use super::credentials::Credentials;
-use crate::repository::key::hex;
 use crate::repository::names::civil;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use quorate_base::hex::hex;
 use ring::{digest, hmac};
 use std::fmt::Write as _;
 

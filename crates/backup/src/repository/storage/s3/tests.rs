@@ -94,7 +94,7 @@ fn answer_all(
         let mut body = vec![0; body_bytes];
         reader.read_exact(&mut body)?;
         let digest = ring::digest::digest(&ring::digest::SHA256, &body);
-        assert_eq!(sum, crate::repository::key::hex(digest.as_ref()));
+        assert_eq!(sum, quorate_base::hex::hex(digest.as_ref()));
         let fate = next();
         let (status, text) = match fate {
             Fate::Silent => {

@@ -1,0 +1,213 @@
+//! Hands commands, transactions and receipts to the runtime, and takes their replies.
+
+use super::keyspace;
+use super::spaces::{Awaited, crosses, no_scripts};
+use crate::clients::conn::{Conn, Parked};
+use crate::clients::memory;
+use crate::protocol::byzantine::{Request, Space, Task};
+use crate::protocol::event::Effect;
+use crate::protocol::ids::ConnId;
+use crate::protocol::request::Args;
+use crate::server_commands::acl::refusal;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use crate::worker::dispatch::{READ_ONLY, queue};
+use quorate_data::Error;
+use quorate_data::command::flag;
+use quorate_resp::Value;
+use std::sync::Arc;
+
+/// Takes over an authorized command if it concerns a byzantine space. Returns whether it did.
+pub(crate) fn divert(
+    worker: &mut Worker,
+    conn: &mut Conn,
+    command: Command,
+    args: &[&[u8]],
+) -> bool {
+    let result = match worker.clients.byzantine.of_command(conn.selected.number, command, args) {
+        Ok(Some(space)) => execute(&Arc::clone(space), worker, conn, command, args),
+        Ok(None) => keyspace::divert(worker, conn, command, args),
+        Err(text) => Err(text),
+    };
+    result.unwrap_or_else(|text| {
+        worker.refuse(conn, text.as_bytes());
+        true
+    })
+}
+
+/// Submits or queues a command. Returns false if the ordinary path has the right error for it.
+pub(super) fn execute(
+    space: &Arc<Space>,
+    worker: &mut Worker,
+    conn: &mut Conn,
+    command: Command,
+    args: &[&[u8]],
+) -> Result<bool, String> {
+    check(space, conn, command)?;
+    match (command.name(), &mut conn.multi) {
+        ("watch", Some(_)) => return Ok(false),
+        ("watch", None) => watch(space, worker, conn, &args[1..])?,
+        (_, Some(multi)) => {
+            multi.byzantine.extend((!multi.aborted).then(|| Arc::clone(space)));
+            queue(worker, conn, command, args);
+        }
+        (_, None) => {
+            count(worker, command, args);
+            submit(space, worker, conn, Request::Command(Args::new(args)));
+        }
+    }
+    Ok(true)
+}
+
+pub(super) fn check(space: &Space, conn: &Conn, command: Command) -> Result<(), String> {
+    let name = &space.name;
+    let is_tracked = conn.tracking.as_ref().is_some_and(|it| it.may_cache(&space.prefix));
+    if !space.is_hosted {
+        Err(format!(
+            "BYZANTINE This node has not accepted the charter of space '{name}'; connect to one of \
+             its gateways (`quorate space show {name}`)"
+        ))
+    } else if command.is(flag::SCRIPT) {
+        Err(no_scripts(space))
+    } else if conn.is_trusted {
+        Err(format!("BYZANTINE A followed server cannot write to the byzantine space '{name}'"))
+    } else if is_tracked && command.is(flag::READONLY) && !matches!(command.name(), "keys" | "scan")
+    {
+        Err(format!(
+            "BYZANTINE The byzantine space '{name}' sends no invalidations; read it without CLIENT \
+             TRACKING"
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+fn watch(
+    space: &Arc<Space>,
+    worker: &mut Worker,
+    conn: &mut Conn,
+    keys: &[&[u8]],
+) -> Result<(), String> {
+    if conn.byzantine.watched.as_ref().is_some_and(|(other, _)| other.name != space.name) {
+        return Err(crosses(space));
+    }
+    let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
+    worker.clients.memory.admit(conn.charges(), cost)?;
+    conn.memory.watched += cost;
+    let keys = Args::new(keys);
+    let slot = submit(space, worker, conn, Request::Watch(keys.clone()));
+    park(conn, slot, Awaited::Watch(Arc::clone(space), keys));
+    Ok(())
+}
+
+/// Submits a transaction that has watched or queued keys of `space`.
+pub(crate) fn exec(space: &Arc<Space>, worker: &mut Worker, conn: &mut Conn) {
+    let multi = conn.end_multi().expect("EXEC follows MULTI");
+    let is_constant = |(command, args): &&(Command, Args)| match command.name() {
+        "select" => args.slices()[1] == b"0" && conn.selected.number == 0,
+        name => matches!(name, "ping" | "echo" | "unwatch"),
+    };
+    let inside = multi.byzantine.iter().filter(|other| other.name == space.name).count();
+    if inside + multi.queued.iter().filter(is_constant).count() < multi.queued.len()
+        || !conn.watched.is_empty()
+    {
+        worker.unwatch(conn);
+        return conn.error(&crosses(space));
+    }
+    multi.queued.iter().for_each(|(command, args)| count(worker, *command, &args.slices()));
+    let watched = conn.byzantine.watched.take().map(|it| it.1).unwrap_or_default();
+    let commands = multi.queued.into_iter().map(|(_, args)| args).collect();
+    submit(space, worker, conn, Request::Exec { watched, commands });
+}
+
+/// `QUORATE RECEIPT command [arg ...]`.
+pub(crate) fn receipt(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    if let Err(text) = submit_receipt(worker, conn, args) {
+        conn.error(&text);
+    }
+}
+
+fn submit_receipt(worker: &mut Worker, conn: &mut Conn, whole: &[&[u8]]) -> Result<(), String> {
+    const USAGE: &str = "ERR QUORATE RECEIPT needs a command on keys of a byzantine space";
+    let args = &whole[2..];
+    let Some(command @ Command::Data(_)) = worker.commands.of_client(args[0]) else {
+        return Err(USAGE.into());
+    };
+    if !command.accepts(args.len()) {
+        return Err(Error::WrongArity(command.name().into()).to_string());
+    } else if command.is(flag::CONTAINER) && args.len() > 1 {
+        command.for_sub(args)?;
+    }
+    if let Err(denied) = worker.check_access(&conn.access, command, args) {
+        worker.log_denied(conn, "toplevel", &denied);
+        return Err(refusal(&conn.user, &denied));
+    }
+    let space = worker.clients.byzantine.of_command(conn.selected.number, command, args)?;
+    let space = space.cloned().ok_or(USAGE)?;
+    check(&space, conn, command)?;
+    if command.may_write() && worker.redis_sync.source().is_some() {
+        return Err(READ_ONLY.into());
+    } else if worker.is_paused_for(conn, command, args) {
+        worker.clients.hold(conn, whole);
+    } else {
+        submit(&space, worker, conn, Request::Receipt(Args::new(args)));
+    }
+    Ok(())
+}
+
+/// Returns the reply id.
+pub(super) fn submit(
+    space: &Arc<Space>,
+    worker: &mut Worker,
+    conn: &mut Conn,
+    request: Request,
+) -> u64 {
+    conn.end_caching_mark();
+    let slot = conn.output.reserve(match &request {
+        Request::Command(args) | Request::Receipt(args) | Request::Watch(args) => {
+            args.memory_bytes()
+        }
+        Request::Exec { commands, .. } => commands.iter().map(Args::memory_bytes).sum(),
+    });
+    let task = Box::new(Task::Request(Arc::clone(space), conn.proto, request));
+    worker.turn.effects.push(Effect::Byzantine { conn: conn.id, slot, task });
+    slot
+}
+
+pub(super) fn park(conn: &mut Conn, slot: u64, awaited: Awaited) {
+    conn.parked = Some(Parked::Soon(slot));
+    conn.byzantine.awaited = Some(Box::new((slot, awaited)));
+}
+
+fn count(worker: &mut Worker, command: Command, args: &[&[u8]]) {
+    if let Command::Data(spec) = command {
+        worker.note_call(spec, args, &[], None);
+    }
+}
+
+pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, slot: u64, mut reply: Vec<u8>) {
+    if let Some(error) = reply.strip_prefix(b"-") {
+        worker.metrics.count_error(error);
+    }
+    let Some(client) = worker.clients.connected.get_mut(&id) else { return };
+    let session = &mut client.conn.byzantine;
+    match session.awaited.take_if(|it| it.0 == slot).map(|it| it.1) {
+        Some(Awaited::Watch(space, keys)) => {
+            let tokens =
+                if let Ok(Value::Array(all)) = Value::parse(&reply) { all } else { Vec::new() };
+            let watched = &mut session.watched.get_or_insert((space, Vec::new())).1;
+            for (at, key) in keys.slices().into_iter().enumerate() {
+                // After a failed WATCH, a pipelined EXEC must not run unguarded: no token is empty.
+                let token =
+                    if let Some(Value::Bulk(token)) = tokens.get(at) { &token[..] } else { &[] };
+                watched.extend([key.to_vec(), token.to_vec()]);
+            }
+            if !tokens.is_empty() {
+                reply = b"+OK\r\n".to_vec();
+            }
+        }
+        Some(Awaited::Scan { tag, next }) => keyspace::rewrite_cursor(&mut reply, tag, next),
+        None => {}
+    }
+    worker.on_reply(id, slot, reply);
+}

@@ -1,0 +1,111 @@
+use super::{Request, Space, Task};
+use crate::protocol::event::Event;
+use crate::protocol::ids::ConnId;
+use crate::testing::Node;
+
+/// A client of a gateway of the space `ledger`, whose replies the test supplies.
+struct Gateway(Node, ConnId);
+
+impl Gateway {
+    fn new() -> Self {
+        let mut node = Node::with_databases(1);
+        let (name, prefix) = ("ledger".into(), b"l:".to_vec());
+        let space = Space { name, prefix, is_hosted: true, may_scan: true, ..Space::default() };
+        node.turn(0, vec![Event::ByzantineSpaces(vec![space])]);
+        let client = node.client();
+        Self(node, client)
+    }
+
+    /// Checks a command that the node answers without the space.
+    #[track_caller]
+    fn local(&mut self, line: &str, expected: &str) {
+        let reply = self.0.run(self.1, line);
+        assert!(reply.contains(expected) && self.0.byzantine.is_empty(), "{line}: {reply}");
+    }
+
+    /// Answers for the space. Returns its request, and what the client receives.
+    #[track_caller]
+    fn diverted(&mut self, line: &str, reply: &str) -> (Request, String) {
+        assert_eq!(self.0.run(self.1, line), "");
+        let Some((slot, Task::Request(.., request))) = self.0.byzantine.pop() else {
+            panic!("{line} did not reach the space");
+        };
+        let reply = reply.replace('|', "\r\n").into_bytes();
+        self.0.turn(0, vec![Event::ByzantineReply { conn: self.1, slot, reply }]);
+        self.0.settle();
+        (request, self.0.text(self.1))
+    }
+}
+
+#[test]
+fn replies_keep_the_order_of_the_pipeline() {
+    assert_eq!(Gateway::new().diverted("INCR l:n\r\nINCR n", ":7|").1, ":7|:1|");
+}
+
+#[test]
+fn nothing_crosses_the_boundary() {
+    let mut it = Gateway::new();
+    for line in ["MSET l:a 1 b 2", "RENAME a l:a", "SORT a BY l:*", "SORT a STORE l:a"] {
+        it.local(line, "-CROSSSLOT");
+    }
+    it.local("MULTI\r\nSET a 1\r\nSET l:a 1\r\nEXEC\r\nEXISTS a", "keys|:0|");
+    it.local("WATCH a\r\nMULTI\r\nSET l:a 1\r\nEXEC", "-CROSSSLOT");
+    for script in ["1\" 1 l:a", "redis.call('set','l:a',1)\" 0", "redis.call('flushall')\" 0"] {
+        it.local(&format!("EVAL \"return {script}"), "Scripts cannot use");
+    }
+}
+
+#[test]
+fn the_space_stays_in_database_0() {
+    let mut it = Gateway::new();
+    it.local("SELECT 1\r\nSET l:a other", "+OK|+OK|");
+    it.local("MOVE l:a 0", "-CROSSSLOT");
+    it.local("COPY l:a l:b DB 0", "-CROSSSLOT");
+    it.local("SWAPDB 0 1\r\nSELECT 0", "+OK|+OK|");
+    assert_eq!(it.diverted("GET l:a", "$-1|").1, "$-1|");
+}
+
+#[test]
+fn a_transaction_carries_its_tokens_even_if_watch_failed() {
+    for (reply, seen, token) in [("*1|$2|+5|", "+OK|", "+5"), ("-NOQUORUM x|", "-NOQUORUM x|", "")]
+    {
+        let mut it = Gateway::new();
+        assert_eq!(it.diverted("WATCH l:a", reply).1, seen);
+        it.local("MULTI\r\nINCR l:a\r\nPING", "+OK|+QUEUED|+QUEUED|");
+        let Request::Exec { watched, commands } = it.diverted("EXEC", "*-1|").0 else {
+            panic!("not a transaction");
+        };
+        assert_eq!((watched, commands.len()), (vec![b"l:a".to_vec(), token.into()], 2));
+    }
+}
+
+#[test]
+fn commands_on_all_keys_omit_the_space_only_on_request() {
+    let mut it = Gateway::new();
+    it.local("SET a 1", "+OK|");
+    for line in ["FLUSHALL", "FLUSHDB", "KEYS *", "PSUBSCRIBE __keyspace@0__:l:*"] {
+        it.local(line, "-BYZANTINE");
+    }
+    it.local("KEYS a*", "*1|$1|a|");
+    let page = it.diverted("SCAN 0", "*2|$1|0|*1|$3|l:a|").1;
+    assert!(page.ends_with("|*1|$3|l:a|"), "{page}");
+    it.local(&format!("SCAN {} COUNT 1000", page.split('|').nth(2).unwrap()), "*1|$1|a|");
+    it.local("QUORATE BYZANTINE OMIT\r\nFLUSHALL\r\nKEYS *", "+OK|+OK|*0|");
+}
+
+#[test]
+fn a_read_that_the_client_would_cache_is_refused() {
+    let mut it = Gateway::new();
+    it.local("HELLO 3\r\nCLIENT TRACKING ON\r\nGET l:a", "sends no invalidations");
+    assert_eq!(it.diverted("SET l:a 1", "+OK|").1, "+OK|");
+}
+
+#[test]
+fn a_receipt_needs_the_permissions_of_its_command() {
+    let mut it = Gateway::new();
+    it.local("ACL SETUSER u on nopass ~l:own* +get +quorate|receipt\r\nAUTH u x", "+OK|+OK|");
+    for line in ["GET l:a", "QUORATE RECEIPT GET l:a", "QUORATE RECEIPT DEL l:own"] {
+        it.local(line, "-NOPERM");
+    }
+    assert!(matches!(it.diverted("QUORATE RECEIPT GET l:own", ":1|").0, Request::Receipt(_)));
+}

@@ -1,0 +1,116 @@
+//! `quorate space` for byzantine spaces.
+//!
+//! ```text
+//! create.rs  `create` and `key`, which draft a charter
+//! local.rs   `accept`, `forget` and `export`, which need the node's files
+//! show.rs    `show`, and the section of `quorate status`
+//! verify.rs  `verify`
+//! ```
+
+mod create;
+mod local;
+mod show;
+mod verify;
+
+use super::spaces::enforcement::has_keys;
+use crate::cli::byzantine::ByzantineVerb;
+use quorate_base::text::printable;
+use quorate_byzantine::Charter;
+use quorate_client::args::At;
+use quorate_client::connection::{Session, ask_any};
+use quorate_client::survey::Survey;
+use quorate_server::byzantine::charter_file;
+use quorate_server::byzantine::directory::LocalMember;
+use std::time::Duration;
+
+pub(super) use create::create;
+pub(super) use show::{recovery_warning, replicas, show, title};
+
+/// How long a node may take to reply. An export has no limit but the size of the space.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
+    match verb {
+        ByzantineVerb::Key { name, member, address, gateway } => {
+            create::key(at, name, (member.clone(), address.clone()), !gateway)
+        }
+        ByzantineVerb::Accept { file } => {
+            let charter = charter_file::read(file)?;
+            local::check_rights(&charter)?;
+            for_each_node(at, |at| local::accept(at, &charter))
+        }
+        ByzantineVerb::Charter { name } => ask(at, &["CHARTER", name]),
+        ByzantineVerb::Verify { charter, receipt } => verify::verify(charter, receipt.as_deref()),
+        ByzantineVerb::Export { name, file } => local::export(at, name, file),
+        ByzantineVerb::Forget { name, yes } => {
+            for_each_node(at, |at| local::forget(at, name, *yes))
+        }
+    }
+}
+
+/// Fails while a node of the cluster is a member, since that would reserve the prefix again.
+pub(super) fn check_forgotten(at: &At, name: &str) -> Result<(), String> {
+    let views = Survey::take(at).byzantine().into_iter().flat_map(|space| space.views);
+    let members = Vec::from_iter(views.filter(|view| view.name == name).map(|view| view.member));
+    if members.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "space '{name}' is byzantine, so each member must give it up: run `quorate space forget \
+         {name}` on the machines of {}",
+        members.join(", ")
+    ))
+}
+
+/// Runs `operation` on the nodes in order, up to the first failure.
+fn for_each_node(
+    at: &At,
+    operation: impl Fn(&At) -> Result<String, String>,
+) -> Result<String, String> {
+    let mut lines = Vec::new();
+    for address in &at.nodes {
+        let result = operation(&only(at, address));
+        lines.push(result.map_err(|why| {
+            lines.iter().for_each(|line: &String| println!("{}", printable(line)));
+            if why.contains(address) { why } else { format!("{address}: {why}") }
+        })?);
+    }
+    Ok(lines.join("\n"))
+}
+
+fn only(at: &At, address: &str) -> At {
+    At { nodes: vec![address.to_owned()], ..at.clone() }
+}
+
+/// Sends `QUORATE BYZANTINE`, and returns the text of the reply.
+fn ask(at: &At, words: &[&str]) -> Result<String, String> {
+    let timeout = if words[0] == "EXPORT" { EXPORT_TIMEOUT } else { REPLY_TIMEOUT };
+    match ask_any(at, &[&["QUORATE", "BYZANTINE"], words].concat(), timeout) {
+        Ok(reply) => Ok(reply.as_str().unwrap_or_default().to_owned()),
+        Err(why) if why.to_lowercase().starts_with("unknown subcommand") => {
+            Err("that node runs a release without byzantine spaces; upgrade all nodes first".into())
+        }
+        Err(why) => Err(why),
+    }
+}
+
+fn ask_member(at: &At, verb: &str, name: &str) -> Result<LocalMember, String> {
+    serde_json::from_str(&ask(at, &[verb, name])?)
+        .map_err(|error| format!("malformed reply: {error}"))
+}
+
+/// Reserves a prefix, unless it has ordinary keys, which would become unreachable.
+fn reserve(at: &At, charter: &Charter) -> Result<(), String> {
+    let prefix = String::from_utf8_lossy(&charter.prefix);
+    let mut session = Session::open(at, REPLY_TIMEOUT)?;
+    session.send(b"QUORATE BYZANTINE OMIT\r\n")?;
+    session.receive_value()?;
+    if has_keys(&mut session, &charter.prefix)? {
+        return Err(format!(
+            "keys that begin with '{prefix}' exist, and a byzantine space starts empty; rename or \
+             delete them (after `quorate space drop`, if the prefix is reserved), or choose another prefix"
+        ));
+    }
+    ask(at, &["RESERVE", &charter.name, &prefix]).map(drop)
+}

@@ -1,0 +1,259 @@
+//! Drafts a charter. Nothing is binding until the members' operators accept it.
+
+use super::{ask_member, only, reserve};
+use crate::cli::SpaceOptions;
+use crate::cli::byzantine::MemberOptions;
+use quorate_base::hex::hex;
+use quorate_base::text::printable;
+use quorate_byzantine::{Access, Charter, Member, Profile, RULES};
+use quorate_client::args::At;
+use quorate_client::os::random;
+use quorate_client::survey::{Asked, Survey};
+use quorate_node::cluster::regions;
+use quorate_node::cluster::reserved::check_name;
+use quorate_server::byzantine::charter_file::{
+    self, by_id, format_member, parse_key, parse_members, read_text,
+};
+use std::collections::BTreeMap;
+
+const DEFAULT_REPLICAS: u8 = 4;
+const DEFAULT_TIMEOUT_MS: u64 = 500;
+const DEFAULT_BYTES_MAX: u64 = 256 << 20;
+
+/// The default timeout covers this many of the cluster's longest round trips.
+const TIMEOUT_ROUND_TRIPS: u64 = 8;
+
+/// A running node that could become a member.
+struct Candidate {
+    name: String,
+    client_address: String,
+    /// The host at which other nodes reach it.
+    host: String,
+    /// Its region and zone.
+    site: (String, String),
+    holds_data: bool,
+    round_trip_ms: u64,
+    /// The byzantine spaces that it hosts.
+    spaces: Vec<String>,
+}
+
+/// Returns the text of a new space's first charter.
+pub(in crate::admin) fn create(
+    at: &At,
+    (name, prefix): (&str, &str),
+    options: &SpaceOptions,
+    given: &MemberOptions,
+) -> Result<String, String> {
+    check_name(name)?;
+    let mut charter = Charter {
+        space: [0; 32],
+        name: name.into(),
+        version: 1,
+        rules: RULES,
+        profile: Profile::Production,
+        prefix: prefix.into(),
+        timeout_ms: DEFAULT_TIMEOUT_MS,
+        bytes_max: options.max_size.unwrap_or(DEFAULT_BYTES_MAX),
+        members: BTreeMap::new(),
+    };
+    for chunk in charter.space.as_chunks_mut().0 {
+        *chunk = random().map_err(|error| error.to_string())?.to_le_bytes();
+    }
+    if given.members.is_empty() {
+        add_nodes(&mut charter, at, options, &given.gateways)?;
+    } else {
+        add_files(&mut charter, given)?;
+    }
+    let names = |is_wanted: fn(&&Member) -> bool| {
+        let mut names = Vec::from_iter(
+            charter.members.values().filter(is_wanted).map(|it| printable(&it.name)),
+        );
+        names.sort_unstable();
+        names.join(", ")
+    };
+    eprintln!(
+        "replicas     {}\ngateways     {}\nfingerprint  {}\n\
+         Review the charter, then run on each member's machine: quorate space accept FILE",
+        names(|it| it.is_replica()),
+        names(|it| !it.rights.is_empty()),
+        hex(&charter.fingerprint())
+    );
+    let both = names(|it| it.is_replica() && !it.rights.is_empty());
+    if !both.is_empty() {
+        eprintln!(
+            "note: a faulty replica that is also a gateway ({both}) can misuse its rights and mislead its own clients"
+        );
+    }
+    Ok(charter_file::format(&charter))
+}
+
+/// Returns a node's entry for a charter.
+pub(super) fn key(
+    at: &At,
+    space: &str,
+    (name, address): (Option<String>, Option<String>),
+    is_replica: bool,
+) -> Result<String, String> {
+    let mut member = candidates(&only(at, &at.nodes[0]))?[0].member(at, space, is_replica, &[])?;
+    member.name = name.unwrap_or(member.name);
+    if let (None, Some(default)) = (&address, &member.address) {
+        eprintln!(
+            "the other members must reach this replica at {default}; --address sets another address"
+        );
+    }
+    member.address = address.or(member.address);
+    Ok(format_member(&member))
+}
+
+fn add_files(charter: &mut Charter, given: &MemberOptions) -> Result<(), String> {
+    let mut members = Vec::new();
+    for file in &given.members {
+        let parsed = parse_members(&read_text(file)?);
+        members.extend(parsed.map_err(|why| format!("{}: {why}", file.display()))?);
+    }
+    let named = select(&given.gateways, &Vec::from_iter(members.iter().map(|it| [&*it.name; 2])))?;
+    for (member, is_named) in members.iter_mut().zip(named) {
+        if is_named || given.gateways.is_empty() && !member.is_replica() && member.rights.is_empty()
+        {
+            member.rights.push((Access::Write, charter.prefix.clone()));
+        }
+    }
+    charter.members = by_id(members)?;
+    charter.check()?;
+    if charter.members.values().all(|member| member.rights.is_empty()) {
+        return Err(
+            "no member could read or write: add one from `quorate space key --gateway`, or \
+                    name replicas in --gateways"
+                .into(),
+        );
+    }
+    Ok(())
+}
+
+fn add_nodes(
+    charter: &mut Charter,
+    at: &At,
+    options: &SpaceOptions,
+    gateways: &[String],
+) -> Result<(), String> {
+    let nodes = candidates(at)?;
+    if let Some(node) = nodes.iter().find(|node| node.spaces.contains(&charter.name)) {
+        return Err(format!(
+            "space '{0}' already exists; `quorate space charter {0} --at {1}` prints its charter",
+            charter.name, node.client_address
+        ));
+    }
+    let mut is_gateway =
+        select(gateways, &Vec::from_iter(nodes.iter().map(|it| [&*it.name, &it.client_address])))?;
+    is_gateway[0] |= gateways.is_empty();
+    let replicas = choose_replicas(&nodes, &is_gateway, options)?;
+    let mut members = Vec::new();
+    for (nth, node) in
+        nodes.iter().enumerate().filter(|(nth, _)| is_gateway[*nth] || replicas.contains(nth))
+    {
+        let mut member = node.member(at, &charter.name, replicas.contains(&nth), &members)?;
+        member.rights.extend(is_gateway[nth].then(|| (Access::Write, charter.prefix.clone())));
+        members.push(member);
+        charter.timeout_ms = charter.timeout_ms.max(TIMEOUT_ROUND_TRIPS * node.round_trip_ms);
+    }
+    charter.members = by_id(members)?;
+    charter.check()?;
+    at.nodes.iter().try_for_each(|address| reserve(&only(at, address), charter))
+}
+
+/// Returns whether `wanted` names each member, by either of its names.
+fn select(wanted: &[String], members: &[[&str; 2]]) -> Result<Vec<bool>, String> {
+    let matches = |word: &String, names: &[&str; 2]| {
+        word.eq_ignore_ascii_case("all") || names.contains(&word.trim())
+    };
+    if let Some(unknown) =
+        wanted.iter().find(|word| !members.iter().any(|names| matches(word, names)))
+    {
+        let all = Vec::from_iter(members.iter().map(|names| names[0])).join(", ");
+        return Err(format!("--gateways names '{unknown}', but the choices are: {all}"));
+    }
+    Ok(members.iter().map(|names| wanted.iter().any(|word| matches(word, names))).collect())
+}
+
+/// Prefers nodes that are not gateways, and then spreads the replicas over regions and zones.
+fn choose_replicas(
+    nodes: &[Candidate],
+    is_gateway: &[bool],
+    options: &SpaceOptions,
+) -> Result<Vec<usize>, String> {
+    let wanted = usize::from(options.replicas.unwrap_or(DEFAULT_REPLICAS));
+    let allowed = options.regions.as_deref().map(regions::parse).transpose()?.unwrap_or_default();
+    let fits = |node: &Candidate| node.holds_data && regions::allows(&allowed, &node.site.0);
+    let mut chosen: Vec<usize> = Vec::new();
+    while chosen.len() < wanted {
+        let cost = |nth: &usize| {
+            let (site, taken) = (&nodes[*nth].site, chosen.iter().map(|other| &nodes[*other].site));
+            (
+                is_gateway[*nth],
+                taken.clone().filter(|it| it.0 == site.0).count(),
+                taken.filter(|it| *it == site).count(),
+            )
+        };
+        let free = (0..nodes.len()).filter(|nth| !chosen.contains(nth) && fits(&nodes[*nth]));
+        chosen.push(free.min_by_key(cost).ok_or_else(|| {
+            format!(
+                "the space needs {wanted} reachable nodes for its replicas, and has {}; add nodes to \
+                 the cluster, list standalone nodes in --at, or use --members",
+                chosen.len()
+            )
+        })?);
+    }
+    Ok(chosen)
+}
+
+/// Returns the nodes of `--at` and the reachable nodes of their clusters, beginning with the first.
+fn candidates(at: &At) -> Result<Vec<Candidate>, String> {
+    let mut all: Vec<Candidate> = Vec::new();
+    for address in &at.nodes {
+        let mut survey = Survey::take(&only(at, address));
+        survey.nodes.sort_by_key(|asked| asked.address.as_ref() != Some(address));
+        if let Err(silence) = &survey.nodes[0].answer {
+            return Err(format!("cannot reach {address}: {}", silence.why));
+        }
+        for new in survey.nodes.iter().filter_map(|asked| Candidate::of(&survey, asked)) {
+            if all.iter().all(|old| old.name != new.name) {
+                all.push(new);
+            }
+        }
+    }
+    Ok(all)
+}
+
+impl Candidate {
+    fn of(survey: &Survey, asked: &Asked) -> Option<Self> {
+        let (facts, client_address) = (asked.facts()?, asked.address.clone()?);
+        let member = survey.member(asked.node);
+        let hosted = facts.byzantine.iter().filter(|space| !space.member.is_empty());
+        Some(Self {
+            name: member.map_or(&client_address, |it| &it.name).clone(),
+            host: member.map_or(&client_address, |it| &it.address).rsplit_once(':')?.0.into(),
+            site: member.map(|it| (it.region.clone(), it.zone.clone())).unwrap_or_default(),
+            holds_data: member.is_none_or(|it| !it.gateway && !it.draining),
+            round_trip_ms: facts.farthest_ms(),
+            spaces: hosted.map(|space| space.name.clone()).collect(),
+            client_address,
+        })
+    }
+
+    /// Asks the node for its key, and picks an address that none of `others` has.
+    fn member(
+        &self,
+        at: &At,
+        space: &str,
+        is_replica: bool,
+        others: &[Member],
+    ) -> Result<Member, String> {
+        let local = ask_member(&only(at, &self.client_address), "KEY", space);
+        let local = local.map_err(|why| format!("node {}: {why}", self.name))?;
+        let mut addresses = (local.port..=u16::MAX).map(|port| format!("{}:{port}", self.host));
+        let address =
+            addresses.find(|new| others.iter().all(|it| it.address.as_ref() != Some(new)));
+        let (name, address) = (self.name.clone(), address.filter(|_| is_replica));
+        Ok(Member { name, key: parse_key(&local.key)?, address, rights: Vec::new() })
+    }
+}

@@ -1,0 +1,77 @@
+//! The parts of `quorate space` for byzantine spaces.
+
+use clap::{Args, Subcommand, ValueEnum};
+use quorate_server::byzantine::charter_file::parse_address;
+use std::path::PathBuf;
+
+/// The kinds that `quorate space create` offers. Configuration files cannot declare byzantine spaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum NewConsistency {
+    /// Linearizable; only the majority side of a partition serves
+    Strong,
+    /// Every replica serves, even when partitioned; concurrent writes are merged
+    Eventual,
+    /// Linearizable even if one replica of four lies; prints a charter for `quorate space accept`
+    Byzantine,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MemberOptions {
+    /// Byzantine: the nodes whose clients may read and write, or `all` [default: the first of --at]
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    pub(crate) gateways: Vec<String>,
+    /// Byzantine: take the members from files of `quorate space key`, and contact no node
+    #[arg(long, value_name = "FILE", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["replicas", "regions"])]
+    pub(crate) members: Vec<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ByzantineVerb {
+    /// Print this node's entry for the charter of a byzantine space, creating its key if needed
+    Key {
+        /// Space name
+        name: String,
+        /// The node's name in the charter [default: its name in the cluster, or its address]
+        #[arg(long, value_name = "NAME")]
+        member: Option<String>,
+        /// Where the other members reach this replica [default: a free port on the node's host]
+        #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+        address: Option<String>,
+        /// Take part only as a gateway, without a vote or data
+        #[arg(long, conflicts_with = "address")]
+        gateway: bool,
+    },
+    /// Make a charter binding for the running node on this machine, or for each one in --at
+    Accept {
+        /// The charter
+        file: PathBuf,
+    },
+    /// Print the charter that a member of a byzantine space uses
+    Charter {
+        /// Space name
+        name: String,
+    },
+    /// Check a receipt from QUORATE RECEIPT against a charter, without any node
+    #[command(override_usage = "quorate space verify [OPTIONS] <CHARTER> [RECEIPT]")]
+    Verify {
+        /// The charter
+        charter: PathBuf,
+        /// The receipt, or a file whose last line is one [default: standard input]
+        receipt: Option<PathBuf>,
+    },
+    /// Write a snapshot of the byzantine replica on this machine to an RDB file
+    Export {
+        /// Space name
+        name: String,
+        /// The file to write
+        file: PathBuf,
+    },
+    /// Delete the key and data of a byzantine space from the node on this machine, or each in --at
+    Forget {
+        /// Space name
+        name: String,
+        /// Confirm; the node can return only as a new member
+        #[arg(long)]
+        yes: bool,
+    },
+}

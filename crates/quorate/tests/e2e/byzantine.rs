@@ -1,0 +1,257 @@
+//! Byzantine spaces on real processes.
+
+mod load;
+
+use crate::support::byzantine::{GATEWAY, Ledger};
+use crate::support::members::{Place, token, wait_until_healthy};
+use crate::support::network::{Network, within};
+use crate::support::node::{Launch, quorate_in, run_to_end};
+use crate::support::{Client, Node, Value, alone, eventually, free_address, http, released, seed};
+use load::Load;
+use quorate_base::Prng;
+use quorate_byzantine::Lie;
+use quorate_server::byzantine::LyingNode;
+
+#[track_caller]
+fn check(client: &mut Client, line: &str, expected: &str) {
+    let reply = client.line(line).text();
+    assert!(reply.starts_with(expected), "{line}: {reply}");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_gets_a_space_in_two_commands_and_ends_it() {
+    let (_alone, place) = (alone(), Place::new());
+    let mut nodes = vec![place.start("m0", &[])];
+    let token = token(&nodes[0], "");
+    nodes.extend(["m1", "m2", "m3"].map(|name| place.join(name, &token, &[])));
+    wait_until_healthy(&nodes[0]);
+    let mut it = Ledger { nodes, place };
+    let [mut client, mut other] = [0, 1].map(|at| it.nodes[at].client());
+    check(&mut client, "SET taken:1 v", "OK");
+    it.fails("space create ledger --prefix taken: --consistency byzantine --at @0", "key");
+    let create = "space create ledger --prefix l: --consistency byzantine --at @0";
+    it.fails(&format!("{create} --regions eu --strict"), "--strict");
+    it.write("v1.toml", &it.ok(create));
+    eventually("the reservation", || other.line("GET l:a").is_error().then_some(()));
+    check(&mut other, "SET l:a 1", "BYZANTINE This node has not accepted");
+    it.ok("space accept v1.toml --at @0,@1,@2,@3");
+    it.wait_for_states(0, "m0=ok m1=ok m2=ok m3=ok");
+    check(&mut client, "SET l:a 1", "OK");
+    check(&mut other, "SET l:a 2", "NOPERM The charter");
+    it.fails("space create inner --prefix l:inner: --at @0", "ledger");
+
+    let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+    loop {
+        let page = client.call(&["SCAN", &cursor]);
+        keys.extend(page.items()[1].items().iter().map(Value::text));
+        cursor = page.items()[0].text();
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(keys, ["l:a", "taken:1"]);
+    let (is_done, stdout, stderr) = it.run("backup create repository --at @1");
+    assert!(is_done && (stdout + &stderr).contains("NOT IN THIS BACKUP"), "{stderr}");
+
+    eventually("the map to list the member", || {
+        client.line("QUORATE NODE REMOVE m3").text().contains("byzantine").then_some(())
+    });
+    it.fails("node drain m3 --wait --at @0", "replace it in the charter");
+    it.nodes[3].kill();
+    it.wait_for_states(0, "m3=down");
+    it.fails("node remove m3 --at @0", "byzantine");
+    eventually("a warning", || it.run("recover --at @0").1.contains("byzantine").then_some(()));
+    it.nodes[3].start_again();
+    it.fails("space drop ledger --at @0", "forget");
+    it.fails("space forget ledger --at @0", "--yes");
+    it.ok("space forget ledger --yes --at @0,@1,@2,@3");
+    it.ok("space drop ledger --at @0");
+    eventually("the prefix to be free", || other.line("GET l:a").is_null().then_some(()));
+    eventually("the removal", || it.run("node remove m3 --at @0").0.then_some(()));
+}
+
+#[test]
+#[ignore = "needs the releases"]
+fn a_release_without_byzantine_spaces_rejects_a_members_directory() {
+    let mut it = Ledger::start("l:", &[]);
+    it.nodes[GATEWAY].terminate();
+    let (mut old, address) = (quorate_in(None, "timeout".as_ref()), free_address().to_string());
+    old.arg("30").arg(released("8da1496")).args(["serve", "--listen", &address, "--data"]);
+    let output = old.arg(it.place.data("m4")).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("byzantine"), "{output:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn lost_files_do_not_pass_for_an_empty_space() {
+    let mut it = Ledger::start("l:", &[]);
+    // Without the fourth replica, the first takes part in every block.
+    it.nodes[3].kill();
+    // Enough to trim the journal, from which the table could otherwise be rebuilt.
+    for _ in 0..25 {
+        check(&mut it.client(), &format!("SET l:k {}", "x".repeat(900_000)), "OK");
+    }
+    for at in [0, 1, 2, GATEWAY] {
+        it.nodes[at].kill();
+    }
+    std::fs::remove_dir_all(it.place.data("m0/byzantine/ledger/store")).expect("it exists");
+    it.nodes[0].start_again();
+    it.fails("space export ledger all.rdb --at @0", "fetching");
+    std::fs::remove_file(it.place.data("m4/byzantine/ledger/charter.toml")).expect("it exists");
+    let exit = run_to_end(free_address(), &it.place.data("m4"), &[]);
+    assert!(exit.stderr.contains("copy it from another member"), "{}", exit.stderr);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_value_larger_than_a_command_is_imported_in_parts() {
+    let it = Ledger::start("l:", &[]);
+    let mut client = it.client();
+    for _ in 0..15 {
+        client.call(&["XADD", "l:log", "*", "f", &"x".repeat(100_000)]);
+    }
+    check(&mut client, "EXPIREAT l:log 9000000000", "1");
+    check(&mut client, "SET l:last v", "OK");
+    eventually("the replica to execute it", || {
+        it.ok("space export ledger all.rdb --at @0").contains("2 keys").then_some(())
+    });
+    let before = client.line("DUMP l:log");
+    check(&mut client, "XTRIM l:log MAXLEN 1", "14");
+    it.ok("import all.rdb --keep --at @4");
+    check(&mut client, "XLEN l:log", "1");
+    it.ok("import all.rdb --replace --at @4");
+    assert!(client.line("DUMP l:log") == before);
+    check(&mut client, "EXPIRETIME l:log", "9000000000");
+}
+
+#[test]
+fn receipts_and_exports_outlive_the_nodes() {
+    let mut it = Ledger::start("l:", &[]);
+    let reply = it.client().line("QUORATE RECEIPT INCRBY l:balance 100");
+    assert_eq!(reply.items()[0].number(), Some(100));
+    eventually("the replica to execute it", || {
+        it.ok("space export ledger ledger.rdb --at @0").contains("1 key").then_some(())
+    });
+    // A client cannot stand in for the operator.
+    check(&mut it.client(), "QUORATE BYZANTINE FORGET ledger", "ERR");
+    it.nodes = vec![it.place.start("plain", &[])];
+
+    let receipt = reply.items()[1].text();
+    let proof = it.ok(&format!("space verify v1.toml {receipt}"));
+    assert!(proof.contains(r#""INCRBY" "l:balance" "100""#), "{proof}");
+    it.fails(&format!("space verify v1.toml {}", receipt.replace("313030", "393030")), "NOT valid");
+    it.ok("import ledger.rdb --at @0");
+    check(&mut it.nodes[0].client(), "GET l:balance", "100");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_new_charter_replaces_a_replica_and_grants_rights_under_load() {
+    let (_alone, mut it) = (alone(), Ledger::start("l:", &[]));
+    // Several checkpoints, so that the new replica and the absent one need the table.
+    it.nodes[1].kill();
+    for key in 0..30 {
+        check(&mut it.client(), &format!("SET l:{key} {}", "x".repeat(500_000)), "OK");
+    }
+    it.nodes[1].start_again();
+    let load = Load::start(it.nodes[GATEWAY].address);
+    it.nodes.extend(["m5", "m6"].map(|name| it.place.start(name, &[])));
+    let old = it.ok("space charter ledger --at @0").replace("version = 1", "version = 2");
+    let kept = Vec::from_iter(old.split("\n\n").filter(|entry| !entry.contains("\"m3\"")));
+    let (replica, auditor) = (it.key(5, Some(free_address())), it.key(6, None));
+    let next = format!("{}\n{replica}\n{auditor}\nappend = [\"l:log\"]", kept.join("\n"));
+    it.write("v2.toml", &next.replace("l:log", "l:log*"));
+    it.fails("space accept v2.toml --at @0", "not patterns");
+    it.write("v2.toml", &next);
+    it.ok("space accept v2.toml --at @5,@0,@1");
+    eventually("two approvals", || {
+        (it.status(0)["approvals"].as_array()?.len() == 2).then_some(())
+    });
+    assert_eq!(it.status(0)["version"], 1);
+    it.ok("space accept v2.toml --at @2");
+    it.wait_for_states(0, "m0=ok m1=ok m2=ok m5=ok");
+    it.ok("space accept v2.toml --at @4,@6");
+    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok m5=ok");
+    it.fails("space accept v1.toml --at @4", "cannot go back");
+    it.ok("space forget ledger --yes --at @3");
+    // Now the quorum needs both replicas that have caught up.
+    it.nodes[0].kill();
+    load.expect_progress();
+    assert_eq!(load.check(), 0);
+    assert!(it.ok("space export ledger all.rdb --at @5").contains("31 keys"));
+
+    let mut auditor = it.nodes[6].client();
+    check(&mut auditor, "RPUSH l:log entry", "1");
+    check(&mut auditor, "LINDEX l:log 0", "entry");
+    assert_eq!(auditor.line("KEYS l:log*").items().len(), 1);
+    check(&mut auditor, "SCAN 0 MATCH l:log* MATCH l:*", "NOPERM");
+    check(&mut auditor, "DEL l:log", "NOPERM");
+    check(&mut auditor, "GET l:count", "NOPERM");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_liar_is_outvoted_and_named() {
+    let web = free_address();
+    let mut it = Ledger::start("l:", &["--http", &web.to_string()]);
+    it.nodes[3].kill();
+    let _liar = LyingNode::start(&it.place.data("m3"), &[Lie::WrongAnswers]).expect("it starts");
+    let load = Load::start(it.nodes[GATEWAY].address);
+    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok m3=wrong");
+    load.expect_progress();
+    load.check();
+    let samples = http::samples(&http::get(web, "/metrics").2);
+    let faults = |name| {
+        samples[&format!(
+            r#"quorate_byzantine_replica_faults_total{{space="ledger",replica="{name}"}}"#
+        )]
+    };
+    assert!(faults("m3") > 0.0 && faults("m0") == 0.0);
+    assert_eq!(http::get(web, "/health?space=ledger").0, 200);
+    it.nodes[..2].iter_mut().for_each(|node| drop(node.kill()));
+    eventually("503", || (http::get(web, "/health?space=ledger").0 == 503).then_some(()));
+    assert!(http::get(web, "/health").2.contains("ledger is unavailable"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_history_is_linearizable_under_kills_partitions_and_lies() {
+    const LIAR: usize = 3;
+    let (_alone, network, place) = (alone(), Network::of(5), Place::new());
+    let hosts = network.places();
+    let nodes = hosts.iter().enumerate().map(|(at, host)| {
+        let launch = Launch::new(&place.data(&format!("m{at}")), &[]);
+        Node::launch(host.client, Launch { namespace: host.namespace.clone(), ..launch })
+    });
+    let mut it = Ledger { nodes: nodes.collect(), place };
+    it.create("l:", |at| hosts[at].peer);
+    it.nodes[LIAR].kill();
+    let mut random = Prng::new(seed());
+    let mut lies = vec![Lie::WrongAnswers, Lie::Equivocate, Lie::VoteForAll];
+    lies.extend((0..3).map(|_| Lie::ALL[random.below(Lie::ALL.len() as u64) as usize]));
+    println!("{lies:?}");
+    let (data, namespace) = (it.place.data("m3"), hosts[LIAR].namespace.as_deref());
+    let _liar = within(namespace.expect("a network's host"), || LyingNode::start(&data, &lies))
+        .expect("it starts");
+
+    let load = Load::start(it.nodes[GATEWAY].address);
+    for victim in 0..LIAR {
+        load.expect_progress();
+        it.nodes[victim].kill();
+        it.nodes[victim].start_again();
+        load.expect_progress();
+        it.wait_for_states(GATEWAY, &format!("m{victim}=ok"));
+        network.cut(victim);
+        it.wait_for_states(GATEWAY, &format!("m{victim}=down"));
+        network.heal(victim);
+    }
+    for victims in [&[GATEWAY][..], &[0, 1, 2, GATEWAY]] {
+        load.expect_progress();
+        victims.iter().for_each(|at| drop(it.nodes[*at].kill()));
+        victims.iter().for_each(|at| it.nodes[*at].start_again());
+    }
+    load.expect_progress();
+    load.check();
+    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok");
+}

@@ -1,0 +1,186 @@
+//! The threads that write a byzantine space's journal and table. A slow or full disk stalls this
+//! node's replica, but not its gateway.
+
+use super::THREAD_PREFIX;
+use super::directory::{self, JOURNAL, STORE};
+use super::thread::{Input, Sender as Inputs};
+use crate::serve::spawn;
+use quorate_base::Index;
+use quorate_byzantine::{Event, Frame, Restored};
+use quorate_data::table::Flush;
+use quorate_drivers::byzantine::SpaceJournal;
+use quorate_storage::journal::{FileDisk, JournalError};
+use quorate_storage::store::{Store, StoreError, StoreOptions};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+const SEGMENT_BYTES: u64 = 4 << 20;
+
+/// The table is read only at startup and for snapshots.
+const STORE_OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, open_files_max: 16 };
+
+/// The idle time after which the journal is marked, and the interval of retries on a full disk.
+const PAUSE: Duration = Duration::from_secs(1);
+
+const FULL: &str = "its disk is full, so its replica waits for free space";
+
+/// Dropping this closes the queues and then, by the order of the fields, waits for the threads.
+pub(super) struct Disk {
+    journal: Sender<JournalTask>,
+    flushes: Sender<Flush>,
+    _threads: [Joined; 3],
+}
+
+enum JournalTask {
+    Append(Frame),
+    Trim(Index),
+}
+
+struct Joined(Option<JoinHandle<()>>);
+
+impl Disk {
+    /// Recovers the files. Also returns the member's private key and the replica's state.
+    pub(super) fn open(
+        directory: &Path,
+        inputs: &Inputs,
+    ) -> Result<(Self, [u8; 32], Restored), String> {
+        let store = Arc::new(open_store(&directory.join(STORE))?);
+        let [read, written, compacted] = [(); 3].map(|()| Arc::clone(&store));
+        let disk = FileDisk::open(&directory.join(JOURNAL), true);
+        let disk = disk.map_err(|error| format!("cannot open its journal: {error}"))?;
+        let (file, key, restored) =
+            SpaceJournal::open(disk, SEGMENT_BYTES, Box::new(move || read.table(0)))?;
+        let ((journal, tasks), (flushes, due), (wake, woken)) =
+            (channel(), channel(), sync_channel(1));
+        let trims = journal.clone();
+        let threads = [
+            start("journal", inputs, move |inputs| write_journal(file, &tasks, inputs)),
+            start("store", inputs, move |inputs| {
+                write_table(&written, &due, (&trims, &wake), inputs)
+            }),
+            start("compact", inputs, move |inputs| compact(&compacted, &woken, inputs)),
+        ];
+        Ok((Self { journal, flushes, _threads: threads }, key, restored))
+    }
+
+    pub(super) fn persist(&self, frame: Frame) {
+        // Sending fails only after the thread has reported its failure.
+        let _ = self.journal.send(JournalTask::Append(frame));
+    }
+
+    pub(super) fn flush(&self, flush: Flush) {
+        let _ = self.flushes.send(flush);
+    }
+}
+
+impl Drop for Joined {
+    fn drop(&mut self) {
+        let _ = self.0.take().map(JoinHandle::join);
+    }
+}
+
+/// Replaces a corrupt table with an empty one: the other replicas have the data.
+fn open_store(path: &Path) -> Result<Store, String> {
+    let mut opened = Store::open(path, STORE_OPTIONS);
+    if let Err(StoreError::Damaged { what, .. }) = &opened {
+        tracing::error!(path = %path.display(), "discarding a corrupt table: {what}");
+        directory::remove(path)
+            .map_err(|error| format!("cannot delete its corrupt table: {error}"))?;
+        opened = Store::open(path, STORE_OPTIONS);
+    }
+    opened.map_err(|error| error.to_string())
+}
+
+/// Starts a thread whose failure stops the space.
+fn start<E: ToString>(
+    name: &str,
+    inputs: &Inputs,
+    run: impl FnOnce(&Inputs) -> Result<(), E> + Send + 'static,
+) -> Joined {
+    let own = inputs.clone();
+    let started = spawn(format!("{THREAD_PREFIX}{name}"), move || {
+        let why = match catch_unwind(AssertUnwindSafe(|| run(&own))) {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "an internal error; the log has details".into(),
+        };
+        let _ = own.send(Input::Failed(why));
+    });
+    Joined(started.map_err(|error| drop(inputs.send(Input::Failed(error.to_string())))).ok())
+}
+
+fn write_journal(
+    mut journal: SpaceJournal<FileDisk>,
+    tasks: &Receiver<JournalTask>,
+    inputs: &Inputs,
+) -> Result<(), JournalError> {
+    loop {
+        let first = match tasks.recv_timeout(PAUSE) {
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            first => first.ok(),
+        };
+        let is_idle = first.is_none();
+        for task in first.into_iter().chain(tasks.try_iter()) {
+            match task {
+                JournalTask::Append(frame) => journal.push(frame),
+                JournalTask::Trim(checkpoint) => journal.trim(checkpoint)?,
+            }
+        }
+        if is_idle || journal.is_awaited() {
+            let input = match journal.write(true) {
+                Err(JournalError::Full { .. }) => Some(Input::Impaired(FULL.into())),
+                written => written?.map(|ticket| Input::Event(Event::Persisted(ticket))),
+            };
+            let _ = input.map(|input| inputs.send(input));
+        }
+        if is_idle {
+            journal.inner().mark()?;
+        }
+    }
+}
+
+fn write_table(
+    store: &Store,
+    flushes: &Receiver<Flush>,
+    (journal, compaction): (&Sender<JournalTask>, &SyncSender<()>),
+    inputs: &Inputs,
+) -> Result<(), StoreError> {
+    let retry = |operation: &dyn Fn() -> Result<(), StoreError>| loop {
+        let result = operation();
+        if !matches!(result, Err(StoreError::Full { .. })) {
+            return result;
+        }
+        let _ = inputs.send(Input::Impaired(FULL.into()));
+        // A replica has one flush at a time, so this only waits for the pause or for the end.
+        if matches!(flushes.recv_timeout(PAUSE), Err(RecvTimeoutError::Disconnected)) {
+            return result;
+        }
+    };
+    for flush in flushes {
+        let checkpoint = flush.mark;
+        retry(&|| store.make_ready(0, flush.clear))?;
+        store.write(flush)?;
+        retry(&|| store.persist(0).map(drop))?;
+        let _ = inputs.send(Input::Event(Event::Flushed(checkpoint)));
+        let _ = journal.send(JournalTask::Trim(checkpoint.applied));
+        let _ = compaction.try_send(());
+    }
+    Ok(())
+}
+
+fn compact(store: &Store, woken: &Receiver<()>, inputs: &Inputs) -> Result<(), StoreError> {
+    for () in woken {
+        match std::iter::repeat_with(|| store.maintain(0)).find(|step| !matches!(step, Ok(true))) {
+            Some(Err(StoreError::Damaged { .. })) => {
+                drop(inputs.send(Input::Event(Event::TableDamaged)));
+            }
+            Some(Ok(_) | Err(StoreError::Full { .. })) | None => {}
+            Some(Err(error)) => return Err(error),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! The operator of a seeded run with a byzantine space, and the invariants of its honest members. The
+//! load checks what clients see.
+
+use crate::chance::ppm;
+use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::trace::NoteKind;
+use crate::world::World;
+use quorate_byzantine::{MemberId, Notice};
+use quorate_data::table::{Table as _, read_pairs};
+
+/// How long honest replicas may take to catch up after the last fault.
+const CATCH_UP_US_MAX: Micros = 60 * SECOND;
+
+impl World {
+    /// Gives the planned members their charter and their lies.
+    pub(in crate::world) fn plan_byzantine_space(&mut self) {
+        let Some(plan) = self.shape.byzantine.clone() else { return };
+        for id in plan.charter.members.keys() {
+            self.add_byzantine_member(*id as usize, plan.charter.clone());
+        }
+        for (node, lies) in &plan.faulty {
+            self.byzantine.set_lies(*node, lies);
+            *self.happened.entry("lying replicas").or_default() += u64::from(!lies.is_empty());
+        }
+    }
+
+    /// Sometimes corrupts a faulty member's data, or accepts the next charter.
+    pub(super) fn operate_byzantine(&mut self, node: usize) {
+        let (Some(plan), Some(member)) = (&self.shape.byzantine, self.byzantine.all.get_mut(&node))
+        else {
+            return;
+        };
+        let (Some(process), prng) = (&mut member.process, &mut self.machines[node].prng) else {
+            return;
+        };
+        if plan.faulty.get(&node).is_some_and(Vec::is_empty) && !self.healed && ppm(prng, 30_000) {
+            let key = [&plan.charter.prefix, prng.below(6).to_string().as_bytes()].concat();
+            match prng.below(4) {
+                0 => _ = member.table.damage(prng.next_u64(), false),
+                _ => process.participant.corrupt(&key, b"7"),
+            }
+        }
+        let Some((_, next)) = plan.next.as_ref().filter(|(at, _)| *at <= self.now) else { return };
+        if member.accepted.version == 1
+            && next.members.contains_key(&(node as MemberId))
+            && ppm(prng, 100_000)
+        {
+            process.participant.check_charter(next).expect("the planned charter is valid");
+            process.participant.accept(next.clone());
+            member.accepted = next.clone();
+            if let Some(new) =
+                next.members.keys().find(|id| !self.byzantine.all.contains_key(&(**id as usize)))
+            {
+                self.add_byzantine_member(*new as usize, next.clone());
+            }
+        }
+    }
+
+    pub(super) fn check_notice(&mut self, node: usize, notice: Notice) {
+        let Some(plan) = &self.shape.byzantine else { return };
+        let is_honest = |node: usize| !plan.faulty.contains_key(&node);
+        let (event, is_wrong) = match notice {
+            Notice::Executed(index, hash) if is_honest(node) => {
+                if *self.byzantine.state_hashes.entry(index).or_insert(hash) != hash {
+                    self.violate(format!("byzantine: honest replicas differ after block {index}"));
+                }
+                return;
+            }
+            Notice::Executed(..) | Notice::Leader(_) => return,
+            Notice::Round(..) => ("byzantine rounds after the first", false),
+            Notice::Transferred(_) => ("byzantine snapshots", false),
+            Notice::Diverged(_) => ("byzantine replicas that found their data corrupt", true),
+            Notice::Lied(id, _) => ("lies detected", is_honest(id as usize)),
+            Notice::Charter(version) => ("charter changes", version > 2 || plan.next.is_none()),
+        };
+        *self.happened.entry(event).or_default() += 1;
+        self.trace
+            .record(self.now, || NoteKind::Node { node, what: format!("byzantine: {notice:?}") });
+        if is_wrong && is_honest(node) {
+            self.violate(format!("byzantine: the honest node {} reports {notice:?}", node + 1));
+        }
+    }
+
+    /// Waits until all replicas but the liars have the last charter and every block so far, and
+    /// compares the tables of the honest ones.
+    pub(in crate::world) fn check_byzantine_agreement(&mut self) {
+        let Some(plan) = self.shape.byzantine.clone() else { return };
+        let charter = plan.next.as_ref().map_or(&plan.charter, |(_, next)| next);
+        let replicas = charter.replicas().map(|id| id as usize);
+        let replicas = Vec::from_iter(replicas.filter(|node| !self.byzantine.lies(*node)));
+        let honest = Vec::from_iter(replicas.iter().filter(|node| !plan.faulty.contains_key(node)));
+        let last = self.byzantine.state_hashes.last_key_value().map_or(0, |(index, _)| *index);
+        let end = self.now + CATCH_UP_US_MAX;
+        while self.violation.is_none() {
+            let is_current = |node: &usize| {
+                self.byzantine_status(*node).is_some_and(|status| {
+                    let own = status.replicas.iter().find(|it| it.name == status.member);
+                    status.version == charter.version && own.is_some_and(|it| it.index >= last)
+                })
+            };
+            let tables = honest.iter().map(|node| &self.byzantine.all[node].table);
+            if replicas.iter().all(is_current)
+                && tables.clone().is_sorted_by(|a, b| a.mark() == b.mark())
+            {
+                let pairs = tables.map(|table| read_pairs(table, &[], None, usize::MAX));
+                if !pairs.is_sorted_by(PartialEq::eq) {
+                    self.violate("byzantine: honest replicas have different tables".into());
+                }
+                return;
+            } else if self.now >= end {
+                let behind = replicas.iter().find(|node| !is_current(node));
+                let status = behind.and_then(|node| self.byzantine_status(*node));
+                return self.violate(format!(
+                    "liveness: a byzantine replica stays behind block {last}: {status:?}"
+                ));
+            }
+            self.run_until(self.now + 50 * MILLISECOND);
+        }
+    }
+}
