@@ -5,14 +5,15 @@
 //! [`report`] formats the results with [`stats`]. The standalone families ([`families`],
 //! [`lifecycle`]) use [`load`] and [`client`]. The cluster families ([`cluster`], [`failover`],
 //! [`idle`]) use [`nodes`], [`drive`] and [`session`]. [`growth`], [`scale`], [`regions`],
-//! [`eventual`] and [`backup`] start their own nodes, and [`placement`] needs none. [`baseline`] is
-//! a no-op server that shows the generator's ceiling.
+//! [`eventual`], [`byzantine`] and [`backup`] start their own nodes, and [`placement`] needs none.
+//! [`baseline`] is a no-op server that shows the generator's ceiling.
 //!
 //! Everything a run creates lies in one directory, `run-PID` below `--dir`; it is removed at the
 //! end, and a leftover of a killed run is removed at the next start.
 
 mod backup;
 pub(crate) mod baseline;
+mod byzantine;
 pub(crate) mod client;
 mod cluster;
 pub(crate) mod drive;
@@ -159,6 +160,8 @@ enum Family {
     Regions,
     /// Three distant replicas of an eventual space: throughput, lag and catch-up time
     Eventual,
+    /// A byzantine space beside a strong one: throughput, and the pause when a leader fails
+    Byzantine,
     /// One node: a backup's impact on clients, and the time to create and restore it
     Backup,
     /// Planning for 1,000 nodes and 100,000 shards: time, memory and rounds to converge
@@ -169,7 +172,7 @@ enum Family {
 
 impl Family {
     /// Every family but `All`, in report order.
-    const EACH: [Family; 18] = [
+    const EACH: [Family; 19] = [
         Family::Durable,
         Family::Relaxed,
         Family::Commands,
@@ -186,11 +189,12 @@ impl Family {
         Family::Scale,
         Family::Regions,
         Family::Eventual,
+        Family::Byzantine,
         Family::Backup,
         Family::Placement,
     ];
     /// Their names in the report's markers.
-    const IDS: [&str; 18] = [
+    const IDS: [&str; 19] = [
         "durable",
         "relaxed",
         "commands",
@@ -207,6 +211,7 @@ impl Family {
         "scale",
         "regions",
         "eventual",
+        "byzantine",
         "backup",
         "placement",
     ];
@@ -233,6 +238,7 @@ impl Family {
                 | Family::Spans
                 | Family::Idle
                 | Family::Growth
+                | Family::Byzantine
                 | Family::Scale
                 | Family::Backup
                 | Family::Placement
@@ -320,6 +326,7 @@ fn measure(family: Family, plan: &Plan<'_>, generator: Option<&Generator>) -> Ou
         Family::Scale => scale::scale(plan),
         Family::Regions => regions::regions(plan),
         Family::Eventual => eventual::eventual(plan),
+        Family::Byzantine => byzantine::byzantine(plan),
         Family::Backup => backup::backup(plan),
         Family::Placement => placement::placement(plan),
         Family::All => unreachable!("only the families of EACH are measured"),
