@@ -342,9 +342,9 @@ impl Liar {
         self.does(Lie::Censor) && victim.is_some_and(|(id, _)| *id == member)
     }
 
-    /// Returns a request that deletes the key `vault` under the space's prefix.
+    /// Returns a request that deletes the key `funds` under the space's prefix.
     fn deletion(&self) -> Vec<u8> {
-        let key = [&self.charter.prefix[..], b"vault"].concat();
+        let key = [&self.charter.prefix[..], b"funds"].concat();
         Request::Command(vec![b"DEL", &key]).encode(Proto::Resp2)
     }
 

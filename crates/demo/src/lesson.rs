@@ -247,7 +247,7 @@ fn next(show: &Show) -> (Step, String) {
         }
         Action::Lie { .. } => {
             let liars = (0..nodes).filter(|node| show.sim.condition(*node).lies).count();
-            let advice = show.vault.iter().map(|vault| vault.lesson(liars)).collect();
+            let advice = show.funds.iter().map(|funds| funds.lesson(liars)).collect();
             return (if liars > 1 { Step::Heal } else { Step::Lie }, advice);
         }
         Action::Freeze { .. } => "Heal the node, and watch it catch up.",

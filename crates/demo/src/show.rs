@@ -2,9 +2,9 @@
 
 use crate::cluster::{self, EVENTUAL, NODES, Ports, SPACES, STRONG, is_active, is_split};
 use crate::faults::Action;
+use crate::funds::Funds;
 use crate::load::{Load, READ_AT_US, ROUND_US};
 use crate::tuning::Tuning;
-use crate::vault::Vault;
 use quorate_dashboard::Level;
 use quorate_sim::manual::ManualCluster;
 use quorate_sim::{MILLISECOND, Micros};
@@ -30,7 +30,7 @@ pub(crate) struct Show {
     /// The kinds of fault injected so far.
     pub(crate) tried: Vec<Discriminant<Action>>,
     pub(crate) tuning: Tuning,
-    pub(crate) vault: Option<Vault>,
+    pub(crate) funds: Option<Funds>,
     pub(crate) ports: Ports,
     /// The strong space's leader, if a majority follows it.
     pub(crate) leader: Option<usize>,
@@ -72,7 +72,7 @@ impl Show {
             faults: Vec::new(),
             tried: Vec::new(),
             tuning: Tuning::default(),
-            vault: None,
+            funds: None,
             ports,
             leader: None,
             follows: Default::default(),
@@ -98,7 +98,7 @@ impl Show {
 
     pub(crate) fn act(&mut self, action: Action) {
         if matches!(action, Action::Lie { .. }) {
-            self.vault.get_or_insert_with(|| Vault::create(&mut self.sim));
+            self.funds.get_or_insert_with(|| Funds::create(&mut self.sim));
         }
         if let Some(setting) = action.setting() {
             self.tuning.request(setting);
@@ -145,10 +145,10 @@ impl Show {
             load.ledger.on_time(self.tick_at, self.faults.is_empty());
         }
         (0..SPACES.len()).for_each(|space| self.excuse_visitor(space));
-        if let Some(vault) =
-            self.vault.as_mut().filter(|_| self.tick_at.is_multiple_of(2 * ROUND_US))
+        if let Some(funds) =
+            self.funds.as_mut().filter(|_| self.tick_at.is_multiple_of(2 * ROUND_US))
         {
-            vault.tick(&mut self.sim);
+            funds.tick(&mut self.sim);
         }
         self.note_merges();
         self.note_leader();

@@ -5,12 +5,12 @@ use crate::cluster::{
     nodes_in, sides,
 };
 use crate::faults::{Action, Node, Region, SKEW_S, SLOW_SYNC_MS};
+use crate::funds::Funds;
 use crate::ledger::Outcome;
 use crate::lesson::Lesson;
 use crate::load::{Load, Sample};
 use crate::show::{Event, Show};
 use crate::tuning;
-use crate::vault::Vault;
 use quorate_sim::{MILLISECOND, Micros};
 use serde::Serialize;
 
@@ -33,7 +33,7 @@ pub(crate) struct View {
     skew_s: i64,
     events: Vec<Event>,
     tuning: Tuning,
-    vault: Option<Vault>,
+    funds: Option<Funds>,
 }
 
 /// The strong space's latency settings.
@@ -190,7 +190,7 @@ impl View {
             },
             slow_sync_ms: SLOW_SYNC_MS,
             skew_s: SKEW_S,
-            vault: show.vault.clone(),
+            funds: show.funds.clone(),
             events: show.events.iter().cloned().collect(),
             tuning: Tuning {
                 leaders: tuning::locality(sim, SPACES[STRONG].name)

@@ -68,7 +68,7 @@ pub(crate) fn byzantine(plan: &Plan<'_>) -> Outcome<Section> {
         title: "Byzantine spaces",
         method: "Five nodes share one machine, and clients use the first. *Byzantine* has four replicas \
                  behind that gateway. *Strong* has three replicas and tolerates no liar. *Neighbour* is \
-                 the strong space while the nodes also host an idle byzantine one. All sync before they reply."
+                 the strong space while the nodes also host an idle byzantine one. All sync before they reply, so only their durability is equal."
             .into(),
         metrics: vec![Metric { name: "ops/s", better: Better::Higher, decimals: 0, compared: true }],
         notes: notes.collect(),

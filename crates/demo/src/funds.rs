@@ -17,7 +17,7 @@ const LIE: Value = Value::Int(-7);
 
 /// Increments a counter through an honest node, and counts the replies.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Vault {
+pub(crate) struct Funds {
     correct: u64,
     wrong: u64,
     /// The replicas that the client's node names as wrong.
@@ -27,11 +27,11 @@ pub(crate) struct Vault {
     pending: Option<(Conn, usize, Micros)>,
 }
 
-impl Vault {
+impl Funds {
     /// Creates the space, with a replica and a gateway on every node.
     pub(crate) fn create(sim: &mut ManualCluster) -> Self {
         let all = Vec::from_iter(0..NODES.len());
-        sim.create_byzantine_space(("vault", "vault:"), TIMEOUT_MS, &all, &all);
+        sim.create_byzantine_space(("funds", "funds:"), TIMEOUT_MS, &all, &all);
         Self::default()
     }
 
@@ -55,7 +55,7 @@ impl Vault {
         let honest = (0..NODES.len()).find(|it| is_active(sim, *it) && !sim.condition(*it).lies);
         self.pending = honest.map(|node| {
             let conn = sim.connect(OPERATOR, node);
-            sim.send(conn, &["INCR", "vault:count"]);
+            sim.send(conn, &["INCR", "funds:count"]);
             (conn, node, sim.now() + REPLY_US_MAX)
         });
     }
@@ -68,7 +68,7 @@ impl Vault {
             _ => "Make a second node lie.".into(),
         };
         format!(
-            "The byzantine space vault gave {} correct and {} wrong replies. {next}",
+            "The byzantine space funds gave {} correct and {} wrong replies. {next}",
             self.correct, self.wrong
         )
     }
