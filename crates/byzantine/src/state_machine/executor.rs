@@ -1,7 +1,7 @@
 //! Executes requests within the charter's rights and within limits that are equal on all replicas.
 //!
 //! A decided request executes everywhere, and again after each restart, so one that exhausted memory
-//! would stop the space for good. A request that exceeds a limit is therefore rolled back.
+//! would stop the space permanently. A request that exceeds a limit is therefore rolled back.
 
 use super::rules::{self, Allowed, KEY_BYTES_MAX, STRING_BYTES_MAX};
 use crate::bug::{self, Bug};

@@ -35,7 +35,7 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
         let what = format!("byzantine space {name} is unavailable at {members}");
         let advice = format!(
             "it needs {quorum} replicas that are connected, have clocks within 5 s, and list the \
-             member in their charter. If too many are lost for good, run `quorate space export` on a \
+             member in their charter. If too many are lost permanently, run `quorate space export` on a \
              survivor"
         );
         found.push(Problem::new(if is_down { Down } else { Degraded }, &[], what, advice));

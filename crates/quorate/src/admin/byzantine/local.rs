@@ -75,7 +75,7 @@ pub(super) fn forget(at: &At, name: &str, is_confirmed: bool) -> Result<String, 
     let local = find(at, name)?;
     if local.has_charter() && !is_confirmed {
         return Err(format!(
-            "this deletes the node's key and data of '{name}' for good. A replica that is still in the \
+            "this deletes the node's key and data of '{name}' permanently. A replica that is still in the \
              charter then counts as failed, and two failures of four stop the space forever. Confirm \
              with --yes"
         ));

@@ -93,7 +93,7 @@ pub(in crate::admin) fn recovery_warning(
     let outcome = if *available {
         "Replace them in its charter"
     } else {
-        "Without a quorum it STOPS FOR GOOD, and only `quorate space export` can rescue its data"
+        "Without a quorum it STOPS PERMANENTLY, and only `quorate space export` can rescue its data"
     };
     format!("The byzantine space {name} loses its members on the removed nodes. {outcome}.")
 }
