@@ -128,7 +128,7 @@ fn drawn(kind: &NoteKind) -> Vec<Drawn> {
     let note =
         |node: usize, text: &str, tone| Drawn::Note(Some(Party::Node(node)), text.into(), tone);
     match kind {
-        NoteKind::Packet { from, to, arrives, bytes, damaged, gists } => {
+        NoteKind::Packet { from, to, arrives, bytes, damaged, gists, .. } => {
             let (label, tone) = match (damaged, summary(gists)) {
                 (true, _) => ("damaged".into(), Tone::Bad),
                 (false, Some(summary)) => summary,
@@ -137,6 +137,8 @@ fn drawn(kind: &NoteKind) -> Vec<Drawn> {
             let (from, to) = (Party::Node(*from), Party::Node(*to));
             vec![Drawn::Arrow(Arrow { from, to, arrives: *arrives, label, tone })]
         }
+        NoteKind::Rejected { node, .. } => vec![note(*node, "rejects a frame", Tone::Bad)],
+        NoteKind::Sync { .. } => Vec::new(),
         NoteKind::Client { client, node, reply, said } => {
             let way = if *reply { "to" } else { "from" };
             vec![note(*node, &format!("{way} client {client}: {said}"), Tone::Client)]
@@ -195,6 +197,8 @@ mod tests {
             arrives,
             bytes,
             damaged,
+            doubled: false,
+            resent: false,
             gists: Vec::new(),
         };
         let kind = [

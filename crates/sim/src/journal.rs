@@ -65,6 +65,11 @@ impl JournalProcess {
         self.appending.unwrap_or_else(|| self.driver.wait().until.max(now))
     }
 
+    /// Returns when the sync in progress completes, if there is one.
+    pub(crate) fn syncing_until(&self) -> Option<Micros> {
+        self.appending.filter(|_| self.driver.batch().sync)
+    }
+
     /// Performs the work that is due. An error is fatal to the node.
     pub(crate) fn run(
         &mut self,

@@ -85,6 +85,7 @@ pub enum Happened {
 #[derive(Debug)]
 pub(crate) enum Cue {
     Started { node: usize },
+    Sync { node: usize, done: bool },
     Linked { node: usize, peer: usize },
     Unlinked { node: usize, peer: usize, by_peer: bool },
     Effect { node: usize, worker: WorkerId, effect: Effect },
@@ -235,6 +236,7 @@ impl ManualCluster {
     fn on_cue(&mut self, cue: Cue) {
         match cue {
             Cue::Started { node } => self.observer.on_started(node),
+            Cue::Sync { node, done } => self.record(NoteKind::Sync { node, done }),
             Cue::Linked { node, peer } => {
                 self.observer.on_linked(node, peer);
                 self.note(node, Happened::Link { peer, up: true });

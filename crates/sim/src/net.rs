@@ -165,8 +165,8 @@ impl Net {
             }
             Payload::Dial | Payload::Accept | Payload::Reset => (0, Vec::new()),
         };
-        let told = |arrives, damaged| {
-            move || NoteKind::Packet { from, to, arrives, bytes, damaged, gists }
+        let told = |arrives, [damaged, doubled, resent]: [bool; 3]| {
+            move || NoteKind::Packet { from, to, arrives, bytes, damaged, doubled, resent, gists }
         };
         let base = self.latency_us[from * self.nodes + to];
         let jitter = self.prng.below(base * self.jitter / 1_000 + 1);
@@ -178,10 +178,11 @@ impl Net {
         let is_frame = bytes > 0;
         if is_frame && ppm(&mut self.prng, noise.lose) || lane.cuts > 0 && self.cuts_drop {
             self.lost += 1;
-            trace.record(now, told(None, false));
+            trace.record(now, told(None, [false; 3]));
             return;
         }
-        if ppm(&mut self.prng, noise.resend) {
+        let resent = ppm(&mut self.prng, noise.resend);
+        if resent {
             at += RESEND;
         }
         if wan.is_some_and(|wan| ppm(&mut self.prng, wan.loss_ppm)) {
@@ -201,8 +202,9 @@ impl Net {
             self.damaged += 1;
             flip(&mut packet, &mut self.prng);
         }
-        trace.record(now, told(Some(at), damaged));
-        if is_frame && ppm(&mut self.prng, noise.double) {
+        let doubled = is_frame && ppm(&mut self.prng, noise.double);
+        trace.record(now, told(Some(at), [damaged, doubled, resent]));
+        if doubled {
             arrivals.push((at + self.prng.below(base + 1), packet.clone()));
         }
         arrivals.push((at, packet));
@@ -325,6 +327,10 @@ impl Net {
         if let Some(at) = self.noise.iter().position(|n| *n == noise) {
             self.noise.remove(at);
         }
+    }
+
+    pub(crate) fn set_noise(&mut self, noise: Noise) {
+        self.noise = vec![noise];
     }
 
     fn noise_now(&self) -> Noise {

@@ -4,6 +4,7 @@ use crate::queue::Micros;
 use quorate_base::hash::checksum;
 use quorate_node::ShardEvent;
 use quorate_node::peer::{Gist, gists};
+use quorate_node::peer_session::LinkError;
 use std::collections::VecDeque;
 use std::fmt;
 use std::num::NonZeroUsize;
@@ -63,8 +64,28 @@ pub enum NoteKind {
         bytes: usize,
         /// Whether it was corrupted in transit.
         damaged: bool,
+        /// Whether it arrives twice.
+        doubled: bool,
+        /// Whether a fault delayed it by a retransmission.
+        resent: bool,
         /// Summaries of its messages.
         gists: Vec<Gist>,
+    },
+    /// A node rejected a frame, which ends the session.
+    Rejected {
+        /// The receiver.
+        node: usize,
+        /// The sender.
+        peer: usize,
+        /// The check that failed.
+        error: LinkError,
+    },
+    /// A journal sync began or completed. Only manual clusters record these.
+    Sync {
+        /// The node.
+        node: usize,
+        /// Whether it completed.
+        done: bool,
     },
     /// A client and its node exchanged bytes.
     Client {
@@ -118,6 +139,12 @@ impl fmt::Display for Note {
                     Some(_) => "",
                 };
                 write!(f, "node {} → node {}: {bytes} bytes{fate}", from + 1, to + 1)
+            }
+            NoteKind::Rejected { node, peer, error } => {
+                write!(f, "node {} rejects a frame from node {}: {error}", node + 1, peer + 1)
+            }
+            NoteKind::Sync { node, done } => {
+                write!(f, "node {} {} a sync", node + 1, if *done { "completes" } else { "begins" })
             }
             NoteKind::Client { client, node, reply: false, said } => {
                 write!(f, "client {client} → node {}: {said}", node + 1)

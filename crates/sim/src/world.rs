@@ -505,7 +505,14 @@ impl World {
         }
         process.journal_at = None;
         let mut notices = Vec::new();
+        let before = process.journal.syncing_until();
         let done = process.journal.run(now, &mut pace, &mut notices);
+        let after = process.journal.syncing_until();
+        for (sync, done) in [(before, true), (after, false)] {
+            if sync.is_some() && before != after {
+                self.cue(Cue::Sync { node, done });
+            }
+        }
         for notice in notices {
             self.on_journal(node, notice);
         }

@@ -2,6 +2,7 @@
 
 use super::ManualCluster;
 use crate::clock::EPOCH;
+use crate::fault::Noise;
 use crate::machine::End;
 use crate::net::{Packet, Payload};
 use crate::queue::{MILLISECOND, Micros};
@@ -101,6 +102,11 @@ impl ManualCluster {
             };
             self.record(NoteKind::Fault { node: None, what });
         }
+    }
+
+    /// Replaces the packet faults on all links between nodes.
+    pub fn set_noise(&mut self, noise: Noise) {
+        self.world.net.set_noise(noise);
     }
 
     /// Kills a node's process. Its connections close, and unsynced writes still reach the disk.

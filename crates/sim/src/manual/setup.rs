@@ -22,6 +22,8 @@ pub struct Setup {
     pub nodes: Vec<Site>,
     /// How many of the last nodes wait for [`ManualCluster::join`](super::ManualCluster::join).
     pub spare: usize,
+    /// A node, other than the first, that joins as a gateway.
+    pub gateway: Option<usize>,
     /// The latency between each pair of regions.
     pub distances: Vec<Distance>,
     /// The one-way latency within a region.
@@ -72,6 +74,7 @@ impl Default for Setup {
             name: "stage".into(),
             nodes: Vec::new(),
             spare: 0,
+            gateway: None,
             distances: Vec::new(),
             local_us: 250,
             client_us: 100,
@@ -112,7 +115,7 @@ impl Setup {
             reshapes: false,
             clones: false,
             eventual: None,
-            gateway: None,
+            gateway: self.gateway,
             zones: vec![0; nodes],
             level: LEVEL,
             has_rules: false,

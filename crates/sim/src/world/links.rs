@@ -5,6 +5,7 @@ use crate::machine::Input;
 use crate::manual::Cue;
 use crate::net::{End, Packet, Payload};
 use crate::queue::Micros;
+use crate::trace::NoteKind;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_node::peer::split;
@@ -139,6 +140,7 @@ impl World {
             Ok(()) => self.tick_link(node, peer),
             Err(error) => {
                 self.trace.add([self.now, node as u64, peer as u64, 21]);
+                self.trace.record(self.now, || NoteKind::Rejected { node, peer, error });
                 match broken_by(error) {
                     Some(path) => self.reached.mark(path),
                     None => self.violate(format!("node {} rejected a link: {error}", node + 1)),
