@@ -6,7 +6,7 @@ use clap::Args;
 use quorate_client::args::Consensus;
 use quorate_node::cluster::elections::name_of;
 use quorate_sim::Micros;
-use quorate_sim::lab::{EXPERIMENTS, Error, Experiment, Settings, Who, page};
+use quorate_sim::lab::{Error, Experiment, Settings, Who, experiments, page};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use text::Text;
@@ -17,7 +17,7 @@ const ALIKE: f64 = 0.75;
 const ABOUT: &str = "\
 Run a classic problem of distributed systems as an experiment, explained step by step. The nodes \
 run the real code with simulated time, network and disks, so the same command always gives the \
-same result. Without a name, lists the experiments and their options.";
+same result. Without a name, lists the experiments in the order of a course, with their options.";
 
 const HELP: &str = "\
 Examples:
@@ -67,6 +67,9 @@ pub(crate) struct LabArgs {
     /// Staleness bound of local reads [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = time, requires = "experiment")]
     stale: Option<Time>,
+    /// Percentage of frames that a lossy network affects [default: 2]
+    #[arg(long, requires = "experiment")]
+    percent: Option<u64>,
     /// Also write an HTML report with a space-time diagram
     #[arg(long, value_name = "FILE", requires = "experiment")]
     html: Option<PathBuf>,
@@ -82,7 +85,7 @@ pub(crate) struct Time(pub(crate) Micros);
 pub(crate) fn lab(args: &LabArgs) -> ExitCode {
     let text = Text::for_stdout();
     let Some(name) = &args.experiment else {
-        print!("{}", text.list(&EXPERIMENTS));
+        print!("{}", text.list());
         return ExitCode::SUCCESS;
     };
     match find(name).and_then(|experiment| run(experiment, args, &text)) {
@@ -129,25 +132,27 @@ fn run(experiment: &Experiment, args: &LabArgs, text: &Text) -> Result<bool, Str
 }
 
 fn find(name: &str) -> Result<&'static Experiment, String> {
-    if let Some(experiment) = EXPERIMENTS.into_iter().find(|it| it.name == name) {
+    if let Some(experiment) = experiments().find(|it| it.name == name) {
         return Ok(experiment);
     }
-    // People also ask by a word of the title, such as "paxos" or "generals".
-    let asked = name.to_lowercase();
+    // People also ask by a concept, such as "paxos", or by a word of the title.
+    let asked = name.to_lowercase().replace([' ', '_'], "-");
     let alike = |experiment: &Experiment| {
         let title = experiment.title.to_lowercase();
-        let words = title.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 3);
-        let is_topic = words.into_iter().any(|word| asked.split('-').any(|part| part == word));
-        if asked.contains('-') && is_topic && title.contains(&asked.replace('-', " ")) {
-            return 1.0;
-        }
-        strsim::jaro_winkler(&asked, experiment.name).max(if is_topic { ALIKE } else { 0.0 })
+        let mut words = title.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 3);
+        let is_in_title = words.any(|word| asked.split('-').any(|part| part == word));
+        let names = experiment.topics.iter().chain([&experiment.name]);
+        let similarities = names.map(|name| strsim::jaro_winkler(&asked, name));
+        similarities.fold(if is_in_title { ALIKE } else { 0.0 }, f64::max)
     };
-    let ranked = EXPERIMENTS.into_iter().map(|it| (alike(it), it.name));
+    let ranked = experiments().map(|it| (alike(it), it.name));
     let meant = ranked.filter(|(alike, _)| *alike >= ALIKE).max_by(|a, b| a.0.total_cmp(&b.0));
     let hint = match meant {
         Some((_, meant)) => format!("did you mean {meant}?"),
-        None => format!("expected one of {}", EXPERIMENTS.map(|it| it.name).join(", ")),
+        None => format!(
+            "expected one of {}",
+            Vec::from_iter(experiments().map(|it| it.name)).join(", ")
+        ),
     };
     Err(format!("unknown experiment {name:?}; {hint}"))
 }
@@ -165,6 +170,7 @@ fn settings(args: &LabArgs) -> Settings {
         consensus: args.consensus.map(Consensus::rule),
         shards: args.shards,
         stale: us(args.stale),
+        percent: args.percent,
     }
 }
 
@@ -180,6 +186,7 @@ fn options(args: &LabArgs) -> String {
     options.extend(args.latency.map(|time| format!("--latency {time}")));
     options.extend(args.sync.map(|time| format!("--sync {time}")));
     options.extend(args.stale.map(|time| format!("--stale {time}")));
+    options.extend(args.percent.map(|percent| format!("--percent {percent}")));
     options.extend(args.consensus.map(|it| format!("--consensus {}", name_of(it.rule()))));
     options.join(" ")
 }

@@ -9,6 +9,7 @@
 //! lab/report.rs    the result          lab/calls.rs    commands and their outcomes
 //! lab/html.rs      the report as HTML  lab/record.rs   recorded events, and which are drawn
 //! lab/words.rs     text formatting     lab/leaders.rs  narration of leader changes
+//!                                      lab/outage.rs   one node's power failure under load
 //! ```
 //!
 //! Every other file in `lab/` is one experiment. Text may have `code` between backticks.
@@ -23,15 +24,20 @@ mod gray;
 mod html;
 mod latency;
 mod leaders;
+mod lossy;
 mod lost_reply;
 mod merge;
+mod one_node;
+mod outage;
 mod partial;
 mod record;
+mod recovery;
 mod report;
 mod residency;
 mod settings;
 mod sharding;
 mod split_brain;
+mod stateless;
 mod words;
 
 pub use html::page;
@@ -40,21 +46,29 @@ pub use settings::{Settings, Who};
 
 use std::ops::RangeInclusive;
 
-/// All experiments. Each builds on the previous ones.
-pub const EXPERIMENTS: [&Experiment; 12] = [
-    &crash::EXPERIMENT,
-    &election::EXPERIMENT,
-    &lost_reply::EXPERIMENT,
-    &split_brain::EXPERIMENT,
-    &cap::EXPERIMENT,
-    &merge::EXPERIMENT,
-    &partial::EXPERIMENT,
-    &gray::EXPERIMENT,
-    &sharding::EXPERIMENT,
-    &latency::EXPERIMENT,
-    &residency::EXPERIMENT,
-    &byzantine::EXPERIMENT,
+/// All experiments under their headings, in the order of a course.
+pub const COURSE: [(&str, &[&Experiment]); 7] = [
+    (
+        "Why distribute",
+        &[
+            &one_node::EXPERIMENT,
+            &sharding::EXPERIMENT,
+            &latency::EXPERIMENT,
+            &residency::EXPERIMENT,
+        ],
+    ),
+    ("State and replicas", &[&stateless::EXPERIMENT, &recovery::EXPERIMENT]),
+    ("Failures", &[&crash::EXPERIMENT, &gray::EXPERIMENT, &lossy::EXPERIMENT]),
+    ("CAP", &[&split_brain::EXPERIMENT, &cap::EXPERIMENT, &merge::EXPERIMENT]),
+    ("The Two Generals", &[&lost_reply::EXPERIMENT]),
+    ("The Byzantine Generals", &[&byzantine::EXPERIMENT]),
+    ("Consensus", &[&election::EXPERIMENT, &partial::EXPERIMENT]),
 ];
+
+/// Returns all experiments in the order of [`COURSE`].
+pub fn experiments() -> impl Iterator<Item = &'static Experiment> {
+    COURSE.into_iter().flat_map(|(_, experiments)| experiments).copied()
+}
 
 /// A runnable experiment.
 #[derive(Debug)]
@@ -65,6 +79,8 @@ pub struct Experiment {
     pub title: &'static str,
     /// The problem, and what to watch.
     pub watch: &'static str,
+    /// The concepts that it teaches, by which users may ask for it.
+    pub topics: &'static [&'static str],
     /// The options it accepts besides `--seed`.
     pub options: &'static [&'static str],
     /// Options worth trying, each with the question that it answers.

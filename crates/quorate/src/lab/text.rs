@@ -1,6 +1,6 @@
 //! Experiments as text for a terminal.
 
-use quorate_sim::lab::{Experiment, Report, Run, Table};
+use quorate_sim::lab::{COURSE, Experiment, Report, Run, Table};
 use std::io::IsTerminal as _;
 use std::ops::RangeInclusive;
 
@@ -29,17 +29,20 @@ impl Text {
         }
     }
 
-    pub(super) fn list(&self, experiments: &[&Experiment]) -> String {
+    pub(super) fn list(&self) -> String {
         let mut out = self.paragraph(
             "",
             "The classic problems of distributed systems, as experiments on Quorate's real nodes in \
-             a simulated world. Each builds on those before it.",
+             a simulated world, in the order of a course.",
         );
-        for Experiment { name, title, options, .. } in experiments {
-            out += "\n";
-            out += &self.hanging(&format!("  {name:<13}"), BOLD, title);
-            out += &self.paint(FAINT, &self.paragraph(&" ".repeat(15), &options.join(" ")));
+        for (heading, experiments) in COURSE {
+            out += &self.heading(heading);
+            for Experiment { name, title, options, .. } in experiments {
+                out += &self.hanging(&format!("  {name:<13}"), BOLD, title);
+                out += &self.paint(FAINT, &self.paragraph(&" ".repeat(15), &options.join(" ")));
+            }
         }
+        let (_, experiments) = COURSE[0];
         let first = experiments[0].name;
         out + &format!("\nBegin with: quorate lab {first}\nAll take --seed N and --html FILE.\n")
     }

@@ -1,7 +1,7 @@
 //! `quorate lab` and the pictures of `quorate sim`, on the real binary. What the experiments find is
 //! tested in `quorate-sim`.
 
-use quorate_sim::lab::EXPERIMENTS;
+use quorate_sim::lab::{COURSE, experiments};
 use std::path::Path;
 use std::process::Command;
 use tempfile::tempdir;
@@ -31,7 +31,7 @@ fn read(directory: &Path, name: &str) -> String {
 fn each_listed_experiment_runs_and_so_does_what_it_suggests() {
     let directory = tempdir().unwrap();
     let list = output(directory.path(), "quorate lab");
-    for experiment in EXPERIMENTS {
+    for experiment in experiments() {
         assert!(list.contains(&format!("\n  {} ", experiment.name)), "{list}");
         let story = output(directory.path(), &format!("quorate lab {}", experiment.name));
         for part in [experiment.title, "● kept", "What it cost", "--html"] {
@@ -52,13 +52,39 @@ fn each_listed_experiment_runs_and_so_does_what_it_suggests() {
 #[test]
 fn the_manual_has_every_experiment_and_its_commands_work() {
     let (manual, directory) = (include_str!("../../../../docs/lab.md"), tempdir().unwrap());
-    for experiment in EXPERIMENTS {
+    for experiment in experiments() {
         assert!(manual.contains(&format!("| `{}` |", experiment.name)), "{}", experiment.name);
     }
     for line in manual.lines().filter(|line| line.starts_with("quorate lab")) {
         output(directory.path(), line.split('#').next().unwrap());
     }
     assert!(directory.path().join("split-brain.html").exists());
+}
+
+#[test]
+fn the_list_and_the_concepts_follow_the_course() {
+    let (concepts, directory) = (include_str!("../../../../docs/concepts.md"), tempdir().unwrap());
+    let list = output(directory.path(), "quorate lab");
+    let mut rest = list.as_str();
+    for (heading, experiments) in COURSE {
+        (_, rest) = rest.split_once(&format!("\n{heading}\n")).expect(heading);
+        for name in experiments.iter().map(|it| it.name) {
+            (_, rest) = rest.split_once(&format!("\n  {name} ")).expect(name);
+            let link = format!("[`{name}`](lab.md#{})", heading.to_lowercase().replace(' ', "-"));
+            assert!(concepts.contains(&link), "{link}");
+        }
+    }
+}
+
+#[test]
+fn each_topic_leads_to_its_experiment() {
+    let directory = tempdir().unwrap();
+    for experiment in experiments() {
+        for topic in experiment.topics {
+            let (_, _, errors) = run(directory.path(), &format!("quorate lab {topic}"));
+            assert!(errors.contains(&format!("did you mean {}?", experiment.name)), "{errors}");
+        }
+    }
 }
 
 #[test]
@@ -86,7 +112,13 @@ fn invalid_options_are_rejected_with_the_cause() {
         ("elction", "did you mean election?"),
         ("paxos", "did you mean partial?"),
         ("two-generals", "did you mean lost-reply?"),
-        ("xyz", "expected one of crash, election"),
+        ("xyz", "expected one of one-node, sharding"),
+        ("raft", "did you mean election?"),
+        ("Consensus", "did you mean election?"),
+        ("partition", "did you mean split-brain?"),
+        ("backups", "did you mean recovery?"),
+        ("lossy --percent 0", "--percent must be between 1 and 20"),
+        ("cap --percent 5", "--percent does not apply to cap"),
         ("--nodes 3", "<EXPERIMENT>"),
         ("crash --nodes 3", "--nodes does not apply to crash"),
         ("election --nodes 2", "takes 3 to 7 nodes"),

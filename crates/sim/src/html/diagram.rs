@@ -28,6 +28,8 @@ const CROWDED: usize = 7;
 pub(crate) enum Party {
     Node(usize),
     Client(&'static str),
+    /// A disk or a backup repository.
+    Storage(&'static str),
 }
 
 /// Something to draw.
@@ -77,6 +79,8 @@ pub(crate) enum Band {
     Down(usize),
     /// The network is cut between this node's lane and the next.
     Cut(usize),
+    /// This node cannot reach the next lane's, but some links across that gap work.
+    PartialCut(usize),
 }
 
 /// A diagram, drawn in one slice or in several that continue each other.
@@ -98,7 +102,7 @@ impl<'a> Diagram<'a> {
         let name = |party: &Party| {
             let name = match party {
                 Party::Node(node) => format!("<tspan class=\"word\">node </tspan>{}", node + 1),
-                Party::Client(name) => escape(name),
+                Party::Client(name) | Party::Storage(name) => escape(name),
             };
             let x = self.x(*party);
             format!(
@@ -191,6 +195,9 @@ impl<'a> Diagram<'a> {
             Band::Slow(node) => upright("slow", x(node), from, to),
             Band::Leads(node) => upright("leads", x(node), from, to),
             Band::Down(node) => upright("down", x(node), from, to),
+            Band::PartialCut(node) => {
+                upright("cut partial", x(node) + self.lane_width() / 2.0, from, to)
+            }
             Band::Cut(node) => upright("cut", x(node) + self.lane_width() / 2.0, from, to),
         }
     }
@@ -287,6 +294,9 @@ pub(crate) fn legend(marks: &[&Mark]) -> String {
         Drawn::Arrow(Arrow { arrives: Some(_), .. }) => Some(("arrow", "a message")),
         Drawn::Arrow(Arrow { arrives: None, .. }) => Some(("arrow lost", "a lost message")),
         Drawn::Begin(Band::Cut(_)) => Some(("cut", "a network partition")),
+        Drawn::Begin(Band::PartialCut(_)) => {
+            Some(("cut partial", "a partial partition: only some links cross"))
+        }
         Drawn::Begin(Band::Down(_)) => Some(("down", "the node is down")),
         Drawn::Begin(Band::Leads(_)) => Some(("leads", "the node is leader")),
         Drawn::Begin(Band::Slow(_)) => Some(("slow", "the disk is slow")),

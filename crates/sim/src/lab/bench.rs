@@ -4,17 +4,17 @@
 
 use super::Error;
 use super::calls::{Call, Calls, Client};
-use super::record::{Event, Message, Record};
+use super::record::{DiskSync, Event, Flaw, Frame, LinkChange, LinkEvent, Message, Record};
 use super::report::Run;
 use super::settings::Roles;
 use super::words::{self, span};
 use crate::html::diagram::{Arrow, Band, Drawn, Mark, Party, Tone};
-use crate::manual::{Conn, ManualCluster, Setup};
+use crate::manual::{Conn, Happened, ManualCluster, Setup};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::{Note, NoteKind};
 use quorate_base::{ShardId, Term};
 use quorate_node::ReplicaView;
-use quorate_node::peer::Says;
+use quorate_node::peer::{Gist, Says};
 use quorate_resp::Value;
 
 /// How long an experiment waits for an expected event.
@@ -140,8 +140,16 @@ impl Bench {
             calls.then_some(Party::Client(name))
         };
         let nodes = self.order.iter().copied().map(Party::Node);
-        let lanes = lane("Alice").into_iter().chain(nodes).chain(lane("Bob")).collect();
+        let mut lanes: Vec<_> = lane("Alice").into_iter().chain(nodes).chain(lane("Bob")).collect();
         let steps = self.record.into_steps(self.setup.client_us, self.setup.shards == 1);
+        let storage = |mark: &Mark| match mark.what {
+            Drawn::Arrow(
+                Arrow { from: party @ Party::Storage(_), .. }
+                | Arrow { to: party @ Party::Storage(_), .. },
+            ) => Some(party),
+            _ => None,
+        };
+        lanes.extend(steps.iter().flat_map(|step| &step.marks).find_map(storage));
         Ok(Run { title: title.into(), scene, steps, lanes })
     }
 
@@ -165,7 +173,7 @@ impl Bench {
     pub(super) fn wait_until(
         &mut self,
         what: &str,
-        has_happened: impl Fn(&Self) -> bool,
+        mut has_happened: impl FnMut(&Self) -> bool,
     ) -> Result<(), Error> {
         let end = self.now() + PATIENCE_US;
         while !has_happened(self) {
@@ -214,7 +222,12 @@ impl Bench {
     }
 
     /// Sends `words`, but records the command as `shown`.
-    pub(super) fn send_as(&mut self, client: Client, words: &[&str], shown: &str) -> usize {
+    pub(super) fn send_as(
+        &mut self,
+        client: Client,
+        words: &[impl AsRef<[u8]>],
+        shown: &str,
+    ) -> usize {
         self.idle.retain(|(_, conn)| self.cluster.is_open(*conn));
         let conn = match self.idle.iter().position(|(whose, _)| *whose == client) {
             Some(at) => self.idle.remove(at).1,
@@ -392,8 +405,12 @@ impl Bench {
         for place in 1..all {
             let (left, right) = self.order.split_at(place);
             let is_wall = left.iter().all(|a| right.iter().all(|b| is_cut(*a, *b)));
-            let band = Band::Cut(left[place - 1]);
-            self.draw(if is_wall { Drawn::Begin(band) } else { Drawn::End(band) });
+            let node = left[place - 1];
+            let is_partial = !is_wall && is_cut(node, right[0]);
+            for (band, is_on) in [(Band::Cut(node), is_wall), (Band::PartialCut(node), is_partial)]
+            {
+                self.draw(if is_on { Drawn::Begin(band) } else { Drawn::End(band) });
+            }
         }
     }
 
@@ -472,7 +489,11 @@ impl Bench {
         let mut scene =
             format!("Each node holds a replica, and any {majority} form a quorum (a majority).");
         if let Some((leader, term)) = self.first_leader {
-            scene += &format!(" Node {} is the leader in term {term}.", leader + 1);
+            scene += &format!(
+                " Node {} is the leader in term {term}. A term is a numbered period with at most \
+                 one leader; each election starts a new one.",
+                leader + 1
+            );
         }
         scene
     }
@@ -486,23 +507,53 @@ impl Bench {
         self.record.steps.push((at, text.into()));
     }
 
-    fn draw(&mut self, what: Drawn) {
+    /// Writes beside a node's lane.
+    pub(super) fn note_at(&mut self, at: Micros, node: usize, text: &str, tone: Tone) {
+        let what = Drawn::Note(Some(Party::Node(node)), text.into(), tone);
+        self.record.marks.push(Mark { at, what });
+    }
+
+    pub(super) fn draw(&mut self, what: Drawn) {
         self.record.marks.push(Mark { at: self.now(), what });
     }
 
     fn take_notes(&mut self) {
+        for event in self.cluster.take_events() {
+            if let Happened::Link { peer, up } = event.what {
+                let (at, node) = (event.at - self.began, event.node);
+                let change = if up { LinkChange::Up } else { LinkChange::Down };
+                self.record.links.push(LinkEvent { at, node, peer, change });
+            }
+        }
         for Note { at, what } in self.cluster.take_story().unwrap_or_default().notes {
             let at = at - self.began;
             match what {
-                NoteKind::Packet { from, to, arrives, gists, .. } => {
+                NoteKind::Packet { from, to, arrives, bytes, damaged, doubled, resent, gists } => {
+                    let flaws = [
+                        (arrives.is_none(), Flaw::Dropped),
+                        (damaged, Flaw::Corrupted),
+                        (doubled, Flaw::Duplicated),
+                        (resent, Flaw::Delayed),
+                    ];
+                    let flaw = flaws.into_iter().find_map(|(has, flaw)| has.then_some(flaw));
                     let arrives = arrives.filter(|_| self.cluster.condition(to).runs);
                     let arrives = arrives.map(|at| at - self.began);
-                    for gist in gists {
-                        if gist.shard.is_none_or(|shard| self.shards.contains(&shard)) {
-                            let says = gist.says;
-                            self.record.messages.push(Message { at, from, to, arrives, says });
+                    if bytes > 0 {
+                        self.record.frames.push(Frame { at, from, to, arrives, flaw });
+                    }
+                    for Gist { shard, says } in gists {
+                        if shard.is_none_or(|shard| self.shards.contains(&shard)) {
+                            let message = Message { at, from, to, arrives, says, shard, flaw };
+                            self.record.messages.push(message);
                         }
                     }
+                }
+                NoteKind::Sync { node, done } => {
+                    self.record.syncs.push(DiskSync { at, node, done });
+                }
+                NoteKind::Rejected { node, peer, error } => {
+                    let change = LinkChange::Rejected(error);
+                    self.record.links.push(LinkEvent { at, node, peer, change });
                 }
                 NoteKind::Shard { node, event } if self.shards.contains(&event.shard) => {
                     let (shard, kind) = (event.shard, event.kind);

@@ -15,6 +15,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          Lamport, Shostak and Pease showed in 1982 that f traitors take 3f+1 generals. Raft assumes \
          that there are none. Here a traitor replaces `attack` with `defend` in everything that it \
          sends. Watch what Bob reads in a strong space, in a byzantine space, and with a second traitor.",
+    topics: &["byzantine-generals", "bft", "traitor"],
     options: &["--latency"],
     variations: &[("--latency 40ms", "How many more message delays does distrust cost?")],
     nodes: 5..=5,

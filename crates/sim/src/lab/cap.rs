@@ -11,11 +11,21 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "cap",
     title: "The CAP theorem: consistency or availability in a partition",
-    watch: "A partitioned node can reject requests and stay consistent, or stay available and \
-         risk returning stale data. The CAP theorem says that it must choose. Alice and Bob each \
-         increment two counters: `n` in a strong space, which uses consensus, and `ev:n` in an \
-         eventual space, which uses CRDTs. Watch who is served during the partition, what they \
-         read, and how long a write takes on a healthy network.",
+    watch: "CAP stands for consistency (a read sees every acknowledged write), availability \
+         (every running node serves requests) and partition tolerance (the network may split). \
+         The theorem says that during a partition, a system must give up one of the first two. \
+         Alice and Bob each increment two counters: `n` in a strong space, which uses \
+         consensus, and `ev:n` in an eventual space, which uses CRDTs. Watch who is served \
+         during the partition, what they read, and how long a write takes on a healthy \
+         network.",
+    topics: &[
+        "cap-theorem",
+        "consistency",
+        "availability",
+        "strong",
+        "eventual",
+        "linearizability",
+    ],
     options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
     variations: &[
         ("--cut leader", "What if the partition isolates the strong space's leader?"),
@@ -36,6 +46,8 @@ struct Counter {
     /// The writes sent during the partition.
     writes: [Calls; 2],
     reads: [Call; 2],
+    /// The increments that had been acknowledged when the reads were sent.
+    acknowledged: usize,
     /// The final values.
     values: [usize; 2],
 }
@@ -91,7 +103,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 
     let mut counter = |nth: usize| -> Result<Counter, Error> {
         let key = keys[nth].clone();
+        let (command, read_sent) = (format!("INCR {key}"), bench.record.calls[reads[nth][0]].sent);
+        let is_earlier = |call: &Call| call.command == command && call.ended <= read_sent;
         Ok(Counter {
+            acknowledged: Calls(bench.record.calls.clone()).only(is_earlier).acknowledged(),
             values: [bench.counter(clients[0].node, &key)?, bench.counter(clients[1].node, &key)?],
             writes: loads[nth].map(|load| bench.calls(&[load]).only(|call| call.sent >= cut)),
             reads: reads[nth].map(|call| bench.record.calls[call].clone()),
@@ -146,6 +161,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         ],
         both("Alice's writes served in the partition", &|it| it.served(0, healed)),
         both("Bob's writes served in the partition", &|it| it.served(1, healed)),
+        both("acknowledged before the reads", &|it| it.acknowledged.to_string()),
         both("Alice reads", &|it| it.read(0, healed)),
         both("Bob reads", &|it| it.read(1, healed)),
         both("final value", &|it| it.values[0].to_string()),
@@ -172,6 +188,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
             [&strong, &eventual].iter().all(|it| it.values[0] == it.values[1]),
             "After the partition Alice and Bob read the same values in both spaces.",
         ),
+        Check::new(
+            (0..2).all(|nth| strong.missed(nth).unwrap_or(0) == 0),
+            "A strong read fails or waits, but is never stale.",
+        ),
     ];
     let unserved: usize = (0..2).map(|nth| strong.writes[nth].len() - served(&strong, nth)).sum();
     let seen = eventual.reads[0].said().parse().unwrap_or(0);
@@ -182,7 +202,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         count(unserved, "write"),
         span(firsts[0].took()),
         span(firsts[1].took()),
-        all_eventual.only(|call| call.ended <= eventual.reads[0].sent).acknowledged()
+        eventual.acknowledged
     );
     let scene = format!(
         "{} Every node also holds a replica of the eventual space. Alice uses node {}, and Bob \
@@ -217,7 +237,17 @@ impl Counter {
 
     fn read(&self, nth: usize, at: Micros) -> String {
         let read = &self.reads[nth];
-        if read.ended <= at { format!("`{}`", read.said()) } else { "no reply yet".into() }
+        match self.missed(nth) {
+            _ if read.ended > at => "no reply yet".into(),
+            None => format!("`{}`", read.said()),
+            Some(0) => format!("`{}` (current)", read.said()),
+            Some(missed) => format!("`{}` (stale by {missed})", read.said()),
+        }
+    }
+
+    /// Counts the acknowledged increments that a read lacks; `None` if it failed.
+    fn missed(&self, nth: usize) -> Option<usize> {
+        Some(self.acknowledged.saturating_sub(self.reads[nth].said().parse().ok()?))
     }
 
     fn describe_writes(&self, at: Micros) -> String {

@@ -2,6 +2,7 @@
 
 use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
+use super::record::Disks;
 use super::report::{Check, Report, Run, row};
 use super::settings::{Settings, within};
 use super::words::{count, span};
@@ -13,10 +14,12 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "crash",
     title: "Durability: does an acknowledged write survive a crash?",
-    watch: "A power failure erases memory, and only data that was synced to disk is sure to \
-         survive. A standalone node counts visits and loses power in two runs: in the first it \
-         replies after the sync, in the second before it. Compare the last count that Alice \
-         received with the one she reads after the restart.",
+    watch: "The simplest failure is fail-stop: a node works correctly until it halts. A power \
+         failure also erases memory, and only data that was synced to disk is sure to survive. \
+         A standalone node counts visits and loses power in two runs: in the first it replies \
+         after the sync, in the second before it. Compare the last count that Alice received \
+         with the one she reads after the restart.",
+    topics: &["fail-stop", "durability", "fsync", "wal", "failure"],
     options: &["--sync", "--for"],
     variations: &[
         ("--sync 30ms", "What does durability cost on a slow disk?"),
@@ -87,6 +90,7 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
     let setup = Setup { relaxed, sync_us, ..settings.cluster(1, MILLISECOND) };
     let mut bench = Bench::new(setup, Spaces::Strong)?;
     let alice = Client::alice(0);
+    bench.record.disks = Disks::Lane;
 
     let load = bench.load(alice, &["INCR visits"], 5 * MILLISECOND, Pace::OneAtATime);
     let first = bench.wait_for_first(load)?;
@@ -110,9 +114,14 @@ fn crash(settings: &Settings, relaxed: bool) -> Result<Outcome, Error> {
         0 => "",
         _ => " One more write is in flight and will never get a reply.",
     };
+    let synced = bench.record.syncs.iter().rfind(|sync| sync.done).map_or(0, |sync| sync.at);
     bench.narrate_at(
         crashed,
-        format!("The power fails. The last count that Alice received is `{told}`.{under_way}"),
+        format!(
+            "The power fails, {} after the last sync. The last count that Alice received is \
+             `{told}`.{under_way}",
+            span(crashed - synced)
+        ),
     );
 
     bench.run_until(crashed + settings.lasts.unwrap_or(SECOND));

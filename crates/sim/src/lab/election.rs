@@ -2,21 +2,26 @@
 
 use super::bench::{Bench, Pace, Spaces};
 use super::calls::Client;
+use super::record::{LinkChange, Message};
 use super::report::{Check, Report};
 use super::settings::{Settings, Who};
-use super::words::{capital, form, nodes, span};
+use super::words::{capital, count, form, nodes, span};
 use super::{Error, Experiment, leaders};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_node::peer::Says;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "election",
-    title: "Leader election: who takes over when the leader fails?",
-    watch: "In a consensus protocol such as Raft, a leader orders all writes, and a write is \
-         committed once a quorum has it on disk. When the leader crashes, its followers notice \
-         only that its heartbeats have stopped. They then elect a leader for a new term. Watch \
-         how long they wait, who asks for votes, and how long Alice's writes stall.",
+    title: "Leader election in Raft: who takes over when the leader fails?",
+    watch: "Consensus is the problem of making nodes agree on one order of writes although some \
+         of them fail. Raft and Paxos solve it for fail-stop nodes, which may halt but never \
+         lie. A leader orders all writes, and a write is committed once a quorum has it on \
+         disk. When the leader crashes, its followers notice only that its heartbeats have \
+         stopped. They then elect a leader for a new term. Watch how long they wait, who asks \
+         for votes, and how long Alice's writes stall.",
+    topics: &["raft", "consensus", "leader", "term", "heartbeat", "failover"],
     options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
     variations: &[
         ("--cut leader,follower", "What if a majority loses power?"),
@@ -26,6 +31,9 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     nodes: 3..=7,
     play,
 };
+
+/// Heartbeats are drawn for this long before the failure.
+const HEARTBEATS_US: Micros = 150 * MILLISECOND;
 
 fn play(settings: &Settings) -> Result<Report, Error> {
     let mut bench = Bench::new(settings.cluster(3, MILLISECOND), Spaces::Strong)?;
@@ -44,6 +52,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     );
 
     bench.run_until(315 * MILLISECOND);
+    narrate_heartbeats(&mut bench);
     down.iter().for_each(|node| bench.power_off(*node));
     let (failed, has_majority) = (bench.now(), roles.has_majority(left));
     let hits_leader = roles.has_leader(down);
@@ -82,7 +91,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let writes = bench.calls(&[load]);
     let resumed = served_after(&bench, load, failed).expect("it was waited for");
     let pause_us = writes.longest_pause();
-    narrate_campaigns(&mut bench, failed);
+    if !has_majority {
+        narrate_refusal(&mut bench, alice, failed..back);
+    }
+    narrate_campaigns(&mut bench, failed..back);
     leaders::narrate(&mut bench, &roles);
     bench.narrate_at(
         resumed,
@@ -139,13 +151,53 @@ fn first_campaign(bench: &Bench, since: Micros) -> Option<(Micros, usize)> {
     messages.find(|it| it.says == Says::PreVote).map(|it| (it.at, it.from))
 }
 
-fn narrate_campaigns(bench: &mut Bench, failed: Micros) {
-    if let Some((at, node)) = first_campaign(bench, failed) {
+/// Draws and narrates the leader's latest heartbeats.
+fn narrate_heartbeats(bench: &mut Bench) {
+    let period = bench.now() - HEARTBEATS_US..bench.now();
+    let is_beat = |it: &&Message| it.says == Says::Heartbeat && period.contains(&it.at);
+    let beats: Vec<_> = bench.record.messages.iter().filter(is_beat).copied().collect();
+    bench.record.heartbeats = period;
+    let Some(last) = beats.last() else { return };
+    let text = format!(
+        "Node {} has sent its followers {} in the last {}. A heartbeat or an append restarts \
+         the follower's election timer.",
+        last.from + 1,
+        count(beats.len(), "heartbeat"),
+        span(HEARTBEATS_US)
+    );
+    bench.narrate_at(bench.now() - 1, text);
+}
+
+/// Narrates how the client's node finds itself in a minority.
+fn narrate_refusal(bench: &mut Bench, client: Client, outage: Range<Micros>) {
+    let refused = bench.record.calls.iter().filter(|call| call.said() == "NOQUORUM");
+    let Some(at) = refused.map(|call| call.ended).filter(|at| outage.contains(at)).min() else {
+        return;
+    };
+    let links = bench.record.links.iter().filter(|it| it.node == client.node && it.at <= at);
+    let silent: BTreeSet<_> =
+        links.filter(|it| it.change == LinkChange::Down).map(|it| it.peer).collect();
+    let text = format!(
+        "{} after the failure, Alice gets her first `NOQUORUM`. Node {} has closed its silent \
+         links to {}, and reaches too few replicas to commit a write or win an election.",
+        span(at - outage.start),
+        client.node + 1,
+        nodes(&Vec::from_iter(silent))
+    );
+    bench.narrate_at(at, text);
+}
+
+fn narrate_campaigns(bench: &mut Bench, outage: Range<Micros>) {
+    if let Some((at, node)) = first_campaign(bench, outage.start) {
+        let (since, event, state) = match outage.contains(&at) {
+            true => (outage.start, "failure", "times out waiting for a leader"),
+            false => (outage.end, "restart", "can reach a peer again. It knows no leader,"),
+        };
         let text = format!(
-            "{} after the failure, node {} times out waiting for a leader and asks whether the \
-             others would vote for it. This pre-vote does not start a new term, so a node that \
-             is merely partitioned cannot disrupt a working leader.",
-            span(at - failed),
+            "{} after the {event}, node {} {state} and asks whether the others would vote for \
+             it. This pre-vote does not start a new term, so a node that is merely partitioned \
+             cannot disrupt a working leader.",
+            span(at - since),
             node + 1
         );
         bench.narrate_at(at, text);

@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, Pace, Spaces};
 use super::calls::{Calls, Client};
-use super::record::Message;
+use super::record::{Disks, Message};
 use super::report::{Check, Report, row};
 use super::settings::{Settings, Who};
 use super::words::{capital, count, form, nodes, span};
@@ -18,6 +18,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          so no election timeout fires. Quorate's nodes monitor their own disks, and a leader \
          whose sync takes half a second transfers its leadership. Watch the latency of Alice's \
          writes, and which node detects the problem.",
+    topics: &["gray-failure", "grey", "slow-disk"],
     options: &["--nodes", "--slow", "--sync", "--for", "--latency", "--consensus"],
     variations: &[
         ("--sync 200ms", "What if the disk is slow, but below the detection threshold?"),
@@ -31,6 +32,9 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 /// A sync takes at least half its mean, so with this mean every sync is detected as slow.
 const NOTICED_US: Micros = SECOND;
 
+/// Heartbeats are drawn for this long after the disks slow down.
+const HEARTBEATS_US: Micros = 150 * MILLISECOND;
+
 fn play(settings: &Settings) -> Result<Report, Error> {
     let mut bench = Bench::new(settings.cluster(3, MILLISECOND), Spaces::Strong)?;
     let roles = bench.roles();
@@ -39,6 +43,7 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let (slow, well) = (&sides[0], &sides[1]);
     let alice = Client::alice(roles.client_node(well));
     bench.arrange(&[well.clone(), slow.clone()]);
+    bench.record.disks = Disks::Notes;
 
     let load = bench.load(alice, &["INCR n"], 20 * MILLISECOND, Pace::OneAtATime);
     let first = bench.wait_for_first(load)?;
@@ -58,6 +63,10 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     bench.run_for(settings.lasts.unwrap_or(4 * SECOND));
     bench.stop_loads();
     let (ended, leader) = (bench.now(), bench.leader());
+    bench.record.heartbeats = began..began + HEARTBEATS_US;
+    if roles.has_leader(slow) && roles.has_majority(well) {
+        narrate_own_sync(&mut bench, began);
+    }
     narrate_slow_leader(&mut bench, began);
     slow.iter().for_each(|node| bench.heal_disk(*node));
     bench.narrate(format!(
@@ -118,6 +127,35 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     };
     let (title, scene) = (bench.title(), bench.scene());
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
+}
+
+/// Narrates the first write that a quorum of followers acknowledges before the leader's sync.
+fn narrate_own_sync(bench: &mut Bench, began: Micros) -> Option<()> {
+    let ((leader, _), record) = (bench.first_leader?, &bench.record);
+    let append = record.messages.iter().find(|it| it.at > began && it.says == Says::Entries)?;
+    let acked_at = |node| {
+        let synced = record
+            .syncs
+            .iter()
+            .find(|it| it.node == node && it.done && Some(it.at) > append.arrives)?;
+        let is_ack = |it: &&Message| it.from == node && it.says == Says::Appended(true);
+        record.messages.iter().filter(is_ack).find(|it| it.at >= synced.at)?.arrives
+    };
+    let followers = (0..bench.cluster.nodes()).filter(|node| *node != leader);
+    let mut acks: Vec<_> = followers.filter_map(acked_at).collect();
+    acks.sort_unstable();
+    let majority = bench.roles().majority();
+    let at = *acks.get(majority - 1)?;
+    let own = record.syncs.iter().find(|it| it.node == leader && it.done && it.at > append.at)?;
+    let text = format!(
+        "{majority} followers have acknowledged Alice's next write, but node {} does not reply: \
+         its own sync takes another {}. Raft would allow a reply now. Quorate waits, so that a \
+         node's tables never get ahead of its journal.",
+        leader + 1,
+        span(own.at.checked_sub(at)?)
+    );
+    bench.narrate_at(at, text);
+    Some(())
 }
 
 /// If a slow leader transferred leadership, narrates how healthy it looked until then.

@@ -20,7 +20,7 @@ pub fn page(
     let steps = report.runs.iter().flat_map(|run| &run.steps);
     body += &legend(&steps.flat_map(|step| &step.marks).collect::<Vec<_>>());
     body += "<p class=\"legend\">The nodes run production code in simulated time. Repeated \
-         messages are drawn once, and heartbeats only when they are lost.</p>\n";
+         messages are drawn once, and heartbeats and syncs only where they matter.</p>\n";
     body.extend(report.runs.iter().map(run));
     body += "<h2>Results</h2>";
     body.extend(report.table.iter().map(table));

@@ -23,6 +23,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          settings each remove one. Alice in `eu` and Bob in `ap` measure each step, and then `eu` \
          is cut off. Watch whose requests get faster, who is still served, and how stale Bob's \
          reads are.",
+    topics: &["region", "distance", "staleness"],
     options: &["--stale", "--for", "--consensus"],
     variations: &[
         ("--stale 100ms", "What if the bound is shorter than the round trip to the leader?"),

@@ -46,8 +46,8 @@ pub(super) fn describe_write_path(roles: &Roles, client: Client) -> String {
         false => format!("Node {node} forwards it to the leader, which"),
     };
     format!(
-        "{who} appends it to the log and replies once a quorum of {majority} replicas has \
-         it on disk."
+        "{who} appends it to the log and replies once a quorum of {majority} replicas, \
+         always including itself, has it on disk."
     )
 }
 

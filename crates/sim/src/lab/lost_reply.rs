@@ -17,6 +17,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          Giving up may lose a write, and retrying may apply it twice. Alice increments a counter \
          four times, and each time a message is lost. Watch which reply she gets, and how often \
          each write is applied.",
+    topics: &["two-generals", "generals", "exactly-once", "idempotency", "retry"],
     options: &["--nodes", "--for", "--latency"],
     variations: &[
         ("--for 2s", "Does Alice notice anything if the link recovers quickly?"),

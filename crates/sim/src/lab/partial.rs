@@ -17,11 +17,13 @@ use std::collections::BTreeSet;
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "partial",
     title: "Partial partitions: Raft and Paxos compared",
-    watch: "Networks can also fail partially. Here all links break except those of one node, \
-         the hub, which has missed some writes. Only the hub can reach a quorum. In Raft, nodes \
-         do not vote for a candidate with a stale log; in Paxos, a candidate fetches the missing \
-         entries from its voters. Watch the responses to the hub's vote requests in two runs \
-         with the same faults.",
+    watch: "Raft and Paxos are consensus protocols that differ in who may become leader. In Raft, \
+         nodes do not vote for a candidate with a stale log; in Paxos, a candidate fetches the \
+         missing entries from its voters. That matters when a network fails partially. Here \
+         all links break except those of one node, the hub, which has missed some writes. Only \
+         the hub can reach a quorum. Watch the responses to the hub's vote requests in two \
+         runs with the same faults.",
+    topics: &["paxos", "partial-partition"],
     options: &["--nodes", "--cut", "--for", "--latency"],
     variations: &[
         ("--nodes 3", "Why does Raft cope when there are only three nodes?"),
@@ -194,7 +196,7 @@ fn narrate_campaign(bench: &mut Bench, hub: usize, began: Micros) {
         |it: &&Message| it.at >= began && it.from == hub && it.says == Says::PreVoted(true);
     if let Some(yes) = bench.record.messages.iter().find(is_yes).filter(|_| is_stuck) {
         let text = format!(
-            "Node {} also campaigns, and the hub would vote for it. But it can reach no other \
+            "Node {} campaigns, and the hub would vote for it. But it can reach no other \
              node: that is 2 votes, and it needs {}.",
             yes.to + 1,
             bench.roles().majority()

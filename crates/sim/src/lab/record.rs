@@ -2,7 +2,7 @@
 //!
 //! A steady load repeats the same few messages thousands of times. So after each turning point (a
 //! fault, a new leader, a narrated command) each kind of message is drawn once per link, and
-//! repetitions are counted. Heartbeats are drawn only when they are lost.
+//! repetitions are counted. Syncs, and heartbeats that arrive, are drawn only on request.
 
 use super::calls::Call;
 use super::report::Step;
@@ -12,10 +12,15 @@ use crate::queue::{MILLISECOND, Micros};
 use quorate_base::{ShardId, Term};
 use quorate_node::ShardEventKind;
 use quorate_node::peer::Says;
+use quorate_node::peer_session::LinkError;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// A gap this long gets its own row.
 const GAP_US: Micros = 100 * MILLISECOND;
+
+/// The lane of [`Disks::Lane`].
+const DISK: Party = Party::Storage("disk");
 
 /// The events of a run. Times are relative to its start.
 #[derive(Debug, Default)]
@@ -25,7 +30,80 @@ pub(super) struct Record {
     pub(super) events: Vec<Event>,
     /// Faults, and their ends.
     pub(super) marks: Vec<Mark>,
+    /// Marks that are not turning points.
+    pub(super) asides: Vec<Mark>,
     pub(super) steps: Vec<(Micros, String)>,
+    pub(super) frames: Vec<Frame>,
+    pub(super) links: Vec<LinkEvent>,
+    pub(super) syncs: Vec<DiskSync>,
+    pub(super) disks: Disks,
+    /// The period in which every heartbeat is drawn.
+    pub(super) heartbeats: Range<Micros>,
+}
+
+/// How journal syncs are drawn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Disks {
+    #[default]
+    Hidden,
+    /// As notes beside the nodes.
+    Notes,
+    /// As arrows to a lane for the only node's disk.
+    Lane,
+}
+
+/// The start or the completion of a journal sync.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DiskSync {
+    pub(super) at: Micros,
+    pub(super) node: usize,
+    pub(super) done: bool,
+}
+
+/// A frame on a link. It carries any number of messages.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Frame {
+    pub(super) at: Micros,
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) arrives: Option<Micros>,
+    pub(super) flaw: Option<Flaw>,
+}
+
+/// What the network did to a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flaw {
+    Delayed,
+    Dropped,
+    Duplicated,
+    Corrupted,
+}
+
+impl Flaw {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Delayed => "delayed",
+            Self::Dropped => "dropped",
+            Self::Duplicated => "duplicated",
+            Self::Corrupted => "corrupted",
+        }
+    }
+}
+
+/// An event at one end of a link.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LinkEvent {
+    pub(super) at: Micros,
+    pub(super) node: usize,
+    pub(super) peer: usize,
+    pub(super) change: LinkChange,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LinkChange {
+    Up,
+    Down,
+    Rejected(LinkError),
 }
 
 /// A message from one node to another.
@@ -37,6 +115,8 @@ pub(super) struct Message {
     /// `None` if it is lost.
     pub(super) arrives: Option<Micros>,
     pub(super) says: Says,
+    pub(super) shard: Option<ShardId>,
+    pub(super) flaw: Option<Flaw>,
 }
 
 /// An event of a replica.
@@ -62,6 +142,8 @@ enum Weight {
     Always,
     /// Drawn once per link and label.
     Routine(String),
+    /// Drawn once per node for a start and a completion, and not counted as a message.
+    Sync(usize, bool),
 }
 
 impl Record {
@@ -72,7 +154,9 @@ impl Record {
             self.marks.drain(..).map(|mark| (mark, Weight::TurningPoint)).collect();
         marks.extend(self.calls.iter().flat_map(|call| call_marks(call, client_us)));
         marks.extend(self.events.iter().flat_map(|event| event_marks(event, has_one_shard)));
-        marks.extend(self.messages.iter().filter_map(message_mark));
+        marks.extend(self.asides.drain(..).map(|mark| (mark, Weight::Always)));
+        marks.extend(self.sync_marks());
+        marks.extend(self.messages.iter().filter_map(|it| self.message_mark(it, has_one_shard)));
         marks.sort_by_key(|(mark, _)| mark.at);
         self.steps.sort_by_key(|(at, _)| *at);
 
@@ -86,6 +170,50 @@ impl Record {
             Step { at, text, marks: std::mem::take(&mut folder.shown) }
         };
         self.steps.into_iter().map(step).collect()
+    }
+
+    fn sync_marks(&self) -> Vec<(Mark, Weight)> {
+        let (mut marks, mut last_at) = (Vec::new(), [0, 0]);
+        for &DiskSync { at, node, done } in &self.syncs {
+            let arrow = |from, to, label: &str| {
+                let (arrives, label) = (Some(at), label.into());
+                Drawn::Arrow(Arrow { from, to, arrives, label, tone: Tone::Strong })
+            };
+            let party = Party::Node(node);
+            let what = match (self.disks, done) {
+                (Disks::Hidden, _) | (Disks::Notes, false) => continue,
+                (Disks::Notes, true) => {
+                    Drawn::Note(Some(party), format!("disk {} synced", node + 1), Tone::Plain)
+                }
+                (Disks::Lane, false) => arrow(party, DISK, "sync"),
+                (Disks::Lane, true) => arrow(DISK, party, "synced"),
+            };
+            // Infrequent syncs decide what a crash loses, so each of them is drawn.
+            let since = std::mem::replace(&mut last_at[usize::from(done)], at);
+            let is_rare = matches!(self.disks, Disks::Lane) && at - since >= 2 * GAP_US;
+            let weight = if is_rare { Weight::Always } else { Weight::Sync(node, done) };
+            marks.push((Mark { at, what }, weight));
+        }
+        marks
+    }
+
+    fn message_mark(&self, message: &Message, has_one_shard: bool) -> Option<(Mark, Weight)> {
+        let Message { at, from, to, arrives, says, shard, flaw } = *message;
+        let (mut label, mut tone) = diagram::label(says);
+        let weight = match says {
+            Says::Heartbeat if self.heartbeats.contains(&at) => Weight::Always,
+            Says::Heartbeat if arrives.is_some() => return None,
+            Says::Outcome => Weight::Command,
+            _ => Weight::Routine(format!("{says:?}")),
+        };
+        if let Some(shard) = shard.filter(|_| !has_one_shard) {
+            label += &format!(" #{shard}");
+        }
+        if let Some(flaw) = flaw.filter(|_| arrives.is_some()) {
+            (label, tone) = (format!("{label}, {}", flaw.name()), Tone::Bad);
+        }
+        let arrow = Arrow { from: Party::Node(from), to: Party::Node(to), arrives, label, tone };
+        Some((Mark { at, what: Drawn::Arrow(arrow) }, weight))
     }
 }
 
@@ -108,6 +236,13 @@ impl Folder {
                 let is_new = self.seen.insert((*tone, *from, *to, arrives.is_some(), kind));
                 if !is_new {
                     self.left_out += 1;
+                    return;
+                }
+            }
+            (Weight::Sync(node, done), _) => {
+                let party = Party::Node(node);
+                let is_new = self.seen.insert((Tone::Plain, party, DISK, done, String::new()));
+                if !is_new {
                     return;
                 }
             }
@@ -175,18 +310,4 @@ fn event_marks(event: &Event, has_one_shard: bool) -> Vec<(Mark, Weight)> {
         (Kind::ReplicaRemoved, false) => vec![note(format!("drops shard {shard}"), Weight::Always)],
         _ => Vec::new(),
     }
-}
-
-fn message_mark(message: &Message) -> Option<(Mark, Weight)> {
-    let Message { at, from, to, arrives, says } = *message;
-    if says == Says::Heartbeat && arrives.is_some() {
-        return None;
-    }
-    let (label, tone) = diagram::label(says);
-    let arrow = Arrow { from: Party::Node(from), to: Party::Node(to), arrives, label, tone };
-    let weight = match says {
-        Says::Outcome => Weight::Command,
-        _ => Weight::Routine(format!("{says:?}")),
-    };
-    Some((Mark { at, what: Drawn::Arrow(arrow) }, weight))
 }

@@ -16,6 +16,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          because any node forwards requests and relays messages. Here every packet to the node in \
          the US is searched for a European secret. Watch how it gets out, what a strict rule \
          changes, and what the rule costs when Europe is down.",
+    topics: &["data-residency", "gdpr", "sovereignty"],
     options: &["--latency", "--for"],
     variations: &[("--latency 5ms", "How much of the time to enforce a rule is distance?")],
     nodes: 3..=3,

@@ -19,6 +19,9 @@ const SYNC: RangeInclusive<Micros> = MILLISECOND..=2 * SECOND;
 const STALE: RangeInclusive<Micros> = MILLISECOND..=60 * SECOND;
 const SHARDS: RangeInclusive<u32> = 1..=12;
 
+/// Beyond this, links are down most of the time, and the fault resembles a partition.
+const PERCENT: RangeInclusive<u64> = 1..=20;
+
 /// The options of an experiment. Each experiment has its own defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
@@ -42,6 +45,8 @@ pub struct Settings {
     pub shards: Option<u32>,
     /// The staleness bound of reads.
     pub stale: Option<Micros>,
+    /// The share of frames that a faulty network affects.
+    pub percent: Option<u64>,
 }
 
 /// A node, by its number or by its role when the experiment begins.
@@ -95,6 +100,7 @@ impl Settings {
             ("--consensus", self.consensus.is_some()),
             ("--shards", self.shards.is_some()),
             ("--stale", self.stale.is_some()),
+            ("--percent", self.percent.is_some()),
         ];
         if let Some((option, _)) = given.iter().find(|(it, given)| *given && !options.contains(it))
         {
@@ -108,6 +114,10 @@ impl Settings {
         if let Some(given) = self.shards.filter(|given| !SHARDS.contains(given)) {
             let (least, most) = SHARDS.into_inner();
             return Err(format!("--shards {given}: {name} takes {least} to {most} shards"));
+        }
+        if let Some(given) = self.percent.filter(|given| !PERCENT.contains(given)) {
+            let (least, most) = PERCENT.into_inner();
+            return Err(format!("--percent must be between {least} and {most}, not {given}"));
         }
         within("--for", self.lasts, LASTS)?;
         within("--latency", self.latency, LATENCY)?;

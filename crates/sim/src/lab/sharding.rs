@@ -1,5 +1,7 @@
 //! A node joins a cluster under load, and gets its share of the shards.
 
+mod work;
+
 use super::bench::{Bench, Pace, Spaces};
 use super::calls::Client;
 use super::record::Event;
@@ -7,19 +9,25 @@ use super::report::{Check, Report, row};
 use super::settings::Settings;
 use super::words::{count, span};
 use super::{Error, Experiment};
+use crate::html::diagram::Tone;
 use crate::manual::{Setup, Site};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
 use quorate_node::ShardEventKind as Kind;
+use std::collections::BTreeSet;
+use work::Work;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "sharding",
     title: "Sharding: rebalancing under load",
-    watch: "Replication protects data, but every replica still handles every write. To spread \
-         the load, keys are hashed to 16,384 slots, and ranges of slots form shards. Each shard \
-         is a consensus group with its own log and leader. A node joins while Alice writes to \
-         all shards. Watch the steps in which a replica moves, and whether Alice notices.",
+    watch: "Replication protects data, but every replica still handles every write. To spread the \
+         load, keys are hashed to 16,384 slots, and ranges of slots form shards. Each shard is \
+         a consensus group with its own log and leader. A node joins while Alice writes to all \
+         shards. Watch the steps in which a replica moves, whether Alice notices, and how each \
+         node's share of the work changes.",
+    topics: &["shard", "scaling", "throughput", "rebalancing"],
     options: &["--nodes", "--shards", "--latency", "--consensus"],
     variations: &[
         ("--shards 1", "Does another node help if there is only one shard?"),
@@ -47,6 +55,8 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         bench.peek(alice.node, &format!("SET {{{key}}}:warm up"))?;
     }
     bench.run_for(100 * MILLISECOND);
+    let work_before = Work::measure(&mut bench, &keys)?;
+    bench.begin();
     let before = holdings(&bench, shards);
 
     let commands: Vec<String> = keys.iter().map(|key| format!("INCR {key}")).collect();
@@ -69,13 +79,12 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     let joined = bench.now();
     bench.narrate(format!("Node {} asks to join. It has no data.", newcomer + 1));
     let last_move = |bench: &Bench| bench.record.events.last().map_or(0, |it| it.at).max(joined);
-    bench.wait_until("rebalancing to finish", |it| it.now() >= last_move(it) + QUIET_US)?;
+    narrate_promotions(&mut bench, shards, |it| it.now() >= last_move(it) + QUIET_US)?;
     bench.end_loads()?;
 
     let events = bench.record.events.clone();
     for (nth, event) in events.iter().enumerate() {
-        let is_first = events[..nth].iter().all(|earlier| earlier.kind != event.kind);
-        if let Some(text) = describe(event, is_first) {
+        if let Some(text) = describe(event, &events[..nth]) {
             bench.narrate_at(event.at, text);
         }
     }
@@ -86,10 +95,15 @@ fn play(settings: &Settings) -> Result<Report, Error> {
         writes.tally(bench.now())
     ));
 
-    let mut table = vec![row!["", "had shards", "led", "has shards", "leads"]];
+    let work = Work::measure(&mut bench, &keys)?;
+    bench.narrate(work.compare(&work_before));
+
+    let mut table =
+        vec![row!["", "had shards", "led", "has shards", "leads", "executes", "stores"]];
     for (node, ((had, led), (has, leads))) in before.iter().zip(&after).enumerate() {
         let [had, led, has, leads] = [had, led, has, leads].map(|shards| numbers(shards));
-        table.push(row![format!("node {}", node + 1), had, led, has, leads]);
+        let [executes, stores] = work.cells(&work_before, node);
+        table.push(row![format!("node {}", node + 1), had, led, has, leads, executes, stores]);
     }
     let mut exact = 0;
     for (key, command) in keys.iter().zip(&commands) {
@@ -140,6 +154,36 @@ fn play(settings: &Settings) -> Result<Report, Error> {
     Ok(Report { runs: vec![bench.finish(&title, scene)?], table: Some(table), checks, cost })
 }
 
+/// Runs until `is_done`, and narrates each learner that becomes a voter. Nodes log no event for that.
+fn narrate_promotions(
+    bench: &mut Bench,
+    shards: u32,
+    is_done: impl Fn(&Bench) -> bool,
+) -> Result<(), Error> {
+    let voters = |bench: &Bench| -> BTreeSet<(usize, ShardId)> {
+        let of_node = |node: usize| {
+            let views = bench.cluster.replicas(node).into_iter();
+            let votes = views
+                .filter(move |it| it.shard < shards && it.voters.contains(&(node as NodeId + 1)));
+            votes.map(move |view| (node, view.shard))
+        };
+        (0..bench.cluster.nodes()).flat_map(of_node).collect()
+    };
+    let (mut known, mut promoted) = (voters(bench), Vec::new());
+    bench.wait_until("rebalancing to finish", |bench| {
+        let before = std::mem::replace(&mut known, voters(bench));
+        promoted.extend(known.difference(&before).map(|new| (bench.now(), *new)));
+        is_done(bench)
+    })?;
+    for (at, (node, shard)) in promoted {
+        bench.note_at(at, node, &format!("votes in shard {shard}"), Tone::Strong);
+        let text =
+            format!("Node {} has caught up on shard {shard} and is promoted to voter.", node + 1);
+        bench.narrate_at(at, text);
+    }
+    Ok(())
+}
+
 fn key_in(bench: &Bench, shard: ShardId) -> String {
     let mut keys = (1..).map(|number| format!("user:{number}"));
     keys.find(|key| bench.cluster.shard_of(key.as_bytes()) == shard).expect("each shard has slots")
@@ -162,9 +206,18 @@ fn numbers(shards: &[ShardId]) -> String {
 }
 
 /// Describes an event, with an explanation for the first of its kind.
-fn describe(event: &Event, is_first: bool) -> Option<String> {
+fn describe(event: &Event, earlier: &[Event]) -> Option<String> {
     let (node, shard) = (event.node + 1, event.shard);
+    let is_first = earlier.iter().all(|it| it.kind != event.kind);
+    let is_own_drop =
+        |it: &Event| (it.kind, it.node, it.shard) == (Kind::ReplicaRemoved, event.node, shard);
     let (what, why) = match event.kind {
+        Kind::ReplicaBegun if earlier.iter().any(is_own_drop) => {
+            return Some(format!(
+                "Node {node} creates a replica of shard {shard} again. The balancer plans only a \
+                 few moves at a time, and here it has to undo one."
+            ));
+        }
         Kind::ReplicaBegun => (
             format!("Node {node} creates a replica of shard {shard}."),
             "The replica starts as a learner: it is not part of any quorum, so no write waits \

@@ -16,6 +16,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          one. If both acknowledged writes, their histories would diverge: a split brain. Alice \
          and Bob, on different sides, try to take the same lock just as the network splits. \
          Watch what the old leader does with the request, and why it does not reply.",
+    topics: &["partition", "network-partition", "quorum", "majority"],
     options: &["--nodes", "--cut", "--for", "--latency", "--consensus"],
     variations: &[
         ("--cut follower,follower", "What if the leader is on the larger side?"),

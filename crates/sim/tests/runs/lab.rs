@@ -2,11 +2,11 @@
 
 use quorate_base::mutation::{self, Mutation, ResidencyBug, StaleBug};
 use quorate_log::ElectionRule;
-use quorate_sim::lab::{EXPERIMENTS, Error, Report, Settings, Step, Who};
+use quorate_sim::lab::{Error, Report, Settings, Step, Who, experiments, page};
 use quorate_sim::{MILLISECOND, SECOND};
 
 fn play(name: &str, settings: &Settings) -> Result<Report, Error> {
-    EXPERIMENTS.iter().find(|it| it.name == name).expect("it exists").run(settings)
+    experiments().find(|it| it.name == name).expect("it exists").run(settings)
 }
 
 /// Returns the reports of a few seeds, asserting that all their checks pass.
@@ -57,6 +57,80 @@ fn column<'a>(report: &'a Report, heading: &str) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_cluster_writes_more_slowly_than_one_node_and_resumes_sooner() {
+    for report in reports("one-node", &plain()) {
+        let (write, stall) =
+            (millis(&report, "median write latency"), millis(&report, "writes stalled for"));
+        assert!(write[0] + 1.5 < write[1], "{write:?}");
+        assert!(stall[0] >= 5_000.0 && stall[1] < 2_000.0, "{stall:?}");
+        assert_eq!(row(&report, "packets between nodes per write")[0], "0.0");
+    }
+    let far = Settings { latency: Some(40 * MILLISECOND), ..plain() };
+    assert!(
+        reports("one-node", &far).iter().all(|it| millis(it, "median write latency")[1] > 80.0)
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn only_unreplicated_state_has_to_wait_for_its_node() {
+    for seconds in [3, 6] {
+        for report in reports("stateless", &Settings { lasts: Some(seconds * SECOND), ..plain() }) {
+            assert_eq!(row(&report, "had the data on disk"), ["no", "yes", "yes"]);
+            assert_eq!(row(&report, "another leader was elected"), ["no", "no", "yes"]);
+            let stall = millis(&report, "writes stalled for");
+            assert!(
+                stall[0] < 20.0 && stall[1] >= seconds as f64 * 1e3 && stall[2] < 2e3,
+                "{stall:?}"
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn each_fault_of_a_lossy_link_is_caught_by_its_own_check() {
+    for report in reports("lossy", &plain()) {
+        let any = |heading| Vec::from_iter(row(&report, heading).iter().map(|it| it != "0"));
+        assert_eq!(any("rejected as out of sequence"), [false, true, true, false]);
+        assert!(!any("rejected as corrupt")[0] && any("rejected as corrupt")[3]);
+        assert_eq!(steps(&report, "have reconnected").len(), 3);
+        assert!(!steps(&report, "same request id").is_empty());
+    }
+    reports("lossy", &Settings { percent: Some(20), ..plain() });
+}
+
+#[test]
+fn a_mistake_reaches_every_replica_and_a_restore_undoes_it() {
+    for report in reports("recovery", &plain()) {
+        assert_eq!(column(&report, "after it"), ["0"; 3]);
+        assert!(when(&report, "has 0 of the deleted") < when(&report, "temporary node"));
+        // Twenty orders precede the restore point, and twenty follow the mistake.
+        let restored = column(&report, "after the restore");
+        assert!(restored.iter().all(|keys| keys.parse::<u32>().unwrap() >= 40), "{restored:?}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_diagram_draws_what_its_story_is_about() {
+    for (name, part) in [
+        ("crash", ">disk<"),
+        ("gray", ">disk 2 synced<"),
+        ("election", ">heartbeat<"),
+        ("partial", "\"cut partial\""),
+        ("sharding", ">append #0<"),
+        ("lossy", ">frame, corrupted<"),
+        ("recovery", ">restore point 2<"),
+    ] {
+        let experiment = experiments().find(|it| it.name == name).unwrap();
+        let report = experiment.run(&plain()).unwrap();
+        assert!(page(experiment, &report, "", &[]).contains(part), "{part} in {name}");
+    }
+}
+
+#[test]
 fn only_relaxed_durability_loses_writes_in_a_crash() {
     let reports = reports("crash", &plain());
     let lost: Vec<_> = reports.iter().map(|it| row(it, "acknowledged and lost")).collect();
@@ -83,6 +157,7 @@ fn there_is_an_election_if_one_is_needed_and_possible() {
     for report in reports("election", &cut(4, &[&[Who::Leader, Who::Follower]])) {
         assert!(when(&report, "no quorum") < when(&report, "start again"));
         assert!(when(&report, "start again") < when(&report, "of 4 votes"));
+        assert!(when(&report, "first `NOQUORUM`") < when(&report, "lose power") + SECOND);
     }
 }
 
@@ -124,6 +199,7 @@ fn a_minority_serves_the_eventual_space_only() {
         let (alice, bob) = (row(&report, "Alice reads"), row(&report, "Bob reads"));
         assert_eq!(alice[0], "`NOQUORUM`");
         assert_ne!(alice[1], bob[1]);
+        assert!(bob[0].ends_with("(current)") && bob[1].contains("stale by"), "{bob:?}");
     }
     for report in reports("cap", &cut(4, &[&[Who::Node(0), Who::Node(1)]])) {
         assert_eq!(row(&report, "Bob's writes served in the partition"), ["0 of 14", "14 of 14"]);
@@ -161,6 +237,7 @@ fn only_paxos_elects_a_hub_with_an_old_log() {
 fn a_slow_enough_disk_causes_a_leadership_transfer() {
     for report in reports("gray", &plain()) {
         assert!(when(&report, "heartbeats") < when(&report, "to take over"));
+        assert!(when(&report, "its own sync") < when(&report, "to take over"));
         assert!(when(&report, "wins the election") < when(&report, "recovers"));
     }
     let below_the_threshold = Settings { sync: Some(200 * MILLISECOND), ..plain() };
@@ -174,6 +251,9 @@ fn a_slow_enough_disk_causes_a_leadership_transfer() {
 fn a_new_node_gets_replicas_if_there_are_shards_to_share() {
     for report in reports("sharding", &plain()) {
         assert_eq!(row(&report, "node 4")[2].split(' ').count(), 3);
+        assert_eq!(row(&report, "node 4")[4..], ["0% → 25%", "0% → 75%"]);
+        assert_eq!(column(&report, "stores")[..3], ["100% → 75%"; 3]);
+        assert_eq!(steps(&report, "promoted").len(), steps(&report, "creates a replica").len());
         assert!(
             steps(&report, "creates a replica")[0].at < steps(&report, "drops its replica")[0].at
         );
