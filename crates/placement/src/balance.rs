@@ -18,6 +18,7 @@
 use crate::moves::{Action, Urgency};
 use crate::planner::{HOLDS, LEADS, Planner, leader_weights_of, weights_of};
 use crate::text::bytes;
+use std::collections::BinaryHeap;
 
 /// Nodes of a zone that are considered for each replica that moves, the emptiest first.
 const CANDIDATES_MAX: usize = 4;
@@ -126,13 +127,17 @@ impl Planner<'_> {
         let mut zones: Vec<Vec<usize>> = vec![Vec::new(); self.zones.len()];
         // The emptiest last.
         by_share.iter().for_each(|site| zones[self.sites[*site].zone].push(*site));
-        for from in by_share {
+        // The fullest node sheds next, so that none falls below the others and has to be refilled.
+        let entry = |planner: &Self, site| (planner.held(site, measure).max(0.0).to_bits(), site);
+        let mut fullest = BinaryHeap::from_iter(by_share.into_iter().map(|site| entry(self, site)));
+        while let Some((_, from)) = fullest.pop() {
             if self.held(from, measure) - least <= band || self.is_full(Urgency::Balance) {
                 break;
             }
-            while open[from] > 0 {
-                let best = self.best_replica(measure, band, from, held.of(from), &zones);
-                let Some((shard, to)) = best else { break };
+            if open[from] > 0
+                && let Some((shard, to)) =
+                    self.best_replica(measure, band, from, held.of(from), &zones)
+            {
                 open[from] -= 1;
                 let shares = [self.sites[from].holds[measure], self.sites[to].holds[measure]];
                 let (shares, what) = match measure {
@@ -144,6 +149,7 @@ impl Planner<'_> {
                 let instead_of = Some(self.id(from));
                 let action = Action::AddReplica { node: self.id(to), instead_of };
                 self.issue(shard, Urgency::Balance, action, reason);
+                fullest.push(entry(self, from));
             }
         }
     }

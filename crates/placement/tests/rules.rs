@@ -1154,3 +1154,14 @@ fn a_lost_voter_is_replaced_on_a_readers_node_only_if_that_region_may_vote() {
     assert!(world.state.shards.iter().all(|shard| shard.voters().all(|it| (3..=5).contains(&it))));
     assert_eq!([5, 6].map(|node| readers_on(&world, node)), [0, 6]);
 }
+
+#[test]
+fn a_new_node_gets_its_share_without_a_move_being_undone() {
+    let mut world = World::new(&[("eu", "", 3)]);
+    let space = world.space(3);
+    world.shards(space, 4);
+    world.join("eu", "");
+    let (_, moves) = world.settle(30);
+    let copies = moves.iter().filter(|it| matches!(it.action, Action::AddReplica { .. }));
+    assert_eq!(copies.count(), 3, "{moves:#?}");
+}
