@@ -71,6 +71,39 @@ pub fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
     pattern
 }
 
+/// Returns a hint for common TOML mistakes in the line at offset `at`.
+pub fn toml_hint(text: &str, at: usize, names_quotes: bool) -> &'static str {
+    let from = text[..at.min(text.len())].rfind('\n').map_or(0, |newline| newline + 1);
+    let line = text[from..].lines().next().unwrap_or_default();
+    if line.contains(['“', '”', '„', '‘', '’']) {
+        "; quotes must be plain: \""
+    } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        "; this line has a no-break space or the like: replace it with a plain one"
+    } else if line.starts_with("```") {
+        "; remove the lines with ```, which are Markdown"
+    } else if !names_quotes && line.contains('=') && !line.contains(['"', '\'']) {
+        "; text needs quotes, as in \"4 GiB\""
+    } else {
+        ""
+    }
+}
+
+/// Escapes text for an HTML element or a double-quoted attribute.
+pub fn escape_html(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '&' => out.push_str("&amp;"),
+            '<' => out.push_str("&lt;"),
+            '>' => out.push_str("&gt;"),
+            '"' => out.push_str("&quot;"),
+            c if c.is_control() && c != '\n' => out.push(' '),
+            c => out.push(c),
+        }
+    }
+    out
+}
+
 /// Decodes a text file: UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
 pub fn decode_file(bytes: &[u8]) -> Option<String> {
     let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes {

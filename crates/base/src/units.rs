@@ -1,5 +1,5 @@
-//! Sizes and durations as people write them: the one grammar of every flag, variable, setting and
-//! command. Bounds and error messages belong to the caller.
+//! Sizes, durations and switches as people write them: the one grammar of every flag, variable,
+//! setting and command. Bounds and error messages belong to the caller.
 
 use crate::Millis;
 use std::fmt;
@@ -49,6 +49,15 @@ fn size_with(text: &str, single_letter_base: u128) -> Option<u64> {
         }
     };
     scale(number.trim_end(), factor)?.try_into().ok()
+}
+
+/// Parses the usual spellings of yes and no, in any case.
+pub fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" | "y" | "t" => Some(true),
+        "false" | "no" | "off" | "0" | "n" | "f" => Some(false),
+        _ => None,
+    }
 }
 
 /// Why a text is not a duration.

@@ -177,16 +177,7 @@ pub fn milliseconds_flag(text: &str) -> Result<u64, String> {
 
 /// Parses a switch's environment variable: anything but a spelling of "no" is true.
 pub fn switch_flag(text: &str) -> Result<bool, std::convert::Infallible> {
-    Ok(boolean(environment::unquoted(text)) != Some(false))
-}
-
-/// Parses the usual spellings of yes and no, in any case.
-pub fn boolean(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" | "y" | "t" => Some(true),
-        "false" | "no" | "off" | "0" | "n" | "f" => Some(false),
-        _ => None,
-    }
+    Ok(units::boolean(environment::unquoted(text)) != Some(false))
 }
 
 /// Validates a region list on the client, because older nodes read an empty list as "any".

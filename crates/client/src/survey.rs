@@ -3,6 +3,7 @@
 pub mod byzantine;
 pub mod eventual;
 pub mod locality;
+mod model;
 pub mod residency;
 pub mod stale_reads;
 pub mod testing;

@@ -1,9 +1,8 @@
-//! Placement by region, recent bounded reads, and what the loss of a region or zone would stop.
+//! Placement by region, and recent bounded reads.
 
 use crate::scene::Scene;
 use quorate_client::survey::locality::Placement;
 use quorate_client::survey::stale_reads::StaleReads;
-use quorate_client::survey::tolerance::Tolerance;
 use quorate_node::status::Fallback;
 use serde::Serialize;
 
@@ -12,7 +11,6 @@ use serde::Serialize;
 pub(crate) struct Locality {
     placement: Vec<Item>,
     reads: Vec<Item>,
-    risks: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -23,14 +21,13 @@ struct Item {
 }
 
 impl Locality {
-    pub(crate) fn new(scene: &Scene, tolerance: &Tolerance) -> Self {
+    pub(crate) fn new(scene: &Scene) -> Self {
         let recent = scene
             .survey
             .stale_reads_by(|status, id| scene.reports.get(&status.node)?.stale_reads.get(&id));
         Self {
             placement: scene.survey.placements().iter().map(placement).collect(),
             reads: recent.iter().map(reads).collect(),
-            risks: tolerance.warnings(),
         }
     }
 }

@@ -47,6 +47,8 @@ pub struct View {
     /// Newest first.
     events: Vec<ListedEvent>,
     locality: Locality,
+    /// The verdict of `quorate plan --at`.
+    review: quorate_plan::Review,
     residency: Vec<residency::Rule>,
     byzantine: Vec<byzantine::Space>,
 }
@@ -118,7 +120,8 @@ impl Observer {
             cluster: scene.survey.map().map(|map| map.name.clone()),
             from: (scene.from != 0).then(|| scene.name(scene.from)),
             verdict: answers::verdict(&scene, grouping, &columns, &spaces, &tolerance),
-            locality: Locality::new(&scene, &tolerance),
+            locality: Locality::new(&scene),
+            review: scene.survey.model().review(None),
             residency: residency::rules(&scene.survey),
             byzantine: byzantine::spaces(&scene.survey),
             problems: answers::troubles(&scene),

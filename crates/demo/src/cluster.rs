@@ -58,6 +58,7 @@ impl Space {
 /// Forms the cluster as an operator would, then sets its clocks to the Unix time `time_us`.
 pub(crate) fn make(ports: Ports, time_us: u64) -> Result<ManualCluster, String> {
     let site = |((name, region), port): ((&str, usize), u16)| Site {
+        zone: String::new(),
         client_address: format!("127.0.0.1:{port}"),
         ..Site::new(name, REGIONS[region])
     };

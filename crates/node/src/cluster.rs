@@ -172,9 +172,6 @@ pub const SHARD_BYTES_MAX: u64 = 512 << 20;
 /// balanced otherwise.
 pub const SHARD_LOAD_MAX: u64 = 20_000;
 
-/// The number of voters in the meta group, given enough nodes.
-pub(crate) const META_VOTERS: usize = 5;
-
 /// The cluster metadata that every node needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMap {

@@ -4,6 +4,7 @@ mod backup;
 pub(crate) mod byzantine;
 mod completions;
 mod help;
+mod plan;
 mod read;
 #[cfg(test)]
 mod reference;
@@ -14,6 +15,7 @@ mod spellings;
 
 pub(crate) use backup::{BackupArgs, BackupVerb};
 pub(crate) use completions::completions;
+pub(crate) use plan::PlanArgs;
 pub(crate) use restore::RestoreArgs;
 pub(crate) use sim::SimArgs;
 
@@ -57,6 +59,8 @@ pub(crate) enum Command {
     Serve(ServeArgs),
     /// Try five nodes in three regions, and break them in the browser
     Demo(quorate_demo::DemoArgs),
+    /// Find out whether you need a cluster, and which
+    Plan(PlanArgs),
     /// Show health, leaders, replicas and load
     Status(StatusArgs),
     /// Watch the nodes live

@@ -1,4 +1,11 @@
-//! The size of the terminal.
+//! The size and colours of the terminal.
+
+use std::io::IsTerminal as _;
+
+/// Whether standard output is a terminal, and `NO_COLOR` is not set.
+pub(crate) fn has_colours() -> bool {
+    std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty())
+}
 
 /// Returns the number of columns of standard output, if it is a terminal.
 pub(crate) fn terminal_width() -> Option<usize> {

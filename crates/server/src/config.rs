@@ -20,9 +20,7 @@ pub(crate) use password::Password;
 use quorate_base::Millis;
 use quorate_base::units;
 use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
-use quorate_client::args::{
-    Consistency, Durability, MAX_SIZE, SplitTransactions, UnsafeCommands, boolean,
-};
+use quorate_client::args::{Consistency, Durability, MAX_SIZE, SplitTransactions, UnsafeCommands};
 use quorate_client::environment;
 use quorate_data::eviction::Eviction;
 use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL, SpaceKind};
@@ -396,7 +394,9 @@ impl Config {
                 cert: path("tls.cert")?,
                 key: path("tls.key")?,
                 ca: path("tls.ca")?,
-                only: values.get("tls.only", "true or false", boolean)?.unwrap_or_default(),
+                only: values
+                    .get("tls.only", "true or false", quorate_base::units::boolean)?
+                    .unwrap_or_default(),
             },
             join: args.join.as_deref().map(join_address).transpose()?,
             token: args.token.as_deref().map(|token| environment::unquoted(token).to_owned()),

@@ -6,6 +6,7 @@ pub(crate) mod diagram;
 use crate::run::{Failure, Outcome};
 use crate::trace::{FRAME_HEAD_BYTES, Note, NoteKind, Story};
 use diagram::{Arrow, Band, Diagram, Drawn, Mark, Party, Tone};
+use quorate_base::text::escape_html;
 use quorate_node::peer::{Gist, Says};
 use std::collections::BTreeSet;
 
@@ -34,7 +35,7 @@ pub(crate) fn document(title: &str, body: &str) -> String {
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"/><meta name=\"viewport\" \
          content=\"width=device-width,initial-scale=1\"/><title>Quorate: {}</title><link \
          rel=\"icon\" href=\"data:,\"/><style>\n{}</style></head><body>\n{body}</body></html>\n",
-        escape(title),
+        escape_html(title),
         include_str!("html/style.css")
     )
 }
@@ -51,7 +52,7 @@ fn sound(outcome: &Outcome, story: &Story, command: &str) -> String {
         cluster(outcome),
         outcome.stats.requests,
         outcome.stats.simulated_us as f64 / 1e6,
-        escape(command),
+        escape_html(command),
         shown.len(),
         shown.first().map_or(0.0, |note| note.at as f64 / 1e6),
         draw(outcome, shown)
@@ -72,12 +73,12 @@ fn failed(outcome: &Outcome, failure: &Failure, command: &str) -> String {
         "<p class=\"broken\">{}</p><p>{}. The failure reproduces with {} of {} scheduled \
          faults:</p><pre>{}</pre><p>To reproduce: <code>{}</code></p><p>The diagram shows the \
          last {} events and the faults before them.</p>{}",
-        escape(&failure.shrunk_what),
+        escape_html(&failure.shrunk_what),
         cluster(outcome),
         failure.faults.len(),
         failure.faults_planned,
-        escape(&faults),
-        escape(command),
+        escape_html(&faults),
+        escape_html(command),
         last.len(),
         draw(outcome, &shown)
     )
@@ -166,22 +167,6 @@ fn summary(gists: &[Gist]) -> Option<(String, Tone)> {
     kinds.into_iter().map(diagram::label).reduce(|(all, tone), (label, other)| {
         (format!("{all}, {label}"), if other == Tone::Plain { tone } else { other })
     })
-}
-
-/// Escapes text for HTML.
-pub(crate) fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            c if c.is_control() && c != '\n' => out.push(' '),
-            c => out.push(c),
-        }
-    }
-    out
 }
 
 #[cfg(test)]

@@ -120,6 +120,8 @@ pub(crate) enum End {
 /// How slow the disks are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DiskFault {
+    /// Operations take their mean time.
+    pub(crate) is_steady: bool,
     pub(crate) stalled_until: Micros,
     pub(crate) slow_factor: u64,
     pub(crate) slow_until: Micros,
@@ -479,6 +481,11 @@ fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
 }
 
 impl DiskFault {
+    /// Draws the duration of an operation.
+    pub(crate) fn draw(&self, prng: &mut Prng, min: Micros, max: Micros) -> Micros {
+        if self.is_steady { min.midpoint(max) } else { between(prng, min, max) }
+    }
+
     pub(crate) fn stretch(&mut self, now: Micros, us: Micros) -> Micros {
         let factor = if now < self.slow_until { self.slow_factor } else { 1 };
         let stretched_us = us * factor + self.stalled_until.saturating_sub(now);
@@ -507,7 +514,7 @@ impl Machine {
 
 impl Pace<'_> {
     fn varied(&mut self, us: Micros) -> Micros {
-        let us = between(self.prng, us / 2 + 1, us * 3 / 2 + 1);
+        let us = self.fault.draw(self.prng, us / 2 + 1, us * 3 / 2 + 1);
         self.fault.stretch(self.now, us)
     }
 }

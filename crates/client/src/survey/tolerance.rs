@@ -1,12 +1,12 @@
 //! What may still fail without stopping a space or the cluster map.
 
-use super::locality::UNNAMED;
 use super::{Led, Survey};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
-use quorate_node::status::{ByzantineStatus, ReplicaState};
+use quorate_node::status::ReplicaState;
+use quorate_plan::{Domain, Failure};
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What needs a majority of the meta group.
 pub(crate) const MAP_DUTIES: &str = "repairs, splits, and changes to spaces, users and nodes";
@@ -14,18 +14,6 @@ pub(crate) const MAP_DUTIES: &str = "repairs, splits, and changes to spaces, use
 /// Spaces named in a sentence.
 /// At the bound: they are counted instead.
 const NAMED_MAX: usize = 3;
-
-/// A failure domain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Domain {
-    /// One node.
-    Node,
-    /// The nodes of a zone.
-    Zone,
-    /// The nodes of a region.
-    Region,
-}
 
 /// The cluster's remaining fault tolerance.
 #[derive(Debug, Serialize)]
@@ -61,17 +49,6 @@ pub struct Group {
     pub needed: usize,
 }
 
-impl Group {
-    fn has_spare(&self) -> bool {
-        self.live.len() > self.needed
-    }
-
-    fn depends_on(&self, nodes: &[NodeId]) -> bool {
-        let left = self.live.iter().filter(|node| !nodes.contains(node)).count();
-        left < self.needed && self.live.len() >= self.needed
-    }
-}
-
 impl Led<'_> {
     /// Returns the replicas on which the shard's availability depends.
     pub fn group(&self, survey: &Survey) -> Group {
@@ -103,78 +80,24 @@ impl Survey {
         Some(Group { needed: voters.len() / 2 + 1, voters, live })
     }
 
-    /// Returns the running replicas of each byzantine space. Those outside the cluster have the id 0.
-    fn byzantine_groups(&self) -> Vec<(String, Group)> {
-        let group = |space: ByzantineStatus| {
-            let running = space.replicas.iter().filter(|it| it.state != "down").map(|replica| {
-                let is_it =
-                    |it: &ByzantineStatus| it.name == space.name && it.member == replica.name;
-                self.answers().find(|it| it.byzantine.iter().any(is_it)).map_or(0, |it| it.node)
-            });
-            let live = Vec::from_iter(running);
-            (space.name, Group { voters: live.clone(), live, needed: space.quorum })
-        };
-        self.byzantine().into_iter().map(|space| group(space.status)).collect()
-    }
-
     /// Works out what may fail next.
     pub fn tolerance(&self) -> Tolerance {
-        let shards =
-            Vec::from_iter(self.shards().iter().map(|it| (it.shard.space, it.group(self))));
-        let (meta, byzantine) = (self.meta_group(), self.byzantine_groups());
-        let risk = |(name, nodes): (String, Vec<NodeId>)| {
-            let stopped = shards.iter().filter(|(_, group)| group.depends_on(&nodes));
-            let mut spaces =
-                BTreeSet::from_iter(stopped.map(|(id, _)| self.space_name(*id).to_owned()));
-            spaces.extend(
-                byzantine.iter().filter(|it| it.1.depends_on(&nodes)).map(|it| it.0.clone()),
-            );
-            let cluster_map = meta.as_ref().is_some_and(|group| group.depends_on(&nodes));
-            (cluster_map || !spaces.is_empty()).then_some(Risk { name, spaces, cluster_map })
+        let cluster = self.model();
+        let risk = |it: Failure| Risk {
+            name: it.name,
+            spaces: it.stops,
+            cluster_map: it.stops_cluster_map,
         };
-        let mut domains = Vec::new();
-        for domain in [Domain::Region, Domain::Zone] {
-            let places = self.places(domain);
-            if places.len() > 1 {
-                domains.push((domain, Vec::from_iter(places.into_iter().filter_map(risk))));
-            }
-        }
-        // Nobody reports a shard whose replicas are all on silent nodes.
-        let is_complete = self.nodes.iter().all(|asked| asked.answer.is_ok())
-            || self.map().is_none_or(|map| map.shards <= shards.len());
+        let domains =
+            [Domain::Region, Domain::Zone].map(|domain| (domain, cluster.failures(domain)));
+        let (spans, failures) =
+            domains.into_iter().find(|it| it.1.len() > 1).unwrap_or((Domain::Node, Vec::new()));
+        let risks = failures.into_iter().filter(Failure::is_critical).map(risk).collect();
+        let mut groups = cluster.spaces.iter().flat_map(|space| &space.groups).peekable();
         let shards_have_spare =
-            is_complete && !shards.is_empty() && shards.iter().all(|(_, group)| group.has_spare());
-        let safe =
-            domains.iter().find(|(_, risks)| risks.is_empty()).map_or(Domain::Node, |it| it.0);
-        let survives = (shards_have_spare && meta.iter().all(Group::has_spare)).then_some(safe);
-        let (spans, risks) = domains.into_iter().next().unwrap_or((Domain::Node, Vec::new()));
+            groups.peek().is_some() && groups.all(|it| it.voters.len() > it.needed);
+        let survives = cluster.review(None).survives.filter(|_| shards_have_spare);
         Tolerance { spans, survives, risks, shards_have_spare }
-    }
-
-    /// Groups the nodes by region or zone.
-    fn places(&self, domain: Domain) -> BTreeMap<String, Vec<NodeId>> {
-        let mut places: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for member in self.members() {
-            let region = self.region(member.node);
-            let zone = if member.zone.is_empty() { UNNAMED } else { &member.zone };
-            let name = match domain {
-                Domain::Region => region.to_owned(),
-                _ if self.spans_regions() => format!("{region}/{zone}"),
-                _ => zone.to_owned(),
-            };
-            places.entry(name).or_default().push(member.node);
-        }
-        places
-    }
-}
-
-impl Domain {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Node => "node",
-            Self::Zone => "zone",
-            Self::Region => "region",
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-// The text sections, from `byzantine.rs`, `residency.rs` and `locality.rs`.
+// The text sections, from `byzantine.rs`, `residency.rs`, `locality.rs` and the planner.
 
 import { attr, fill, h, put } from './dom.js';
 
@@ -8,7 +8,10 @@ export function locality() {
     section('Residency', (view) => view.residency),
     section('Placement', (view) => view.locality.placement),
     section('Bounded reads', (view) => view.locality.reads),
-    section('Fault tolerance', (view) => view.locality.risks.map((text) => ({ text, notes: [] }))),
+    section('Fault tolerance', ({ review }) => [
+      { text: review.verdict, notes: review.risks, holds: review.level === 'good' },
+      ...review.advice.map(({ text, command }) => ({ text, notes: [command] })),
+    ]),
   ];
 }
 

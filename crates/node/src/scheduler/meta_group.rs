@@ -1,8 +1,9 @@
 //! Chooses the members of the meta group, spread over regions first and zones second.
 
-use crate::cluster::{ClusterMap, META_VOTERS, Space};
+use crate::cluster::ClusterMap;
 use quorate_base::ids::NodeId;
 use quorate_log::Members;
+use quorate_placement::spread::{self, Site};
 use std::collections::BTreeMap;
 
 /// Returns the most crowded voter that one of the `spare` nodes would replace with a better spread.
@@ -25,31 +26,21 @@ pub(super) fn crowded_voter(
 /// Yields the `spare` nodes in the order in which they best extend `members`.
 pub(super) fn newcomers(
     map: &ClusterMap,
-    mut members: Vec<NodeId>,
+    members: Vec<NodeId>,
     spare: &[NodeId],
 ) -> impl Iterator<Item = NodeId> {
-    std::iter::from_fn(move || {
-        let left = spare.iter().copied().filter(|node| !members.contains(node));
-        let best = left.min_by_key(|node| crowding(map, &members, *node))?;
-        members.push(best);
-        Some(best)
-    })
+    spread::extend(members, spare, |node| site(map, node))
 }
 
-/// Counts the `others` in a node's region and in its zone. A node without a zone shares none.
 fn crowding(map: &ClusterMap, others: &[NodeId], node: NodeId) -> (usize, usize) {
-    let own = &map.nodes[&node];
-    let region = others.iter().map(|other| &map.nodes[other]).filter(|it| it.region == own.region);
-    (
-        region.clone().count(),
-        region.filter(|it| !own.zone.is_empty() && it.zone == own.zone).count(),
-    )
+    spread::crowding(site(map, node), others.iter().map(|other| site(map, *other)))
+}
+
+fn site(map: &ClusterMap, node: NodeId) -> Site<'_> {
+    (&map.nodes[&node].region, &map.nodes[&node].zone)
 }
 
 /// Returns the desired number of meta group voters. `replicas` is the most that any space asks for.
-///
-/// The group should survive what the spaces survive. With regions of three, one and one nodes, three
-/// voters outlast the loss of any region, but five do not.
 pub(super) fn wanted_voters(
     map: &ClusterMap,
     is_eligible: impl Fn(NodeId) -> bool,
@@ -59,20 +50,8 @@ pub(super) fn wanted_voters(
     for (_, member) in map.nodes.iter().filter(|(node, _)| is_eligible(**node)) {
         *regions.entry(&member.region).or_default() += 1;
     }
-    let survives_region = |voters: usize| {
-        regions.values().map(|nodes| (voters / 2).min(*nodes)).sum::<usize>() >= voters
-    };
-    let is_spread = |space: &Space| !matches!(space.voter_regions().len(), 1 | 2);
-    if map.spaces.iter().any(is_spread)
-        && replicas < META_VOTERS
-        && survives_region(3)
-        && !survives_region(META_VOTERS)
-    {
-        return 3;
-    }
-    let nodes: usize = regions.values().sum();
-    let odd = if nodes.is_multiple_of(2) { nodes.saturating_sub(1) } else { nodes };
-    odd.clamp(1, META_VOTERS)
+    let voter_regions = map.spaces.iter().map(|space| space.voter_regions().len());
+    spread::meta_voters(&Vec::from_iter(regions.into_values()), voter_regions, replicas)
 }
 
 /// A node's suitability for the meta group.

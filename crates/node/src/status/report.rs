@@ -346,6 +346,10 @@ pub struct SpaceStatus {
     pub stale_reads: StaleReadsStatus,
     /// Its locality settings, unless all are the defaults.
     pub locality: Option<LocalityStatus>,
+    /// The replicas that each shard should have, if there is a cluster map.
+    pub replicas: Option<u8>,
+    /// The regions that may store it; empty for all.
+    pub regions: Vec<String>,
 }
 
 /// Requests of a node's own clients to the shards of a space, since the node started.

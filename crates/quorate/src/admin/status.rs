@@ -13,7 +13,7 @@ use quorate_client::terminal::{
 };
 use quorate_node::status::{Lag, MemberStatus, NodeStatus, ReplicaState, SpaceStatus};
 use serde_json::{Value, json};
-use std::io::{IsTerminal as _, Write as _};
+use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -43,8 +43,7 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
     if args.json {
         let _ = writeln!(out, "{:#}", json_of(&survey, &problems));
     } else {
-        let colours =
-            out.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+        let colours = crate::tty::has_colours();
         for line in page(&survey, &problems, args.shards, terminal_width().unwrap_or(usize::MAX)) {
             // The reader has closed the pipe.
             if writeln!(out, "{}", line.show(colours, usize::MAX)).is_err() {

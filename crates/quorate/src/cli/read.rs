@@ -64,7 +64,13 @@ impl Command {
                 }
                 return Ok(());
             }
+            Self::Plan(args) if !args.at.is_empty() => {
+                args.at = node_addresses(&args.at.join(","), &mut args.secured)
+                    .map_err(|why| format!("invalid --at: {why}"))?;
+                return Ok(());
+            }
             Self::Serve(_)
+            | Self::Plan(_)
             | Self::Demo(_)
             | Self::Drill(_)
             | Self::Sim(_)

@@ -1,7 +1,6 @@
 //! Experiments as text for a terminal.
 
 use quorate_sim::lab::{COURSE, Experiment, Report, Run, Table};
-use std::io::IsTerminal as _;
 use std::ops::RangeInclusive;
 
 /// The range of line widths. Output to a pipe uses the widest.
@@ -20,12 +19,10 @@ pub(super) struct Text {
 
 impl Text {
     pub(super) fn for_stdout() -> Self {
-        let stdout = std::io::stdout();
         let columns = crate::tty::terminal_width().unwrap_or(usize::MAX);
-        let wants_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         Self {
             columns: columns.clamp(*COLUMNS.start(), *COLUMNS.end()),
-            has_colours: wants_colours && stdout.is_terminal(),
+            has_colours: crate::tty::has_colours(),
         }
     }
 

@@ -4,6 +4,7 @@
 
 mod machine;
 mod pages;
+mod planning;
 mod tutorial;
 
 use crate::support::{Redis, eventually};

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 // A new feature of the node keeps its state in its own module and brings a handler.
 const WORKER_FIELDS_MAX: usize = 30;
 const WORKER_METHODS_MAX: usize = 650;
-const BINARY_LINES_MAX: usize = 9_700;
+const BINARY_LINES_MAX: usize = 9_950;
 const DATA_TOP_FILES_MAX: usize = 15;
 const TEST_BINARIES_MAX: usize = 8;
 
@@ -44,6 +44,12 @@ const POLICIES: &[Policy] = &[
     Policy { name: "resp", inner: &["base"], outer: &["serde", "smallvec"], rules: Rules::Pure },
     Policy { name: "log", inner: &["base"], outer: &["raft", "slog"], rules: Rules::Pure },
     Policy { name: "placement", inner: &["base"], outer: &[], rules: Rules::Pure },
+    Policy {
+        name: "plan",
+        inner: &["base", "placement"],
+        outer: &["serde", "strsim", "toml"],
+        rules: Rules::Pure,
+    },
     Policy { name: "archive", inner: &["base"], outer: &[], rules: Rules::Pure },
     Policy {
         name: "ledger",
@@ -104,13 +110,14 @@ const POLICIES: &[Policy] = &[
             "storage",
             "drivers",
             "byzantine",
+            "plan",
         ],
         outer: &[],
         rules: Rules::Simulated,
     },
     Policy {
         name: "client",
-        inner: &["base", "resp", "log", "data", "node"],
+        inner: &["base", "resp", "log", "data", "node", "plan"],
         outer: &[
             "clap",
             "rcgen",
@@ -125,7 +132,7 @@ const POLICIES: &[Policy] = &[
     },
     Policy {
         name: "dashboard",
-        inner: &["base", "node", "client"],
+        inner: &["base", "node", "client", "plan"],
         outer: &[
             "axum",
             "hyper",
@@ -215,6 +222,8 @@ const POLICIES: &[Policy] = &[
             "server",
             "demo",
             "ledger",
+            "placement",
+            "plan",
             "byzantine",
         ],
         outer: &[

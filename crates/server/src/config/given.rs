@@ -4,7 +4,7 @@
 //! errors can name the source.
 
 use super::redis_conf;
-use quorate_base::text::decode_file;
+use quorate_base::text::{decode_file, toml_hint};
 use quorate_client::environment::{unquoted, without_line_end};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -241,7 +241,7 @@ impl Settings {
                 return format!("{file} is a Redis configuration file. {translated}");
             }
             let at = error.span().map_or(0, |span| span.start);
-            let hint = hint(text, at, error.message().contains("quoted"));
+            let hint = toml_hint(text, at, error.message().contains("quoted"));
             format!("{}: {}{hint}", line(at), error.message())
         })?;
         for (key, value) in table.get_ref() {
@@ -371,23 +371,6 @@ fn closest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'st
         .filter(|(alike, _)| *alike >= ALIKE)
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .map(|(_, known)| known)
-}
-
-/// Returns a hint for common TOML mistakes in the line at offset `at`.
-fn hint(text: &str, at: usize, names_quotes: bool) -> &'static str {
-    let from = text[..at.min(text.len())].rfind('\n').map_or(0, |newline| newline + 1);
-    let line = text[from..].lines().next().unwrap_or_default();
-    if line.contains(['“', '”', '„', '‘', '’']) {
-        "; quotes must be plain: \""
-    } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
-        "; this line has a no-break space or the like: replace it with a plain one"
-    } else if line.starts_with("```") {
-        "; remove the lines with ```, which are Markdown"
-    } else if !names_quotes && line.contains('=') && !line.contains(['"', '\'']) {
-        "; text needs quotes, as in memory = \"4 GiB\""
-    } else {
-        ""
-    }
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! Each event gets a row, so time is ordered but not to scale. Lanes are placed at percentages of
 //! the width, so a diagram fits a phone without shrinking its text.
 
-use super::escape;
 use crate::queue::Micros;
+use quorate_base::text::escape_html;
 use quorate_node::peer::Says;
 use std::collections::BTreeMap;
 
@@ -102,7 +102,7 @@ impl<'a> Diagram<'a> {
         let name = |party: &Party| {
             let name = match party {
                 Party::Node(node) => format!("<tspan class=\"word\">node </tspan>{}", node + 1),
-                Party::Client(name) | Party::Storage(name) => escape(name),
+                Party::Client(name) | Party::Storage(name) => escape_html(name),
             };
             let x = self.x(*party);
             format!(
@@ -349,8 +349,10 @@ fn beside(x: f64, to_the_right: bool, y: usize, class: &str, text: &str) -> Stri
 /// Renders text. Long text is truncated and gets a tooltip.
 fn words(place: &str, y: usize, class: &str, text: &str) -> String {
     let shown = match text.char_indices().nth(LABEL_CHARS) {
-        Some((end, _)) => format!("{}…<title>{}</title>", escape(&text[..end]), escape(text)),
-        None => escape(text),
+        Some((end, _)) => {
+            format!("{}…<title>{}</title>", escape_html(&text[..end]), escape_html(text))
+        }
+        None => escape_html(text),
     };
     format!("<text class=\"{class}\" {place} y=\"{y}\">{shown}</text>")
 }

@@ -2,7 +2,8 @@
 
 use super::{Experiment, Report, Run, Table};
 use crate::html::diagram::{Diagram, Drawn, Mark, legend};
-use crate::html::{document, escape};
+use crate::html::document;
+use quorate_base::text::escape_html;
 
 /// Renders the report of the experiment that `command` ran, with suggested variations.
 pub fn page(
@@ -13,7 +14,7 @@ pub fn page(
 ) -> String {
     let mut body = format!(
         "<p class=\"soft\"><code>{}</code></p><h1>{}</h1><p>{}</p>\n",
-        escape(command),
+        escape_html(command),
         text(experiment.title),
         text(experiment.watch)
     );
@@ -34,7 +35,7 @@ pub fn page(
     body +=
         &format!("</ul>\n<h2>What it cost</h2><p>{}</p>\n<h2>Try next</h2>", text(&report.cost));
     for (command, why) in variations {
-        body += &format!("<p>{}<br/><code>{}</code></p>\n", text(why), escape(command));
+        body += &format!("<p>{}<br/><code>{}</code></p>\n", text(why), escape_html(command));
     }
     document(experiment.title, &body)
 }
@@ -77,8 +78,8 @@ fn table(rows: &Table) -> String {
 /// Converts text with `code` between backticks to HTML.
 fn text(text: &str) -> String {
     let part = |(nth, part): (usize, &str)| match nth % 2 {
-        0 => escape(part),
-        _ => format!("<code>{}</code>", escape(part)),
+        0 => escape_html(part),
+        _ => format!("<code>{}</code>", escape_html(part)),
     };
     text.split('`').enumerate().map(part).collect()
 }

@@ -24,6 +24,11 @@ impl ManualCluster {
         }
     }
 
+    /// Returns the name of the byzantine replica that proposes first, according to `node`.
+    pub fn byzantine_leader(&self, node: usize) -> Option<String> {
+        self.world.byzantine_status(node)?.leader
+    }
+
     /// Sets whether a node's byzantine replica answers every request with -7.
     pub fn set_lying(&mut self, node: usize, lies: bool) {
         self.world.byzantine.set_lies(node, if lies { &[Lie::WrongAnswers] } else { &[] });

@@ -69,7 +69,12 @@ impl ManualCluster {
 
     /// Creates a space with these arguments of `QUORATE SPACE CREATE`, and settles.
     pub fn create_space(&mut self, args: &[&str]) -> Result<(), String> {
-        let command = [&["QUORATE", "SPACE", "CREATE"], args].concat();
+        self.change_space("CREATE", args)
+    }
+
+    /// Runs `QUORATE SPACE` with this verb, and settles.
+    pub fn change_space(&mut self, verb: &str, args: &[&str]) -> Result<(), String> {
+        let command = [&["QUORATE", "SPACE", verb], args].concat();
         let end = self.now() + SETTLE_US_MAX;
         loop {
             let node = self.active().next().ok_or("no node is running")?;
@@ -206,6 +211,12 @@ impl ManualCluster {
         map.shards_in_use().into_iter().find_map(|shard| {
             let views: Vec<_> = views.iter().filter(|view| view.shard == shard).collect();
             let readers = views.first().map_or(0, |it| readers_wanted(map, shard, &it.voters));
+            // With two nodes, the second stays a learner until a third joins.
+            let waits = views.len() == 2
+                && map.nodes.len() == 2
+                && views[0].copy.is_none()
+                && views[0].voters.len() == 1;
+            let readers = readers.max(waits.into());
             let is_whole = match map.copies.get(&shard) {
                 Some(copies) => {
                     let serving = copies.nodes(EventualState::Serving).count();

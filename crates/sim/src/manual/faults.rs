@@ -155,6 +155,11 @@ impl ManualCluster {
         }
     }
 
+    /// Makes every disk operation take its mean time, so that a few samples measure latency.
+    pub fn steady_disks(&mut self) {
+        self.world.machines.iter_mut().for_each(|machine| machine.disk_fault.is_steady = true);
+    }
+
     /// Sets the offset of a node's wall clock from the true time.
     pub fn skew_clock(&mut self, node: usize, offset_us: i64) {
         let before = std::mem::replace(&mut self.nodes[node].clock_offset_us, offset_us);

@@ -1,7 +1,7 @@
 //! The configuration of a manual cluster.
 
 use crate::queue::{MILLISECOND, Micros};
-use crate::shape::{Knobs, NODES_MAX, Shape};
+use crate::shape::{Knobs, Shape};
 use quorate_drivers::membership::{FOUNDER, first_map};
 use quorate_log::ElectionRule;
 use quorate_node::cluster::layout::REPLICAS_MAX;
@@ -11,6 +11,10 @@ use quorate_node::config::{
 };
 use std::collections::BTreeSet;
 
+/// The nodes of a manual cluster, whose links grow with their square.
+/// At the bound: it does not start.
+const NODES_MAX: usize = 32;
+
 /// The nodes, latencies and default space of a manual cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -18,7 +22,7 @@ pub struct Setup {
     pub seed: u64,
     /// The cluster's name.
     pub name: String,
-    /// The nodes, up to [`NODES_MAX`]. A single node runs standalone.
+    /// The nodes. A single node runs standalone.
     pub nodes: Vec<Site>,
     /// How many of the last nodes wait for [`ManualCluster::join`](super::ManualCluster::join).
     pub spare: usize,
@@ -26,8 +30,10 @@ pub struct Setup {
     pub gateway: Option<usize>,
     /// The latency between each pair of regions.
     pub distances: Vec<Distance>,
-    /// The one-way latency within a region.
+    /// The one-way latency within a zone.
     pub local_us: Micros,
+    /// The one-way latency between zones of a region.
+    pub zone_us: Micros,
     /// The one-way latency between a client and its node.
     pub client_us: Micros,
     /// The mean latency of a disk sync.
@@ -48,12 +54,14 @@ pub struct Setup {
 }
 
 /// A node and where it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Site {
     /// The node's name.
     pub name: String,
     /// The name of its region.
     pub region: String,
+    /// The name of its zone; may be empty.
+    pub zone: String,
     /// The address advertised to clients; may be empty.
     pub client_address: String,
 }
@@ -77,6 +85,7 @@ impl Default for Setup {
             gateway: None,
             distances: Vec::new(),
             local_us: 250,
+            zone_us: 750,
             client_us: 100,
             sync_us: MILLISECOND,
             shards: 1,
@@ -90,9 +99,9 @@ impl Default for Setup {
 }
 
 impl Site {
-    /// Creates a site without a client address.
+    /// Creates a site without a zone or a client address.
     pub fn new(name: impl Into<String>, region: impl Into<String>) -> Self {
-        Self { name: name.into(), region: region.into(), client_address: String::new() }
+        Self { name: name.into(), region: region.into(), ..Self::default() }
     }
 }
 
@@ -163,10 +172,10 @@ impl Setup {
     }
 
     fn one_way_us(&self, a: &Site, b: &Site) -> Result<Micros, String> {
-        let (a, b) = (&a.region, &b.region);
-        if a == b {
-            return Ok(self.local_us);
+        if a.region == b.region {
+            return Ok(if a.zone == b.zone { self.local_us } else { self.zone_us });
         }
+        let (a, b) = (&a.region, &b.region);
         let joins = |it: &&Distance| it.regions.contains(a) && it.regions.contains(b);
         let distance = self.distances.iter().find(joins);
         distance

@@ -5,7 +5,7 @@ mod checks;
 
 use super::{What, World};
 use crate::byzantine::key_seed;
-use crate::chance::{between, one};
+use crate::chance::one;
 use crate::journal::set_free_space;
 use crate::machine::{End, Input};
 use crate::net::Payload;
@@ -234,7 +234,8 @@ impl World {
     /// Schedules the end of a write that takes up to `syncs` times as long as a typical sync.
     fn plan_disk(&mut self, node: usize, syncs: u64, due: Due) {
         let machine = &mut self.machines[node];
-        let us = between(&mut machine.prng, 1, 1 + syncs * self.shape.knobs.sync_us);
+        let us =
+            machine.disk_fault.draw(&mut machine.prng, 1, 1 + syncs * self.shape.knobs.sync_us);
         let us = machine.disk_fault.stretch(self.now, us);
         self.plan_byzantine(node, us, due);
     }

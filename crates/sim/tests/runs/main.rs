@@ -7,5 +7,6 @@ mod lab;
 mod locality;
 mod manual;
 mod modes;
+mod plans;
 mod residency;
 mod sweeps;

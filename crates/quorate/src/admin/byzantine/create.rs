@@ -11,6 +11,7 @@ use quorate_client::os::random;
 use quorate_client::survey::{Asked, Survey};
 use quorate_node::cluster::regions;
 use quorate_node::cluster::reserved::check_name;
+use quorate_placement::spread;
 use quorate_server::byzantine::charter_file::{
     self, by_id, format_member, parse_key, parse_members, read_text,
 };
@@ -184,24 +185,19 @@ fn choose_replicas(
     let wanted = usize::from(options.replicas.unwrap_or(DEFAULT_REPLICAS));
     let allowed = options.regions.as_deref().map(regions::parse).transpose()?.unwrap_or_default();
     let fits = |node: &Candidate| node.holds_data && regions::allows(&allowed, &node.site.0);
-    let mut chosen: Vec<usize> = Vec::new();
-    while chosen.len() < wanted {
-        let cost = |nth: &usize| {
-            let (site, taken) = (&nodes[*nth].site, chosen.iter().map(|other| &nodes[*other].site));
-            (
-                is_gateway[*nth],
-                taken.clone().filter(|it| it.0 == site.0).count(),
-                taken.filter(|it| *it == site).count(),
-            )
-        };
-        let free = (0..nodes.len()).filter(|nth| !chosen.contains(nth) && fits(&nodes[*nth]));
-        chosen.push(free.min_by_key(cost).ok_or_else(|| {
-            format!(
-                "the space needs {wanted} reachable nodes for its replicas, and has {}; add nodes to \
-                 the cluster, list standalone nodes in --at, or use --members",
-                chosen.len()
-            )
-        })?);
+    let site = |nth: usize| (&*nodes[nth].site.0, &*nodes[nth].site.1);
+    let (gateways, others): (Vec<_>, Vec<_>) =
+        (0..nodes.len()).filter(|nth| fits(&nodes[*nth])).partition(|nth| is_gateway[*nth]);
+    let mut chosen = Vec::new();
+    for spare in [others, gateways] {
+        chosen.extend(spread::extend(chosen.clone(), &spare, site).take(wanted - chosen.len()));
+    }
+    if chosen.len() < wanted {
+        return Err(format!(
+            "the space needs {wanted} reachable nodes for its replicas, and has {}; add nodes to \
+             the cluster, list standalone nodes in --at, or use --members",
+            chosen.len()
+        ));
     }
     Ok(chosen)
 }

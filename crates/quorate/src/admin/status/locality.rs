@@ -3,8 +3,8 @@
 use quorate_client::survey::Survey;
 use quorate_client::survey::locality::Placement;
 use quorate_client::survey::stale_reads::StaleReads;
-use quorate_client::survey::tolerance::Domain;
 use quorate_client::terminal::{Line, Style, cell, folded, short};
+use quorate_plan::Domain;
 
 /// Returns the sections that apply to this cluster, with their titles.
 pub(super) fn sections(survey: &Survey, width: usize) -> Vec<(&'static str, Vec<Line>)> {

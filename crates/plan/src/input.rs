@@ -1,0 +1,299 @@
+//! Reads needs and assumptions from flags and a file. An error names the place, the value and what
+//! is expected.
+
+mod file;
+
+use crate::assumptions::Assumptions;
+use crate::cluster::{Cluster, Node};
+use crate::needs::{DEFAULT, Needs, identifier};
+use crate::search::NODES_MAX;
+use crate::units;
+use crate::words::{distinct, suggest};
+
+/// The spaces of a plan.
+/// At the bound: the file is refused.
+const SPACES_MAX: usize = 64;
+
+/// The space of the top-level needs, if that cannot be the default space.
+pub(crate) const APP_SPACE: (&str, &str) = ("app", "app:");
+
+/// What the user gave. Flags override the top of the file.
+#[derive(Debug, Default)]
+pub struct Sources {
+    /// The name and text of a TOML file.
+    pub file: Option<(String, String)>,
+    /// The name of each flag that states a need, and its value.
+    pub flags: Vec<(String, String)>,
+    /// The values of `--assume`, as `NAME=VALUE`.
+    pub assume: Vec<String>,
+}
+
+/// A validated question for the planner.
+#[derive(Clone, Debug)]
+pub struct Input {
+    pub(crate) spaces: Vec<Needs>,
+    /// The nodes to use; empty if the planner chooses them.
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) assumptions: Assumptions,
+    /// Whether advice should use the syntax of the file.
+    pub(crate) has_file: bool,
+}
+
+#[derive(Default)]
+struct Entries {
+    needs: Vec<Entry>,
+    spaces: Vec<Section>,
+    nodes: Vec<Section>,
+    assumptions: Vec<Entry>,
+}
+
+struct Section {
+    place: String,
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    place: String,
+    name: String,
+    value: String,
+}
+
+impl Input {
+    /// Reads the input for [`crate::plan`].
+    pub fn read(sources: &Sources) -> Result<Self, String> {
+        let entries = Entries::of(sources)?;
+        let mut input = Self::new(sources, &entries, Assumptions::standard())?;
+        for section in &entries.nodes {
+            input.add_node(section)?;
+        }
+        let users = distinct(input.nodes.iter().map(|node| node.region.clone()));
+        let mut top = input.needs(Needs { users, ..Needs::default() }, &entries.needs)?;
+        if top.name == DEFAULT && !top.prefix.is_empty() {
+            top.name = APP_SPACE.0.into();
+        }
+        let own = entries.spaces.iter().map(|it| input.needs(top.inherited(), &it.entries));
+        let own = own.collect::<Result<Vec<_>, _>>()?;
+        // Otherwise the top of the file only has requirements for the spaces to inherit.
+        let describes_keys = Needs { name: DEFAULT.into(), ..top.inherited() } != top;
+        let has_default = own.iter().any(|it| it.name == DEFAULT);
+        if own.is_empty() || describes_keys || !top.users.is_empty() && !has_default {
+            input.add_space(top)?;
+        }
+        for (needs, section) in own.into_iter().zip(&entries.spaces) {
+            input.add_space(needs).map_err(|why| format!("{}: {why}", section.place))?;
+        }
+        input.check_round_trips().map(|()| input)
+    }
+
+    /// Reads the input for [`crate::judge`]. Top-level needs apply to every space of the cluster.
+    pub fn read_for(
+        sources: &Sources,
+        cluster: &Cluster,
+        mut measured: Assumptions,
+    ) -> Result<Self, String> {
+        let entries = Entries::of(sources)?;
+        let users = distinct(cluster.nodes.iter().map(|node| node.region.clone()));
+        users.iter().for_each(|region| measured.geography.add_region(region));
+        let mut input = Self::new(sources, &entries, measured)?;
+        let top = input.needs(Needs { users, ..Needs::default() }, &entries.needs)?;
+        let names = Vec::from_iter(cluster.spaces.iter().map(|space| space.name.as_str()));
+        input.spaces.extend(names.iter().map(|name| Needs { name: (*name).into(), ..top.clone() }));
+        for Section { place, entries } in &entries.spaces {
+            let needs = input.needs(top.inherited(), entries)?;
+            let at = names.iter().position(|name| *name == needs.name).ok_or_else(|| {
+                format!(
+                    "{place}: the cluster has no space '{}'; {}",
+                    needs.name,
+                    suggest(&needs.name, &names)
+                )
+            })?;
+            input.spaces[at] = needs;
+        }
+        Ok(input)
+    }
+
+    fn new(sources: &Sources, entries: &Entries, assumptions: Assumptions) -> Result<Self, String> {
+        let mut input = Self {
+            spaces: Vec::new(),
+            nodes: Vec::new(),
+            assumptions,
+            has_file: sources.file.is_some(),
+        };
+        for entry in &entries.assumptions {
+            input.assume(entry).map_err(|why| entry.error(why))?;
+        }
+        Ok(input)
+    }
+
+    fn assume(&mut self, entry: &Entry) -> Result<(), String> {
+        let value = entry.value.trim();
+        match Vec::from_iter(entry.name.split('.'))[..] {
+            [_, a, b] if entry.key().starts_with("round_trips.") => {
+                let (a, b) = (self.region(a)?, self.region(b)?);
+                if a == b {
+                    return Err(format!(
+                        "'{}' names one region twice; set round_trips.other_zone",
+                        entry.name
+                    ));
+                }
+                let ms = units::milliseconds(value).map_err(|it| entry.invalid(&it))?;
+                self.assumptions.set_round_trip(&a, &b, ms);
+                Ok(())
+            }
+            _ => self.assumptions.set(&entry.key(), value),
+        }
+    }
+
+    /// Finds a region, or introduces it.
+    fn region(&mut self, name: &str) -> Result<String, String> {
+        if let Some(known) = self.assumptions.geography.find(name) {
+            return Ok(known);
+        } else if ["any", "none", "follow"].contains(&name.to_lowercase().as_str()) {
+            return Err(format!("'{name}' is a keyword; expected the name of a region"));
+        }
+        let name =
+            identifier(name).map_err(|it| format!("invalid region '{name}': expected {it}"))?;
+        self.assumptions.geography.add_region(&name);
+        Ok(name)
+    }
+
+    fn needs(&self, mut needs: Needs, entries: &[Entry]) -> Result<Needs, String> {
+        for entry in entries {
+            needs
+                .set(&entry.key(), &entry.value, &self.assumptions.geography)
+                .map_err(|why| entry.error(why))?;
+        }
+        Ok(needs)
+    }
+
+    fn add_node(&mut self, Section { place, entries }: &Section) -> Result<(), String> {
+        let mut node = Node { zone: "a".into(), ..Node::default() };
+        for entry in entries {
+            let name = || identifier(&entry.value).map_err(|it| entry.error(entry.invalid(&it)));
+            match entry.key().as_str() {
+                "region" => {
+                    node.region = self.region(&entry.value).map_err(|why| entry.error(why))?
+                }
+                "zone" => node.zone = name()?,
+                "name" => node.name = name()?,
+                key => {
+                    return Err(entry.error(format!(
+                        "a node has no '{key}'; {}",
+                        suggest(key, &["region", "zone", "name"])
+                    )));
+                }
+            }
+        }
+        if node.name.is_empty() {
+            let before = self.nodes.iter().filter(|it| it.region == node.region).count();
+            node.name = format!("{}-{}", node.region, before + 1);
+        }
+        if node.region.is_empty() {
+            Err(format!("{place}: this node needs a region"))
+        } else if self.nodes.iter().any(|it| it.name == node.name)
+            || node.name.parse::<u64>().is_ok()
+        {
+            Err(format!(
+                "{place}: invalid name '{}': expected a unique name that is not a number",
+                node.name
+            ))
+        } else if self.nodes.len() == NODES_MAX {
+            Err(format!("{place}: a plan has at most {NODES_MAX} nodes"))
+        } else {
+            self.nodes.push(node);
+            Ok(())
+        }
+    }
+
+    fn add_space(&mut self, needs: Needs) -> Result<(), String> {
+        let Needs { name, prefix, .. } = &needs;
+        if name.is_empty() || name.starts_with("database-") {
+            return Err("this space needs a name, which may not begin with 'database-'".into());
+        } else if prefix.is_empty() != (name == DEFAULT) {
+            return Err(format!(
+                "space '{name}': every space except default needs a prefix, and default has none"
+            ));
+        } else if needs.users.is_empty() {
+            return Err(match self.has_file {
+                true => format!(
+                    "space '{name}' needs the regions of its application, as in users = [\"frankfurt\"]"
+                ),
+                false => "say where the application runs, as in --users frankfurt,virginia".into(),
+            });
+        } else if self.spaces.len() == SPACES_MAX {
+            return Err(format!("a plan has at most {SPACES_MAX} spaces"));
+        }
+        for other in &self.spaces {
+            let ((a, own), (b, others)) = (identity(&needs), identity(other));
+            let nest = !own.is_empty()
+                && !others.is_empty()
+                && (own.starts_with(others) || others.starts_with(own));
+            if a == b || own == others || *name == other.name {
+                return Err(format!("spaces '{a}' and '{b}' have the same name or prefix"));
+            } else if nest && (needs.distrust || other.distrust) {
+                return Err(format!(
+                    "the prefixes '{own}' and '{others}' overlap, which a space with distrust forbids"
+                ));
+            }
+        }
+        self.spaces.push(needs);
+        Ok(())
+    }
+
+    fn check_round_trips(&self) -> Result<(), String> {
+        let named = self.spaces.iter().flat_map(|it| it.users.iter().chain(&it.only_in));
+        let regions = distinct(named.chain(self.nodes.iter().map(|node| &node.region)));
+        let mut pairs = regions.iter().flat_map(|a| regions.iter().map(move |b| (a, b)));
+        match pairs.find(|(a, b)| self.assumptions.between_ms(a, b).is_infinite()) {
+            Some((a, b)) => Err(format!(
+                "the round trip between {a} and {b} is unknown; give it, as in --assume \
+                 round_trips.{a}.{b}=20ms, or {a}.{b} = \"20ms\" below [round_trips]"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the name and prefix that a space may end up with.
+fn identity(needs: &Needs) -> (&str, &str) {
+    if needs.prefix.is_empty() && (needs.merge || needs.distrust) {
+        APP_SPACE
+    } else {
+        (&needs.name, &needs.prefix)
+    }
+}
+
+impl Entries {
+    fn of(sources: &Sources) -> Result<Self, String> {
+        let read = sources.file.as_ref().map(|(name, text)| file::read(name, text));
+        let mut all = read.transpose()?.unwrap_or_default();
+        for (name, value) in sources.flags.iter().cloned() {
+            all.needs.push(Entry { place: format!("--{name}"), name, value });
+        }
+        for text in &sources.assume {
+            let (name, value) = text.split_once('=').ok_or_else(|| {
+                format!("invalid --assume '{text}': expected NAME=VALUE, such as prices.core=20")
+            })?;
+            all.assumptions.push(Entry {
+                place: "--assume".into(),
+                name: name.trim().into(),
+                value: value.into(),
+            });
+        }
+        Ok(all)
+    }
+}
+
+impl Entry {
+    fn key(&self) -> String {
+        self.name.to_lowercase().replace('-', "_")
+    }
+
+    fn invalid(&self, expected: &str) -> String {
+        format!("invalid {} '{}': expected {expected}", self.name, self.value)
+    }
+
+    fn error(&self, why: impl std::fmt::Display) -> String {
+        format!("{}: {why}", self.place)
+    }
+}

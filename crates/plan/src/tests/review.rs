@@ -1,0 +1,43 @@
+use super::placed;
+use crate::{Consistency, Domain, Level, Settings};
+
+fn three() -> Settings {
+    Settings { replicas: 3, ..Settings::default() }
+}
+
+#[test]
+fn advice_addresses_the_cause() {
+    let a = || vec!["a".to_owned()];
+    let byzantine = Settings { consistency: Consistency::Byzantine, replicas: 4, ..three() };
+    for (nodes, settings, survives, advice) in [
+        (&[1, 1, 1][..], three(), Some(Domain::Region), ""),
+        (&[3, 1, 1], three(), Some(Domain::Region), ""),
+        (&[2, 1], three(), Some(Domain::Zone), "add 1 node in 1 new region"),
+        (&[2], three(), None, "add 1 node in 1 new zone"),
+        (&[1, 1, 1], Settings { replicas: 1, ..three() }, None, "alter default --replicas 3"),
+        (&[3, 1, 1], Settings { replicas: 5, ..three() }, Some(Domain::Zone), "--replicas 3"),
+        (&[3, 1, 1], Settings { voters: a(), ..three() }, Some(Domain::Zone), "--voters any"),
+        (
+            &[3, 1, 1],
+            Settings { regions: a(), strict: true, ..three() },
+            Some(Domain::Zone),
+            "--release",
+        ),
+        (&[4], byzantine, Some(Domain::Node), "quorate space charter app"),
+    ] {
+        let review = placed(nodes, &settings).review(None);
+        assert_eq!(review.survives, survives, "{nodes:?} {review:?}");
+        assert_eq!(review.advice.is_empty(), advice.is_empty(), "{review:?}");
+        assert!(format!("{:?}", review.advice).contains(advice), "{nodes:?} {review:?}");
+    }
+}
+
+#[test]
+fn the_cluster_map_is_judged_like_a_space() {
+    let mut cluster = placed(&[3, 1, 1], &three());
+    cluster.map.as_mut().unwrap().voters = vec![0, 1, 3];
+    let review = cluster.review(None);
+    assert_eq!(review.level, Level::Warning);
+    assert_eq!(review.risks, ["Losing region a would stop the cluster map."]);
+    assert_eq!(cluster.review(Some(Domain::Zone)).level, Level::Good);
+}

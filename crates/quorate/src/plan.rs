@@ -1,0 +1,156 @@
+//! `quorate plan`: reads the input, asks the planner and prints its report.
+
+use crate::cli::{Cli, PlanArgs};
+use crate::tty;
+use quorate_base::text::{decode_file, printable};
+use quorate_client::args::At;
+use quorate_client::survey::Survey;
+use quorate_client::terminal::{self, Line, Style};
+use quorate_plan::document::{Block, Cell};
+use quorate_plan::{Input, Level, Report, Sources};
+use std::io::{Read as _, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+
+/// The width of text, and of tables in a pipe.
+const WIDTH: usize = 80;
+
+/// The size of a file of needs.
+/// At the bound: it is refused.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// An exit code and its reason.
+struct Error(u8, String);
+
+pub(crate) fn plan(args: &PlanArgs) -> ExitCode {
+    let asks_nothing = args.file.is_none() && args.at.is_empty() && args.needs.given().is_empty();
+    if asks_nothing && !(args.json || args.prove || args.html.is_some()) {
+        Cli::read(["quorate", "plan", "--help"]).expect_err("help ends parsing").exit();
+    }
+    match run(args) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(Error(code, why)) => {
+            eprintln!("quorate: {}", printable(&why));
+            ExitCode::from(code)
+        }
+    }
+}
+
+/// Returns whether the needs are met.
+fn run(args: &PlanArgs) -> Result<bool, Error> {
+    let invalid = |why| Error(2, why);
+    let file = args.file.as_deref().map(read).transpose().map_err(invalid)?;
+    let sources = Sources { file, flags: args.needs.given(), assume: args.assume.clone() };
+    let mut report = if args.at.is_empty() {
+        quorate_plan::plan(&Input::read(&sources).map_err(invalid)?)
+    } else {
+        let survey = survey(&At { nodes: args.at.clone(), secured: args.secured.clone() })?;
+        let cluster = survey.model();
+        quorate_plan::judge(
+            &Input::read_for(&sources, &cluster, survey.assumptions()).map_err(invalid)?,
+            cluster,
+        )
+    };
+    let proof = (args.prove && report.cluster.is_some()).then(|| quorate_sim::prove(&report, 1));
+    let proved = proof.map_or(Ok(()), |proof| proof.map(|it| report.add_proof(it)));
+    if let Some(path) = &args.html {
+        if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("toml")) {
+            return Err(invalid(format!(
+                "--html would overwrite {}; name the page to write",
+                path.display()
+            )));
+        }
+        std::fs::write(path, quorate_plan::page(&report))
+            .map_err(|error| invalid(format!("cannot write {}: {error}", path.display())))?;
+    }
+    let output = if args.json {
+        serde_json::to_string_pretty(&report).expect("all keys are strings")
+    } else {
+        text(&report)
+    };
+    if let Err(error) = writeln!(std::io::stdout(), "{output}")
+        && error.kind() != std::io::ErrorKind::BrokenPipe
+    {
+        return Err(Error(1, format!("cannot print the plan: {error}")));
+    }
+    proved.map(|()| report.met).map_err(|why| Error(1, format!("cannot prove the plan: {why}")))
+}
+
+/// Returns a file's name and text.
+fn read(path: &Path) -> Result<(String, String), String> {
+    let (name, mut bytes) = (path.display().to_string(), Vec::new());
+    let read = std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    let hint = if path.extension().is_none() {
+        "; regions are separated by commas, without spaces"
+    } else {
+        ""
+    };
+    if read.map_err(|error| format!("cannot read the file {name}: {error}{hint}"))? as u64
+        == FILE_BYTES_MAX
+    {
+        return Err(format!("{name} is larger than 1 MiB; expected a TOML file of needs"));
+    }
+    let text = decode_file(&bytes)
+        .ok_or_else(|| format!("{name} is not valid UTF-8; save it in that encoding"))?;
+    Ok((name, text))
+}
+
+/// A node that runs but does not answer may have shards that no other node reports.
+fn survey(at: &At) -> Result<Survey, Error> {
+    let survey = Survey::take(at);
+    let is_incomplete = survey.map().is_some_and(|map| map.shards > survey.shards().len());
+    for asked in &survey.nodes {
+        if let Err(silence) = &asked.answer
+            && (survey.answers().next().is_none() || is_incomplete && survey.runs(asked.node))
+        {
+            return Err(Error(
+                1,
+                format!(
+                    "cannot ask {}: {}",
+                    asked.address.as_deref().unwrap_or("a node"),
+                    silence.why
+                ),
+            ));
+        }
+    }
+    Ok(survey)
+}
+
+fn text(report: &Report) -> String {
+    let width = tty::terminal_width().unwrap_or(WIDTH);
+    let (style, verdict) = styled(report.headline());
+    let mut lines = Line::new(style, verdict).wrapped(width.min(WIDTH));
+    for section in report.sections() {
+        lines.extend([Line::default(), Line::new(Style::Title, section.title)]);
+        for block in section.blocks {
+            lines.extend(match block {
+                Block::Text(text) => Line::new(Style::Plain, text).wrapped(width.min(WIDTH)),
+                Block::Code(code) => {
+                    code.into_iter().map(|it| Line::new(Style::Plain, it)).collect()
+                }
+                Block::Table(titles, rows) => {
+                    let rows = rows.into_iter().map(|row| row.into_iter().map(styled).collect());
+                    terminal::folded(
+                        &Vec::from_iter(titles.iter().map(String::as_str)),
+                        rows.collect(),
+                        width,
+                    )
+                }
+            });
+        }
+    }
+    let has_colours = tty::has_colours();
+    Vec::from_iter(lines.iter().map(|line| line.show(has_colours, usize::MAX))).join("\n")
+}
+
+fn styled(Cell(level, text): Cell) -> terminal::Cell {
+    let style = match level {
+        None => Style::Plain,
+        Some(Level::Good) => Style::Good,
+        Some(Level::Warning) => Style::Warn,
+        Some(Level::Bad) => Style::Bad,
+    };
+    (style, text)
+}
