@@ -15,6 +15,12 @@ use quorate_base::{Index, ShardId, Term};
 /// must count them against its budget or seek past them.
 pub type Visit<'a> = dyn FnMut(&[u8], Option<&[u8]>) -> bool + 'a;
 
+/// Like [`Visit`], with the start of each value and its full length.
+pub type VisitHead<'a> = dyn FnMut(&[u8], Option<(&[u8], usize)>) -> bool + 'a;
+
+/// A table cuts no value to less than this, which covers the header of every record.
+pub const HEAD_BYTES: usize = 128;
+
 /// Reads one shard's durable state as of its last completed [`Flush`].
 pub trait Table: Send {
     /// The value of `key`.
@@ -23,6 +29,51 @@ pub trait Table: Send {
     /// Every pair with `from ≤ key`, and `key < to` where `to` is given, in key order.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>)
     -> Result<(), TableError>;
+
+    /// Like [`Table::scan`], in descending order.
+    fn scan_back(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), TableError> {
+        let mut pairs = Vec::new();
+        self.scan(from, to, &mut |key, value| {
+            pairs.push((key.to_vec(), value.map(<[u8]>::to_vec)));
+            true
+        })?;
+        pairs.iter().rev().all(|(key, value)| visit(key, value.as_deref()));
+        Ok(())
+    }
+
+    /// Like [`Table::get`], but may cut a long value to [`HEAD_BYTES`] or more, to read less. Also
+    /// returns the full length.
+    fn get_head(&self, key: &[u8]) -> Result<Option<(Vec<u8>, usize)>, TableError> {
+        Ok(self.get(key)?.map(|value| {
+            let len = value.len();
+            (value, len)
+        }))
+    }
+
+    /// Like [`Table::scan`], with values as [`Table::get_head`] returns them.
+    fn scan_heads(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut VisitHead<'_>,
+    ) -> Result<(), TableError> {
+        self.scan(from, to, &mut |key, value| visit(key, value.map(|it| (it, it.len()))))
+    }
+
+    /// Returns false only if `key` is absent. This never reads the disk.
+    fn may_contain(&self, _key: &[u8]) -> bool {
+        true
+    }
+
+    /// Estimates the table's size without reading the disk; 0 means unknown.
+    fn bytes(&self) -> u64 {
+        0
+    }
 
     /// Estimates the bytes of the pairs below `key`, given that all pairs are below `end`. Results
     /// are meaningful only relative to each other; 0 means unknown.
