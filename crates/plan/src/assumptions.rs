@@ -33,6 +33,7 @@ const DEFINITIONS: &[Definition] = &[
     ("machine.cores_max", "16", whole, |it| &mut it.cores_max),
     ("machine.disk_max", "4tb", capacity, |it| &mut it.disk_gb_max),
     ("machine.memory_per_core", "4gb", capacity, |it| &mut it.memory_gb_per_core),
+    ("machine.network_per_second", "1gb", capacity, |it| &mut it.network_gb_per_s),
     ("machine.sync", "1ms", units::milliseconds, |it| &mut it.sync_ms),
     ("machine.restore_per_second", "55mb", capacity, |it| &mut it.restore_gb_per_s),
     ("machine.read_cpu", "20us", units::milliseconds, |it| &mut it.standalone_cpu.read_ms),
@@ -66,6 +67,7 @@ pub struct Assumptions {
     /// The duration of a disk sync.
     pub sync_ms: f64,
     pub(crate) restore_gb_per_s: f64,
+    pub(crate) network_gb_per_s: f64,
     pub(crate) standalone_cpu: Latency,
     /// A write costs this at each replica.
     pub(crate) cluster_cpu: Latency,

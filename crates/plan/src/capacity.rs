@@ -24,6 +24,8 @@ pub(crate) struct Machines {
     pub(crate) disk_gb: f64,
     /// The factor by which requests and data can grow on the largest machine.
     pub(crate) headroom: f64,
+    /// What limits that.
+    pub(crate) bottleneck: &'static str,
 }
 
 /// Dollars per month.
@@ -63,13 +65,16 @@ impl Load<'_> {
             it.cluster_cpu
         };
         let (mut busy, mut data_gb, mut memory_gb, mut serial) = (0.0, 0.0, 0.0, 0.0_f64);
+        let mut network_gb = 0.0;
         for (needs, layout) in &self.spaces {
+            let request_gb = (needs.value_bytes + OVERHEAD_BYTES) / GB;
             let Some(replicas) = layout.replicas.get(region) else { continue };
             if layout.settings.consistency == Consistency::Byzantine {
                 // It has no shards: one thread of every replica executes every request.
                 let own = (needs.reads + needs.writes) * it.byzantine_cpu_ms / 1e3;
                 serial = serial.max(own);
                 busy += own;
+                network_gb += (needs.reads + needs.writes) * request_gb;
                 data_gb += needs.data_gb;
                 memory_gb += needs.data_gb / BYZANTINE_MEMORY_SHARE;
                 continue;
@@ -83,19 +88,30 @@ impl Load<'_> {
             let reads = needs.reads / (serving - 1).max(1) as f64;
             busy += (needs.writes * share * cpu.write_ms + reads * cpu.read_ms) / 1e3;
             data_gb += needs.data_gb * share;
+            network_gb += (needs.writes * share + reads) * request_gb;
         }
         // Half of the cores run workers, and compaction needs as much free space as there is data.
         let (wanted_cores, disk_gb) =
             (f64::max(2.0 * busy, memory_gb / it.memory_gb_per_core), 2.0 * data_gb);
         let cores =
             wanted_cores.max(2.0).log2().ceil().exp2().min(it.cores_max.max(wanted_cores.ceil()));
+        let limits = [
+            (it.cores_max / (2.0 * busy), "CPU"),
+            (it.cores_max * it.memory_gb_per_core / memory_gb, "memory"),
+            (it.disk_gb_max / disk_gb, "disk"),
+            (it.network_gb_per_s / network_gb, "network"),
+            (1.0 / serial, "speed of a core"),
+        ];
+        let (headroom, bottleneck) =
+            limits.into_iter().fold(limits[0], |a, b| if b.0 < a.0 { b } else { a });
         Machines {
             region: region.into(),
             nodes,
             cores,
             memory_gb: cores * it.memory_gb_per_core,
             disk_gb: ((disk_gb / 10.0).ceil() * 10.0).max(20.0),
-            headroom: (it.cores_max / wanted_cores).min(it.disk_gb_max / disk_gb).min(1.0 / serial),
+            headroom,
+            bottleneck,
         }
     }
 

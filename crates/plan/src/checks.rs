@@ -73,12 +73,10 @@ pub(crate) fn feasibility(load: &Load<'_>) -> Vec<Check> {
             number(sum(|it| it.reads + it.writes)),
             size(sum(|it| it.data_gb))
         ),
-        got: format!(
-            "{}{} cores, {} of disk",
-            if it.fit() { "" } else { "too big: " },
-            number(it.cores),
-            size(it.disk_gb)
-        ),
+        got: match it.fit() {
+            true => format!("{} cores, {} of disk", number(it.cores), size(it.disk_gb)),
+            false => format!("needs {} times the {}", number(1.0 / it.headroom), it.bottleneck),
+        },
         met: it.fit(),
     });
     let pairs = load
@@ -107,6 +105,11 @@ impl Subject<'_> {
             needs.write_within_ms.map(|ms| at_most("writes", ms, slowest.write_ms, milliseconds)),
             (!needs.only_in.is_empty()).then(|| self.residency()),
             needs.distrust.then(|| self.distrust()),
+            needs
+                .stale_ms
+                .zip(space.settings.stale_ms)
+                .filter(|(wanted, got)| got > wanted)
+                .map(|(wanted, got)| at_most("staleness", wanted as f64, got as f64, milliseconds)),
         ];
         checks
             .into_iter()

@@ -45,6 +45,9 @@ pub struct Space {
     pub prefix: String,
     /// Its size before replication.
     pub data_gb: f64,
+    /// The newest backup may lack it, because it is strict.
+    #[serde(skip)]
+    pub may_lack_backup: bool,
     /// Its settings.
     #[serde(flatten)]
     pub settings: Settings,
@@ -159,7 +162,8 @@ impl Settings {
         if self.voters.is_empty() { &self.regions } else { &self.voters }
     }
 
-    pub(crate) fn may_vote_on(&self, node: &Node) -> bool {
+    /// Whether `node` may have a voter.
+    pub fn may_vote_on(&self, node: &Node) -> bool {
         !node.gateway
             && (self.voter_regions().is_empty() || self.voter_regions().contains(&node.region))
     }

@@ -100,7 +100,7 @@ fn options(cluster: &Cluster, space: &Space) -> Vec<SpaceOption> {
         let escapes = |other: &Space| {
             let is_covered = other.settings.strict
                 && other.settings.regions.iter().all(|region| it.regions.contains(region));
-            other.prefix.starts_with(&space.prefix) && (!is_covered || is_byzantine(other))
+            other.prefix.starts_with(&space.prefix) && !is_covered
         };
         options.extend(cluster.spaces.iter().any(escapes).then_some(("release", None)));
     }

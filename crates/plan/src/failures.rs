@@ -101,7 +101,12 @@ impl Cluster {
         match (space.settings.consistency, space.stops_without(destroyed)) {
             // Backups omit byzantine spaces.
             (Consistency::Byzantine, true) => f64::INFINITY,
-            (_, true) => self.backup_age_s.map_or(f64::INFINITY, |age| age.max(BACKUP_INTERVAL_S)),
+            (_, true) if space.may_lack_backup => f64::INFINITY,
+            // A running archiver reports a little after each interval.
+            (_, true) if self.backup_age_s.is_some_and(|age| age < 2.0 * BACKUP_INTERVAL_S) => {
+                BACKUP_INTERVAL_S
+            }
+            (_, true) => self.backup_age_s.unwrap_or(f64::INFINITY),
             (Consistency::Eventual, false) if is_hit => EVENTUAL_LAG_S,
             (_, false) => 0.0,
         }

@@ -5,6 +5,7 @@ mod file;
 
 use crate::assumptions::Assumptions;
 use crate::cluster::{Cluster, Node};
+use crate::geography::Geography;
 use crate::needs::{DEFAULT, Needs, identifier};
 use crate::search::NODES_MAX;
 use crate::units;
@@ -153,6 +154,14 @@ impl Input {
         }
         let name =
             identifier(name).map_err(|it| format!("invalid region '{name}': expected {it}"))?;
+        let is_misspelt = |city: &&str| {
+            name.len() > 5
+                && !name.contains(char::is_numeric)
+                && strsim::damerau_levenshtein(city, &name) == 1
+        };
+        if let Some(city) = Geography::default().regions().into_iter().find(is_misspelt) {
+            return Err(format!("invalid region '{name}': did you mean '{city}'?"));
+        }
         self.assumptions.geography.add_region(&name);
         Ok(name)
     }
@@ -229,7 +238,11 @@ impl Input {
                 && !others.is_empty()
                 && (own.starts_with(others) || others.starts_with(own));
             if a == b || own == others || *name == other.name {
-                return Err(format!("spaces '{a}' and '{b}' have the same name or prefix"));
+                return Err(format!(
+                    "space '{a}' with prefix '{own}' repeats the name or prefix of an earlier space, '{b}' with '{others}'"
+                ));
+            } else if encloses(&needs, other) || encloses(other, &needs) {
+                return Err("a space with distrust cannot lie inside a default space with only_in; give the needs at the top a prefix".into());
             } else if nest && (needs.distrust || other.distrust) {
                 return Err(format!(
                     "the prefixes '{own}' and '{others}' overlap, which a space with distrust forbids"
@@ -252,6 +265,11 @@ impl Input {
             None => Ok(()),
         }
     }
+}
+
+/// Whether `outer` may become a strict default space around a byzantine one.
+fn encloses(outer: &Needs, inner: &Needs) -> bool {
+    outer.prefix.is_empty() && !outer.only_in.is_empty() && !outer.distrust && inner.distrust
 }
 
 /// Returns the name and prefix that a space may end up with.

@@ -1,6 +1,6 @@
 //! How long a request for one key takes on a lightly loaded cluster, and how long a failover takes.
 //!
-//! Leases are renewed for a minute after a read, so reads wait for no quorum.
+//! Reads are taken to be frequent enough to keep their leases, so they wait for no quorum.
 
 use crate::assumptions::Assumptions;
 use crate::cluster::{Cluster, Consistency, Group, Space};

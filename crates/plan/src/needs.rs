@@ -117,6 +117,9 @@ impl Needs {
             "prefix" if !(1..=255).contains(&text.len()) || text.contains(char::is_control) => {
                 return Err("1 to 255 printable characters".into());
             }
+            "prefix" if text.ends_with('*') => {
+                return Err("what the keys begin with, without '*'".into());
+            }
             "prefix" => self.prefix = text.into(),
             "users" => self.users = geography.parse_list(text)?,
             "reads" => self.reads = units::rate(text)?,

@@ -55,7 +55,7 @@ impl Cluster {
                 };
             let (name, prefix, settings) = (name.into(), prefix.into(), (*settings).clone());
             let mut space =
-                Space { name, prefix, settings, data_gb: needs.data_gb, groups: Vec::new() };
+                Space { name, prefix, settings, data_gb: needs.data_gb, ..Space::default() };
             let shards = space.initial_shards().max((needs.data_gb / SHARD_GB) as usize);
             space.groups = cluster.place(&space.settings, shards.min(shards_max) as u16);
             cluster.spaces.push(space);

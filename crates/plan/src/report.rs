@@ -4,7 +4,7 @@ use crate::assumptions::{Assumed, Assumptions, Outages};
 use crate::availability::{Downtime, outages};
 use crate::capacity::{Cost, Machines};
 use crate::checks::{self, Check, Subject, subjects};
-use crate::cluster::{Cluster, Consistency};
+use crate::cluster::{Cluster, Consistency, Space};
 use crate::commands::{self, Step};
 use crate::concessions::{Conflict, conflicts};
 use crate::failures::{Domain, Failure};
@@ -116,7 +116,7 @@ pub fn plan(input: &Input) -> Report {
             if met { "" } else { "not " }
         );
         let (level, checked) = (if met { Level::Good } else { Level::Bad }, "these nodes".into());
-        return Report {
+        let mut report = Report {
             verdict,
             level,
             met,
@@ -125,6 +125,9 @@ pub fn plan(input: &Input) -> Report {
             review,
             ..Report::planned(input, topology)
         };
+        // Its commands would build something that the user has ruled out.
+        report.steps.retain(|_| met);
+        return report;
     }
     let one = search::one_node(input);
     let (level, verdict, report) = match search::smallest(input) {
@@ -146,13 +149,16 @@ pub fn plan(input: &Input) -> Report {
 
 /// Judges a running cluster.
 pub fn judge(input: &Input, cluster: Cluster) -> Report {
-    let review = cluster.review(goal(input));
+    let mut review = cluster.review(goal(input));
     let checks = checks::all(&cluster, &input.spaces, &input.assumptions);
+    review.advice.extend(distinct(
+        subjects(&cluster, &input.spaces, &input.assumptions).flat_map(|it| it.advice()),
+    ));
     let missed = distinct(checks.iter().filter(|it| !it.met).map(|it| it.need));
     let (mut level, mut verdict, mut notes) = (review.level, review.verdict.clone(), Vec::new());
     if !missed.is_empty() {
         level = Level::Bad;
-        verdict += &format!(" It misses the needs for {}.", list(missed, "and"));
+        verdict = format!("Needs are not met: {}. {verdict}", list(missed, "and"));
         notes.push("Without --at, the planner finds a topology for these needs.".into());
     }
     let (met, checked) = (level != Level::Bad, "this cluster".into());
@@ -310,7 +316,11 @@ fn caveats(input: &Input, Topology { cluster, machines, .. }: &Topology) -> Vec<
             ));
         }
         match space.settings.consistency {
-            Consistency::Strong => {}
+            Consistency::Strong if is_undecided(cluster, space) => notes.push(format!(
+    "The voters of {name} do not divide evenly among their regions, and each shard may have its \
+     majority in another. Its latency and failures here are one of the possible outcomes."
+)),
+Consistency::Strong => {}
             Consistency::Eventual => notes.push(format!(
                 "Space {name} merges concurrent writes, bounds no staleness, and refuses locks, pops and streams."
             )),
@@ -338,4 +348,11 @@ fn caveats(input: &Input, Topology { cluster, machines, .. }: &Topology) -> Vec<
         );
     }
     distinct(notes)
+}
+
+fn is_undecided(cluster: &Cluster, space: &Space) -> bool {
+    let nodes = cluster.count(
+        (0..cluster.nodes.len()).filter(|at| space.settings.may_vote_on(&cluster.nodes[*at])),
+    );
+    !space.settings.replicas.is_multiple_of(nodes.len()) && nodes.values().all(|count| *count > 1)
 }

@@ -1,12 +1,15 @@
 //! The verdict on an existing cluster, for `quorate plan --at` and the dashboard: which single
 //! failure would stop what, and what to change.
 
+use crate::checks::Subject;
 use crate::cluster::{Cluster, Consistency, Node, Space};
 use crate::failures::{Domain, Failure};
 use crate::report::Level;
 use crate::words::{count, distinct, list};
 use quorate_base::text::shell_quote;
 use serde::Serialize;
+
+const FOLLOW: &str = "quorate backup follow s3://BUCKET --keep 7d";
 
 /// How well a cluster tolerates single failures.
 #[derive(Clone, Debug, Serialize)]
@@ -75,6 +78,11 @@ impl Cluster {
                 format!("Restart or replace {down}: this verdict counts only running replicas."),
                 "quorate status",
             ));
+        } else if self.map.is_none() && self.nodes.len() > 1 {
+            if goal.is_some_and(|it| failures[it as usize].iter().any(Failure::is_critical)) {
+                let text = "A static cluster cannot grow and has no zones. Restore its backup into a cluster that nodes can join.";
+                all.push(advice(text.into(), "quorate backup create DIRECTORY"));
+            }
         } else if let Some(domain) = goal {
             let failures = &failures[domain as usize];
             let at_risk = self
@@ -92,7 +100,7 @@ impl Cluster {
         }
         if self.backup_age_s.is_none() {
             let text = "No backup has been reported since startup. Only a backup undoes a mistake or the loss of all replicas.";
-            all.push(advice(text.into(), "quorate backup follow s3://BUCKET --keep 7d"));
+            all.push(advice(text.into(), FOLLOW));
         }
         distinct(all)
     }
@@ -114,7 +122,10 @@ impl Cluster {
                 ),
             };
             advice(
-                format!("To survive the loss of a {noun}, add {what}{within}."),
+                format!(
+                    "For {} spaces to survive the loss of a {noun}, add {what}{within}.",
+                    settings.consistency.name()
+                ),
                 "quorate cluster token",
             )
         };
@@ -176,6 +187,28 @@ impl Cluster {
             ));
         }
         all
+    }
+}
+
+impl Subject<'_> {
+    /// Advises on the missed needs that are not about single failures.
+    pub(crate) fn advice(&self) -> Vec<Advice> {
+        let (name, needs) = (&self.space.name, self.needs);
+        let alter = |options| format!("quorate space alter {} {options}", shell_quote(name));
+        let missed = self.checks().into_iter().filter(|check| !check.met);
+        let all = missed.filter_map(|check| Some(match check.need {
+            "residency" if self.space.settings.consistency != Consistency::Byzantine => {
+                advice(format!("Keep the data of {name} inside."), alter(format!("--regions {} --strict", shell_quote(&needs.only_in.join(",")))))
+            }
+            "staleness" => advice(format!("Reads of {name} may be too old."), alter(format!("--stale {}ms", needs.stale_ms?))),
+            "loss" if self.space.may_lack_backup => advice(
+                format!("Nodes cannot tell whether a backup holds the strict space {name}. Check that one does."),
+                "quorate backup verify REPOSITORY --region REGION",
+            ),
+            "loss" if self.cluster.backup_age_s == Some(self.loss_s()) => advice("No archiver is running.".into(), FOLLOW),
+            _ => return None,
+        }));
+        all.collect()
     }
 }
 

@@ -151,22 +151,26 @@ pub(crate) fn on_given_nodes(input: &Input) -> Topology {
     let nodes = cluster.count(0..cluster.nodes.len());
     let choose = |needs: &Needs| {
         let allowed = Vec::from_iter(nodes.keys().filter(|it| needs.allows(it)).cloned());
-        let mut all = vec![Settings {
-            replicas: if total(&nodes) < 3 { 1 } else { 3 },
-            ..Settings::default()
-        }];
-        if !allowed.is_empty() && total(&nodes) > 1 {
-            let layouts =
-                Layouts { allowed: allowed.clone(), ..layouts(input, needs) }.all(&allowed);
-            all.extend(layouts.into_iter().filter(|it| it.fits(&nodes)).map(|it| it.settings));
-        }
+        let trusting = Needs { distrust: false, ..needs.clone() };
+        let variants = distinct([needs, &trusting])
+            .into_iter()
+            .filter(|_| !allowed.is_empty() && total(&nodes) > 1);
+        let all = variants.flat_map(|it| {
+            Layouts { allowed: allowed.clone(), ..layouts(input, it) }.all(&allowed)
+        });
         let alone = Input {
             spaces: vec![Needs { data_gb: needs.data_gb.min(1.0), ..needs.clone() }],
             ..input.clone()
         };
-        let shortfall =
-            |it: &Settings| Topology::new(&alone, input.nodes.clone(), &[it]).shortfall(&alone);
-        all.into_iter().min_by_key(shortfall).expect("the default settings are an option")
+        let best = all.filter(|it| it.fits(&nodes)).min_by_key(|it| {
+            let (residency, missed, rank) =
+                Topology::new(&alone, input.nodes.clone(), &[&it.settings]).shortfall(&alone);
+            (residency, missed, rank.unreplicated_spaces, !it.is_stable_on(&nodes), rank)
+        });
+        best.map_or(
+            Settings { replicas: if total(&nodes) < 3 { 1 } else { 3 }, ..Settings::default() },
+            |it| it.settings,
+        )
     };
     let settings = Vec::from_iter(input.spaces.iter().map(choose));
     Topology::new(input, input.nodes.clone(), &Vec::from_iter(&settings))

@@ -1,6 +1,7 @@
 //! Parses values. An error says what is expected.
 
 use crate::words::YEAR_S;
+use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_base::units;
 
 pub(crate) const GB: f64 = (1_u64 << 30) as f64;
@@ -25,8 +26,13 @@ pub(crate) fn number(text: &str) -> Parsed<f64> {
 }
 
 pub(crate) fn rate(text: &str) -> Parsed<f64> {
-    number(text.trim_end_matches("/sec").trim_end_matches("/s"))
-        .map_err(|_| "requests per second, such as 500 or 5k".into())
+    let text = text.trim_end_matches("/sec").trim_end_matches("/s");
+    if text.split_once('.').is_some_and(|(whole, rest)| {
+        whole != "0" && rest.len() == 3 && rest.ends_with(char::is_numeric)
+    }) {
+        return Err("a number whose point cannot separate thousands, such as 5000 or 5.5k".into());
+    }
+    number(text).map_err(|_| "requests per second, such as 500 or 5k".into())
 }
 
 /// A unit is required, because `20` more likely means gigabytes than bytes.
@@ -39,7 +45,10 @@ pub(crate) fn gigabytes(text: &str) -> Parsed<f64> {
 }
 
 pub(crate) fn bytes(text: &str) -> Parsed<f64> {
-    units::size(text).map(|bytes| bytes as f64).ok_or_else(|| "a size, such as 200 or 4kb".into())
+    units::size(text)
+        .filter(|bytes| *bytes <= VALUE_BYTES_MAX as u64)
+        .map(|bytes| bytes as f64)
+        .ok_or_else(|| "a size up to 512mb, such as 200 or 4kb".into())
 }
 
 pub(crate) fn milliseconds(text: &str) -> Parsed<f64> {

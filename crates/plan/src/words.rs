@@ -57,7 +57,7 @@ pub(crate) fn size(gb: f64) -> String {
 pub(crate) fn loss(seconds: f64) -> String {
     match seconds {
         0.0 => "none".into(),
-        f64::INFINITY => "all: no backup".into(),
+        f64::INFINITY => "up to all".into(),
         _ => time(seconds),
     }
 }

@@ -107,7 +107,7 @@ impl<'a> Trial<'a> {
         self.rest()
     }
 
-    /// Waits until rules are enforced, leaders are in their regions, and nothing moves.
+    /// Waits until rules are enforced, replicas are in their regions, and nothing moves.
     fn rest(&mut self) -> Result<(), String> {
         let end = self.cluster.now() + REST_US_MAX;
         while self.cluster.now() < end {
@@ -125,13 +125,26 @@ impl<'a> Trial<'a> {
                 .into_iter()
                 .flat_map(|map| &map.spaces)
                 .filter_map(|it| it.residency.as_ref());
-            if self.plan.spaces.iter().all(is_led)
+            let is_inside = |space: &Space| {
+                let (shards, it) = (self.keys(space), &space.settings);
+                let mut outside = self.plan.nodes.iter().enumerate().filter(|(_, node)| {
+                    !it.may_vote_on(node) && !it.readers.contains(&node.region)
+                });
+                is_byzantine(space)
+                    || outside.all(|(at, _)| {
+                        self.cluster
+                            .replicas(at)
+                            .iter()
+                            .all(|view| !shards.contains_key(&view.shard))
+                    })
+            };
+            if self.plan.spaces.iter().all(|it| is_led(it) && is_inside(it))
                 && rules.all(|rule| rule.stage == Stage::Enforced)
             {
                 return Ok(());
             }
         }
-        Err("leaders did not reach their regions, or a residency rule was not enforced".into())
+        Err("replicas did not reach their regions, or a residency rule was not enforced".into())
     }
 
     /// A charter fixes the replicas of a byzantine space, so there is nothing to compare.

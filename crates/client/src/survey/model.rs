@@ -96,7 +96,14 @@ impl Model<'_> {
         let (survey, statuses) = (self.survey, self.survey.spaces());
         let new = |id| self.space(id, statuses.get(&id).copied());
         let mut all = BTreeMap::from_iter(statuses.keys().map(|id| (*id, new(*id))));
+        let moves = survey.map().map_or(&[][..], |map| &map.moves);
         for led in survey.shards() {
+            // The new shard of a split serves nothing while it gains its replicas.
+            let is_growing =
+                led.shard.voters_wanted.is_some_and(|wanted| led.shard.voters < wanted);
+            if is_growing && moves.iter().any(|it| it.to == led.shard.shard) {
+                continue;
+            }
             let space = all.entry(led.shard.space).or_insert_with(|| new(led.shard.space));
             let group = led.group(survey);
             if space.settings.replicas == 0 {
@@ -106,11 +113,14 @@ impl Model<'_> {
                 (self.indexes(led.leader).pop(), self.indexes(led.readers(survey)));
             space.groups.push(Group { leader, readers, ..self.group(&group) });
         }
-        let is_complete = survey.nodes.iter().all(|asked| survey.runs(asked.node));
+        let holds_data = |id| survey.member(id).is_none_or(|it| !it.gateway);
+        let is_complete = self.ids.iter().all(|id| survey.runs(*id) || !holds_data(*id));
         for (id, space) in &mut all {
             // Nobody reports a shard whose replicas are all down.
             if !is_complete
-                && statuses.get(id).is_some_and(|it| it.shards > space.groups.len() as u64)
+                && statuses
+                    .get(id)
+                    .is_some_and(|it| it.shards > (space.groups.len() + moves.len()) as u64)
             {
                 space.groups.push(Group { needed: 1, ..Group::default() });
             }
@@ -142,6 +152,7 @@ impl Model<'_> {
         Space {
             name: self.survey.space_name(id).into(),
             prefix: status.prefix,
+            may_lack_backup: settings.strict,
             settings,
             ..Space::default()
         }
@@ -175,6 +186,7 @@ impl Model<'_> {
                     groups: vec![Group { voters, needed, ..Group::default() }],
                     data_gb: space.bytes as f64 / GB,
                     name: space.name,
+                    may_lack_backup: false,
                     prefix: space.prefix,
                 }
             },

@@ -54,7 +54,11 @@ impl Led<'_> {
     pub fn group(&self, survey: &Survey) -> Group {
         let voters: Vec<NodeId> = match survey.eventual_shard(self.shard.shard) {
             Some(listed) => listed.servers().collect(),
-            None if self.shard.voter_nodes.is_empty() => vec![self.node],
+            // The first release reports only its followers.
+            None if self.shard.voter_nodes.is_empty() => {
+                let followers = self.shard.lag.iter().filter(|lag| !lag.learns && !lag.reader);
+                followers.map(|lag| lag.node).chain([self.node]).collect()
+            }
             None => self.shard.voter_nodes.clone(),
         };
         let is_live = |node: &NodeId| match survey.answers().find(|it| it.node == *node) {
@@ -144,6 +148,15 @@ mod tests {
         assert!(
             warning.starts_with("Losing region eu would stop space default and the cluster map")
         );
+    }
+
+    #[test]
+    fn a_leader_of_the_first_release_names_its_voters_by_their_lag() {
+        let mut nodes = with_reader();
+        for shard in nodes.iter_mut().flat_map(|node| node["shards"].as_array_mut().unwrap()) {
+            shard["voter_nodes"] = json!([]);
+        }
+        assert_eq!(survey(&nodes).tolerance().summary(), "Any one zone may fail.");
     }
 
     #[test]

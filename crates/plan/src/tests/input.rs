@@ -28,6 +28,13 @@ fn spaces_inherit_requirements_but_not_concessions() {
 fn errors_name_the_line_the_value_and_what_is_expected() {
     for (line, expected) in [
         ("data = 20", "f.toml, line 2: invalid data '20': expected a size with a unit"),
+        ("reads = 5.000", "cannot separate thousands"),
+        ("prefix = 'user:*'", "without '*'"),
+        ("round_trips.paris.frankfrt = '9ms'", "did you mean 'frankfurt'?"),
+        (
+            "only_in = 'paris'\n[[space]]\nname = 'a'\nprefix = 'a'\ndistrust = true",
+            "line 3: a space with distrust cannot lie inside",
+        ),
         ("reads = nan", "line 2: invalid reads 'nan': expected requests per second"),
         ("downtime = 99.9", "line 2: invalid downtime '99.9': expected a time per year"),
         (

@@ -41,3 +41,15 @@ fn the_cluster_map_is_judged_like_a_space() {
     assert_eq!(review.risks, ["Losing region a would stop the cluster map."]);
     assert_eq!(cluster.review(Some(Domain::Zone)).level, Level::Good);
 }
+
+#[test]
+fn a_running_cluster_gets_advice_for_each_missed_need() {
+    let mut cluster = placed(&[2, 1], &Settings { stale_ms: Some(2_000), ..three() });
+    cluster.spaces[0].may_lack_backup = true;
+    let sources = super::sources("stale=1s only_in=a survive=region loss=1m");
+    let input = crate::Input::read_for(&sources, &cluster, crate::Assumptions::standard()).unwrap();
+    let advice = format!("{:?}", crate::judge(&input, cluster).review.unwrap().advice);
+    for command in ["--stale 1000ms", "--regions a --strict", "backup verify"] {
+        assert!(advice.contains(command), "{advice}");
+    }
+}

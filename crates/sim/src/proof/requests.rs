@@ -38,11 +38,11 @@ impl Trial<'_> {
         let (conn, mut samples) = (self.cluster.connect(0, node), Vec::new());
         for key in self.keys(space).into_values() {
             // The first requests open a session and get a lease.
-            self.sample(conn, &key)?;
+            self.sample(conn, &key, false)?;
             if is_byzantine(space) {
                 samples = self.sample_each_leader(conn, &key, &space.groups[0].voters)?;
             } else {
-                samples.push(self.sample(conn, &key)?);
+                samples.push(self.sample(conn, &key, true)?);
             }
         }
         self.cluster.close(conn);
@@ -58,7 +58,7 @@ impl Trial<'_> {
         let mut by_leader = BTreeMap::new();
         for _ in 0..ROTATION_WAITS_MAX {
             let leader = self.cluster.byzantine_leader(replicas[0]);
-            let sample = self.sample(conn, key)?;
+            let sample = self.sample(conn, key, false)?;
             if leader.is_some() && leader == self.cluster.byzantine_leader(replicas[0]) {
                 by_leader.entry(leader).or_insert(sample);
             }
@@ -70,14 +70,19 @@ impl Trial<'_> {
         Err("some byzantine replica never led".into())
     }
 
-    fn sample(&mut self, conn: Conn, key: &str) -> Result<Latency, String> {
-        Ok(Latency {
-            write_ms: self.time(conn, &["SET", key, "1"])?,
-            read_ms: self.time(conn, &["GET", key])?,
-        })
+    /// Each pause lets a command's messages reach all replicas.
+    fn sample(&mut self, conn: Conn, key: &str, has_lease: bool) -> Result<Latency, String> {
+        let write_ms = self.time(conn, &["SET", key, "1"])?;
+        self.cluster.run_for(2 * self.slowest_step_us());
+        // Under load, an earlier read has renewed the lease.
+        if has_lease {
+            self.time(conn, &["GET", key])?;
+        }
+        let read_ms = self.time(conn, &["GET", key])?;
+        self.cluster.run_for(2 * self.slowest_step_us());
+        Ok(Latency { read_ms, write_ms })
     }
 
-    /// Times a command, then lets its messages reach all replicas.
     fn time(&mut self, conn: Conn, command: &[&str]) -> Result<f64, String> {
         let start = self.cluster.now();
         match self.cluster.call(conn, command) {
@@ -85,9 +90,7 @@ impl Trial<'_> {
             None => return Err(format!("{} got no reply", command[0])),
             Some(_) => {}
         }
-        let ms = (self.cluster.now() - start) as f64 / 1e3;
-        self.cluster.run_for(2 * self.slowest_step_us());
-        Ok(ms)
+        Ok((self.cluster.now() - start) as f64 / 1e3)
     }
 
     /// The longest round trip, and a sync.

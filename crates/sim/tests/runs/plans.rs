@@ -3,7 +3,7 @@
 use quorate_plan::{Input, Proof, Sources};
 
 /// Needs, as lines of a file that semicolons separate.
-const PLANS: [&str; 12] = [
+const PLANS: [&str; 13] = [
     "users = 'virginia,seattle'",
     "users = 'paris'; survive = 'zone'; machine.sync = '10ms'",
     "users = 'paris'; survive = 'region'",
@@ -14,6 +14,7 @@ const PLANS: [&str; 12] = [
     "users = 'sao-paulo,singapore'; merge = true; write_within = '5ms'",
     "users = 'paris,virginia'; survive = 'region'; only_in = 'paris,dublin'; merge = true",
     "users = 'paris'; distrust = true",
+    "users = 'paris'; only_in = 'paris,tokyo'; node = [{region='paris'}, {region='paris', zone='b'}, {region='paris', zone='c'}, {region='tokyo'}]",
     "users = 'paris,virginia'; distrust = true; survive = 'region'",
     include_str!("../../../plan/src/tests/shop.toml"),
 ];

@@ -96,9 +96,11 @@ fn the_printed_commands_build_a_cluster_that_fails_as_planned() {
     let dashboard = first.address(9121);
     first.repeat("quorate plan --at 6379 --json", |said| {
         let review = &json(said)["review"];
+        let request = b"GET /api/cluster HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        let page = http::rest(http::send(dashboard, request));
         review["risks"][0] == "Losing region frankfurt would stop space people."
             && review["advice"][0]["command"] == "quorate space alter people --replicas 3"
-            && *review == json(&http::get(dashboard, "/api/cluster").2)["review"]
+            && *review == json(page.split_once("\r\n\r\n").unwrap().1)["review"]
     });
     assert!(first.attempt(judge).is_err());
 }
