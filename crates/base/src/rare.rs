@@ -201,7 +201,7 @@ rare_paths! {
     LockWaited, "waited for a locked key",
         "A request needed a key locked by a distributed transaction.";
     LoadWaited, "waited for a value to be loaded",
-        "A request waited for a large value on disk while others ran.";
+        "A request waited for data from disk.";
     TransactionBusy, "transaction tried again in order",
         "A distributed transaction hit a conflict and locked its keys in order.";
     TransactionMoved, "command divided anew among shards",
@@ -251,6 +251,11 @@ rare_paths! {
         "A link timed out.";
     NodeRepaired, "damaged node repaired",
         "A node recovered all its state after disk corruption.";
+
+    Unloaded, "keys unloaded",
+        "The least recently used keys left memory, and are served from disk.";
+    ReplayWaited, "replay waited for the disk",
+        "A follower applied an entry after reading the keys that it changes.";
 }
 
 /// Hit counts by rare path.

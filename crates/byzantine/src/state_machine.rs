@@ -110,7 +110,11 @@ impl StateMachine {
     fn new(charter: Charter, table: Box<dyn Table>, index: Index) -> Self {
         let seed = u64::from_le_bytes(*charter.space.first_chunk().expect("it has 32 bytes"));
         Self {
-            executor: Executor::new(Box::new(Keyspace::new(0, seed, table)), seed, index),
+            executor: Executor::new(
+                Box::new(Keyspace::new(0, seed, table).without_summaries()),
+                seed,
+                index,
+            ),
             fingerprint: charter.fingerprint(),
             charter: Arc::new(charter),
             index,

@@ -4,6 +4,7 @@
 use crate::command::{Family, Spec};
 
 mod bitmap;
+pub mod demand;
 pub(crate) mod dump;
 pub mod element_scan;
 mod expire;

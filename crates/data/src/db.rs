@@ -4,6 +4,7 @@
 
 pub(crate) mod cursors;
 pub(crate) mod effect_size;
+
 pub mod legacy_cursor;
 pub mod migration;
 mod notify;
@@ -239,6 +240,20 @@ impl Db {
         (hash, self.shard(self.only.unwrap_or(shard)))
     }
 
+    /// Like [`Db::at`], if the key's shard is here and not resident.
+    #[inline]
+    pub(crate) fn cold(&mut self, key: &[u8]) -> Option<(u64, &mut Keyspace)> {
+        let Place { shard, hash } = self.route(key);
+        let keyspace = self.shards[self.only.unwrap_or(shard) as usize].as_deref_mut()?;
+        (!keyspace.resident).then_some((hash, keyspace))
+    }
+
+    pub(crate) fn keyspace_of(&self, key: &[u8]) -> &Keyspace {
+        let shard =
+            if self.routed.0.as_slice() == key { self.routed.1 } else { self.map.place(key) }.shard;
+        self.get(self.only.unwrap_or(shard)).expect("the shard is here")
+    }
+
     // --- reading -----------------------------------------------------------------------------
 
     /// The live entry of `key`, whatever its type; counts as a use of it.
@@ -251,7 +266,7 @@ impl Db {
     /// Like [`Db::entry`], but does not count as an access (Redis' NOTOUCH: OBJECT, TYPE, EXISTS).
     pub fn entry_untouched(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
         let (place, keyspace) = self.at(key);
-        keyspace.load(place, key)?;
+        keyspace.load_used(place, key)?;
         if keyspace.peek(place, key).is_none() {
             keyspace.noted.note_miss(key);
         }

@@ -86,7 +86,7 @@ mod adopt;
 mod amount;
 mod backlog;
 mod backup;
-mod batch;
+pub(crate) mod batch;
 mod cell;
 mod compaction;
 mod conflicts;

@@ -40,6 +40,8 @@ pub struct Settings {
     pub tracking_table_max_keys: usize,
     /// Bytes of stored data that one command may log; not a Redis setting
     pub command_bytes_max: usize,
+    /// The most that one command may load of a collection.
+    pub load_bytes_max: u64,
     /// Whether PFCOUNT caches its result in the value; not a Redis setting
     pub records_counts: bool,
     /// The most bytes that the compressed parts of a `RESTORE` payload may expand to.
@@ -66,6 +68,7 @@ impl Default for Settings {
             slowlog_log_slower_than: 10_000,
             slowlog_max_len: 128,
             tracking_table_max_keys: 1_000_000,
+            load_bytes_max: u64::MAX,
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
             expanded_bytes_max: usize::MAX,

@@ -6,18 +6,22 @@ use crate::commands::all;
 use crate::commands::in_database;
 use crate::db::Db;
 use crate::error::Error;
+use crate::keyspace::eviction::Eviction;
 use crate::keyspace::eviction::KEEP_ALL;
 use crate::keyspace::loading::Parts;
 use crate::keyspace::prepared::TransactionId;
 use crate::keyspace::requests::RequestId;
+use crate::keyspace::sweep::Swept;
 use crate::keyspace::{Keyspace, Tombs};
 use crate::place::database::DATABASES;
 use crate::place::{SpaceMap, SpaceShards, place_hash};
 use crate::settings::Settings;
+use crate::table::HEAD_BYTES;
 use crate::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
 use crate::value::entry::{Entry, Kind};
 use quorate_base::{Millis, Prng, ShardId};
 use quorate_resp::{Proto, Reply};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -31,10 +35,12 @@ struct Content {
     mark: Checkpoint,
     /// Nothing can be read.
     damaged: bool,
+    reads: Cell<u64>,
 }
 
 impl Content {
     fn check(&self) -> Result<(), TableError> {
+        self.reads.update(|reads| reads + 1);
         if self.damaged { Err(TableError("the test damaged it".into())) } else { Ok(()) }
     }
 }
@@ -87,12 +93,29 @@ impl MemoryTable {
         self.content().pairs.clone().into_iter().collect()
     }
 
+    /// Counts the gets and scans, without those of snapshots.
+    pub fn reads(&self) -> u64 {
+        self.content().reads.get()
+    }
+
     fn content(&self) -> MutexGuard<'_, Content> {
         self.0.lock().expect("nobody panics while holding the content")
     }
 }
 
 impl Table for MemoryTable {
+    fn get_head(&self, key: &[u8]) -> Result<Option<(Vec<u8>, usize)>, TableError> {
+        Ok(self.get(key)?.map(|value| (value[..value.len().min(HEAD_BYTES)].to_vec(), value.len())))
+    }
+
+    fn may_contain(&self, key: &[u8]) -> bool {
+        let content = self.content();
+        // Like a filter, with many false positives.
+        content.damaged
+            || content.pairs.contains_key(key)
+            || key.last().is_some_and(|it| it % 2 == 0)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         let content = self.content();
         content.check()?;
@@ -130,7 +153,7 @@ impl Table for MemoryTable {
 
     fn snapshot(&self) -> Box<dyn Table> {
         let content = self.content();
-        let copy = Content { pairs: content.pairs.clone(), ..*content };
+        let copy = Content { pairs: content.pairs.clone(), reads: Cell::default(), ..*content };
         Box::new(Self(Arc::new(Mutex::new(copy))))
     }
 }
@@ -179,6 +202,23 @@ pub struct KeyDump {
     pub coll: Option<(u64, u8, Vec<u8>)>,
     /// A collection's elements.
     pub elements: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// Performs the queued reads, of about `pairs` pairs each.
+pub fn fetch(keyspace: &mut Keyspace, pairs: usize) {
+    let fetched = keyspace.take_fetch(0, usize::MAX, pairs).read();
+    keyspace.apply_fetched(fetched);
+}
+
+/// Performs one step of the sweep.
+pub fn sweep(
+    keyspace: &mut Keyspace,
+    limit: usize,
+    goal: (Eviction, u64),
+) -> Result<Swept, TableError> {
+    keyspace.begin_sweep(keyspace.now(), limit, goal);
+    fetch(keyspace, limit);
+    keyspace.finish_sweep(goal)
 }
 
 /// Loads and dumps a shard, asserting that its accounting matches its entries.
@@ -329,7 +369,7 @@ impl Harness {
     pub fn expire_due(&mut self, shard: ShardId, limit: usize) {
         self.change(shard, |keyspace| {
             keyspace.expire_due(limit);
-            keyspace.sweep(limit + 1, None, KEEP_ALL).expect("the table can be read");
+            sweep(keyspace, limit + 1, KEEP_ALL).expect("the table can be read");
         });
     }
 
@@ -452,7 +492,7 @@ impl Harness {
         if reads {
             ctx.db.begin_reading(spec, &args);
         }
-        let result = (spec.run)(&mut ctx, &args);
+        let result = crate::commands::demand::run(&mut ctx, spec, &args);
         if reads {
             ctx.db.end_reading(&args);
         }

@@ -2,6 +2,7 @@
 
 pub mod entry;
 pub(crate) mod long_double;
+pub(crate) mod partial;
 pub mod sorted;
 
 use entry::Kind;

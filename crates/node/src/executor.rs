@@ -17,7 +17,9 @@
 
 use crate::protocol::request::Args;
 use quorate_base::{Index, Millis, Prng, ShardId};
+use quorate_data::Keyspace;
 use quorate_data::command::Block;
+use quorate_data::commands::demand;
 use quorate_data::database;
 use quorate_data::settings::Settings;
 use quorate_data::{Ctx, Db, Error, Spec};
@@ -76,6 +78,7 @@ impl Call<'_> {
                 db.adopt_unescaped(arg)?;
             }
         }
+        let is_resident = self.shards.iter().all(|it| db.get(*it).is_none_or(Keyspace::resident));
         let mut ctx = Ctx {
             db,
             prng,
@@ -86,7 +89,11 @@ impl Call<'_> {
             retried: self.mode.retried,
             blocked: None,
         };
-        (self.spec.run)(&mut ctx, self.args)?;
+        if is_resident {
+            (self.spec.run)(&mut ctx, self.args)?;
+        } else {
+            demand::run(&mut ctx, self.spec, self.args)?;
+        }
         Ok(ctx.blocked.take())
     }
 }

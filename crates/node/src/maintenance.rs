@@ -1,42 +1,45 @@
 //! A worker's background tasks: expiry, flushing, loading and enforcing the memory budget.
 
+pub(crate) mod budget;
 pub(crate) mod eviction;
+pub(crate) mod loading;
 pub(crate) mod read_ahead;
 
-use crate::clients::conn::Conn;
-use crate::cluster::SpaceKind;
 use crate::config::Config;
 use crate::disk::Disk;
-use crate::executor::keys_of;
-use crate::journal::Journal;
+
 use crate::maintenance::read_ahead::Reader;
 use crate::protocol::event::Effect;
-use crate::protocol::ids::{JobId, WorkerId, home};
+use crate::protocol::ids::{WorkerId, home};
 use crate::redis_sync::RedisSync;
 use crate::shards::Shards;
 use crate::stats::Stats;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
-use crate::worker::command::Command;
 use crate::worker::dispatch::RESERVE_COMMAND_BYTES_MAX;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_data::Keyspace;
+use quorate_data::keyspace::sweep::SweepPhase;
 use quorate_data::table::Checkpoint;
-use quorate_data::{Keyspace, Spec};
 use std::collections::{BTreeSet, VecDeque};
 
 /// How often maintenance runs while there is something for it to do.
 const INTERVAL_MS: Millis = 100;
 
-/// Keys that a shard expires in one step.
+/// Keys that expire in one step.
 /// At the bound: expiry resumes after clients are served.
-const EXPIRE_KEYS_MAX: usize = 400;
+const EXPIRE_KEYS_MAX: usize = 800;
 
-/// Table pairs of a non-resident shard scanned for expired keys per [`INTERVAL_MS`].
-/// At the bound: the next round continues.
-pub(crate) const SWEEP_PAIRS_MAX: usize = 500;
+/// The records that one step of a sweep reads.
+/// At the bound: the next step continues.
+const SWEEP_PAIRS_MAX: usize = 500;
+
+/// The steps of sweeps that are read at once, which leaves threads for commands.
+/// At the bound: the other shards wait.
+const SWEEPS_MAX: usize = 3;
 
 /// On a full disk, the flush threshold is divided by this.
 const FULL_FLUSH_PARTS: usize = 64;
@@ -57,8 +60,8 @@ const FLUSH_PATIENCE: Millis = 10_000;
 /// At the bound: the next turn continues.
 const CUT_ENTRIES_MIN: u64 = 500;
 
-/// Memory is checked before the interval is over once reads have loaded this part of the budget.
-const LOADED_PART: u64 = 20;
+/// Shards that have deleted much are flushed this often, so that the disk space comes back.
+const RECLAIM_MS: Millis = 2_000;
 
 /// A worker's maintenance state.
 #[derive(Debug, Default)]
@@ -69,16 +72,15 @@ pub(crate) struct Maintenance {
     next: Millis,
     /// Run again without waiting for the interval.
     hurry: bool,
-    /// Memory was over budget at the last check.
-    excess: bool,
-    /// Bytes that reads have loaded since the last check.
-    loaded_bytes: u64,
-    /// A full space has more on-disk keys to evict.
-    sweeps_on: bool,
+    pub(crate) budget: budget::Budget,
+    pub(crate) loading: loading::Loading,
+    /// When shards that have deleted much are flushed.
+    reclaim_at: Option<Millis>,
     /// The journal ticket at the last check; if unchanged, no write has added memory.
     looked: u64,
-    /// Round-robin cursors over the shards, for loading and sweeping.
-    loading: usize,
+    /// Round-robin cursors over the shards, for warming, expiry and sweeping.
+    warming: usize,
+    expiring: usize,
     sweeping: usize,
     /// When a shard's log tail was last rewritten to the journal.
     written_again: Option<Millis>,
@@ -90,17 +92,11 @@ pub(crate) struct Maintenance {
     wanted: BTreeSet<ShardId>,
     /// The command count when a flush last advanced.
     commands: u64,
-    /// Jobs that wait for values to load.
-    aside: Vec<JobId>,
+
     /// Flushes that ended while their shard was lent.
     flushed_late: Vec<(ShardId, Checkpoint)>,
     /// When shutdown began.
     pub(crate) stopping_since: Option<Millis>,
-}
-
-/// Whether a command needs its keys' values, not just their existence.
-pub(crate) fn needs_values(spec: &Spec) -> bool {
-    !spec.deletes_keys()
 }
 
 impl Maintenance {
@@ -112,20 +108,6 @@ impl Maintenance {
     /// Makes all tasks due, after a change of settings.
     pub(crate) fn reschedule_all(&mut self) {
         (self.next, self.hurry) = (0, true);
-    }
-
-    fn has_loaded_much(&self, config: &Config) -> bool {
-        self.loaded_bytes > config.worker_memory_bytes() / LOADED_PART
-    }
-
-    /// Returns the jobs that wait for values, in arrival order.
-    pub(crate) fn aside(&self) -> &[JobId] {
-        &self.aside
-    }
-
-    /// Parks a job until values have loaded.
-    pub(crate) fn set_aside(&mut self, job: JobId) {
-        self.aside.push(job);
     }
 }
 
@@ -141,10 +123,11 @@ impl Worker {
             }
         }
         let expires = |k: &Keyspace| k.keys_with_expiry() > 0 && self.shards.is_primary(k.shard());
-        let wanted = self.maintenance.excess
+        let wanted = self.maintenance.budget.is_exceeded
+            || self.maintenance.reclaim_at.is_some()
             || self.maintenance.sizes.has_news()
             || self.maintenance.looked != self.journal.last_ticket()
-            || !self.maintenance.aside.is_empty()
+            || !self.maintenance.loading.is_idle()
             || self.shards.db.iter().any(|k| expires(k) || !k.resident());
         wanted.then_some(self.maintenance.next)
     }
@@ -166,13 +149,14 @@ impl Worker {
             self.set_goals();
         }
         self.evict();
-        if interval_over || self.maintenance.sweeps_on {
-            self.sweep();
-        }
-        if interval_over || self.maintenance.has_loaded_much(&self.config) {
-            self.maintainer().enforce_memory_budget();
-        }
+        self.sweep(interval_over);
+
+        self.maintainer().enforce_memory_budget();
+        self.maintainer().free_garbage();
         if interval_over {
+            self.maintenance.looked = self.journal.last_ticket();
+            loading::tick(self);
+            self.maintainer().reclaim();
             self.maintainer().sample();
             // Background reads may have found corruption.
             for shard in self.shards.ids() {
@@ -180,9 +164,7 @@ impl Worker {
                 self.forget_archivers(shard);
             }
         }
-        if !self.load_wanted(interval_over) {
-            self.maintainer().load();
-        }
+        self.maintainer().load();
     }
 
     /// Whether expired keys may be removed. On a full disk, expiry frees space, so it continues
@@ -202,7 +184,9 @@ impl Worker {
         if !self.may_expire() {
             return;
         }
-        for shard in self.shards.ids() {
+        let (count, first, mut limit) =
+            (self.shards.len(), self.maintenance.expiring, EXPIRE_KEYS_MAX);
+        for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
             self.bound_turn();
             let now = self.turn.now.wall;
             let due = self
@@ -216,47 +200,66 @@ impl Worker {
             }
             self.shards.touch(&mut self.turn, shard);
             let before = self.shards.batch_bytes(shard);
-            let removed = self.shards.db.shard(shard).expire_due(EXPIRE_KEYS_MAX);
+            let removed = self.shards.db.shard(shard).expire_due(limit);
             self.metrics.stats.expired += removed as u64;
-            self.maintenance.hurry |= removed >= EXPIRE_KEYS_MAX;
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
+            limit = limit.saturating_sub(removed);
+            if limit == 0 {
+                (self.maintenance.hurry, self.maintenance.expiring) = (true, shard as usize + 1);
+                return;
+            }
         }
     }
 
-    /// Expires and evicts keys that are only on disk.
-    fn sweep(&mut self) {
-        self.maintenance.sweeps_on = false;
+    /// Expires and evicts keys that are only on disk. Each interval begins a step in one more shard.
+    fn sweep(&mut self, interval_over: bool) {
         if !self.may_expire() {
             return;
         }
-        let count = self.shards.len();
-        let shards = (0..count).map(|step| ((self.maintenance.sweeping + step) % count) as ShardId);
-        let is_next = |shard: &ShardId| {
-            let is_partial =
-                self.shards.db.get(*shard).is_some_and(|keyspace| !keyspace.resident());
-            is_partial
-                && self.shards.is_free(*shard)
-                && (self.shards.is_primary(*shard) || self.eventual_view().is_evictor(*shard))
-        };
-        let Some(shard) = { shards }.find(is_next) else { return };
-        self.maintenance.sweeping = shard as usize;
-        let from = self.shards.db.shard(shard).sweeps_from().to_vec();
-        let Some(until) = self.maintainer().read_until(shard, Reader::Sweep, &from) else { return };
-        self.maintenance.sweeping += 1;
-        self.bound_turn();
-        self.shards.touch(&mut self.turn, shard);
-        let before = self.shards.batch_bytes(shard);
-        let goal = self.maintenance.sizes.goal_on_disk(shard);
-        // A read error is reported to the next command that needs the data.
-        let keyspace = self.shards.db.shard(shard);
-        let swept = keyspace.sweep(SWEEP_PAIRS_MAX, until.as_deref(), goal).unwrap_or_default();
-        self.metrics.stats.expired += swept.expired as u64;
-        self.metrics.stats.evicted += swept.evicted as u64;
-        self.maintenance.sweeps_on = swept.evicted > 0;
-        self.maintenance.hurry |= self.maintenance.sweeps_on;
-        self.shards.trace(&mut self.turn, shard, before);
-        self.wake_waiters(shard);
+        let (count, first) = (self.shards.len(), self.maintenance.sweeping);
+        let mut reading =
+            self.shards.db.iter().filter(|it| it.sweep_phase() == SweepPhase::Reading).count();
+        let (mut may_probe, mut may_finish) = (interval_over, true);
+        for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
+            let Some(phase) =
+                self.shards.db.get(shard).filter(|it| !it.resident()).map(Keyspace::sweep_phase)
+            else {
+                continue;
+            };
+            if phase == SweepPhase::Paused && !may_probe
+                || !self.shards.is_free(shard)
+                || !(self.shards.is_primary(shard) || self.eventual_view().is_evictor(shard))
+            {
+                continue;
+            }
+            let goal = self.maintenance.sizes.goal_on_disk(shard);
+            self.maintenance.hurry |= phase == SweepPhase::Read;
+            if phase == SweepPhase::Read && std::mem::take(&mut may_finish) {
+                self.bound_turn();
+                self.shards.touch(&mut self.turn, shard);
+                let before = self.shards.batch_bytes(shard);
+                // A read error is reported to the next command that needs the data.
+                let swept = self.shards.db.shard(shard).finish_sweep(goal).unwrap_or_default();
+                self.metrics.stats.expired += swept.expired as u64;
+                self.metrics.stats.evicted += swept.evicted as u64;
+                self.shards.trace(&mut self.turn, shard, before);
+                self.wake_waiters(shard);
+            } else if matches!(phase, SweepPhase::Paused | SweepPhase::Productive)
+                && reading < SWEEPS_MAX
+                && self.shards.db.shard(shard).begin_sweep(
+                    self.turn.now.wall,
+                    SWEEP_PAIRS_MAX,
+                    goal,
+                )
+            {
+                self.maintenance.loading.expect(shard);
+                reading += 1;
+                if phase == SweepPhase::Paused {
+                    (may_probe, self.maintenance.sweeping) = (false, shard as usize + 1);
+                }
+            }
+        }
     }
 
     // --- flushing ----------------------------------------------------------------------------
@@ -269,19 +272,18 @@ impl Worker {
             self.maintenance.flushed_late.push((shard, mark));
             return;
         };
-        let (unload, is_cut) = (std::mem::take(&mut slot.unload), std::mem::take(&mut slot.is_cut));
+        let is_cut = std::mem::take(&mut slot.is_cut);
         self.shards.db.shard(shard).flushed(mark);
         self.maintenance.flushes -= 1;
         if is_cut {
             self.hand_out_table(shard);
         }
-        let keyspace = self.shards.db.shard(shard);
-        if unload {
-            keyspace.unload();
-        }
+
         if !self.shards.is_serving(shard) {
             self.resume_after_flush(shard);
         }
+        // The shard cannot unload once its next flush has begun.
+        self.maintainer().unload_flushed(shard);
         self.maintainer().flush_more();
     }
 
@@ -351,49 +353,6 @@ impl Worker {
         self.disk.throttled = on && !self.stopping;
         self.clients.release_held();
     }
-
-    // --- memory ------------------------------------------------------------------------------
-
-    /// Loads more of the values that requests wait for. Returns false if there are none.
-    fn load_wanted(&mut self, interval_over: bool) -> bool {
-        // Loading pauses during a leadership transfer. Followers load for bounded reads.
-        let may_load = |shard| {
-            self.shards.may_execute(shard)
-                || match self.shards.kind(shard) {
-                    SpaceKind::Strong => {
-                        self.shards.hosts(shard)
-                            && self.shards.is_serving(shard)
-                            && !self.shards[shard].log.is_leader()
-                    }
-                    SpaceKind::Eventual => false,
-                }
-        };
-        let is_here = |k: &&Keyspace| k.has_wanted() && may_load(k.shard());
-        let wanted: Vec<ShardId> =
-            self.shards.db.iter().filter(is_here).map(Keyspace::shard).collect();
-        let count = wanted.len();
-        let mut has_come = interval_over;
-        for shard in wanted {
-            self.maintenance.hurry = true;
-            let limit = (self.config.load_pairs / count).max(1);
-            let loaded = self.shards.db.shard(shard).load_wanted(limit);
-            has_come |= loaded != Ok(false);
-            if !self.topology.in_cluster() || !self.shards.may_execute(shard) {
-                continue;
-            } else if loaded != Ok(false) {
-                self.admit_waiters(shard);
-                self.migrator().hurry(shard);
-            } else if interval_over {
-                self.refuse_late(shard);
-            }
-        }
-        if has_come {
-            // Jobs also retry each interval, as another worker may be loading their values.
-            let jobs = std::mem::take(&mut self.maintenance.aside);
-            self.start_again(jobs);
-        }
-        count > 0
-    }
 }
 
 /// Flushes shards, loads values from tables and enforces the memory budget.
@@ -403,7 +362,7 @@ pub(crate) struct Maintainer<'a> {
     pub(crate) config: &'a Config,
     pub(crate) topology: &'a Topology,
     pub(crate) disk: &'a Disk,
-    pub(crate) journal: &'a Journal,
+
     pub(crate) redis_sync: &'a RedisSync,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
@@ -434,7 +393,7 @@ impl Maintainer<'_> {
             let is_dropped = || self.disk.is_full && (k.is_cleared() || k.is_emptied());
             let is_wanted = || {
                 let slot = self.shards.get(shard);
-                slot.is_some_and(|it| it.unload || it.archived.wants_flush(k.durable().applied))
+                slot.is_some_and(|it| it.archived.wants_flush(k.durable().applied))
             };
             let is_due = k.dirty_bytes() >= self.config.flush_bytes / parts;
             !k.is_flushing() && (is_due || is_dropped() || is_wanted())
@@ -557,6 +516,19 @@ impl Maintainer<'_> {
 
     // --- disk space --------------------------------------------------------------------------
 
+    /// Flushes the shards that have deleted much, after a while in which more may follow.
+    fn reclaim(&mut self) {
+        let now = self.turn.now.mono;
+        let mut shards =
+            self.shards.db.iter().filter(|it| it.has_deleted_much()).map(Keyspace::shard);
+        if self.maintenance.reclaim_at.take_if(|at| *at <= now).is_some() {
+            self.maintenance.wanted.extend(shards);
+            self.flush_more();
+        } else if self.maintenance.reclaim_at.is_none() && shards.next().is_some() {
+            self.maintenance.reclaim_at = Some(now + RECLAIM_MS);
+        }
+    }
+
     /// Flushes a shard if its table lacks anything.
     fn flush_rest(&mut self, shard: ShardId) {
         if !self.flush_view().is_contained(shard) {
@@ -565,82 +537,6 @@ impl Maintainer<'_> {
     }
 
     // --- memory ------------------------------------------------------------------------------
-
-    /// Unloads the coldest shards until memory is within budget.
-    fn enforce_memory_budget(&mut self) {
-        let mut excess =
-            self.shards.memory_bytes().saturating_sub(self.config.worker_memory_bytes());
-        (self.maintenance.excess, self.maintenance.loaded_bytes) = (excess > 0, 0);
-        self.maintenance.looked = self.journal.last_ticket();
-        let mut by_use: Vec<(bool, u64, ShardId)> = Vec::new();
-        for slot in self.shards.logs.iter_mut() {
-            let keyspace = self.shards.db.shard(slot.id);
-            if keyspace.has_wanted() {
-                // A waiting command needs all its values in memory at once.
-                continue;
-            }
-            // A migrating shard needs its keys again for the next piece.
-            let moves = keyspace.interest().tracker().is_some() || !keyspace.ownership().is_plain();
-            by_use.push((moves, slot.uses, slot.id));
-            slot.uses /= 2;
-        }
-        by_use.sort_unstable();
-        for (.., shard) in by_use {
-            if excess == 0 {
-                return;
-            }
-            let bytes = self.shards.db.shard(shard).held_bytes();
-            // Shutdown abandons flushes, which leaves dirty entries marked clean.
-            if bytes == 0 || !self.shards.is_serving(shard) || self.stopping {
-                continue;
-            }
-            // Clean entries are dropped now, dirty ones after a flush, which may have to wait.
-            let keyspace = self.shards.db.shard(shard);
-            keyspace.unload();
-            if keyspace.held_bytes() > 0 {
-                self.shards[shard].unload = true;
-                self.flush(shard);
-            }
-            excess = excess.saturating_sub(bytes);
-        }
-    }
-
-    /// Returns whether a command's values are in memory or load quickly. Starts loading the others
-    /// in the background.
-    #[inline]
-    pub(crate) fn is_near(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
-        let is_resident =
-            |shard: &ShardId| self.shards.db.get(*shard).is_none_or(Keyspace::resident);
-        shards.iter().all(is_resident)
-            || !needs_values(spec)
-            || keys_of(spec, args).iter().fold(true, |is_near, key| {
-                let shard = self.shards.db.map().place(key).shard;
-                self.want_all(shard, std::slice::from_ref(key)) && is_near
-            })
-    }
-
-    /// Applies [`Self::is_near`] to every queued command of a transaction.
-    pub(crate) fn is_exec_near(&mut self, conn: &Conn, shards: &[ShardId]) -> bool {
-        let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-        queued.fold(true, |is_near, (command, args)| match command {
-            Command::Data(spec) => self.is_near(shards, spec, &args.slices()) && is_near,
-            Command::Server(_) => is_near,
-        })
-    }
-
-    /// Starts loading keys of one shard. Returns whether all are ready.
-    pub(crate) fn want_all(&mut self, shard: ShardId, keys: &[Vec<u8>]) -> bool {
-        let (keyspace, load_pairs) = (self.shards.db.shard(shard), self.config.load_pairs);
-        let (mut is_near, before) = (true, keyspace.memory_bytes());
-        for key in keys {
-            // A read error is reported to the next command that needs the data.
-            is_near &= keyspace.want(key, load_pairs).unwrap_or(true);
-        }
-        self.maintenance.hurry |= !is_near;
-        self.maintenance.loaded_bytes += keyspace.memory_bytes().saturating_sub(before) as u64;
-        self.maintenance.hurry |= self.maintenance.has_loaded_much(self.config);
-        is_near
-    }
 
     /// Samples the table of a shard whose data size is unknown.
     fn sample(&mut self) {
@@ -659,18 +555,18 @@ impl Maintainer<'_> {
     /// use are worth loading.
     fn load(&mut self) {
         let count = self.shards.len();
-        let headroom =
-            (self.config.worker_memory_bytes() / 10 * 9).checked_sub(self.shards.memory_bytes());
+        let headroom = (self.maintenance.budget.share(self.config.memory_bytes_max) / 10 * 9)
+            .checked_sub(self.shards.memory_bytes());
         let Some(headroom) = headroom.filter(|_| !self.stopping) else { return };
         for step in 0..count {
-            let shard = (self.maintenance.loading + step) % count;
+            let shard = (self.maintenance.warming + step) % count;
             if !self.shards.is_free(shard as ShardId) || !self.shards.is_serving(shard as ShardId) {
                 continue;
             }
             let keyspace = self.shards.db.shard(shard as ShardId);
-            let has_space = keyspace.missing_bytes().is_none_or(|bytes| bytes <= headroom);
+            let has_space = !keyspace.resident() && keyspace.missing_bytes() <= headroom;
             let Some(from) = keyspace.loads_from().filter(|_| has_space) else { continue };
-            self.maintenance.loading = shard;
+            self.maintenance.warming = shard;
             if self.read_until(shard as ShardId, Reader::Load, &from).is_some() {
                 // A read error is reported to the next command that needs the data.
                 let loaded =

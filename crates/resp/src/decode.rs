@@ -162,6 +162,11 @@ impl Decoder {
         self.kept.len() - self.start
     }
 
+    /// Returns the input that has not been executed.
+    pub fn pending(&self) -> &[u8] {
+        &self.kept[self.start..]
+    }
+
     /// Returns the pending bytes plus [`ARGUMENT_BYTES`] per argument parsed. The decoder bounds
     /// only single arguments; the caller enforces `client-query-buffer-limit` on this total.
     pub fn query_bytes(&self) -> usize {

@@ -3,7 +3,7 @@
 //! mimalloc retains freed memory for a second before returning it to the system, but purges only
 //! when a thread frees a whole region. That never happens on an idle node, which would keep the
 //! memory of its last flushes and compactions. So the last active thread frees one more region
-//! after the delay: the store thread, the read-ahead thread, or a worker after a long reply.
+//! after the delay: the store thread, a reader thread, or a worker after a long reply.
 
 use std::time::Duration;
 

@@ -13,13 +13,14 @@ use crate::inbox::{Inboxes, Input};
 use crate::input_batch::InputBatch;
 use crate::observed::Observed;
 use crate::peers::Outboxes;
+use crate::readers::Readers;
 use crate::redis_sync::{self, Receiver};
 use crate::serve::Fatal;
 use crate::shard_events::{self, ShardEvents};
 use crate::unsent::Unsent;
 use crate::{journal, membership, queue, store};
 use quorate_base::ids::NodeId;
-use quorate_node::{ConnId, Effect, Event, Frame, ReadAhead, Worker, WorkerId};
+use quorate_node::{ConnId, Effect, Event, Frame, Worker, WorkerId};
 use rustc_hash::FxHashMap;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -61,7 +62,7 @@ pub(crate) struct Outlets {
     pub(crate) inboxes: Inboxes,
     pub(crate) journal: queue::Writer<journal::Request>,
     pub(crate) store: Sender<store::Request>,
-    pub(crate) reader: Sender<(WorkerId, ReadAhead)>,
+    pub(crate) reader: Arc<Readers>,
     pub(crate) peers: Arc<Outboxes>,
     pub(crate) membership: Sender<membership::Request>,
     pub(crate) redis_sync: Sender<redis_sync::Request>,
@@ -328,7 +329,7 @@ impl Shared {
             Effect::Wipe(wipe) => drop(self.outlets.journal.send(journal::Request::Wipe(wipe))),
             Effect::DropTable { shard } => self.ask_store(store::Request::Drop(shard)),
             // The read-ahead thread runs until the process exits.
-            Effect::ReadAhead(ahead) => drop(self.outlets.reader.send((self.id, ahead))),
+            Effect::ReadAhead(ahead) => self.outlets.reader.submit(self.id, ahead),
             Effect::UsesDatabases => self.ask_membership(membership::Request::UsesDatabases),
             Effect::Quiet { databases } => {
                 self.ask_membership(membership::Request::Quiet { databases });
@@ -561,6 +562,8 @@ impl Shared {
             // The tail sets the next deadline, which may be the same moment again.
             self.wanted.set(None);
             self.step(Event::Tick);
+            // Background work comes in steps, so that the sockets are polled in between.
+            tokio::task::yield_now().await;
         }
     }
 

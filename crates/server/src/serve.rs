@@ -28,6 +28,7 @@ use crate::known::Known;
 use crate::membership::MembershipThread;
 use crate::observed::Observed;
 use crate::rdb_file::ExportCluster;
+use crate::readers::Readers;
 use crate::startup::Found;
 use crate::tls::Tls;
 use crate::watch::Watch;
@@ -43,7 +44,7 @@ use quorate_drivers::store::StoreDriver;
 use quorate_node::config::{
     About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
 };
-use quorate_node::{CLIENTS_MAX, ReadAhead, ShardStart, Worker, WorkerId};
+use quorate_node::{CLIENTS_MAX, ShardStart, Worker};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
@@ -300,10 +301,13 @@ impl Node {
             requests: journal_sender.clone(),
             observed: Arc::clone(&observed),
         });
-        let (reader, stretches) = channel::<(WorkerId, ReadAhead)>();
-        let (readers, tables) = (inboxes.clone(), Arc::clone(&found.store));
-        // Never joined: it only reads.
-        spawn("ahead".into(), move || store::read_ahead(&stretches, &readers, &tables))?;
+        let reader = Arc::<Readers>::default();
+        for _ in 0..Readers::threads(inboxes.len()) {
+            let (reader, inboxes, store) =
+                (Arc::clone(&reader), inboxes.clone(), Arc::clone(&found.store));
+            // Never joined: they only read.
+            spawn("reader".into(), move || reader.serve(&inboxes, &store))?;
+        }
         let shown = shown.map(Arc::new);
         let renewed = shown.iter().map(|shown| shown.files());
         let renewed: Vec<_> = renewed.chain(brought.iter().filter_map(Tls::files)).collect();

@@ -11,7 +11,7 @@ use quorate_base::ShardId;
 use quorate_drivers::Micros;
 pub(crate) use quorate_drivers::store::Request;
 use quorate_drivers::store::{Next, Notice, StoreDriver};
-use quorate_node::{ReadAhead, WorkerId, home};
+use quorate_node::home;
 use quorate_storage::store::{Store, StoreError};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,9 +24,6 @@ const COMPACT_RETRY: Duration = Duration::from_secs(1);
 
 /// Interval at which a wipe checks the tables that it waits for.
 const REWRITE_POLL: Duration = Duration::from_millis(100);
-
-/// Time without read-ahead requests after which the block cache is emptied.
-const READING_OVER: Duration = Duration::from_secs(1);
 
 /// Nice value of the compaction thread: about a quarter of a core that it shares with a busy
 /// worker.
@@ -44,32 +41,6 @@ pub(crate) struct StoreThread {
     pub(crate) fatal: Fatal,
     /// Shards that may need compaction.
     pub(crate) untidy: Sender<Compact>,
-}
-
-/// Prefetches table ranges for the workers.
-///
-/// Requests continue while any shard is not in memory. Once they stop, usually soon after startup,
-/// the cached blocks are no longer needed.
-pub(crate) fn read_ahead(
-    stretches: &Receiver<(WorkerId, ReadAhead)>,
-    inboxes: &Inboxes,
-    store: &Store,
-) {
-    let read = |(worker, stretch): (WorkerId, ReadAhead)| {
-        inboxes.send(worker, Input::WasRead(stretch.read()));
-    };
-    let mut first = stretches.recv().ok();
-    while let Some(stretch) = first {
-        read(stretch);
-        while let Ok(next) = stretches.recv_timeout(READING_OVER) {
-            read(next);
-        }
-        store.empty_cache();
-        first = stretches.recv_timeout(allocator::KEPT).ok().or_else(|| {
-            allocator::give_back();
-            stretches.recv().ok()
-        });
-    }
 }
 
 /// Lowers the calling thread's priority, where the system supports that.

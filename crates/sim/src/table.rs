@@ -4,6 +4,7 @@
 //! changes the live state, and [`SimTable::persist`] makes it durable. Reading a corrupted pair
 //! fails like a checksum mismatch until the table is cleared.
 
+use quorate_data::table::HEAD_BYTES;
 use quorate_data::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -204,6 +205,15 @@ impl SimTable {
 }
 
 impl Table for SimTable {
+    fn get_head(&self, key: &[u8]) -> Result<Option<(Vec<u8>, usize)>, TableError> {
+        self.state().live.get_head(key)
+    }
+
+    /// Like a filter, with many false positives.
+    fn may_contain(&self, key: &[u8]) -> bool {
+        self.get(key) != Ok(None) || key.last().is_some_and(|it| it % 2 == 0)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         self.state().live.get(key)
     }
@@ -234,6 +244,10 @@ impl Table for SimTable {
 
 /// An immutable snapshot.
 impl Table for Content {
+    fn get_head(&self, key: &[u8]) -> Result<Option<(Vec<u8>, usize)>, TableError> {
+        Ok(self.get(key)?.map(|value| (value[..value.len().min(HEAD_BYTES)].to_vec(), value.len())))
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         self.check(key)?;
         Ok(self.pairs.get(key).cloned().flatten())

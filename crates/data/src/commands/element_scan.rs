@@ -14,6 +14,7 @@
 //! but skips none. Cursors are deterministic, so a call can be retried.
 
 use crate::command::Ctx;
+use crate::db::cursors::Cursors;
 use crate::error::Error;
 use crate::parse;
 use crate::settings::Settings;
@@ -90,7 +91,7 @@ pub(crate) fn collection(ctx: &mut Ctx<'_>, args: &[&[u8]], walk: &Walk) -> Resu
     let key = args[1];
     let cursor = cursor(args[2])?;
     let seed = hash64(0, key);
-    let place = ctx.db.cursors.get(cursor).filter(|sub| cursor_of(seed, sub) == cursor).cloned();
+    let place = position(&ctx.db.cursors, key, cursor);
     let Some(coll) = ctx.db.coll(key, walk.kind)? else {
         ctx.reply.raw(b"*2\r\n$1\r\n0\r\n*0\r\n");
         return Ok(());
@@ -165,6 +166,11 @@ pub(crate) fn options<'a>(mut args: &[&'a [u8]]) -> Result<Options<'a>, Error> {
             _ => return Err(Error::Syntax),
         }
     }
+}
+
+/// Returns the element that a cursor of `key` stands for, if it is cached.
+pub(super) fn position(cursors: &Cursors, key: &[u8], cursor: u64) -> Option<Sub> {
+    cursors.get(cursor).filter(|sub| cursor_of(hash64(0, key), sub) == cursor).cloned()
 }
 
 /// Returns the cursor for the position before `sub`: nonzero, and below 2^53 for clients that parse

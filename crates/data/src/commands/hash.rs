@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 const LISTPACK: u8 = 0;
-const HASHTABLE: u8 = 1;
+pub(super) const HASHTABLE: u8 = 1;
 
 const HSET: Spec = Spec::grow("hset", -4, Keys::FIRST, hset)
     .merges()

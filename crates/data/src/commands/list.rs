@@ -256,7 +256,7 @@ fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     let (from, to) = ranks(start, stop, list.len());
     ctx.reply.array(to - from);
-    for (_, element) in list.elements().iter_ranks(from, to) {
+    for (_, element) in list.iter_ranks(from, to) {
         ctx.reply.bulk(element);
     }
     Ok(())
@@ -264,7 +264,7 @@ fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// The ranks from `start` to `stop`, both included and negative from the end, as a half-open
 /// range within `len`.
-fn ranks(start: i64, stop: i64, len: usize) -> (usize, usize) {
+pub(super) fn ranks(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
     let from = if start < 0 { start.saturating_add(len).max(0) } else { start.min(len) };
     let to = if stop < 0 { stop.saturating_add(len) } else { stop.min(len - 1) } + 1;
@@ -285,7 +285,9 @@ fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.null();
         return Ok(());
     };
-    match rank(parse::int(args[2])?, list.len()).and_then(|rank| list.elements().nth(rank)) {
+    match rank(parse::int(args[2])?, list.len())
+        .and_then(|rank| list.iter_ranks(rank, rank + 1).next())
+    {
         Some((_, element)) => ctx.reply.bulk(element),
         None => ctx.reply.null(),
     }
@@ -303,7 +305,7 @@ fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::NoSuchKey);
     }
     let rank = rank(parse::int(args[2])?, list.len()).ok_or(Error::IndexOutOfRange)?;
-    let (sub, _) = list.elements().nth(rank).expect("the rank is inside the list");
+    let (sub, _) = list.iter_ranks(rank, rank + 1).next().expect("the rank is inside the list");
     let sub = Sub::from_slice(sub);
     list.grow(ctx.settings, 1, args[3].len());
     list.put(&sub, args[3]);
@@ -331,7 +333,7 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.db.delete(args[1])?;
     } else if to - from < len {
         let mut list = ListMut::open(ctx.db, args[1])?;
-        let ends = list.elements().iter_ranks(0, from).chain(list.elements().iter_ranks(to, len));
+        let ends = list.iter_ranks(0, from).chain(list.iter_ranks(to, len));
         ctx.settings.check_removed(&list, ends.map(|(sub, _)| sub))?;
         for _ in 0..from {
             list.pop(End::Left);

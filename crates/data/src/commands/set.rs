@@ -215,7 +215,7 @@ fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             ctx.reply.null();
             return Ok(());
         }
-        let rank = ctx.prng.below(set.len() as u64) as usize;
+        let rank = ctx.prng.below(set.elements().len() as u64) as usize;
         let (member, _) = set.elements().nth(rank).expect("the rank is below the length");
         let member = Sub::from_slice(member);
         set.remove(&member);
@@ -224,7 +224,7 @@ fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.bulk(&member);
         return Ok(());
     };
-    let ranks = sample::distinct(ctx.prng, set.len(), count);
+    let ranks = sample::distinct(ctx.prng, set.elements().len(), count);
     let member = |rank| set.elements().nth(rank).expect("the rank is below the length").0;
     let members: Vec<Sub> = ranks.into_iter().map(|rank| Sub::from_slice(member(rank))).collect();
     ctx.reply.set(members.len());

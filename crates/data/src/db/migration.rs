@@ -538,7 +538,7 @@ mod tests {
                 if loads < usize::MAX && prng.below(8) == 0 {
                     unload(&mut source);
                 }
-                source.db.shard(0).load_wanted(1 + prng.below(60) as usize).unwrap();
+                crate::testing::fetch(source.db.shard(0), 1 + prng.below(60) as usize);
                 let mut items = Vec::new();
                 let limits = Limits { bytes: bytes_max, loads };
                 let is_all =

@@ -16,6 +16,7 @@
 use crate::db::Db;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
+use crate::keyspace::fetching::Wait;
 use crate::keyspace::index::SEGMENT_KEYS_MAX;
 use crate::place::{GROUP_BITS, group, group_start};
 use crate::place::{HASH_BITS, PLACES, place_hash};
@@ -182,6 +183,28 @@ impl Db {
             from = end;
         }
         Ok(cursor_at(from))
+    }
+
+    /// Requests the stored keys that [`Db::scan`] will list.
+    pub(crate) fn request_scan(&mut self, database: u8, cursor: u64, count: usize) -> Wait {
+        let (mut from, mut listed) = (place_at(cursor).unwrap_or(0), 0);
+        while from < PLACES && listed < count {
+            let (shards, end) = self.only().map_or_else(
+                || self.map().holders(database, from),
+                |only| (smallvec![only], PLACES),
+            );
+            for shard in shards {
+                if self.get(shard).is_some_and(|keyspace| !keyspace.resident()) {
+                    let Some(keys) = self.shard(shard).request_listing(group_start(from), count)
+                    else {
+                        return Wait::Brief;
+                    };
+                    listed += keys;
+                }
+            }
+            from = end;
+        }
+        Wait::No
     }
 
     /// Like [`Keyspace::walk`], for several shards that cover the same places.

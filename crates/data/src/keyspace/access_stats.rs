@@ -92,6 +92,12 @@ impl Uses {
         }
     }
 
+    /// Returns the seconds since the last access; 0 if the clock has gone back.
+    pub(crate) fn idle(&self, now: Millis, noted: u32) -> u32 {
+        let mask = if self.counts { u32::MAX << FREQUENCY_BITS } else { u32::MAX };
+        (seconds(now) & mask).saturating_sub(noted & mask)
+    }
+
     /// Orders keys by their use, the least used first.
     pub(crate) fn rank(&self, now: Millis, noted: u32) -> u64 {
         let now = seconds(now);

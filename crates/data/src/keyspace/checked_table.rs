@@ -43,6 +43,22 @@ impl CheckedTable {
         self.table.scan(from, to, visit).map_err(|error| self.fail(error))
     }
 
+    /// Runs any reads on the table.
+    pub(crate) fn read<T>(
+        &self,
+        read: impl FnOnce(&dyn Table) -> Result<T, TableError>,
+    ) -> Result<T, TableError> {
+        read(&*self.table).map_err(|error| self.fail(error))
+    }
+
+    pub(crate) fn may_contain(&self, key: &[u8]) -> bool {
+        self.table.may_contain(key)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.table.bytes()
+    }
+
     pub(crate) fn bytes_below(&self, key: &[u8], end: &[u8]) -> u64 {
         self.table.bytes_below(key, end)
     }

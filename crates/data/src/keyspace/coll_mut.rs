@@ -1,11 +1,10 @@
 //! A collection opened for changes.
 
 use crate::eventual::{Amount, ReplicaId};
-use crate::keyspace::loading::GONE_MAX;
 use crate::keyspace::undo::{Note, Opened};
 use crate::keyspace::{Keyspace, generation, new_coll};
 use crate::types::merge;
-use crate::value::entry::{Coll, Entry, Kind, STORED};
+use crate::value::entry::{Coll, Entry, Kind, STORED, USED};
 use crate::value::sorted::{Sorted, Sub, Val};
 use std::ops::Deref;
 
@@ -59,6 +58,7 @@ impl<'a> CollMut<'a> {
             && matches!(entry, Entry::Coll(_))
         {
             bytes_before = entry.bytes();
+            keyspace.parts.remove(entry);
             let Entry::Coll(found) = std::mem::replace(entry, Entry::placeholder()) else {
                 unreachable!("the entry was just seen to be a collection")
             };
@@ -110,10 +110,12 @@ impl<'a> CollMut<'a> {
     pub fn put(&mut self, sub: &[u8], val: &[u8]) -> Option<Val> {
         self.begin();
         self.capture_near(sub);
+        self.resolve(sub);
         self.follow(sub);
         self.keyspace.recorder.put(sub, val);
         let mark = self.keyspace.cycle.dirty();
         let old = self.coll().elements.put(sub, val, mark);
+        self.count(old.is_none().into());
         self.keyspace.note(|| Note::Element { sub: Sub::from_slice(sub), val: old.clone() });
         old
     }
@@ -134,9 +136,11 @@ impl<'a> CollMut<'a> {
     /// Adds an element that is absent; false, and no change, if it is there.
     pub fn insert(&mut self, sub: &[u8], val: &[u8]) -> bool {
         self.capture_near(sub);
+        self.resolve(sub);
         let mark = self.keyspace.cycle.dirty();
         let inserted = self.coll().elements.insert_new(sub, val, mark);
         if inserted {
+            self.count(1);
             self.begin();
             self.follow(sub);
             self.keyspace.recorder.put(sub, val);
@@ -180,20 +184,24 @@ impl<'a> CollMut<'a> {
     /// Removes an element; returns its value. An absent element is no change.
     pub fn remove(&mut self, sub: &[u8]) -> Option<Val> {
         self.capture_near(sub);
+        if self.keyspace.undo.is_some() {
+            self.resolve(sub);
+        }
         let coll = self.coll();
         let old = coll.elements.remove(sub);
-        let rest = coll.rest.as_deref_mut().filter(|rest| sub >= rest.from.as_slice());
-        if let Some(rest) = rest {
-            rest.gone.insert(Sub::from_slice(sub));
-        } else if old.is_none() {
+        // Only the log, or the twin element of a sorted set, names an unknown element. It exists.
+        if old.is_none() && coll.knows(sub) {
             return None;
         }
+        coll.rest.iter_mut().for_each(|rest| rest.add_name(sub));
+        self.count(-1);
         self.begin();
         self.follow(sub);
         self.keyspace.recorder.remove(sub);
         self.keyspace.note(|| Note::Element { sub: Sub::from_slice(sub), val: old.clone() });
         if self.flags & STORED != 0 {
-            self.coll().removed.push(Sub::from_slice(sub));
+            self.keyspace.deleted_bytes += sub.len() + old.as_ref().map_or(0, Val::len);
+            self.coll().removed.get_or_insert_default().0.push(Sub::from_slice(sub));
         }
         old
     }
@@ -206,11 +214,12 @@ impl<'a> CollMut<'a> {
 
     /// Replaces the type-specific data stored with the elements.
     pub fn set_aux(&mut self, aux: &[u8]) {
-        if self.aux != aux {
+        if *self.aux != *aux {
             self.begin();
-            let own = &mut self.coll().aux;
-            own.clear();
-            own.extend_from_slice(aux);
+            match &mut self.coll().aux {
+                own if own.len() == aux.len() => own.copy_from_slice(aux),
+                own => *own = aux.into(),
+            }
         }
     }
 
@@ -236,6 +245,21 @@ impl<'a> CollMut<'a> {
     /// Counts as a change even if nothing else does, so that an empty stream can be created.
     pub fn touch(&mut self) {
         self.begin();
+    }
+
+    /// Makes `sub` known, if its previous state matters.
+    #[inline]
+    fn resolve(&mut self, sub: &[u8]) {
+        if !self.knows(sub) {
+            self.keyspace.resolve(self.place, self.coll.as_deref_mut().expect(OPEN), sub);
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, added: isize) {
+        if let Some(rest) = &mut self.coll().rest {
+            rest.len = rest.len.and_then(|len| len.checked_add_signed(added));
+        }
     }
 
     /// Lets the flush being built capture the elements around `sub` before it changes.
@@ -267,7 +291,7 @@ impl<'a> CollMut<'a> {
                 key: coll.key.clone(),
                 kind: coll.kind,
                 encoding: coll.encoding,
-                aux: coll.aux.clone(),
+                aux: coll.aux.to_vec(),
                 expiry: (coll.expiry != 0).then_some(coll.expiry),
             })),
         });
@@ -299,8 +323,10 @@ impl<'a> CollMut<'a> {
 
     fn finish_changed(&mut self) {
         let coll = self.coll.as_deref_mut().expect(OPEN);
-        let is_whole = coll.rest.is_none();
-        let doomed = if is_whole { coll.is_empty() } else { self.doomed };
+        let doomed = coll.known_len().map_or(self.doomed, |len| len == 0);
+        if coll.is_complete() {
+            coll.rest = None;
+        }
         let doomed = doomed && coll.kind != Kind::Stream;
         self.keyspace.recorder.close(doomed, coll.encoding, &coll.aux);
         let now = self.keyspace.recorder.now();
@@ -308,13 +334,9 @@ impl<'a> CollMut<'a> {
         if !self.existed {
             self.keyspace.keys += 1;
         }
-        let lags = coll.rest.as_ref().is_some_and(|rest| rest.gone.len() >= GONE_MAX);
-        let lagging = lags.then(|| coll.key.clone());
         let doomed = doomed.then(|| coll.key.clone());
         self.put_back();
-        if let Some(key) = lagging {
-            self.keyspace.catch_up(self.place, &key);
-        }
+
         if let Some(key) = doomed {
             let place = self.place;
             let entry = self.keyspace.index.get(place, &key).expect("it was just put back");
@@ -333,7 +355,7 @@ impl<'a> CollMut<'a> {
                 return;
             }
             let stored = keyspace.remove_tomb(self.place, &coll.key);
-            coll.flags = stored | keyspace.cycle.dirty();
+            coll.flags = USED | stored | keyspace.cycle.dirty();
             keyspace.dirty.push(self.place);
             let entry = Entry::Coll(coll);
             keyspace.entry_bytes += entry.bytes();
@@ -350,9 +372,7 @@ impl<'a> CollMut<'a> {
         *slot = Entry::Coll(coll);
         let bytes = slot.bytes();
         keyspace.entry_bytes = keyspace.entry_bytes + bytes - self.bytes_before;
-        if !slot.is_whole() {
-            keyspace.parts.bytes = keyspace.parts.bytes + bytes - self.bytes_before;
-        }
+        keyspace.parts.add(slot);
         keyspace.dirty_bytes += bytes.saturating_sub(self.bytes_before) + usize::from(changed) * 64;
     }
 }

@@ -65,7 +65,7 @@ use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_base::{Index, Millis, ShardId};
 use std::collections::BTreeMap;
 
-const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 1;
 
 /// Capacity reserved after a string for the operations that usually follow, above all DONE.
 const FOLLOWS_BYTES: usize = 128;
@@ -74,24 +74,24 @@ const FOLLOWS_BYTES: usize = 128;
 pub(crate) const HEADER_BYTES: usize = 9;
 
 pub(crate) const SET: u8 = 1;
-const PATCH: u8 = 2;
+pub(crate) const PATCH: u8 = 2;
 pub(crate) const DELETE: u8 = 3;
 pub(crate) const EXPIRE: u8 = 4;
 pub(crate) const OPEN: u8 = 5;
 pub(crate) const PUT: u8 = 6;
 pub(crate) const REMOVE: u8 = 7;
 pub(crate) const CLOSE: u8 = 8;
-const RENAME: u8 = 9;
+pub(crate) const RENAME: u8 = 9;
 pub(crate) const CLEAR: u8 = 10;
 pub(crate) const SESSION: u8 = 11;
 pub(crate) const DONE: u8 = 12;
-const PREPARED: u8 = 13;
-const SETTLED: u8 = 14;
-const DECIDED: u8 = 15;
-const FORGOTTEN: u8 = 16;
-const VERSIONS: u8 = 17;
+pub(crate) const PREPARED: u8 = 13;
+pub(crate) const SETTLED: u8 = 14;
+pub(crate) const DECIDED: u8 = 15;
+pub(crate) const FORGOTTEN: u8 = 16;
+pub(crate) const VERSIONS: u8 = 17;
 pub(crate) const OWNERSHIP: u8 = 18;
-const EVENT: u8 = 19;
+pub(crate) const EVENT: u8 = 19;
 pub(crate) const ADDED: u8 = 20;
 pub(crate) const KEEPS: u8 = 21;
 pub(crate) const ROSTER: u8 = 22;
@@ -101,7 +101,7 @@ pub(crate) const INHERITS: u8 = 25;
 pub(crate) const RETIRED: u8 = 26;
 pub(crate) const CONFLICT: u8 = 27;
 pub(crate) const KEEP: u8 = 32;
-const PURGE: u8 = 33;
+pub(crate) const PURGE: u8 = 33;
 
 pub(crate) const FLAG_RAW: u8 = 1;
 pub(crate) const FLAG_BECAUSE_EXPIRED: u8 = 1;
@@ -701,7 +701,7 @@ impl Keyspace {
             }
             EXPIRE => {
                 let (key, at) = (reader.bytes()?, reader.u64()?);
-                if let Err(error) = self.load_head(place(key), key) {
+                if let Err(error) = self.load_record(place(key), key, super::lookup::Depth::Value) {
                     return Some(Err(error.into()));
                 }
                 if self.index.get(place(key), key).is_none() {

@@ -296,7 +296,9 @@ mod tests {
         let mut evicted = 0;
         for _ in 0..200 {
             let policy = (Eviction::AllkeysLru, bytes / 2);
-            evicted += h.change(0, |keyspace| keyspace.sweep(100, None, policy).unwrap()).evicted;
+            evicted += h
+                .change(0, |keyspace| crate::testing::sweep(keyspace, 100, policy).unwrap())
+                .evicted;
         }
         assert!((1_500..2_500).contains(&evicted), "{evicted} keys were evicted");
         let left = (there(&mut h, used()), there(&mut h, others()));

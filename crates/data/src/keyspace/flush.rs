@@ -1,4 +1,4 @@
-//! Table records, flushing and unloading. Loading is in `keyspace/loading.rs`.
+//! Table records and flushing.
 //!
 //! ```text
 //! table key                                    value
@@ -12,18 +12,19 @@
 //! 0x82                                         migration state (`keyspace/slot_ownership.rs`)
 //! 0x83 to 0x87                                 CRDT state (`eventual.rs`)
 //! 0x90                                         node metadata (`keyspace/metadata.rs`)
+//! 0x91                                         lengths of big collections (`keyspace/summary.rs`)
 //! ```
 //!
 //! Place hashes are below 2^63, so keys that start with 0x80 and more are free: 0xff is the table's
 //! own.
 
+use super::summary;
 use crate::eventual::Eventual;
 use crate::keyspace::index::Index as KeyIndex;
-use crate::keyspace::loading::Parts;
-use crate::keyspace::size_estimate::Sample;
+
+use crate::keyspace::Keyspace;
 use crate::keyspace::slot_ownership::SlotOwnership;
-use crate::keyspace::{Keyspace, PLACE_BYTES, Tombs};
-use crate::place::group;
+
 use crate::table::{Checkpoint, Flush, Run, TableError, TableOp};
 use crate::value::WARM_MAX;
 use crate::value::entry::{Coll, Cycle, EXPIRES, Entry, Kind, RAW, STORED, TOMB};
@@ -65,9 +66,6 @@ const WHOLE_MAX: usize = 128;
 /// Longer strings stay out of the packed buffer, where they would be copied whenever it grows.
 const PACKED_BYTES_MAX: usize = 4 << 10;
 
-/// Tombstones that one scan of the table's keys skips before it returns.
-const REMOVED_MAX: usize = 2_000;
-
 /// Builds a flush incrementally.
 ///
 /// An entry that is still due is captured just before it changes ([`FlushBuilder::capture`]), so the
@@ -93,6 +91,7 @@ pub(crate) struct FlushBuilder {
     tombs: Vec<u64>,
     mark: Checkpoint,
     clear: bool,
+    has_summaries: bool,
 }
 
 impl FlushBuilder {
@@ -150,7 +149,10 @@ impl FlushBuilder {
                 value.push(coll.encoding);
                 value.extend_from_slice(&coll.generation.to_le_bytes());
                 value.extend_from_slice(&coll.aux);
-                let removed = std::mem::take(&mut coll.removed);
+                let removed = coll.removed.take().map_or(Vec::new(), |all| all.0);
+                if self.has_summaries {
+                    self.ops.extend(summary::write(place, coll, removed.len()));
+                }
                 if !removed.is_empty() {
                     self.removed.push((element_key(place, coll.generation, b""), removed));
                 }
@@ -245,19 +247,21 @@ impl FlushBuilder {
     }
 }
 
-/// A key that only a table holds.
-#[derive(Debug)]
-pub(crate) struct StoredKey {
-    pub(crate) place: u64,
-    pub(crate) name: Vec<u8>,
-    pub(crate) kind: Kind,
-    pub(crate) expiry: Option<Millis>,
-}
-
 impl Keyspace {
     /// About how many bytes the next flush would write.
     pub fn dirty_bytes(&self) -> usize {
         self.dirty_bytes + self.eventual().map_or(0, Eventual::unstored_bytes)
+    }
+
+    /// Flushes no summaries, so that the table does not depend on the release or on what was loaded.
+    #[must_use]
+    pub fn without_summaries(self) -> Self {
+        Self { has_summaries: false, ..self }
+    }
+
+    /// Whether a flush would let the table reclaim much space.
+    pub fn has_deleted_much(&self) -> bool {
+        self.cleared || self.deleted_bytes >= super::MUCH_DELETED_BYTES
     }
 
     /// How much of the log the table contains.
@@ -276,12 +280,14 @@ impl Keyspace {
         self.keys == 0 && (self.durable.keys > 0 || self.is_table_used())
     }
 
-    /// Whether the table has any key data. Reads the first pair, which may be large.
+    /// Whether the table has any key data.
     fn is_table_used(&self) -> bool {
         let mut has_some = false;
-        let read = self.table.scan(&[], Some(REQUESTS_KEY), &mut |_, _| {
-            has_some = true;
-            false
+        let read = self.table.read(|table| {
+            table.scan_heads(&[], Some(REQUESTS_KEY), &mut |_, _| {
+                has_some = true;
+                false
+            })
         });
         // An unreadable table is cleared too.
         read.is_err() || has_some
@@ -299,9 +305,13 @@ impl Keyspace {
         let mut ops = Vec::new();
         for (place, generation) in self.dead.drain(..).filter(|_| !clear) {
             ops.push(TableOp::DeletePrefix(element_key(place, generation, b"")));
+            let summary = summary::key(place, generation);
+            if self.has_summaries && self.table.may_contain(&summary) {
+                ops.push(TableOp::Delete(summary));
+            }
         }
         self.cycle.swap();
-        self.dirty_bytes = 0;
+        (self.dirty_bytes, self.deleted_bytes) = (0, 0);
         self.flushing = Some(Vec::new());
         let mark = Checkpoint { applied, term, keys: self.keys };
         if let Some(record) = self.requests.record(clear) {
@@ -329,6 +339,8 @@ impl Keyspace {
             tombs: Vec::new(),
             mark,
             clear,
+            // CRDTs load whole values, and their compaction changes elements without a new version.
+            has_summaries: self.has_summaries && self.eventual.is_none(),
         });
     }
 
@@ -389,102 +401,8 @@ impl Keyspace {
             }
         }
         self.durable = mark;
+        self.table_epoch += 1;
         self.note_backlog_flushed();
-    }
-
-    /// Drops all clean entries from memory, to be served from the table. Does nothing while a flush
-    /// runs.
-    pub fn unload(&mut self) {
-        if self.flushing.is_some() || self.cleared {
-            return;
-        }
-        let (mut freed, mut parts, mut tombs) = (0, Parts::default(), Tombs::default());
-        let (mut live, mut live_bytes) = (0, 0);
-        let wanted = &self.wanted;
-        let (expiries, interest) = (&mut self.expiries, &mut self.interest);
-        let seed = self.index.seed();
-        let dirty = self.cycle.dirty();
-        self.index.retain(|entry| {
-            if entry.is_whole() && !entry.is_tomb() {
-                live += 1;
-                live_bytes += (entry.bytes() + PLACE_BYTES) as u64;
-            }
-            let place = || crate::place::place_hash(seed, entry.key());
-            // Keep requested keys, or they might never finish loading.
-            let keep = entry.flags() & dirty != 0
-                || !wanted.is_empty() && wanted.contains(&(place(), entry.key().into()));
-            if keep {
-                parts.add(entry);
-                tombs.add(entry);
-            } else {
-                freed += entry.bytes();
-                if let Some(at) = entry.expiry() {
-                    expiries.remove(&(at, place()));
-                    interest.unloaded(entry.key(), at);
-                }
-            }
-            keep
-        });
-        self.entry_bytes -= freed;
-        (self.parts, self.tombs) = (parts, tombs);
-        if self.resident && live > 0 {
-            self.sample = Sample::all(live, live_bytes);
-        }
-        if self.keys > 0 || !self.index.is_empty() {
-            (self.resident, self.load_from) = (false, Some(Vec::new()));
-            // The remaining entries may have been created while the shard was resident.
-            let places: Vec<u64> = self.dirty.clone();
-            for place in places {
-                for entry in self.index.at_place_mut(place) {
-                    entry.set_flags(entry.flags() | STORED);
-                }
-            }
-        }
-    }
-
-    /// Returns about `limit` table keys from the place `from`, in whole groups (see `db/scan.rs`),
-    /// and the place to resume at.
-    pub(crate) fn table_keys(
-        &self,
-        from: u64,
-        limit: usize,
-    ) -> Result<(Vec<StoredKey>, Option<u64>), TableError> {
-        let mut keys: Vec<StoredKey> = Vec::new();
-        let mut start = from.to_be_bytes().to_vec();
-        let (mut removed, mut last) = (0, None);
-        loop {
-            let (mut skip, mut next, mut damaged) = (None, None, None);
-            self.table.scan(&start, None, &mut |key, record| match split_key(key) {
-                Some((place, RECORD, name)) => {
-                    let another = last.replace(place).is_some_and(|l| group(l) != group(place));
-                    if another && (keys.len() >= limit || removed >= REMOVED_MAX) {
-                        next = Some(place);
-                        return false;
-                    }
-                    let Some(record) = record else {
-                        removed += 1;
-                        return true;
-                    };
-                    match decode_head(record) {
-                        Some((kind, expiry)) => {
-                            keys.push(StoredKey { place, name: name.to_vec(), kind, expiry });
-                        }
-                        None => damaged = Some(self.damaged(name)),
-                    }
-                    damaged.is_none()
-                }
-                Some((place, _, _)) => {
-                    skip = Some((place + 1).to_be_bytes().to_vec());
-                    false
-                }
-                None => false,
-            })?;
-            match (damaged, skip) {
-                (Some(error), _) => return Err(error),
-                (None, Some(behind)) => start = behind,
-                (None, None) => return Ok((keys, next)),
-            }
-        }
     }
 
     pub(crate) fn damaged(&self, key: &[u8]) -> TableError {
@@ -530,7 +448,7 @@ pub(crate) fn split_key(key: &[u8]) -> Option<(u64, u8, &[u8])> {
 }
 
 /// The type and expiry in a record.
-fn decode_head(record: &[u8]) -> Option<(Kind, Option<Millis>)> {
+pub(crate) fn decode_head(record: &[u8]) -> Option<(Kind, Option<Millis>)> {
     let mut reader = Reader::new(record);
     let (kind, flags, _version) = (Kind::from_tag(reader.u8()?)?, reader.u8()?, reader.u64()?);
     Some((kind, if flags & EXPIRES != 0 { Some(reader.u64()?) } else { None }))
@@ -561,9 +479,9 @@ pub(crate) fn decode_record(key: &[u8], record: &[u8]) -> Option<Entry> {
         version,
         generation,
         expiry: expiry.unwrap_or(0),
-        aux: reader.rest().to_vec(),
+        aux: reader.rest().into(),
         elements: Sorted::default(),
-        removed: Vec::new(),
+        removed: None,
         rest: Some(Box::default()),
     })))
 }

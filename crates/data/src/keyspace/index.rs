@@ -194,15 +194,18 @@ impl Index {
         self.segments.iter().flat_map(HashTable::iter)
     }
 
-    /// Keeps only the entries for which `keep` is true.
-    pub fn retain(&mut self, mut keep: impl FnMut(&mut Entry) -> bool) {
-        for segment in &mut self.segments {
-            segment.retain(&mut keep);
-        }
-        self.len = self.segments.iter().map(HashTable::len).sum();
-        if self.len == 0 {
-            *self = Self::new(self.seed);
-        }
+    /// Like [`Index::segment_from`], for modification.
+    pub(crate) fn segment_from_mut(
+        &mut self,
+        place: u64,
+    ) -> (impl Iterator<Item = &mut Entry>, u64) {
+        let at = self.segment_of(place);
+        (self.segments[at].iter_mut(), self.starts.get(at + 1).copied().unwrap_or(0))
+    }
+
+    /// Removes all entries, which stay allocated until they are iterated.
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Entry> + use<> {
+        std::mem::replace(self, Self::new(self.seed)).segments.into_iter().flatten()
     }
 
     /// An entry picked at random, each about as likely; may be a tombstone.

@@ -1,24 +1,19 @@
-//! Loads the table into memory: the whole shard incrementally, and single keys on demand.
+//! Brings stored data into memory, with reads on the calling thread.
 //!
-//! A collection loads in two steps, first its record and then its elements in order:
-//!
-//! ```text
-//!                            from
-//!  ├── in memory ─────────────┼── in the table, except for changes ──┤
-//! ```
-//!
-//! Log replay needs only the record: changed elements stay in memory, and removals are remembered
-//! until loading passes them. So a follower reads no more of its table than changes. A command
-//! needs all elements; while a huge collection loads, the worker serves other commands
-//! ([`Keyspace::want`]).
+//! A worker first has another thread read what a command needs (`keyspace/fetching.rs`), so that
+//! nothing is left to do here. Correctness never depends on that.
 
-use crate::keyspace::Keyspace;
-use crate::keyspace::flush::{ELEMENT, RECORD, decode_record, element_key, record_key, split_key};
+use super::Keyspace;
+use super::flush::{ELEMENT, RECORD, decode_record, element_key, record_key, split_key};
+use super::lookup::{Depth, Elements, Found, Gap, Lookup};
+use super::summary::SMALL_ELEMENTS;
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::types::validate::{is_aux, is_element, is_sound};
-use crate::value::entry::{Entry, Kind, STORED};
-use crate::value::sorted::{Sub, prefix_end};
+use crate::types::zset;
+use crate::value::entry::{Coll, Entry, HEAD, Kind, STORED};
+use crate::value::partial::Range;
+use crate::value::sorted::Sub;
 
 /// The cost of starting a table scan, in pairs.
 const SCAN_PAIRS: usize = 20;
@@ -26,14 +21,11 @@ const SCAN_PAIRS: usize = 20;
 /// This many value bytes cost as much as one pair.
 const PAIR_BYTES: usize = 1 << 10;
 
-/// Removals remembered for a partially loaded collection, such as a long-lived queue. Beyond that,
-/// each change loads a few more elements.
-pub(crate) const GONE_MAX: usize = if cfg!(test) { 4 } else { 1_000 };
+/// Elements that a shard reads during replay, unless they were fetched, only to keep lengths exact.
+/// At the bound: collections are recounted on demand, which keeps a restart short.
+const REPLAY_LOOKUPS_MAX: usize = if cfg!(test) { 8 } else { 2_000 };
 
-/// Elements loaded per change once `GONE_MAX` is reached.
-const CATCH_UP_ELEMENTS: usize = if cfg!(test) { 2 } else { 64 };
-
-/// Totals of the partially loaded collections.
+/// Totals of the partly loaded entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Parts {
     pub(crate) count: usize,
@@ -57,97 +49,199 @@ impl Parts {
 }
 
 impl Keyspace {
-    /// Brings the entry of `key` into memory if only the table holds it.
+    /// Loads all of `key`.
     #[inline]
     pub(crate) fn load(&mut self, place: u64, key: &[u8]) -> Result<(), TableError> {
-        if self.resident || self.cleared || self.index.get(place, key).is_some_and(Entry::is_whole)
-        {
-            return Ok(());
+        if self.resident {
+            Ok(())
+        } else {
+            self.load_to(place, key, Depth::Elements, &mut { usize::MAX }).map(drop)
         }
-        self.load_record(place, key)?;
-        self.load_elements(place, key, &mut { usize::MAX }).map(drop)
     }
 
-    /// Like [`Keyspace::load`], but skips the elements unless the undo log needs them.
+    /// Loads what the running command may use of `key`.
+    #[inline]
+    pub(crate) fn load_used(&mut self, place: u64, key: &[u8]) -> Result<(), TableError> {
+        if self.is_demand_loaded {
+            self.load_record(place, key, Depth::Head)
+        } else {
+            self.load(place, key)
+        }
+    }
+
+    /// Loads what it takes to replace or delete `key`, and to undo that.
     pub(crate) fn load_head(&mut self, place: u64, key: &[u8]) -> Result<(), TableError> {
         if self.undo.is_some() {
-            return self.load(place, key);
+            self.load(place, key)
+        } else {
+            self.load_record(place, key, Depth::Head)
         }
-        if self.resident || self.cleared {
-            return Ok(());
-        }
-        self.load_record(place, key)
     }
 
-    /// Loads `key` with up to about `limit` elements. Returns false if more remain, and queues the
-    /// key for [`Keyspace::load_wanted`].
-    pub fn want(&mut self, key: &[u8], limit: usize) -> Result<bool, TableError> {
-        if self.resident || self.cleared {
-            return Ok(true);
+    #[inline]
+    pub(crate) fn load_record(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        depth: Depth,
+    ) -> Result<(), TableError> {
+        if self.resident {
+            Ok(())
+        } else {
+            self.load_to(place, key, depth, &mut { usize::MAX }).map(drop)
         }
-        if self.is_wanted(key) {
-            return Ok(false);
-        }
-        let place = place_hash(self.index.seed(), key);
-        if !self.index.get(place, key).is_some_and(Entry::is_whole) {
-            self.load_record(place, key)?;
-            if !self.load_elements(place, key, &mut { limit })? {
-                self.wanted.insert((place, key.into()));
+    }
+
+    /// Loads about `limit` pairs, and subtracts them from it. Returns whether that was enough.
+    pub(crate) fn load_to(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        depth: Depth,
+        limit: &mut usize,
+    ) -> Result<bool, TableError> {
+        while let Some(gap) = self.gap(place, key, depth) {
+            if *limit == 0 {
                 return Ok(false);
+            } else if !self.fill(place, key, gap, limit)? {
+                break;
             }
         }
         Ok(true)
     }
 
-    /// Whether any requested key is still loading.
-    pub fn has_wanted(&self) -> bool {
-        !self.wanted.is_empty()
-    }
-
-    /// Whether `key` was requested and is still loading.
-    pub fn is_wanted(&self, key: &[u8]) -> bool {
-        let place = || place_hash(self.index.seed(), key);
-        !self.wanted.is_empty() && self.wanted.contains(&(place(), key.into()))
-    }
-
-    /// Loads about `limit` more elements of a requested key, and returns true once it is complete.
-    /// A read error cancels the request.
-    pub fn load_wanted(&mut self, mut limit: usize) -> Result<bool, TableError> {
-        let next = self.wanted.range((self.wanted_from, Box::default())..).next();
-        let Some(wanted) = next.or_else(|| self.wanted.first()).cloned() else { return Ok(false) };
-        let loaded = self.load_elements(wanted.0, &wanted.1, &mut limit);
-        // Finish one key at a time, round-robin, so that later requests starve none.
-        self.wanted_from = wanted.0;
-        if loaded != Ok(false) {
-            self.wanted.remove(&wanted);
-            self.wanted_from += 1;
+    /// Returns what memory lacks of `key` at this depth.
+    pub(crate) fn gap(&self, place: u64, key: &[u8], depth: Depth) -> Option<Gap> {
+        match self.index.get(place, key) {
+            None if self.resident || self.fetching.is_absent(place, key) => None,
+            None => self.table.may_contain(&record_key(place, key)).then_some(Gap::Record(depth)),
+            Some(entry) if entry.is_whole() => None,
+            Some(Entry::Flat(_)) => (depth > Depth::Head).then_some(Gap::Record(depth)),
+            Some(Entry::Coll(coll)) => (depth == Depth::Elements).then(|| gap_to_whole(coll)),
         }
-        loaded
     }
 
-    /// Cancels all load requests.
-    pub fn forget_wanted(&mut self) {
-        self.wanted.clear();
+    /// Reads and merges `gap`. Returns false if the key does not exist.
+    pub(crate) fn fill(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        gap: Gap,
+        limit: &mut usize,
+    ) -> Result<bool, TableError> {
+        let lookup = Lookup::new(gap, self.index.get(place, key).and_then(Entry::coll));
+        let found = self.table.read(|table| lookup.read(table, place, key, limit))?;
+        self.merge_found(place, key, found)
     }
 
-    /// Loads a few elements of a collection with too many pending removals.
-    pub(crate) fn catch_up(&mut self, place: u64, key: &[u8]) {
-        // A read error is reported to the command that needs the elements.
-        self.load_elements(place, key, &mut { CATCH_UP_ELEMENTS }).ok();
+    /// Adds what memory does not know yet. Returns false if the table has no such key.
+    pub(crate) fn merge_found(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        found: Found,
+    ) -> Result<bool, TableError> {
+        match found {
+            Found::Absent => return Ok(false),
+            Found::Corrupt => return Err(self.damaged(key)),
+            Found::Record(entry, elements) => {
+                if self.make_way(place, key) {
+                    let entry = self.admit(place, key, Some(entry))?;
+                    self.index.insert(place, entry);
+                }
+                elements.map_or(Ok(()), |it| self.merge_elements(place, key, it))?;
+            }
+            Found::Elements(elements) => self.merge_elements(place, key, elements)?,
+            Found::Length { version, len } => {
+                if let Some(Entry::Coll(coll)) = self.index.get_mut(place, key)
+                    && let Some(rest) = coll.rest.as_mut().filter(|_| coll.version == version)
+                {
+                    rest.len = Some(len);
+                    // The next flush stores the summary.
+                    self.change(place, key, |_| {});
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the record of `key` may enter the index. It replaces a mere head.
+    fn make_way(&mut self, place: u64, key: &[u8]) -> bool {
+        match self.index.get(place, key) {
+            Some(entry) if entry.flags() & HEAD == 0 => return false,
+            Some(_) => drop(self.remove_clean(place, key)),
+            None => {}
+        }
+        true
+    }
+
+    fn merge_elements(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        found: Elements,
+    ) -> Result<(), TableError> {
+        let is_open = |it: &&mut Entry| !it.is_whole() && super::generation(it) == found.generation;
+        let Some(entry) = self.index.get_mut(place, key).filter(is_open) else { return Ok(()) };
+        let (before, kind) = (entry.bytes(), entry.kind());
+        let mut is_valid = found.pairs.iter().all(|(sub, val)| is_element(kind, sub, val));
+        self.parts.remove(entry);
+        if is_valid
+            && let Entry::Coll(coll) = entry
+            && let Some(rest) = &mut coll.rest
+        {
+            for (sub, val) in found.pairs.iter().filter(|(sub, _)| !rest.covers(sub)) {
+                coll.elements.insert_new(sub, val, 0);
+            }
+            found.ranges.into_iter().for_each(|(from, to)| rest.add(from, to));
+            rest.is_big |= found.is_cut && coll.elements.len() > SMALL_ELEMENTS;
+            if coll.is_complete() {
+                let (len, rest) = (coll.known_len(), coll.rest.take());
+                is_valid = is_sound(coll) && len.is_none_or(|len| len == coll.len());
+                coll.rest = rest.filter(|_| !is_valid);
+            }
+        }
+        self.parts.add(entry);
+        self.entry_bytes = self.entry_bytes + entry.bytes() - before;
+        if is_valid { Ok(()) } else { Err(self.damaged(key)) }
+    }
+
+    /// Loads an unknown element that is about to change, if its previous state matters.
+    pub(crate) fn resolve(&mut self, place: u64, coll: &mut Coll, sub: &[u8]) {
+        let Some(rest) = &mut coll.rest else { return };
+        let is_replaying = self.recorder.is_replaying();
+        // A command puts an order element only after it has removed the member's old one.
+        let is_new = !is_replaying && coll.kind == Kind::Zset && !zset::is_member(sub);
+        if self.undo.is_none() && (is_new || rest.len.is_none()) {
+            return;
+        }
+        let name = element_key(place, coll.generation, sub);
+        if !self.table.may_contain(&name) {
+            return;
+        }
+        self.replay_lookups += usize::from(is_replaying);
+        if is_replaying && self.undo.is_none() && self.replay_lookups > REPLAY_LOOKUPS_MAX {
+            rest.len = None;
+            return;
+        }
+        match self.table.get(&name) {
+            Ok(Some(val)) => _ = coll.elements.insert_new(sub, &val, 0),
+            Ok(None) => {}
+            // The table has recorded the damage.
+            Err(_) => rest.len = None,
+        }
     }
 
     /// Returns the table key at which [`Keyspace::load_some`] resumes, if any.
     pub fn loads_from(&self) -> Option<Vec<u8>> {
         let from = self.load_from.as_ref()?;
-        let coll = match split_key(from) {
-            Some((place, RECORD, name)) => {
-                let coll = self.index.get(place, name).and_then(Entry::coll);
-                coll.and_then(|coll| Some((place, coll.generation, coll.rest.as_ref()?)))
-            }
-            _ => None,
-        };
-        let rest = coll.map(|(place, generation, rest)| element_key(place, generation, &rest.from));
-        Some(rest.unwrap_or_else(|| from.clone()))
+        if let Some((place, RECORD, name)) = split_key(from)
+            && let Some(coll) = self.index.get(place, name).and_then(Entry::coll)
+            && let Some((range, _)) = coll.lacks(&Range::first(b"", usize::MAX))
+        {
+            return Some(element_key(place, coll.generation, &range.from));
+        }
+        Some(from.clone())
     }
 
     /// Loads about `limit` more pairs of the table into memory; true when all are loaded.
@@ -193,31 +287,19 @@ impl Keyspace {
             _ => false,
         })?;
         for (place, key, entry) in strings {
-            if self.index.get(place, &key).is_none() {
+            if self.make_way(place, &key) {
                 let entry = self.admit(place, &key, entry)?;
                 self.index.insert_in_order(place, entry);
             }
         }
         if let Some((place, key)) = coll {
-            self.load_record(place, &key)?;
             // The record may have used up the limit.
             *limit = (*limit).max(1);
-            if !self.load_elements(place, &key, limit)? {
+            if !self.load_to(place, &key, Depth::Elements, limit)? {
                 return Ok(Some(record_key(place, &key)));
             }
         }
         Ok(next)
-    }
-
-    /// Brings the record of a key from the table into memory, if the table alone has it.
-    pub(crate) fn load_record(&mut self, place: u64, key: &[u8]) -> Result<(), TableError> {
-        if self.index.get(place, key).is_none()
-            && let Some(record) = self.table.get(&record_key(place, key))?
-        {
-            let entry = self.admit(place, key, decode_record(key, &record))?;
-            self.index.insert(place, entry);
-        }
-        Ok(())
     }
 
     /// Validates and accounts for a decoded entry before it enters the index.
@@ -236,60 +318,13 @@ impl Keyspace {
         self.entry_bytes += entry.bytes();
         Ok(entry)
     }
+}
 
-    /// Loads about `limit` missing elements and subtracts them from `limit`. Returns true if none
-    /// remain.
-    fn load_elements(
-        &mut self,
-        place: u64,
-        key: &[u8],
-        limit: &mut usize,
-    ) -> Result<bool, TableError> {
-        let Some(Entry::Coll(coll)) = self.index.get_mut(place, key) else { return Ok(true) };
-        let before = coll.bytes();
-        let Some(mut rest) = coll.rest.take() else { return Ok(true) };
-        let prefix = element_key(place, coll.generation, b"");
-        let from = [prefix.as_slice(), &rest.from].concat();
-        let (kind, elements, mut next) = (coll.kind, &mut coll.elements, None);
-        let mut is_valid = true;
-        let scanned = self.table.scan(&from, prefix_end(&prefix).as_deref(), &mut |key, val| {
-            let sub = &key[prefix.len()..];
-            if *limit == 0 {
-                next = Some(Sub::from_slice(sub));
-                return false;
-            }
-            take_from(limit, val);
-            if let Some(val) = val.filter(|_| !rest.gone.contains(sub)) {
-                is_valid = is_element(kind, sub, val);
-                if is_valid {
-                    // What is in memory is newer.
-                    elements.insert_new(sub, val, 0);
-                }
-            }
-            is_valid
-        });
-        let is_last = next.is_none() && scanned.is_ok() && is_valid;
-        // Replay has removed the last element and is about to delete the collection.
-        let is_going = coll.is_empty() && self.recorder.is_replaying();
-        if !is_last || !is_sound(coll) && !is_going {
-            if let Some(next) = next {
-                rest.gone = rest.gone.split_off(&next);
-                rest.from = next;
-            } else {
-                is_valid = scanned.is_err();
-            }
-            coll.rest = Some(rest);
-        }
-        let (is_whole, bytes) = (coll.rest.is_none(), coll.bytes());
-        self.entry_bytes = self.entry_bytes + bytes - before;
-        self.parts.bytes = self.parts.bytes + bytes - before;
-        if is_whole {
-            self.parts.count -= 1;
-            self.parts.bytes -= bytes;
-        }
-        scanned?;
-        if is_valid { Ok(is_whole) } else { Err(self.damaged(key)) }
-    }
+/// Returns the next read towards all elements of a partly loaded collection.
+pub(crate) fn gap_to_whole(coll: &Coll) -> Gap {
+    let all = Range::first(b"", usize::MAX);
+    // A corrupt collection lacks nothing. Reading it again repeats the error.
+    Gap::Range(coll.lacks(&all).map_or(all, |it| it.0), coll.len())
 }
 
 /// Subtracts the cost of loading a pair from `limit`.
@@ -336,9 +371,9 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_catches_up_with_what_is_removed_for_long() {
+    fn a_replica_keeps_the_length_of_a_partly_loaded_collection() {
         let (mut h, mut replica) = on_disk();
-        let mut most = 0;
+
         for n in 0..100 {
             // As a queue: one goes, another comes.
             h.run(&format!("HDEL big f{n:02}"));
@@ -347,9 +382,11 @@ mod tests {
             replica.replay(h.index - 1, &h.batches[0]).unwrap();
             let place = place_hash(replica.index.seed(), b"big");
             let coll = replica.index.get(place, b"big").and_then(Entry::coll).unwrap();
-            most = most.max(coll.rest.as_ref().map_or(0, |rest| rest.gone.len()));
+            assert!(
+                n >= REPLAY_LOOKUPS_MAX || coll.rest.is_some() && coll.known_len() == Some(100)
+            );
         }
-        assert!((1..GONE_MAX).contains(&most), "{most} are remembered");
+
         assert_eq!(dump(&mut replica), dump(h.db.shard(0)));
     }
 
@@ -398,7 +435,8 @@ mod tests {
         table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
         assert_eq!(keyspace.want(b"big", 50), Ok(false), "half of them came");
-        assert_eq!(keyspace.load_wanted(60), Ok(true));
+        crate::testing::fetch(&mut keyspace, 60);
+        assert!(!keyspace.has_wanted());
     }
 
     #[test]
@@ -420,14 +458,16 @@ mod tests {
         assert_eq!(keyspace.want(b"none", 10), Ok(true));
         assert_eq!(keyspace.want(b"big", 10), Ok(false));
         let mut pieces = 0;
-        while !keyspace.load_wanted(20).unwrap() {
+        while keyspace.has_wanted() {
             assert_eq!(keyspace.want(b"big", 1_000), Ok(false), "it goes on where it was begun");
             keyspace.unload();
+            crate::testing::fetch(&mut keyspace, 20);
             pieces += 1;
         }
-        assert_eq!(pieces, 4);
+        assert_eq!(pieces, 5);
         assert_eq!(keyspace.want(b"big", 0), Ok(true));
         assert!(!keyspace.has_wanted());
+        while keyspace.age_pins() {}
         keyspace.unload();
         assert_eq!(keyspace.want(b"big", 10), Ok(false), "nobody waited any more");
     }

@@ -1,11 +1,24 @@
 //! Scans the table for unloaded keys to expire or evict, which no in-memory index covers.
+//!
+//! Another thread reads the table in steps, and returns only candidates. The owner paces the steps:
+//! without a pause while they find much, and not at all before the earliest unloaded expiry.
 
-use crate::keyspace::eviction::Eviction;
-use crate::keyspace::flush::{RECORD, decode_expiry, split_key};
-use crate::keyspace::{EXPIRE_BYTES_MAX, Keyspace};
-use crate::table::TableError;
+use super::eviction::Eviction;
+use super::fetching::{Request, State};
+use super::flush::{decode_expiry, decode_record};
+use super::listing::each_record;
+use super::loading::take_from;
+use super::lookup::{Depth, Found, head_of};
+use super::{EXPIRE_BYTES_MAX, Keyspace};
+use crate::table::{Table, TableError};
+use crate::value::entry::Entry;
+use quorate_base::Millis;
 
-/// What [`Keyspace::sweep`] removed.
+/// A step is productive if it removes one of this many keys. That bounds both the share of expired
+/// keys in a table and the keys that are scanned for each.
+const PRODUCTIVE_ONE_IN: usize = 16;
+
+/// What [`Keyspace::finish_sweep`] removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Swept {
     /// Keys that had expired.
@@ -14,84 +27,192 @@ pub struct Swept {
     pub evicted: usize,
 }
 
-impl Keyspace {
-    /// Returns the table key at which [`Keyspace::sweep`] resumes.
-    pub fn sweeps_from(&self) -> &[u8] {
-        &self.sweep_from
+/// What a shard's sweep is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SweepPhase {
+    /// The next interval.
+    Paused,
+    /// [`Keyspace::begin_sweep`], as soon as possible.
+    Productive,
+    /// The disk.
+    Reading,
+    /// [`Keyspace::finish_sweep`].
+    Read,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sweep {
+    pub(super) state: State,
+    /// The place at which the pass resumes.
+    from: u64,
+    /// No unloaded key expires earlier.
+    earliest: Millis,
+    /// The same, for the keys that this pass has left behind.
+    earliest_passed: Millis,
+    is_productive: bool,
+    table_epoch: u64,
+    found: Option<Candidates>,
+}
+
+#[derive(Debug)]
+pub(super) struct SweepRange {
+    from: u64,
+    limit: usize,
+    now: Millis,
+    policy: Eviction,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Candidates {
+    heads: Vec<(u64, Entry)>,
+    keys: usize,
+    /// The earliest expiry of the other keys.
+    earliest: Millis,
+    next: Option<u64>,
+}
+
+impl Sweep {
+    pub(super) fn new(is_resident: bool) -> Self {
+        Self {
+            state: State::Idle,
+            from: 0,
+            earliest: if is_resident { Millis::MAX } else { 0 },
+            earliest_passed: Millis::MAX,
+            is_productive: false,
+            table_epoch: 0,
+            found: None,
+        }
     }
 
-    /// Scans about `limit` table pairs before `until`. Removes unloaded keys that have expired, and
-    /// evicts others while the data exceeds `bytes`. Successive calls cycle through the table.
-    pub fn sweep(
+    /// Records the expiry of a key that only the table has.
+    pub(super) fn note_expiry(&mut self, at: Millis) {
+        (self.earliest, self.earliest_passed) =
+            (self.earliest.min(at), self.earliest_passed.min(at));
+    }
+
+    pub(super) fn on_read(&mut self, found: Option<Candidates>) {
+        (self.state, self.found) = (State::Idle, found);
+    }
+}
+
+impl SweepRange {
+    pub(super) fn read(mut self, table: &dyn Table) -> Result<Candidates, TableError> {
+        let (mut found, mut last) =
+            (Candidates { earliest: Millis::MAX, ..Candidates::default() }, None);
+        each_record(table, self.from, &mut |place, name, head| {
+            if last.replace(place).is_some_and(|last| last != place) && self.limit == 0 {
+                found.next = Some(place);
+                return false;
+            }
+            take_from(&mut self.limit, head);
+            let Some(head) = head else { return true };
+            let expiry = decode_expiry(head);
+            found.keys += 1;
+            if expiry.is_some_and(|at| at <= self.now) || self.policy.may_take(expiry.is_some()) {
+                // Commands report a corrupt record.
+                let entry = decode_record(name, head);
+                found.heads.extend(
+                    entry.map(|it| (place, if it.coll().is_some() { it } else { head_of(&it) })),
+                );
+            } else {
+                found.earliest = found.earliest.min(expiry.unwrap_or(Millis::MAX));
+            }
+            true
+        })?;
+        Ok(found)
+    }
+}
+
+impl Keyspace {
+    /// Returns what the sweep is waiting for.
+    pub fn sweep_phase(&self) -> SweepPhase {
+        match &self.sweep {
+            Sweep { found: Some(_), .. } => SweepPhase::Read,
+            Sweep { state, .. } if state.is_pending() => SweepPhase::Reading,
+            Sweep { is_productive: true, .. } => SweepPhase::Productive,
+            _ => SweepPhase::Paused,
+        }
+    }
+
+    /// Queues a step of about `limit` records, if a key may have expired by `now` or the data exceeds
+    /// `bytes`. Returns whether it did.
+    pub fn begin_sweep(
         &mut self,
+        now: Millis,
         limit: usize,
-        until: Option<&[u8]>,
         (policy, bytes): (Eviction, u64),
-    ) -> Result<Swept, TableError> {
+    ) -> bool {
+        let policy = if self.has_more_than(bytes) { policy } else { Eviction::Never };
+        let is_due = !self.resident && (self.sweep.earliest <= now || policy != Eviction::Never);
+        self.sweep.is_productive = false;
+        if is_due {
+            (self.sweep.state, self.sweep.table_epoch) = (State::Queued, self.table_epoch);
+            self.fetching.queue.push_back(Request::Sweep(SweepRange {
+                from: self.sweep.from,
+                limit,
+                now,
+                policy,
+            }));
+        }
+        is_due
+    }
+
+    /// Removes the candidates that have expired, and evicts others while the data exceeds `bytes`.
+    pub fn finish_sweep(&mut self, (policy, bytes): (Eviction, u64)) -> Result<Swept, TableError> {
         let mut swept = Swept::default();
-        if self.resident || self.cleared || !self.record_timestamps(limit)? {
+        let Some(found) = self.sweep.found.take() else { return Ok(swept) };
+        if self.resident || !self.record_timestamps(found.keys.max(1))? {
             return Ok(swept);
         }
-        let policy = if self.has_more_than(bytes) { policy } else { Eviction::Never };
         let now = self.removable_until();
-        let mut from = std::mem::take(&mut self.sweep_from);
-        let mut found: Vec<(u64, Vec<u8>, bool)> = Vec::new();
-        let mut seen = 0;
-        loop {
-            let mut next = Vec::new();
-            self.table.scan(&from, None, &mut |key, value| {
-                seen += 1;
-                if seen > limit || until.is_some_and(|until| key >= until) {
-                    next = key.to_vec();
-                    return false;
-                }
-                match split_key(key) {
-                    Some((place, RECORD, name)) => {
-                        let Some(value) = value else { return true };
-                        let expiry = decode_expiry(value);
-                        let has_expired = expiry.is_some_and(|at| {
-                            at <= now && !self.ownership.delays_expiry(place, name, now - at)
-                        });
-                        if has_expired || policy.may_take(expiry.is_some()) {
-                            found.push((place, name.to_vec(), has_expired));
-                        }
-                        true
-                    }
-                    // Skip the elements; the expiry is in the record.
-                    Some((place, _, _)) => {
-                        next = (place + 1).to_be_bytes().to_vec();
-                        false
-                    }
-                    None => false,
-                }
-            })?;
-            from = next;
-            let is_beyond = until.is_some_and(|until| *from >= *until);
-            if from.is_empty() || seen > limit || is_beyond {
-                break;
-            }
-        }
-        self.sweep_from = from;
-        for (place, key, has_expired) in found {
-            // The next pass finds the rest.
-            if self.batch().len() >= EXPIRE_BYTES_MAX {
-                break;
-            }
+        self.sweep.note_expiry(found.earliest);
+        for (place, head) in found.heads {
+            let (key, expiry, version) = (head.key().to_vec(), head.expiry(), head.version());
             // A loaded entry is newer, and the expiry index covers it.
-            if self.index.get(place, &key).is_some() || self.transactions.locks(&key) {
+            if self.index.get(place, &key).is_some() {
                 continue;
             }
-            if has_expired && !self.may_be_prolonged(place, &key) {
-                self.load_record(place, &key)?;
+            let expires = expiry.is_some_and(|at| {
+                at <= now && !self.ownership.delays_expiry(place, &key, now - at)
+            }) && !self.may_be_prolonged(place, &key);
+            let is_evicted = policy.may_take(expiry.is_some())
+                && self.has_more_than(bytes)
+                && !self.ownership.hides(place, &key);
+            if !(expires || is_evicted)
+                || self.transactions.locks(&key)
+                || self.batch().len() >= EXPIRE_BYTES_MAX
+            {
+                self.sweep.note_expiry(expiry.unwrap_or(Millis::MAX));
+                continue;
+            }
+            if self.sweep.table_epoch == self.table_epoch {
+                self.merge_found(place, &key, Found::Record(head, None))?;
+            } else {
+                // A flush may have changed the key. The step has warmed the cache.
+                self.load_record(place, &key, Depth::Head)?;
+            }
+            if self
+                .index
+                .get(place, &key)
+                .is_none_or(|it| (it.version(), it.expiry()) != (version, expiry))
+            {
+                continue;
+            } else if expires {
                 self.purge(place, &key);
                 swept.expired += 1;
-            } else if policy != Eviction::Never
-                && self.has_more_than(bytes)
-                && !self.ownership.hides(place, &key)
-            {
+            } else {
                 swept.evicted += usize::from(self.evict_key(place, &key)?);
             }
         }
+        let sweep = &mut self.sweep;
+        sweep.from = found.next.unwrap_or(0);
+        if found.next.is_none() {
+            sweep.earliest = std::mem::replace(&mut sweep.earliest_passed, Millis::MAX);
+        }
+        let has_passed_tombstones = found.keys == 0 && found.next.is_some();
+        sweep.is_productive = swept.evicted > 0
+            || swept.expired * PRODUCTIVE_ONE_IN > found.keys
+            || has_passed_tombstones;
         Ok(swept)
     }
 }

@@ -118,7 +118,11 @@ impl Keyspace {
             self.recorder.truncate(undo.recorded);
             result?;
         } else {
-            self.undo_all(undo.notes)?;
+            // Every changed element is loaded.
+            let before = std::mem::replace(&mut self.is_demand_loaded, true);
+            let result = self.undo_all(undo.notes);
+            self.is_demand_loaded = before;
+            result?;
         }
         self.noted.take_back(undo.events);
         // The enclosing undo log is unaffected.

@@ -229,7 +229,8 @@ impl Disk {
                 }
             }
             Below::LoadWanted(limit) => {
-                db.shard(shard).load_wanted(limit).expect("the table can be read");
+                fetch(db.shard(shard), limit);
+                db.shard(shard).age_pins();
             }
             Below::Reopen => {
                 self.flushes[at] = None;

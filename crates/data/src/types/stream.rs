@@ -511,7 +511,7 @@ impl Pending {
     }
 }
 
-fn entry_sub(id: Id) -> [u8; 17] {
+pub(crate) fn entry_sub(id: Id) -> [u8; 17] {
     let mut sub = [ENTRY; 17];
     sub[1..].copy_from_slice(&id.to_bytes());
     sub

@@ -97,14 +97,14 @@ fn ordered<'a>((sub, val): (&'a [u8], &[u8])) -> (&'a [u8], f64) {
 
 /// The members of a sorted set.
 #[derive(Clone, Copy)]
-pub(crate) struct Members<'a>(&'a Sorted);
+pub(crate) struct Members<'a>(&'a Coll);
 
 impl<'a> Members<'a> {
     /// Views `coll`, which must be a sorted set.
     #[inline]
     pub(crate) fn of(coll: &'a Coll) -> Self {
         debug_assert!(coll.kind() == Kind::Zset, "asked for the members of a {:?}", coll.kind());
-        Self(coll.elements())
+        Self(coll)
     }
 
     #[inline]
@@ -121,12 +121,12 @@ impl<'a> Members<'a> {
     /// The rank of `member`, counted from the lowest score, and its score.
     pub(crate) fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
         let score = self.score(member)?;
-        Some((self.0.rank(&order_sub(sortable(score), member)) - self.len(), score))
+        Some((self.0.elements().rank(&order_sub(sortable(score), member)) - self.len(), score))
     }
 
     /// Counts the members that sort before this score and name, which need not exist.
     pub(crate) fn below(self, sortable: u64, member: &[u8]) -> usize {
-        self.0.rank(&order_sub(sortable, member)) - self.len()
+        self.0.elements().rank(&order_sub(sortable, member)) - self.len()
     }
 
     /// Returns the members with scores in `from..to`.
@@ -148,7 +148,7 @@ impl<'a> Members<'a> {
 
     /// Members and scores in order of the members.
     pub(crate) fn by_name(self) -> impl Iterator<Item = (&'a [u8], f64)> {
-        self.0.iter_ranks(0, self.len()).map(|(sub, val)| (&sub[1..], score_of(val)))
+        self.0.elements().iter_ranks(0, self.len()).map(|(sub, val)| (&sub[1..], score_of(val)))
     }
 }
 
@@ -231,7 +231,7 @@ pub(crate) fn check_ranks(
     to: usize,
 ) -> Result<(), Error> {
     let order = coll.len() / 2;
-    let names = coll.elements().iter_ranks(order + from, order + to).map(|(sub, _)| sub);
+    let names = coll.iter_ranks(order + from, order + to).map(|(sub, _)| sub);
     // A member's 'm' element is no longer than its 's' element.
     settings.check_removed(coll, names.flat_map(|sub| [sub, sub]))
 }
@@ -239,7 +239,7 @@ pub(crate) fn check_ranks(
 /// Removes the members with ranks from `from` up to, not including, `to`.
 pub(crate) fn remove_ranks(coll: &mut CollMut<'_>, from: usize, to: usize) {
     let order = coll.len() / 2;
-    let doomed = coll.elements().iter_ranks(order + from, order + to);
+    let doomed = coll.iter_ranks(order + from, order + to);
     let doomed: Vec<Sub> = doomed.map(|(sub, _)| Sub::from_slice(sub)).collect();
     for sub in &doomed {
         coll.remove(sub);

@@ -9,10 +9,10 @@
 //! A collection is a boxed [`Coll`]. A deleted key whose table still holds a record stays as a
 //! *tombstone* until the next flush has completed.
 
+use super::partial::Rest;
 use crate::value::sorted::{Sorted, Sub};
 use quorate_base::Millis;
 use quorate_base::codec::put_varint;
-use std::collections::BTreeSet;
 
 /// A Redis type. HyperLogLogs and bitmaps are strings, geo sets are sorted sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,6 +65,10 @@ pub const STORED: u8 = 8;
 pub const TOMB: u8 = 16;
 /// Dirty flag of odd flush cycles.
 const DIRTY_ODD: u8 = 32;
+/// A long string whose value is only in the table. Such an entry is never dirty.
+pub(crate) const HEAD: u8 = 64;
+/// Accessed since unloading last passed it, which orders the accesses of one second.
+pub(crate) const USED: u8 = 128;
 
 /// Which of two flags marks entries that changed since the last flush was begun. The other one
 /// then marks those which that flush still has to write: beginning a flush swaps the two instead
@@ -119,37 +123,32 @@ pub struct Coll {
     /// Distinguishes this collection's elements on disk from those of earlier ones of the same key.
     pub(crate) generation: u64,
     pub(crate) expiry: Millis,
-    pub(crate) aux: Vec<u8>,
+    pub(crate) aux: Box<[u8]>,
     pub(crate) elements: Sorted,
     /// Elements removed since the last flush.
-    pub(crate) removed: Vec<Sub>,
-    /// Loading progress; `None` if all elements are in memory.
+    pub(crate) removed: Option<Box<Removed>>,
+    /// `None` if all elements are in memory.
     pub(crate) rest: Option<Box<Rest>>,
 }
 
-/// The elements of a collection that only the table has.
+/// Boxed, because few collections have any.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rest {
-    /// Elements before this name are loaded.
-    pub(crate) from: Sub,
-    /// Removed elements at or after `from`, which the table may still have.
-    pub(crate) gone: BTreeSet<Sub>,
-}
+pub(crate) struct Removed(pub(crate) Vec<Sub>);
 
 impl Coll {
-    /// The elements in order.
+    /// The loaded elements in order.
     pub fn elements(&self) -> &Sorted {
         &self.elements
     }
 
     /// Returns the number of elements, which for a sorted set is twice the members.
     pub fn len(&self) -> usize {
-        self.elements.len()
+        self.known_len().unwrap_or_else(|| self.elements.len())
     }
 
     /// True without elements.
     pub fn is_empty(&self) -> bool {
-        self.elements.is_empty()
+        self.known_len() == Some(0)
     }
 
     /// The value of one element.
@@ -174,8 +173,8 @@ impl Coll {
 
     /// About how many bytes of memory the collection takes.
     pub(crate) fn bytes(&self) -> usize {
-        let gone = self.rest.as_ref().map_or(0, |rest| rest.gone.len() * size_of::<Sub>());
-        size_of::<Self>() + self.key.len() + self.aux.capacity() + self.elements.bytes() + gone
+        let rest = self.rest.as_ref().map_or(0, |rest| rest.bytes());
+        size_of::<Self>() + self.key.len() + self.aux.len() + self.elements.bytes() + rest
     }
 }
 
@@ -189,7 +188,7 @@ impl Entry {
         raw: bool,
         accessed: u32,
     ) -> Self {
-        let flags = if raw { RAW } else { 0 };
+        let flags = USED | if raw { RAW } else { 0 };
         Self::flat(flags, key, &[value], version, expiry, accessed)
     }
 
@@ -250,7 +249,9 @@ impl Entry {
     #[inline]
     pub fn value(&self) -> Option<&[u8]> {
         match self {
-            Self::Flat(bytes) if bytes[0] & TOMB == 0 => Some(&bytes[key_range(bytes).1..]),
+            Self::Flat(bytes) if bytes[0] & (TOMB | HEAD) == 0 => {
+                Some(&bytes[key_range(bytes).1..])
+            }
             _ => None,
         }
     }
@@ -294,10 +295,10 @@ impl Entry {
         self.flags() & TOMB != 0
     }
 
-    /// True unless elements are still to come from the table.
+    /// True unless a value or elements are still to come from the table.
     #[inline]
     pub(crate) fn is_whole(&self) -> bool {
-        self.coll().is_none_or(|coll| coll.rest.is_none())
+        self.coll().map_or(self.flags() & HEAD == 0, |coll| coll.rest.is_none())
     }
 
     /// Whether this collection must be deleted because it is empty.
@@ -341,6 +342,7 @@ impl Entry {
     }
 
     pub(crate) fn set_accessed(&mut self, seconds: u32) {
+        self.set_flags(self.flags() | USED);
         match self {
             Self::Flat(bytes) => bytes[ACCESSED..VERSION].copy_from_slice(&seconds.to_le_bytes()),
             Self::Coll(coll) => coll.accessed = seconds,
@@ -391,7 +393,7 @@ impl Entry {
     /// True for a live string that does not expire.
     #[inline]
     pub(crate) fn is_plain_string(&self) -> bool {
-        matches!(self, Self::Flat(bytes) if bytes[0] & (TOMB | EXPIRES) == 0)
+        matches!(self, Self::Flat(bytes) if bytes[0] & (TOMB | EXPIRES | HEAD) == 0)
     }
 
     /// Replaces the value of a plain string, in place if it has the same length. `flags` are those
@@ -410,7 +412,7 @@ impl Entry {
         }
         self.set_version(version);
         self.set_accessed(accessed);
-        self.set_flags(flags | if raw { RAW } else { 0 });
+        self.set_flags(flags | USED | if raw { RAW } else { 0 });
     }
 
     /// Replaces a string's value in place if it has the same length; false if it has not.
@@ -500,7 +502,7 @@ mod tests {
             assert_eq!((entry.key(), entry.value()), (key.as_slice(), Some(b"value".as_slice())));
             assert_eq!((entry.version(), entry.expiry(), entry.accessed()), (9, Some(77), 5));
             entry.set_expiry(None);
-            assert_eq!((entry.expiry(), entry.flags()), (None, RAW));
+            assert_eq!((entry.expiry(), entry.flags()), (None, RAW | USED));
             assert_eq!(entry.value(), Some(b"value".as_slice()));
             assert!(entry.overwrite(b"VALUE") && !entry.overwrite(b"longer"));
             entry.patch(7, b"!");

@@ -18,10 +18,6 @@ use crate::worker::dispatch::ShardList;
 use quorate_base::ShardId;
 use std::collections::BTreeMap;
 
-/// How often a job may be set aside to load its values, which can be evicted meanwhile. After that
-/// it reads them synchronously, blocking the worker.
-const ASIDES_MAX: u32 = 10;
-
 impl Worker {
     /// Parks a client until `work` is done with all `shards`.
     pub(crate) fn park(&mut self, conn: &mut Conn, work: Work, shards: &[ShardId]) {
@@ -105,7 +101,7 @@ impl Worker {
         if let Some(refusal) = self.refuse_unserved(&job.shards) {
             return self.refuse_job(job, &refusal);
         }
-        if self.waits_behind(&job) || job.asides < ASIDES_MAX && !self.has_values(&job) {
+        if !self.has_values(&job) || self.waits_behind(&job) {
             self.release_shards(&job);
             return self.set_aside(job);
         }
@@ -212,18 +208,19 @@ impl Worker {
         }
     }
 
-    /// Whether the values that a job needs are in memory, or soon.
+    /// Whether the values that a job needs are in memory. Requests them otherwise.
     fn has_values(&mut self, job: &Job) -> bool {
         match (&job.work, job.origin) {
             (Work::Command { command: Command::Data(spec), args }, _) => {
-                self.maintainer().is_near(&job.shards, spec, &args.slices())
+                self.loader().is_loaded(&job.shards, spec, &args.slices())
             }
             (Work::Exec, Origin::Local(conn)) => {
                 let Some(client) = self.clients.connected.remove(&conn) else { return true };
-                let is_near = self.maintainer().is_exec_near(&client.conn, &job.shards);
+                let is_loaded = self.loader().is_exec_loaded(&client.conn, &job.shards);
                 self.put_back(client);
-                is_near
+                is_loaded
             }
+            (Work::Watch(keys), _) => self.loader().are_heads_loaded(&job.shards, &keys.slices()),
             _ => true,
         }
     }
@@ -233,17 +230,18 @@ impl Worker {
     /// order.
     fn waits_behind(&self, job: &Job) -> bool {
         let Origin::Remote { worker, conn, .. } = job.origin else { return false };
-        self.maintenance.aside().iter().filter_map(|id| self.jobs.by_id.get(id)).any(|earlier| {
-            matches!(earlier.origin, Origin::Remote { worker: w, conn: c, .. }
+        self.maintenance.loading.jobs_before(job.id).filter_map(|id| self.jobs.by_id.get(id)).any(
+            |earlier| {
+                matches!(earlier.origin, Origin::Remote { worker: w, conn: c, .. }
                 if (w, c) == (worker, conn))
-        })
+            },
+        )
     }
 
     /// Lets others use a job's shards while its values are loaded.
     pub(crate) fn set_aside(&mut self, mut job: Job) {
-        job.asides += 1;
         job.state = State::Loading;
-        self.maintenance.set_aside(job.id);
+        self.maintenance.loading.park(job.id);
         self.jobs.by_id.insert(job.id, job);
     }
 
@@ -309,7 +307,7 @@ impl Worker {
         }
     }
 
-    pub(crate) fn on_return(&mut self, shards: Vec<Travelling>) {
+    pub(crate) fn on_return(&mut self, from: WorkerId, shards: Vec<Travelling>) {
         let ids: Vec<ShardId> = shards.iter().map(|t| t.shard.id).collect();
         for release in self.shards.take_back(shards) {
             self.release_waiter(release);
@@ -317,6 +315,7 @@ impl Worker {
         self.note_moment();
         self.note_late_flushes();
         for shard in ids {
+            self.loader().on_returned(shard, from);
             self.maintainer().take_over_flush(shard);
             self.maintainer().flush_if_due(shard);
             self.pump(shard);

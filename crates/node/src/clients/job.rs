@@ -53,7 +53,6 @@ impl Jobs {
             need: VecDeque::new(),
             claimed: false,
             retried: false,
-            asides: 0,
             keys: Vec::new(),
             deadline: None,
             on_timeout: OnTimeout::Null,
@@ -134,8 +133,6 @@ pub(crate) struct Job {
     pub(crate) claimed: bool,
     /// It was blocked before.
     pub(crate) retried: bool,
-    /// How often it had to wait for values.
-    pub(crate) asides: u32,
     /// Keys it is registered for.
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) deadline: Option<Millis>,

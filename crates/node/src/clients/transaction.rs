@@ -94,7 +94,9 @@ fn watch_keys(worker: &mut Worker, conn: &mut Conn, keys: &[&[u8]]) {
         keys.iter().map(|key| worker.shards.db.map().place(key).shard).collect();
     shards.sort_unstable();
     shards.dedup();
-    if shards.iter().all(|&shard| worker.shards.is_free(shard)) {
+    if shards.iter().all(|&shard| worker.shards.is_free(shard))
+        && worker.shards.are_resident(&shards)
+    {
         worker.watch_here(conn, keys);
     } else {
         worker.park(conn, Work::Watch(Args::new(keys)), &shards);
@@ -183,7 +185,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     }
     if !shards.iter().all(|&shard| worker.shards.is_free(shard)) {
         worker.park(conn, Work::Exec, &shards);
-    } else if worker.maintainer().is_exec_near(conn, &shards) {
+    } else if worker.loader().is_exec_loaded(conn, &shards) {
         worker.execute_queued(conn, &shards);
     } else {
         worker.park_aside(conn, Work::Exec, &shards);

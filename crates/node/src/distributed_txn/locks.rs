@@ -21,6 +21,7 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::request::{PendingRequest, ReplyTo};
 use quorate_base::Millis;
 use quorate_data::Keyspace;
+use quorate_data::keyspace::fetching::Wait;
 use quorate_data::prepared::TransactionId;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, VecDeque};
@@ -40,6 +41,10 @@ pub(crate) struct Waiting {
     locked: u32,
     /// The number of waiters that block the whole shard.
     whole: u32,
+    /// The requests that wait for the disk, and those of them that do so briefly. All later requests
+    /// queue behind the latter, so that a cache miss does not reorder a pipeline.
+    loading: u32,
+    brief: u32,
     /// Blocked jobs that were woken while their key was locked.
     jobs: Vec<JobId>,
 }
@@ -53,6 +58,7 @@ struct Waiter {
     since: Millis,
     /// Waits for a lock, directly or behind another waiter, rather than for a load.
     is_locked: bool,
+    load: Wait,
 }
 
 /// A key reserved for a woken client.
@@ -72,13 +78,15 @@ struct Reach {
     whole: bool,
     /// The request changes the whole shard.
     changes_whole: bool,
-    /// The request needs only metadata, not values.
-    heads: bool,
     /// The request's transaction, which may already hold some of the locks.
     of: Option<TransactionId>,
 }
 
 impl Waiting {
+    pub(crate) fn awaits_load(&self) -> bool {
+        self.loading > 0
+    }
+
     /// Returns `Some(true)` if a request must wait for a lock, `Some(false)` if it must queue
     /// behind a load.
     fn in_the_way(&self, keyspace: &Keyspace, reach: &Reach) -> Option<bool> {
@@ -103,6 +111,8 @@ impl Waiting {
 
     fn push(&mut self, waiter: Waiter) {
         let reach = &waiter.reach;
+        self.loading += u32::from(waiter.load != Wait::No);
+        self.brief += u32::from(waiter.load == Wait::Brief);
         self.locked += u32::from(waiter.is_locked);
         self.whole += u32::from(reach.changes_whole || reach.whole && waiter.is_locked);
         for key in &waiter.reach.keys {

@@ -1,25 +1,27 @@
 //! Read-ahead for table scans, so that a worker does not block on the disk.
 //!
 //! Under heavy writes, a cold read can take hundreds of milliseconds. A worker that blocks that
-//! long stalls its clients and looks dead to peers. So before a worker scans a table (to load,
-//! expire or send its keys), the runtime reads it into the page cache, one range at a time.
+//! long stalls its clients and looks dead to peers. So before a worker scans a table (to load
+//! or send its keys), the runtime reads it into the page cache, one range at a time.
 //!
 //! ```text
 //!  worker   wants to scan at a ─┐               ┌─▶ scans a … b ────────┬─▶ scans b … c
 //!  runtime                      └─▶ reads a … b ┴─▶ reads b … c ────────┴─▶ reads c … d
 //! ```
 //!
-//! Commands read synchronously. Correctness never depends on read-ahead: the data may have changed
-//! or left the cache.
+//! Correctness never depends on read-ahead: the data may have changed or left the cache.
 
+use super::budget::SLACK_PARTS;
 use crate::config::LOAD_PAIRS;
-use crate::maintenance::{Maintainer, SWEEP_PAIRS_MAX};
+use crate::maintenance::Maintainer;
 use crate::protocol::event::Effect;
+use crate::protocol::event::ReadTask;
 use crate::replication::snapshot::Sending;
 use crate::worker::Worker;
 use crate::{ReadAhead, WasRead};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_data::keyspace::sweep::SweepPhase;
 use std::collections::BTreeMap;
 
 /// How long prefetched data is assumed to stay cached.
@@ -36,8 +38,7 @@ const SNAPSHOT_PAIRS_MIN: usize = 120;
 pub(crate) enum Reader {
     /// Loads the shard into memory.
     Load,
-    /// Looks for expired keys.
-    Sweep,
+
     /// Estimates the data size from the prefetch alone.
     Sample,
     /// Migrates keys to another shard.
@@ -110,7 +111,15 @@ impl Ahead {
 }
 
 impl Worker {
-    pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch }: WasRead) {
+    pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch, fetched }: WasRead) {
+        for fetched in fetched {
+            let shard = fetched.shard;
+            self.loader().on_fetched(fetched);
+            self.maintenance.hurry |= self.maintenance.loading.added_bytes
+                > self.config.worker_memory_bytes() / SLACK_PARTS;
+            self.maintenance.hurry |=
+                self.shards.db.get(shard).is_some_and(|it| it.sweep_phase() == SweepPhase::Read);
+        }
         let mut windows = self.maintenance.ahead.windows.iter_mut();
         let Some((&(shard, reader), window)) =
             windows.find(|(_, window)| window.asked == Some(ticket))
@@ -127,8 +136,8 @@ impl Worker {
                 }
             }
             Reader::Load => self.maintenance.hurry(),
-            // These readers poll.
-            Reader::Sweep | Reader::Archive(_) => {}
+            // An archiver polls.
+            Reader::Archive(_) => {}
             Reader::Migration => self.migrator().hurry(shard),
             Reader::Snapshot(peer) => {
                 let now = self.turn.now.mono;
@@ -153,10 +162,7 @@ impl Maintainer<'_> {
         self.maintenance.ahead.windows.retain(|_, window| window.is_fresh(now));
         let window = self.maintenance.ahead.windows.entry((shard, reader)).or_default();
         let until = window.pass(from);
-        if until.is_some() && reader == Reader::Sweep {
-            // A sweep is slow: the next range would leave the cache before it is needed.
-            return until;
-        }
+
         if let Some(from) = window.next(from, until.as_ref()) {
             self.maintenance.ahead.last_ticket += 1;
             let ticket = self.maintenance.ahead.last_ticket;
@@ -171,12 +177,15 @@ impl Maintainer<'_> {
                     let pairs = SNAPSHOT_LOADS * self.config.load_pairs;
                     (self.table_for(shard, archiver), pairs.max(SNAPSHOT_PAIRS_MIN))
                 }
-                Reader::Sweep => (None, SWEEP_PAIRS_MAX),
+
                 Reader::Sample => (None, LOAD_PAIRS),
                 Reader::Load | Reader::Migration => (None, self.config.load_pairs),
             };
             let table = table.unwrap_or_else(|| self.shards.db.shard(shard).table_snapshot());
-            self.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket, table, from, pairs }));
+            self.turn.effects.push(Effect::ReadAhead(ReadAhead {
+                ticket,
+                task: ReadTask::Stretch { table, from, pairs },
+            }));
         }
         until
     }

@@ -11,6 +11,7 @@ use crate::status::RuntimeFacts;
 use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_data::keyspace::fetching::{Fetch, Fetched};
 use quorate_data::table::{Checkpoint, Flush, Stretch, Table, read_stretch};
 use quorate_log::Record;
 use quorate_resp::Proto;
@@ -320,7 +321,7 @@ pub enum Effect {
         /// The shard.
         shard: ShardId,
     },
-    /// Prefetch a table range that the worker is about to scan; answered by [`Event::WasRead`].
+    /// Read from tables on another thread; answered by [`Event::WasRead`].
     ReadAhead(ReadAhead),
     /// Delete the table of a replica whose removal is durable in the journal. The shard no longer
     /// holds back journal trimming.
@@ -412,20 +413,42 @@ pub struct Frame {
     pub sync: bool,
 }
 
-/// A request to prefetch a range of a table.
+/// Table reads for a worker.
 pub struct ReadAhead {
     pub(crate) ticket: u64,
-    pub(crate) table: Box<dyn Table>,
-    pub(crate) from: Vec<u8>,
-    pub(crate) pairs: usize,
+    pub(crate) task: ReadTask,
+}
+
+pub(crate) enum ReadTask {
+    /// Brings a range into the cache, which the worker is about to scan.
+    Stretch {
+        table: Box<dyn Table>,
+        from: Vec<u8>,
+        pairs: usize,
+    },
+    Fetches(Vec<Fetch>),
 }
 
 impl ReadAhead {
-    /// Reads the range. This blocks on the disk, so call it on a background thread.
-    pub fn read(&self) -> WasRead {
-        // The actual read reports any error.
-        let stretch = read_stretch(&*self.table, &self.from, self.pairs).unwrap_or_default();
-        WasRead { ticket: self.ticket, stretch }
+    /// Whether it only fills the block cache for a scan.
+    pub fn is_for_scan(&self) -> bool {
+        matches!(self.task, ReadTask::Stretch { .. })
+    }
+
+    /// Blocks on the disk, so call it on a background thread. Several may run at once.
+    pub fn read(self) -> WasRead {
+        let mut done =
+            WasRead { ticket: self.ticket, stretch: Stretch::default(), fetched: Vec::new() };
+        match self.task {
+            // The actual read reports any error.
+            ReadTask::Stretch { table, from, pairs } => {
+                done.stretch = read_stretch(&*table, &from, pairs).unwrap_or_default()
+            }
+            ReadTask::Fetches(fetches) => {
+                done.fetched = fetches.into_iter().map(Fetch::read).collect()
+            }
+        }
+        done
     }
 }
 
@@ -435,10 +458,11 @@ impl std::fmt::Debug for ReadAhead {
     }
 }
 
-/// A completed prefetch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The results of a [`ReadAhead`].
+#[derive(Debug)]
 pub struct WasRead {
     /// Identifies the request within its worker.
     pub ticket: u64,
     pub(crate) stretch: Stretch,
+    pub(crate) fetched: Vec<Fetched>,
 }

@@ -154,6 +154,10 @@ pub enum Message {
     },
     /// The bytes of memory that the sender's clients use; see `clients/memory.rs`.
     ClientMemory(usize),
+    /// The bytes of memory that the sender's data uses; see `maintenance/budget.rs`.
+    DataMemory(u64),
+    /// Reads have ended in a shard that the receiver had borrowed.
+    Fetched(ShardId),
     /// Reports to the meta group's home worker that databases are paused for a swap.
     SwapReady(SwapReady),
     /// See `clients/swap.rs`.

@@ -29,16 +29,14 @@ pub(crate) struct Shard {
     pub(crate) blocked: HashMap<Vec<u8>, Waiters>,
     /// A prepared flush that waits until its index is committed.
     pub(crate) flush: Option<Flush>,
-    /// Drop what is in memory once it is flushed.
-    pub(crate) unload: bool,
+
     /// Export the table for an RDB file after the flush.
     pub(crate) is_cut: bool,
     /// In a cluster: this node's replica of it.
     pub(crate) replica: Option<Box<Replica>>,
     pub(crate) damage: Damage,
     pub(crate) archived: Archived,
-    /// Commands since the last check of the memory budget.
-    pub(crate) uses: u64,
+
     /// How many commands executed here since the node started.
     pub(crate) commands: u64,
 }
@@ -61,12 +59,12 @@ impl Shard {
             waiting: VecDeque::new(),
             blocked: HashMap::new(),
             flush: None,
-            unload: false,
+
             is_cut: false,
             replica: None,
             damage: Damage::default(),
             archived: Archived::default(),
-            uses: 0,
+
             commands: 0,
         }
     }

@@ -2,6 +2,7 @@
 
 use super::CATCH_UP_MS;
 use super::handler::StaleReader;
+use crate::ConnId;
 use crate::cluster::LOCALITY_LEVEL;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::stale::{Fallback, Needs, Position, ReadBatch, Served, StaleMessage};
@@ -25,7 +26,7 @@ pub(crate) struct PeerBatch {
     node: NodeId,
     link: Option<u64>,
     pub(crate) batch: ReadBatch,
-    pub(super) until: Millis,
+    pub(crate) until: Millis,
 }
 
 impl StaleReader<'_> {
@@ -104,6 +105,17 @@ impl StaleReader<'_> {
         let (now, applied) = (self.turn.latest.mono, self.shards.applied(shard));
         let is_due = |it: &mut PeerBatch| it.until <= now || it.batch.needs.index <= applied;
         self.state(shard).peer_batches.extract_if(.., is_due).collect()
+    }
+
+    /// Puts back a batch that waits for the disk.
+    pub(crate) fn defer(&mut self, shard: ShardId, batch: PeerBatch) {
+        let batches = &mut self.state(shard).peer_batches;
+        batches.insert(batches.partition_point(|it| it.until <= batch.until), batch);
+    }
+
+    /// Returns when a client's reads go to the leader instead.
+    pub(crate) fn deadline_of(&mut self, shard: ShardId, client: ConnId) -> Option<Millis> {
+        self.state(shard).queues.get(&client)?.deadline()
     }
 
     pub(crate) fn answer_peer(&mut self, shard: ShardId, asked: &PeerBatch, served: Served) {

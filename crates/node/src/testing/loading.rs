@@ -37,6 +37,7 @@ fn others_resume_while_a_big_value_is_loaded() {
     node.check(client, &format!("SET {small} 1"), "+OK|");
     node.flush_all();
     node.restart();
+    node.manual_reads = true;
     let clients = [0, 0, 1].map(|worker| node.client_at(worker));
     let waiting = [
         (clients[0], format!("HLEN {big}\r\nPING"), format!(":{FIELDS}|+PONG|")),
@@ -52,8 +53,10 @@ fn others_resume_while_a_big_value_is_loaded() {
         assert!(!got.contains('v') && !got.contains("300"), "{line}: {got}");
     }
     let other = node.client_at(0);
-    node.check(other, &format!("GET {small}"), "$1|1|");
-    node.check(other, &format!("DEL {gone}"), ":1|");
+    node.check(other, &format!("PING\r\nGET {small}\r\nDEL {gone}"), "+PONG|");
+    node.read();
+    assert_eq!(node.text(other), "$1|1|:1|", "a pipeline's keys are read together");
+    node.manual_reads = false;
     node.advance(300);
     for (client, line, reply) in &waiting {
         assert_eq!(node.text(*client), *reply, "{line}");
@@ -71,7 +74,9 @@ fn what_one_client_sends_stays_in_order_while_a_value_is_loaded() {
     node.restart();
     let client = node.client_at(0);
     let lines = format!("HSET {big} new 1\r\nDEL {big}\r\nSET {small} 1\r\nEXISTS {big}");
+    node.manual_reads = true;
     assert_eq!(node.run(client, &lines), "");
+    node.manual_reads = false;
     node.advance(300);
     assert_eq!(node.text(client), ":1|:1|+OK|:0|");
 }
@@ -116,7 +121,12 @@ fn a_leader_serves_other_keys_while_it_loads_a_big_value() {
     cluster.elect();
     let at = cluster.leader(0).unwrap();
     let clients = [0, 1, 2].map(|_| cluster.nodes[at].client());
-    assert_eq!(cluster.run(at, clients[0], "HINCRBY big n 1"), "");
+    cluster.nodes[at].manual_reads = true;
+    assert_eq!(
+        cluster.run(at, clients[0], "HRANDFIELD big 0\r\nHINCRBY big n 1\r\nTOUCH small"),
+        ""
+    );
+    cluster.nodes[at].read();
     assert_eq!(cluster.run(at, clients[2], "HLEN big"), "");
     for (line, reply) in [
         ("GET small", "$1|1|"),
@@ -126,7 +136,8 @@ fn a_leader_serves_other_keys_while_it_loads_a_big_value() {
     ] {
         assert_eq!(cluster.wait(at, clients[1], line, 0), reply, "{line}");
     }
-    assert_eq!(cluster.wait(at, clients[0], "PING", 100), ":1|+PONG|");
+    cluster.nodes[at].manual_reads = false;
+    assert_eq!(cluster.wait(at, clients[0], "PING", 100), "*0|:1|:1|+PONG|");
     assert_eq!(cluster.nodes[at].text(clients[2]), format!(":{}|", FIELDS + 1));
     assert!(cluster.nodes[at].workers[0].reached().count(RarePath::LoadWaited) > 0);
 }
@@ -143,13 +154,16 @@ fn who_would_wait_too_long_is_told_that_it_is_loading() {
     cluster.restart(0);
     cluster.elect();
     let (client, next) = (cluster.nodes[0].client(), cluster.nodes[0].client());
-    assert_eq!(cluster.run(0, client, "HINCRBY big n 1\r\nCOPY big dst"), "");
+    cluster.nodes[0].manual_reads = true;
+    assert_eq!(cluster.run(0, client, "COPY big dst\r\nHINCRBY big n 1"), "");
+    cluster.nodes[0].read();
     assert_eq!(cluster.run(0, next, "SET dst 1"), "");
     cluster.nodes[0].now.mono += 3_000;
     cluster.nodes[0].turn(0, vec![Event::Tick]);
     cluster.settle();
     assert_eq!(cluster.nodes[0].text(client).matches("-LOADING ").count(), 2);
     assert_eq!(cluster.nodes[0].text(next), "+OK|", "nobody is before it any more");
+    cluster.nodes[0].manual_reads = false;
     cluster.advance(100);
     assert_eq!(
         cluster.wait(0, client, "HINCRBY big n 1", 100),
@@ -209,4 +223,88 @@ fn reads_keep_to_the_memory_budget_beside_unused_shards() {
         let held: usize = node.workers[0].shards.db.iter().map(Keyspace::memory_bytes).sum();
         assert!(held as u64 <= BUDGET / 10 * 11, "{held} bytes after {key}");
     }
+}
+
+fn memory_bytes(node: &Node) -> u64 {
+    node.workers.iter().map(|worker| worker.shards.memory_bytes()).sum()
+}
+
+fn table_reads(node: &Node) -> u64 {
+    node.tables.iter().map(quorate_data::testing::MemoryTable::reads).sum()
+}
+
+/// A node with `count` values of 1 KB, of which about a hundred fit in memory.
+fn overfull(workers: u16, count: usize, options: &str) -> Node {
+    let mut node = Node::with_config(Config {
+        memory_bytes_max: 110_000,
+        ..Node::config(workers, 4, Durability::Sync)
+    });
+    let client = node.client();
+    for n in 0..count {
+        node.check(client, &format!("SET k{n} {} {options}", "x".repeat(1_000)), "+OK|");
+    }
+    node.flush_all();
+    node.advance(2_000);
+    node
+}
+
+#[test]
+fn workers_read_no_tables_for_commands() {
+    let mut node = overfull(2, 400, "");
+    let (client, before) = (node.client(), table_reads(&node));
+    let keys = String::from_iter((0..400).map(|n| format!(" k{n} absent{n}")));
+    node.check(client, &format!("EXISTS{keys}"), ":400|");
+    assert_eq!(node.run(client, &format!("MGET{keys}")).matches("$1000").count(), 400);
+    node.advance(2_000);
+    assert_eq!(node.run(client, "SCAN 0 COUNT 1000").matches("|k").count(), 400);
+    node.check(
+        client,
+        "WATCH k1 k2\r\nMULTI\r\nSTRLEN k3\r\nDEL k4\r\nEXEC",
+        "+OK|+OK|+QUEUED|+QUEUED|*2|:1000|:1|",
+    );
+    assert_eq!(table_reads(&node), before);
+}
+
+#[test]
+fn recently_used_keys_stay_in_memory() {
+    let mut node = overfull(1, 400, "");
+    let client = node.client();
+    let hot = format!("MGET{}", String::from_iter((0..20).map(|n| format!(" k{n}"))));
+    node.run(client, &hot);
+    for n in 20..400 {
+        node.check(client, &format!("STRLEN k{n}"), ":1000|");
+        node.advance(100);
+        node.manual_reads = true;
+        assert!(node.run(client, &hot).starts_with("*20|"), "after k{n}");
+        node.manual_reads = false;
+    }
+    assert!((90_000..=110_000).contains(&memory_bytes(&node)));
+}
+
+#[test]
+fn one_worker_may_use_the_memory_that_the_others_leave() {
+    let mut node = overfull(4, 0, "");
+    let client = node.client();
+    for (tag, all_fits) in [(node.key_at(0, "t"), true), (node.key_at(1, "t"), false)] {
+        for n in 0..90 {
+            node.check(client, &format!("SETRANGE {{{tag}}}{n} 999 x"), ":1000|");
+        }
+        node.advance(3_000);
+        assert_eq!(node.workers[0].shards.db.iter().all(Keyspace::resident), all_fits);
+        assert!((90_000..=112_000).contains(&memory_bytes(&node)));
+    }
+}
+
+#[test]
+fn unloaded_keys_expire_and_nothing_is_read_before() {
+    let mut node = overfull(1, 3_000, "EX 60");
+    node.advance(5_000);
+    node.manual_reads = true;
+    node.advance(50_000);
+    assert_eq!(node.read(), 0);
+    node.manual_reads = false;
+    node.advance(8_000);
+    let client = node.client();
+    node.check(client, "DBSIZE", ":0|");
+    assert!(node.tables.iter().all(|table| table.pairs().is_empty()), "the deletions are flushed");
 }

@@ -9,6 +9,7 @@ use crate::eventual::handler::SpaceRules;
 use crate::ledger::statements::Signer;
 use crate::maintenance::FlushView;
 use crate::maintenance::Maintainer;
+use crate::maintenance::loading::Loader;
 use crate::membership::Membership;
 use crate::migration::Migrator;
 use crate::notify::Notifier;
@@ -139,6 +140,18 @@ impl Worker {
     }
 
     #[inline]
+    pub(crate) fn loader(&mut self) -> Loader<'_> {
+        Loader {
+            id: self.id,
+            config: &self.config,
+            settings: &self.settings,
+            turn: &mut self.turn,
+            shards: &mut self.shards,
+            loading: &mut self.maintenance.loading,
+        }
+    }
+
+    #[inline]
     pub(crate) fn maintainer(&mut self) -> Maintainer<'_> {
         Maintainer {
             id: self.id,
@@ -146,7 +159,7 @@ impl Worker {
             config: &self.config,
             topology: &self.topology,
             disk: &self.disk,
-            journal: &self.journal,
+
             redis_sync: &self.redis_sync,
             turn: &mut self.turn,
             shards: &mut self.shards,

@@ -17,12 +17,12 @@ use crate::replication::pace;
 use crate::replication::replica::{Phase, ReplicaView};
 use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
-use crate::worker::{Worker, stale_reads};
+use crate::worker::{Worker, replay, stale_reads};
 use crate::{config, journal};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::{RarePath, Reached};
-use quorate_base::{Index, Millis, ShardId, mutation};
+use quorate_base::{Millis, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_log::Outputs;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -319,9 +319,7 @@ impl Worker {
             self.shards.replica(shard).opening = Some(leadership.start);
             self.proposer().invalidate_on_new_leader(shard, leadership.start);
         }
-        for entry in out.committed.drain(..) {
-            self.replay(shard, entry.index, &entry.payload);
-        }
+        replay::committed(self, shard, &mut out.committed);
         if let Some(passed) = out.readable.iter().max() {
             self.shards.replica(shard).held.pass(*passed);
         }
@@ -381,20 +379,6 @@ impl Worker {
         false
     }
 
-    fn replay(&mut self, shard: ShardId, index: Index, payload: &[u8]) {
-        if !matches!(self.shards.replica(shard).phase, Phase::Serving) {
-            // The entry is delivered again after the rebuild.
-            return;
-        }
-        let memory = self.shards.replica(shard).memory;
-        assert!(index == memory + 1, "shard {shard}: entry {index} comes after {memory}");
-        match self.shards.db.shard(shard).replay(index, payload) {
-            Ok(()) => self.shards.replica(shard).memory = index,
-            // Recover from a replica whose state matches the entry.
-            Err(error) => self.abandon_table(shard, &format!("entry {index}: {error}")),
-        }
-    }
-
     // --- roles -------------------------------------------------------------------------------
 
     pub(crate) fn check_leader(&mut self, shard: ShardId) {
@@ -444,7 +428,7 @@ impl Worker {
     /// Drops all pending requests. Their gateways retry at the next leader.
     pub(crate) fn stop_serving(&mut self, shard: ShardId) {
         self.migrator().stop_migrating(shard);
-        self.shards.db.shard(shard).forget_wanted();
+
         for job in self.jobs.jobs_asked(shard, |_| true) {
             self.turn.mark(RarePath::WaitersSent);
             self.cancel(job);

@@ -1,16 +1,46 @@
 //! Prefetches the keys of upcoming commands so that their cache misses overlap
-//! (`quorate_data::db::prefetch`). This affects only speed.
+//! (`quorate_data::db::prefetch`), and their disk reads. This affects only speed.
 
+use crate::clients::conn::Conn;
 use crate::protocol::ids::ConnId;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_data::command::Keys;
+use quorate_data::commands::demand::key_positions;
 use quorate_data::db::prefetch::LookUps;
+use quorate_data::place::database;
 use quorate_data::value::WARM_MAX;
 use quorate_resp::look_ahead;
 
 /// The minimum argument count for which key positions are looked up.
 const MANY_ARGS: usize = 5;
+
+/// The keys of a pipeline that are read ahead of a command that waits for the disk.
+/// At the bound: the next ones are read when the pipeline reaches them.
+const DISK_KEYS_MAX: usize = 256;
+
+/// Requests the keys of the commands behind one that waits for the disk.
+pub(super) fn from_disk(worker: &mut Worker, conn: &mut Conn, pending: &[u8]) {
+    if conn.commands <= conn.prefetched_until {
+        return;
+    }
+    let (mut keys, mut until) = (0, conn.commands);
+    for bytes in [pending, &conn.backlog] {
+        look_ahead(bytes, |args| {
+            until += 1;
+            let positions = match worker.commands.get(args[0]) {
+                Some(Command::Data(spec)) if spec.accepts(args.len()) => key_positions(spec, args),
+                _ => Default::default(),
+            };
+            keys += positions.len().max(1);
+            positions.iter().for_each(|at| {
+                worker.loader().prefetch(&database::key(conn.selected.inside, args[*at]))
+            });
+            keys < DISK_KEYS_MAX
+        });
+    }
+    conn.prefetched_until = until;
+}
 
 impl Worker {
     /// Prefetches for the first command of each input. Call this before passing the inputs to

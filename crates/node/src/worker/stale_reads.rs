@@ -2,6 +2,7 @@
 
 use crate::cluster::SpaceKind;
 use crate::executor::{Mode, keys_of};
+use crate::maintenance::loading::data_calls;
 use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
 use crate::protocol::peer::message::Body;
 use crate::protocol::peer::stale::{Fallback, Needs, Served, StaleMessage};
@@ -14,8 +15,9 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::forwarding::{caller, enqueue};
 use quorate_base::ids::NodeId;
-use quorate_base::{Index, ShardId, Term};
+use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::command::KeyPositions;
+use quorate_data::keyspace::fetching::Wait;
 use quorate_resp::Proto;
 
 /// Bytes of replies to one batch of bounded reads, unless the last one is longer.
@@ -36,6 +38,10 @@ pub(super) fn settle(worker: &mut Worker, shard: ShardId) {
                 Step::Wait => break,
                 Step::Forward(reads) => reads,
                 Step::Execute(origin, needs, reads) => {
+                    let until = worker.stale_reader().deadline_of(shard, client);
+                    if awaits_disk(worker, shard, &reads, until) {
+                        break;
+                    }
                     let served = execute(worker, shard, needs, &reads, caller(worker.id, origin));
                     worker.stale_reader().complete(shard, client, served)
                 }
@@ -44,6 +50,10 @@ pub(super) fn settle(worker: &mut Worker, shard: ShardId) {
         }
     }
     for asked in worker.stale_reader().take_peer_batches(shard) {
+        if awaits_disk(worker, shard, &asked.batch.reads, Some(asked.until)) {
+            worker.stale_reader().defer(shard, asked);
+            continue;
+        }
         let served = execute(worker, shard, asked.batch.needs, &asked.batch.reads, None);
         worker.stale_reader().answer_peer(shard, &asked, served);
     }
@@ -130,6 +140,24 @@ fn enqueue_all(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) -> bool 
     has_any
 }
 
+/// Requests the stored data of `reads`, and returns whether they should wait for it.
+fn awaits_disk(
+    worker: &mut Worker,
+    shard: ShardId,
+    reads: &[(Proto, Args)],
+    until: Option<Millis>,
+) -> bool {
+    if !is_cold(worker, shard) || until.is_some_and(|at| at <= worker.turn.latest.mono) {
+        return false;
+    }
+    let calls = data_calls(worker, reads.iter().map(|(_, args)| args));
+    worker.loader().request_in(shard, &calls, &[]) == Wait::Brief
+}
+
+fn is_cold(worker: &Worker, shard: ShardId) -> bool {
+    !worker.shards.are_resident(&[shard]) && worker.shards.is_serving(shard)
+}
+
 /// Executes reads on the local replica, up to the first that it cannot answer.
 fn execute(
     worker: &mut Worker,
@@ -180,10 +208,12 @@ fn execute_one(
         _ => return Err(Fallback::Ineligible),
     };
     let keys = keys_of(spec, &args);
-    worker.stale_reader().check(shard, needs, &keys)?;
-    if !worker.maintainer().want_all(shard, &keys) {
+    if is_cold(worker, shard)
+        && worker.loader().request_in(shard, &[(spec, &args)], &[]) != Wait::No
+    {
         return Err(Fallback::Loading);
     }
+    worker.stale_reader().check(shard, needs, &keys)?;
     let (done, _) = worker.execute_in(shard, *proto, spec, &args, Mode::default(), caller);
     assert!(!done.changed, "shard {shard}: the read-only command {} has written", spec.name);
     worker.stale_reader().check_committed(shard, done.observed)?;

@@ -19,7 +19,7 @@ const LIMIT_MAX: u64 = 1_000_000;
 
 /// What to trim a stream to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Keep {
+pub(super) enum Keep {
     /// At most this many entries.
     MaxLen(u64),
     /// No entry below an id.
@@ -27,18 +27,18 @@ enum Keep {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Trim {
-    keep: Keep,
+pub(super) struct Trim {
+    pub(super) keep: Keep,
     /// Whole nodes only.
     approximate: bool,
     /// The most entries to remove.
-    limit: Option<u64>,
+    pub(super) limit: Option<u64>,
 }
 
 /// The options of XADD and XTRIM.
 #[derive(Default)]
-struct Options {
-    trim: Option<Trim>,
+pub(super) struct Options {
+    pub(super) trim: Option<Trim>,
     no_mkstream: bool,
     /// Where the first argument after the options is.
     end: usize,
@@ -128,7 +128,7 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// Parses the options from argument 2 on. A word that is none of them goes to `other`, which ends
 /// the parsing.
-fn parse_options(
+pub(super) fn parse_options(
     args: &[&[u8]],
     settings: &Settings,
     mut other: impl FnMut(&[u8]) -> Result<(), Error>,

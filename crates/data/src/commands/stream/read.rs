@@ -12,13 +12,13 @@ use crate::types::stream::{Consumer, Editor, Group, PENDING_BYTES, View, reply_e
 use quorate_resp::{Proto, Reply};
 
 /// The parsed arguments.
-struct Request<'a> {
+pub(super) struct Request<'a> {
     block_ms: Option<u64>,
     /// The most entries of each stream.
-    count: usize,
+    pub(super) count: usize,
     no_ack: bool,
-    group: Option<(&'a [u8], &'a [u8])>,
-    keys: &'a [&'a [u8]],
+    pub(super) group: Option<(&'a [u8], &'a [u8])>,
+    pub(super) keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
 }
 
@@ -204,7 +204,7 @@ fn no_group(key: &[u8], group: &[u8]) -> Error {
     ))
 }
 
-fn parse_request<'a>(
+pub(super) fn parse_request<'a>(
     args: &'a [&'a [u8]],
     name: &str,
     grouped: bool,

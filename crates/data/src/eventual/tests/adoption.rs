@@ -62,7 +62,7 @@ impl Retirement {
         assert_eq!(self.primary.eventual().backlog().changes(), 0);
         self.primary.harness.change(0, |keyspace| {
             keyspace.expire_due(100);
-            keyspace.sweep(100, None, (Eviction::Never, u64::MAX)).unwrap();
+            crate::testing::sweep(keyspace, 100, (Eviction::Never, u64::MAX)).unwrap();
         });
         self.primary.take_batch();
     }

@@ -1,29 +1,15 @@
-//! The elements of one collection in memory: a sorted map of short byte strings that also
-//! knows the rank of each element.
+//! The representation of all but the smallest collections.
 //!
 //! A three-level tree: groups of at most [`CHUNKS_MAX`] chunks of at most 128 elements (layout in
 //! `value/sorted/chunk.rs`), none empty. A lookup searches each level in turn, comparing short name
 //! fragments that are stored contiguously. Growth at either end fills chunks completely. Ranks are
 //! sums of group and chunk lengths.
-//!
-//! A changed element carries a dirty bit, its *mark*, until [`Sorted::take_changed`] takes it. All
-//! dirty elements of a chunk share one mark, so before a change the caller must take any neighbours
-//! with a different mark ([`Sorted::take_near`]).
 
+use super::chunk::{Chunk, head, search, shared_len};
+use super::{Sorted, Sub, Val};
 use crate::value::WARM_MAX;
-use chunk::{Chunk, head, search, shared_len};
 use smallvec::SmallVec;
 use std::hint::black_box;
-use std::ops::Bound;
-
-mod chunk;
-
-/// An element's name, ordered bytewise. Up to 32 bytes are inline, enough for the order element of
-/// a 23-byte sorted set member.
-pub type Sub = SmallVec<[u8; 32]>;
-
-/// An element's value; up to 16 bytes are stored in place.
-pub type Val = SmallVec<[u8; 16]>;
 
 /// The most chunks of one group.
 const CHUNKS_MAX: usize = 128;
@@ -52,7 +38,7 @@ struct Lows {
 
 /// A sorted map with ranks.
 #[derive(Debug, Default)]
-pub struct Sorted {
+pub(super) struct Tree {
     groups: Vec<Group>,
     lows: Option<Box<Lows>>,
     len: usize,
@@ -61,7 +47,7 @@ pub struct Sorted {
     content_bytes: usize,
 }
 
-impl Clone for Sorted {
+impl Clone for Tree {
     fn clone(&self) -> Self {
         // Cloned chunks have other capacities.
         let groups = self.groups.clone();
@@ -76,33 +62,22 @@ impl Clone for Sorted {
     }
 }
 
-impl FromIterator<(Sub, Val)> for Sorted {
-    fn from_iter<T: IntoIterator<Item = (Sub, Val)>>(elements: T) -> Self {
-        let mut map = Self::default();
-        for (sub, val) in elements {
-            map.put(&sub, &val, 0);
-        }
-        map
-    }
-}
-
-impl PartialEq for Sorted {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for Sorted {}
-
 /// Where an element is, or where it would be inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct At {
+pub(super) struct At {
     group: usize,
     chunk: usize,
-    item: usize,
+    pub(super) item: usize,
 }
 
-const START: At = At { group: 0, chunk: 0, item: 0 };
+impl At {
+    /// A position in a small map.
+    pub(super) fn item(item: usize) -> Self {
+        Self { item, ..START }
+    }
+}
+
+pub(super) const START: At = At { group: 0, chunk: 0, item: 0 };
 
 impl Lows {
     /// Indexes `low(0)` to `low(count - 1)`. A single sibling needs no index.
@@ -179,46 +154,41 @@ impl Group {
     }
 }
 
-impl Sorted {
+impl Tree {
     /// The number of elements.
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// True without elements.
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// About how many bytes of memory the elements take.
-    pub fn bytes(&self) -> usize {
-        self.bytes + self.groups.len() * size_of::<Group>()
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.bytes + self.groups.len() * size_of::<Group>()
     }
 
     /// The total length of names and values, which does not depend on how the map was built.
-    pub(crate) fn content_bytes(&self) -> usize {
+    pub(super) fn content_bytes(&self) -> usize {
         self.content_bytes
     }
 
     /// The value of `sub`.
-    pub fn get(&self, sub: &[u8]) -> Option<&[u8]> {
+    pub(super) fn get(&self, sub: &[u8]) -> Option<&[u8]> {
         let at = self.find(sub).ok()?;
         Some(self.chunk(at).get(at.item).1)
     }
 
     /// The smallest element.
-    pub fn first(&self) -> Option<(&[u8], &[u8])> {
+    pub(super) fn first(&self) -> Option<(&[u8], &[u8])> {
         Some(self.groups.first()?.chunks[0].get(0))
     }
 
     /// The greatest element.
-    pub fn last(&self) -> Option<(&[u8], &[u8])> {
+    pub(super) fn last(&self) -> Option<(&[u8], &[u8])> {
         let chunk = self.groups.last()?.chunks.last()?;
         Some(chunk.get(chunk.len() - 1))
     }
 
     /// Sets the value of `sub` and returns the previous one. A nonzero `mark` makes it dirty.
-    pub fn put(&mut self, sub: &[u8], val: &[u8], mut mark: u8) -> Option<Val> {
+    pub(super) fn put(&mut self, sub: &[u8], val: &[u8], mut mark: u8) -> Option<Val> {
         let at = match self.find(sub) {
             Ok(at) => at,
             Err(at) => {
@@ -241,14 +211,14 @@ impl Sorted {
     }
 
     /// Adds `sub` with `val` unless it is there; true if it was not.
-    pub fn insert_new(&mut self, sub: &[u8], val: &[u8], mark: u8) -> bool {
+    pub(super) fn insert_new(&mut self, sub: &[u8], val: &[u8], mark: u8) -> bool {
         let Err(at) = self.find(sub) else { return false };
         self.insert(at, sub, val, mark);
         true
     }
 
     /// Removes `sub`; returns its value.
-    pub fn remove(&mut self, sub: &[u8]) -> Option<Val> {
+    pub(super) fn remove(&mut self, sub: &[u8]) -> Option<Val> {
         let at = self.find(sub).ok()?;
         let old = self.take(at);
         let group = &mut self.groups[at.group];
@@ -262,59 +232,16 @@ impl Sorted {
         Some(old)
     }
 
-    /// The element with exactly `rank` smaller ones.
-    pub fn nth(&self, rank: usize) -> Option<(&[u8], &[u8])> {
-        self.iter_from_rank(rank).next()
-    }
-
     /// The number of elements smaller than `sub`, which need not exist.
-    pub fn rank(&self, sub: &[u8]) -> usize {
+    pub(super) fn rank(&self, sub: &[u8]) -> usize {
         let (Ok(at) | Err(at)) = self.find(sub);
         let Some(group) = self.groups.get(at.group) else { return 0 };
         let before: usize = self.groups[..at.group].iter().map(|group| group.len).sum();
         before + group.chunks[..at.chunk].iter().map(Chunk::len).sum::<usize>() + at.item
     }
 
-    /// All elements in order; reversible.
-    pub fn iter(&self) -> Iter<'_> {
-        self.iter_from_rank(0)
-    }
-
-    /// The elements from the one with `rank` smaller ones to the last.
-    pub fn iter_from_rank(&self, rank: usize) -> Iter<'_> {
-        let front = self.locate(rank);
-        Iter { map: self, front, back: self.end(), left: self.len.saturating_sub(rank) }
-    }
-
-    /// The elements with ranks from `from` up to, not including, `to`; reversible.
-    pub fn iter_ranks(&self, from: usize, to: usize) -> Iter<'_> {
-        let to = to.min(self.len);
-        let from = from.min(to);
-        Iter { map: self, front: self.locate(from), back: self.locate(to), left: to - from }
-    }
-
-    /// The elements between two bounds; reversible. Takes ranks of both ends.
-    pub fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Iter<'_> {
-        self.iter_ranks(self.lower_rank(from), self.upper_rank(to))
-    }
-
-    /// Like [`Sorted::range`], in logarithmic time, but the iterator does not know its length.
-    pub fn span(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Span<'_> {
-        let front = match from {
-            Bound::Unbounded => START,
-            Bound::Included(sub) => self.at_or_after(sub, 0),
-            Bound::Excluded(sub) => self.at_or_after(sub, 1),
-        };
-        let back = match to {
-            Bound::Unbounded => self.end(),
-            Bound::Included(sub) => self.at_or_after(sub, 1),
-            Bound::Excluded(sub) => self.at_or_after(sub, 0),
-        };
-        Span { map: self, front, back: back.max(front) }
-    }
-
     /// The place of the first element not smaller than `sub`, `skip` places on if it is `sub`.
-    fn at_or_after(&self, sub: &[u8], skip: usize) -> At {
+    pub(super) fn at_or_after(&self, sub: &[u8], skip: usize) -> At {
         let at = match self.find(sub) {
             Ok(at) => At { item: at.item + skip, ..at },
             Err(at) => at,
@@ -326,34 +253,9 @@ impl Sorted {
         }
     }
 
-    /// The rank of the first element within a lower bound.
-    pub fn lower_rank(&self, from: Bound<&[u8]>) -> usize {
-        match from {
-            Bound::Unbounded => 0,
-            Bound::Included(sub) => self.rank(sub),
-            Bound::Excluded(sub) => self.rank(sub) + usize::from(self.find(sub).is_ok()),
-        }
-    }
-
-    /// One past the rank of the last element within an upper bound.
-    pub fn upper_rank(&self, to: Bound<&[u8]>) -> usize {
-        match to {
-            Bound::Unbounded => self.len,
-            Bound::Included(sub) => self.rank(sub) + usize::from(self.find(sub).is_ok()),
-            Bound::Excluded(sub) => self.rank(sub),
-        }
-    }
-
-    /// The elements that start with `prefix`, in order; reversible.
-    pub fn prefixed(&self, prefix: &[u8]) -> Iter<'_> {
-        let end = prefix_end(prefix);
-        let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.range(Bound::Included(prefix), to)
-    }
-
     /// Visits and unmarks about `limit` elements with this mark, in order, and subtracts them from
     /// `limit`. Returns true if none remain.
-    pub fn take_changed(
+    pub(super) fn take_changed(
         &mut self,
         mark: u8,
         limit: &mut usize,
@@ -382,7 +284,7 @@ impl Sorted {
 
     /// Visits and unmarks the elements with this mark that a change of `sub` could touch.
     #[inline]
-    pub fn take_near(&mut self, sub: &[u8], mark: u8, mut visit: impl FnMut(&[u8], &[u8])) {
+    pub(super) fn take_near(&mut self, sub: &[u8], mark: u8, mut visit: impl FnMut(&[u8], &[u8])) {
         if self.groups.iter().all(|group| group.changed & mark == 0) {
             return;
         }
@@ -390,8 +292,20 @@ impl Sorted {
         self.groups[at.group].chunks[at.chunk].take_changed(mark, &mut visit);
     }
 
+    /// Returns the elements with this mark.
+    pub(super) fn marked(&self, mark: u8) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let chunks = self
+            .groups
+            .iter()
+            .flat_map(|group| &group.chunks)
+            .filter(move |it| it.changed & mark != 0);
+        chunks.flat_map(|chunk| {
+            (0..chunk.len()).filter(|item| chunk.has_changed(*item)).map(|item| chunk.get(item))
+        })
+    }
+
     /// Marks every element as changed, as if all had just been put.
-    pub fn change_all(&mut self, mark: u8) {
+    pub(super) fn change_all(&mut self, mark: u8) {
         for group in &mut self.groups {
             group.changed = mark;
             group.chunks.iter_mut().for_each(|chunk| chunk.change_all(mark));
@@ -506,7 +420,7 @@ impl Sorted {
     }
 
     /// The place of the element with `rank` smaller ones, or the end.
-    fn locate(&self, rank: usize) -> At {
+    pub(super) fn locate(&self, rank: usize) -> At {
         if rank >= self.len {
             return self.end();
         }
@@ -522,7 +436,7 @@ impl Sorted {
         at
     }
 
-    fn end(&self) -> At {
+    pub(super) fn end(&self) -> At {
         At { group: self.groups.len(), ..START }
     }
 
@@ -537,7 +451,7 @@ impl Sorted {
 
     /// The element at `at`, which moves to the next one.
     #[inline]
-    fn step(&self, at: &mut At) -> (&[u8], &[u8]) {
+    pub(super) fn step(&self, at: &mut At) -> (&[u8], &[u8]) {
         let chunk = self.chunk(*at);
         let element = chunk.get(at.item);
         at.item += 1;
@@ -549,7 +463,7 @@ impl Sorted {
 
     /// The element before `at`, which moves there.
     #[inline]
-    fn step_back(&self, at: &mut At) -> (&[u8], &[u8]) {
+    pub(super) fn step_back(&self, at: &mut At) -> (&[u8], &[u8]) {
         if at.item == 0 {
             if at.chunk == 0 {
                 at.group -= 1;
@@ -566,9 +480,10 @@ impl Sorted {
 /// Prefetches the memory that these lookups will read, one level at a time, so that their cache
 /// misses overlap. The loops must stay tight to keep many reads in flight.
 pub fn warm(wanted: &[(&Sorted, Sub)]) {
-    let chunks = wanted.iter().filter(|(map, _)| !map.is_empty()).map(|(map, name)| {
+    let chunks = wanted.iter().filter_map(|(map, name)| {
+        let map = map.tree().filter(|tree| tree.len > 0)?;
         let group = &map.groups[map.group_of(name)];
-        (&group.chunks[group.find(name)], name.as_slice())
+        Some((&group.chunks[group.find(name)], name.as_slice()))
     });
     let chunks: SmallVec<[(&Chunk, &[u8]); WARM_MAX]> = chunks.collect();
     black_box(chunks.iter().fold(0, |sum, (chunk, _)| sum ^ chunk.len() ^ chunk.low.len()));
@@ -578,78 +493,15 @@ pub fn warm(wanted: &[(&Sorted, Sub)]) {
     black_box(found.iter().fold(0, |sum, byte| sum ^ **byte));
 }
 
-/// The smallest byte string greater than all that start with `prefix`; `None` if there is none.
-pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let keep = prefix.iter().rposition(|&b| b != 0xff)? + 1;
-    let mut end = prefix[..keep].to_vec();
-    end[keep - 1] += 1;
-    Some(end)
-}
-
-/// Elements in order, from either end.
-#[derive(Clone)]
-pub struct Iter<'a> {
-    map: &'a Sorted,
-    front: At,
-    back: At,
-    left: usize,
-}
-
-impl<'a> Iterator for Iter<'a> {
-    type Item = (&'a [u8], &'a [u8]);
-
-    #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        Some(self.map.step(&mut self.front))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
-    }
-}
-
-impl DoubleEndedIterator for Iter<'_> {
-    #[inline]
-    fn next_back(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        Some(self.map.step_back(&mut self.back))
-    }
-}
-
-impl ExactSizeIterator for Iter<'_> {}
-
-/// Elements in order, from either end, without a count of them.
-#[derive(Clone)]
-pub struct Span<'a> {
-    map: &'a Sorted,
-    front: At,
-    back: At,
-}
-
-impl<'a> Iterator for Span<'a> {
-    type Item = (&'a [u8], &'a [u8]);
-
-    #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        (self.front != self.back).then(|| self.map.step(&mut self.front))
-    }
-}
-
-impl DoubleEndedIterator for Span<'_> {
-    #[inline]
-    fn next_back(&mut self) -> Option<Self::Item> {
-        (self.front != self.back).then(|| self.map.step_back(&mut self.back))
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::chunk::ITEMS_MAX;
     use super::*;
+    use crate::value::sorted::chunk::ITEMS_MAX;
+    use crate::value::sorted::prefix_end;
     use proptest::prelude::*;
     use quorate_base::Prng;
     use std::collections::BTreeMap;
+    use std::ops::Bound;
 
     fn pairs(map: &Sorted) -> Vec<(Vec<u8>, Vec<u8>)> {
         map.iter().map(|(s, v)| (s.to_vec(), v.to_vec())).collect()
@@ -768,8 +620,8 @@ mod tests {
             for n in 0..1500 {
                 warm(&[(&map, name(n).into()), (&empty, Sub::new()), (&map, Sub::new())]);
             }
-            let chunks = map.groups.iter().flat_map(|group| &group.chunks);
-            prop_assert_eq!(map.bytes, chunks.map(Chunk::bytes).sum::<usize>());
+            let chunks = map.tree().unwrap().groups.iter().flat_map(|group| &group.chunks);
+            prop_assert_eq!(map.tree().unwrap().bytes, chunks.map(Chunk::bytes).sum::<usize>());
         }
     }
 
@@ -791,7 +643,7 @@ mod tests {
             map.put(&(20_000 + n).to_be_bytes(), b"v", 1);
             map.put(&(20_000 - 1 - n).to_be_bytes(), b"v", 1);
         }
-        let chunks: usize = map.groups.iter().map(|group| group.chunks.len()).sum();
+        let chunks: usize = map.tree().unwrap().groups.iter().map(|group| group.chunks.len()).sum();
         assert!(chunks <= 20_000 / ITEMS_MAX + 2, "{chunks} chunks");
         let mut dirty = 0;
         assert!(map.take_changed(1, &mut { usize::MAX }, |_, _| dirty += 1));

@@ -68,6 +68,9 @@ impl Worker {
                 self.migrator().hurry(shard);
                 break;
             }
+            if is_new && !self.loader().is_replayable(shard, &batch) {
+                break;
+            }
             bytes += batch.len();
             if is_new && !self.merge(shard, &batch) {
                 return;

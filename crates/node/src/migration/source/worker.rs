@@ -197,9 +197,11 @@ impl Worker {
             // Written by replicas that had not heard of the drop.
             items.clear();
         }
+        if self.shards.db.shard(shard).has_wanted() {
+            self.maintenance.loading.expect(shard);
+        }
         if items.is_empty() && !is_last && self.shards.db.shard(shard).has_wanted() {
             // Resume once the next keys are loaded.
-            self.maintenance.hurry();
             self.shards.replica(shard).moves.outgoing = Some(outgoing);
             return Ok(None);
         }

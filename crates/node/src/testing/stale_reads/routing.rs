@@ -199,8 +199,12 @@ fn a_follower_loads_a_large_value_while_the_leader_answers() {
     cluster.advance(30_000);
     let client = reader(&mut cluster, at, "k", 2_000);
     for n in 0..30 {
+        // The follower waits for a fast disk, but not for a slow one.
+        cluster.nodes[at].manual_reads = n >= 15;
+        assert!(n > 15 || counts(&cluster, at).count(Fallback::Loading) == 0);
         assert_eq!(cluster.wait(at, client, &format!("LLEN l{n}"), 3_000), ":100|");
     }
+    cluster.nodes[at].manual_reads = false;
     cluster.advance(2_000);
     assert!(counts(&cluster, at).count(Fallback::Loading) > 0);
     assert!(!cluster.nodes[at].workers[0].shards.db.shard(0).has_wanted());

@@ -1,0 +1,238 @@
+//! What each command uses of its keys, so that a shard that is not in memory reads no more than that.
+//!
+//! A worker calls [`request`] until nothing is missing, and then [`run`]. A command that is not listed
+//! in [`Demand::of`] gets its keys whole, which is always correct. A listed one sees partly loaded
+//! values, and must use only what it declares.
+
+mod parts;
+#[cfg(test)]
+mod tests;
+
+pub(super) use parts::Probe;
+
+use super::{element_scan, stream};
+use crate::command::{Ctx, KeyPositions, Spec};
+use crate::keyspace::fetching::Wait;
+use crate::keyspace::loading::gap_to_whole;
+use crate::keyspace::lookup::{Depth, Gap};
+use crate::place::database;
+use crate::settings::Settings;
+use crate::value::entry::{Entry, Kind};
+use crate::{Db, Error, parse};
+
+const TOO_LARGE: Error = Error::text(
+    "OOM this command needs more of a collection than fits in the node's memory; use a command \
+     for fewer elements, or raise the memory setting",
+);
+
+/// The pairs of one read on the worker.
+const STEP_PAIRS: usize = if cfg!(test) { 7 } else { 2_000 };
+
+/// Returns the first thing that a command lacks of a partly loaded collection.
+type Check = fn(&Probe<'_>) -> Result<(), Gap>;
+
+#[derive(Clone, Copy)]
+enum Demand {
+    /// No elements.
+    Record(Depth),
+    /// Part of a collection of this type.
+    Part(Kind, Check),
+    /// Everything if it fits in memory, and otherwise a part.
+    Most(Kind, Check),
+    /// Everything. It is refused if that does not fit.
+    Whole,
+    /// Everything, whatever it takes.
+    Unbounded,
+}
+
+impl Demand {
+    fn of(spec: &Spec, args: &[&[u8]]) -> Self {
+        use Kind::{Hash, List, Set, Stream, Zset};
+        let has = |from: usize, word| args.iter().skip(from).any(|arg| parse::is_word(arg, word));
+        match spec.name {
+            "get" | "mget" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => {
+                Self::Record(Depth::Value)
+            }
+            "set" if has(3, "get") => Self::Record(Depth::Value),
+            "set" | "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "del" | "unlink"
+            | "exists" | "type" | "touch" | "ttl" | "pttl" | "expiretime" | "pexpiretime"
+            | "xlen" | "keys|type" | "keys|await" => Self::Record(Depth::Head),
+            "hget" | "hmget" | "hexists" | "hstrlen" => Self::Part(Hash, parts::named),
+            "hlen" | "hdel" => Self::Part(Hash, parts::named_and_length),
+            "hset" | "hmset" | "hsetnx" | "hincrby" | "hincrbyfloat" => {
+                Self::Part(Hash, parts::fields)
+            }
+            "hscan" => Self::Part(Hash, parts::scanned),
+            "sismember" | "smismember" => Self::Part(Set, parts::named),
+            "scard" | "sadd" | "srem" | "smove" => Self::Part(Set, parts::named_and_length),
+            "sscan" => Self::Part(Set, parts::scanned),
+            "spop" => Self::Most(Set, parts::drawn),
+            "llen" => Self::Part(List, parts::named_and_length),
+            "lpush" | "lpushx" | "blpop" => Self::Part(List, |it| it.ends(1, 0)),
+            "rpush" | "rpushx" | "brpop" => Self::Part(List, |it| it.ends(0, 1)),
+            "lpop" => Self::Part(List, |it| it.ends(it.count_at(2), 0)),
+            "rpop" => Self::Part(List, |it| it.ends(0, it.count_at(2))),
+            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => Self::Part(List, |it| it.ends(2, 2)),
+            "lmpop" | "blmpop" => Self::Part(List, parts::multi_popped),
+            "lindex" | "lset" => Self::Part(List, |it| it.ranks(2, 2, false)),
+            "lrange" => Self::Part(List, |it| it.ranks(2, 3, false)),
+            "ltrim" => Self::Part(List, parts::trimmed),
+            "zscore" | "zmscore" => Self::Part(Zset, parts::named),
+            "zcard" | "zrem" => Self::Part(Zset, parts::named_and_length),
+            "zadd" | "zincrby" => Self::Part(Zset, parts::scored),
+            "zscan" => Self::Part(Zset, parts::scanned),
+            "zpopmin" => Self::Part(Zset, |it| it.ends(it.count_at(2), 0)),
+            "zpopmax" => Self::Part(Zset, |it| it.ends(0, it.count_at(2))),
+            "bzpopmin" => Self::Part(Zset, |it| it.ends(1, 0)),
+            "bzpopmax" => Self::Part(Zset, |it| it.ends(0, 1)),
+            "zmpop" | "bzmpop" => Self::Part(Zset, parts::multi_popped),
+            "zrange" if has(4, "byscore") || has(4, "bylex") => Self::Whole,
+            "zrange" if !has(4, "rev") => Self::Part(Zset, |it| it.ranks(2, 3, false)),
+            "zrange" | "zrevrange" => Self::Part(Zset, |it| it.ranks(2, 3, true)),
+            "zremrangebyrank" => Self::Part(Zset, |it| it.ranks(2, 3, false)),
+            "xadd" | "xtrim" => Self::Part(Stream, stream::demand::trimmed),
+            "xdel" => Self::Part(Stream, stream::demand::named),
+            "xrange" => Self::Part(Stream, |it| stream::demand::interval(it, false)),
+            "xrevrange" => Self::Part(Stream, |it| stream::demand::interval(it, true)),
+            "xread" => Self::Part(Stream, |it| stream::demand::read(it, false)),
+            "xreadgroup" => Self::Part(Stream, |it| stream::demand::read(it, true)),
+            "xinfo" if has(3, "full") => Self::Whole,
+            "xack" | "xpending" | "xgroup" | "xinfo" | "xsetid" => {
+                Self::Part(Stream, stream::demand::groups)
+            }
+            "xclaim" => Self::Part(Stream, stream::demand::claimed),
+            "xautoclaim" => Self::Part(Stream, stream::demand::pending),
+            _ => Self::Whole,
+        }
+    }
+
+    /// CRDTs merge whole values.
+    fn in_eventual_shard(self) -> Self {
+        if matches!(self, Self::Record(Depth::Head)) { self } else { Self::Unbounded }
+    }
+}
+
+/// One key of a command, in a shard that is not resident.
+struct Use<'a> {
+    args: &'a [&'a [u8]],
+    at: usize,
+    place: u64,
+    demand: Demand,
+    settings: &'a Settings,
+}
+
+impl<'a> Use<'a> {
+    fn new(
+        db: &mut Db,
+        demand: Demand,
+        args: &'a [&'a [u8]],
+        at: usize,
+        settings: &'a Settings,
+    ) -> Option<Self> {
+        let (place, keyspace) = db.cold(args.get(at)?)?;
+        let demand =
+            if keyspace.eventual().is_some() { demand.in_eventual_shard() } else { demand };
+        Some(Self { args, at, place, demand, settings })
+    }
+
+    /// Returns the next read, or the error for a command that needs too much.
+    fn gap(&self, db: &Db) -> Result<Option<Gap>, Error> {
+        let Self { args, at, place, settings, .. } = *self;
+        let (key, keyspace) = (args[at], db.keyspace_of(args[at]));
+        let fits = |gap: &Gap| !keyspace.exceeds(place, key, gap, settings.load_bytes_max);
+        let gap = match self.demand {
+            Demand::Record(depth) => keyspace.gap(place, key, depth),
+            Demand::Whole => keyspace.gap(place, key, Depth::Elements),
+            Demand::Unbounded => return Ok(keyspace.gap(place, key, Depth::Elements)),
+            Demand::Part(kind, check) | Demand::Most(kind, check) => {
+                match keyspace.index.get(place, key) {
+                    None => keyspace.gap(place, key, Depth::Head),
+                    Some(Entry::Coll(coll)) if coll.kind == kind && coll.rest.is_some() => {
+                        let whole =
+                            matches!(self.demand, Demand::Most(..)).then(|| gap_to_whole(coll));
+                        whole.filter(fits).or_else(|| {
+                            check(&Probe { coll, args, at, settings, cursors: &db.cursors }).err()
+                        })
+                    }
+                    Some(_) => None,
+                }
+            }
+        };
+        if gap.iter().all(fits) { Ok(gap) } else { Err(TOO_LARGE) }
+    }
+}
+
+/// Queues reads of what a command lacks. Also returns the position of a key that it waits for.
+pub fn request(
+    db: &mut Db,
+    spec: &Spec,
+    args: &[&[u8]],
+    settings: &Settings,
+) -> (Wait, Option<usize>) {
+    if spec.name == "scan" {
+        let Ok(scan) = element_scan::KeyWalk::parse(args) else { return (Wait::No, None) };
+        return (db.request_scan(database::split(args[0]).0, scan.cursor, scan.count()), None);
+    }
+    let (demand, mut longest) = (Demand::of(spec, args), (Wait::No, None));
+    for at in key_positions(spec, args) {
+        let Some(used) = Use::new(db, demand, args, at, settings) else { continue };
+        let Ok(Some(gap)) = used.gap(db) else { continue };
+        let (place, keyspace) = db.at(args[at]);
+        let wait = match used.demand {
+            Demand::Whole => keyspace.request_whole(place, args[at], settings.load_bytes_max),
+            Demand::Unbounded => keyspace.request_whole(place, args[at], u64::MAX),
+            Demand::Record(_) | Demand::Part(..) | Demand::Most(..) => {
+                keyspace.request(place, args[at], gap)
+            }
+        };
+        longest = longest.max((wait, Some(at)));
+    }
+    longest
+}
+
+/// Queues a read of a key's type, version and expiry, and of a short string's value.
+pub fn request_head(db: &mut Db, key: &[u8]) -> Wait {
+    let Some((place, keyspace)) = db.cold(key) else { return Wait::No };
+    keyspace.gap(place, key, Depth::Head).map_or(Wait::No, |gap| keyspace.request(place, key, gap))
+}
+
+/// Queues reads of all of a key.
+pub fn request_all(db: &mut Db, key: &[u8]) -> Wait {
+    db.cold(key).map_or(Wait::No, |(place, keyspace)| keyspace.request_whole(place, key, u64::MAX))
+}
+
+/// Sets whether a key must stay in memory because a request that uses it is waiting.
+pub fn set_pinned(db: &mut Db, key: &[u8], is_pinned: bool) {
+    match db.cold(key) {
+        Some((place, keyspace)) if is_pinned => keyspace.fetching.pin(place, key),
+        Some((place, keyspace)) => keyspace.fetching.unpin(place, key),
+        None => {}
+    }
+}
+
+/// Runs a command, after reading whatever it still lacks.
+pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
+    let (demand, mut partial) = (Demand::of(spec, args), KeyPositions::new());
+    for at in key_positions(spec, args) {
+        let Some(used) = Use::new(ctx.db, demand, args, at, ctx.settings) else { continue };
+        while let Some(gap) = used.gap(ctx.db)? {
+            // Steps give the size limit a chance to apply.
+            if !ctx.db.at(args[at]).1.fill(used.place, args[at], gap, &mut { STEP_PAIRS })? {
+                break;
+            }
+        }
+        partial.extend((!matches!(used.demand, Demand::Whole | Demand::Unbounded)).then_some(at));
+    }
+    partial.iter().for_each(|at| ctx.db.at(args[*at]).1.is_demand_loaded = true);
+    let result = (spec.run)(ctx, args);
+    partial.iter().for_each(|at| ctx.db.at(args[*at]).1.is_demand_loaded = false);
+    result
+}
+
+/// Returns the positions of the keys that a command names.
+pub fn key_positions(spec: &Spec, args: &[&[u8]]) -> KeyPositions {
+    let mut positions = KeyPositions::new();
+    spec.key_positions(args, &mut positions);
+    positions.retain(|at| *at < args.len());
+    positions
+}

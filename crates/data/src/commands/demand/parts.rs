@@ -1,0 +1,159 @@
+//! The elements that commands use of hashes, sets, lists and sorted sets. With invalid arguments a
+//! command fails before it uses any.
+
+use crate::commands::element_scan;
+use crate::db::cursors::Cursors;
+use crate::keyspace::loading::gap_to_whole;
+use crate::keyspace::lookup::Gap;
+use crate::parse;
+use crate::settings::Settings;
+use crate::types::{set, zset};
+use crate::value::entry::{Coll, Kind};
+use crate::value::partial::{End, Range};
+use crate::value::sorted::{Sub, prefix_end};
+
+/// `SPOP` draws from at least this many members of a set that does not fit in memory.
+const DRAWN_FROM: usize = 1_000;
+
+/// A partly loaded collection, and the command that names it at `args[at]`.
+pub(in crate::commands) struct Probe<'a> {
+    pub(in crate::commands) coll: &'a Coll,
+    pub(in crate::commands) args: &'a [&'a [u8]],
+    pub(in crate::commands) at: usize,
+    pub(in crate::commands) settings: &'a Settings,
+    pub(super) cursors: &'a Cursors,
+}
+
+impl Probe<'_> {
+    pub(in crate::commands) fn names(&self, names: impl Iterator<Item = Sub>) -> Result<(), Gap> {
+        let unknown = Vec::from_iter(names.filter(|sub| !self.coll.knows(sub)));
+        match (unknown.is_empty(), self.is_big() || self.coll.elements.is_empty()) {
+            (true, _) => Ok(()),
+            (false, true) => Err(Gap::Names(unknown)),
+            // A small collection is worth loading at its second miss.
+            (false, false) => Err(gap_to_whole(self.coll)),
+        }
+    }
+
+    pub(in crate::commands) fn range(&self, range: &Range) -> Result<(), Gap> {
+        let Some((left, loaded)) = self.coll.lacks(range) else { return Ok(()) };
+        Err(Gap::Range(
+            left,
+            self.coll.known_len().map_or(loaded, |_| range.count.min(self.members())),
+        ))
+    }
+
+    /// The length, and the first and last so many members.
+    pub(super) fn ends(&self, first: usize, last: usize) -> Result<(), Gap> {
+        let prefix = self.coll.kind.ranked_prefix().0;
+        self.length()?;
+        self.range(&Range::first(prefix, first))?;
+        self.range(&Range::last(prefix, last))
+    }
+
+    /// The members from the nearer end up to the ranks in two arguments.
+    pub(super) fn ranks(
+        &self,
+        start_at: usize,
+        stop_at: usize,
+        is_reversed: bool,
+    ) -> Result<(), Gap> {
+        let Some((from, to)) = self.rank_range(start_at, stop_at)? else { return Ok(()) };
+        let from_end = self.members() - from;
+        let (near, far) = if to <= from_end { (to, 0) } else { (0, from_end) };
+        if is_reversed { self.ends(far, near) } else { self.ends(near, far) }
+    }
+
+    /// Returns an optional count argument.
+    pub(super) fn count_at(&self, at: usize) -> usize {
+        self.integer(at).map_or(1, |count| count.try_into().unwrap_or(0))
+    }
+
+    fn rank_range(&self, start_at: usize, stop_at: usize) -> Result<Option<(usize, usize)>, Gap> {
+        self.length()?;
+        let bounds = self.integer(start_at).zip(self.integer(stop_at));
+        let ranks =
+            bounds.map(|(start, stop)| crate::commands::list::ranks(start, stop, self.members()));
+        Ok(ranks.filter(|(from, to)| from < to))
+    }
+
+    fn length(&self) -> Result<(), Gap> {
+        match self.coll.known_len() {
+            Some(_) => Ok(()),
+            None if self.is_big() => Err(Gap::Length),
+            None => Err(gap_to_whole(self.coll)),
+        }
+    }
+
+    fn members(&self) -> usize {
+        self.coll.len() / if self.coll.kind == Kind::Zset { 2 } else { 1 }
+    }
+
+    fn is_big(&self) -> bool {
+        self.coll.rest.as_ref().is_some_and(|rest| rest.is_big)
+    }
+
+    fn integer(&self, at: usize) -> Option<i64> {
+        parse::integer(self.args.get(at)?)
+    }
+
+    fn name(&self, member: &[u8]) -> Sub {
+        if self.coll.kind == Kind::Zset {
+            zset::member_sub(member)
+        } else {
+            Sub::from_slice(member)
+        }
+    }
+}
+
+/// Every argument after the key.
+pub(super) fn named(it: &Probe<'_>) -> Result<(), Gap> {
+    it.names(it.args[2..].iter().map(|member| it.name(member)))
+}
+
+pub(super) fn named_and_length(it: &Probe<'_>) -> Result<(), Gap> {
+    it.length().and_then(|()| named(it))
+}
+
+pub(super) fn fields(it: &Probe<'_>) -> Result<(), Gap> {
+    it.length()?;
+    it.names(it.args[2..].iter().step_by(2).map(|field| it.name(field)))
+}
+
+/// Members are the last argument and every second one before it. Taking an option for one is harmless.
+pub(super) fn scored(it: &Probe<'_>) -> Result<(), Gap> {
+    it.length()?;
+    it.names(it.args[3..].iter().rev().step_by(2).map(|member| it.name(member)))
+}
+
+pub(super) fn drawn(it: &Probe<'_>) -> Result<(), Gap> {
+    it.ends(it.count_at(2).saturating_add(DRAWN_FROM), 0)
+}
+
+pub(super) fn multi_popped(it: &Probe<'_>) -> Result<(), Gap> {
+    let count = it.count_at(it.args.len() - 1);
+    it.ends(count, count)
+}
+
+pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
+    it.rank_range(2, 3)?.map_or(Ok(()), |(from, to)| it.ends(from, it.members() - to))
+}
+
+/// One page, and the element that names the next. A forgotten cursor is searched for in everything.
+pub(super) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
+    let (Ok(cursor), Ok(options)) =
+        (element_scan::cursor(it.args[2]), element_scan::options(&it.args[3..]))
+    else {
+        return Ok(());
+    };
+    let (prefix, is_paged): (&[u8], _) = match it.coll.kind {
+        Kind::Set => (b"", it.coll.encoding == set::HASHTABLE),
+        Kind::Zset => (&[zset::MEMBER], it.coll.encoding == zset::SKIPLIST),
+        _ => (b"", it.coll.encoding == crate::commands::hash::HASHTABLE),
+    };
+    let remembered = element_scan::position(it.cursors, it.args[1], cursor);
+    let from = if cursor == 0 { Some(prefix) } else { remembered.as_deref() };
+    let from = from.filter(|_| is_paged).ok_or_else(|| gap_to_whole(it.coll))?;
+    let to = prefix_end(prefix).map_or(End::Open, |end| End::before(&end));
+    it.range(&Range { to, ..Range::first(from, options.count.saturating_add(1)) })
+}

@@ -1,0 +1,237 @@
+//! A shard that keeps being unloaded must behave like one in memory, without reading on its thread.
+
+use super::*;
+use crate::commands::all;
+use crate::keyspace::fetching::Fetched;
+use crate::keyspace::summary::SUMMARY_PREFIX;
+use crate::table::TableOp;
+use crate::testing::{Harness, dump, fetch};
+use quorate_base::Prng;
+
+/// `#` is a number, `?` an index from either end, and `@` a long string.
+const COMMANDS: &str = "
+    HSET h f# # f# #; HSET h f# # f# # f# #; HSETNX h f# #; HINCRBY h f# 1; HDEL h f# f#; HGET h f#
+    HMGET h f# f#; HEXISTS h f#; HSTRLEN h f#; HLEN h; HSCAN h 0 COUNT 2; HGETALL h; HGET l f#
+    SADD s m# m# m#; SREM s m# m#; SISMEMBER s m#; SMISMEMBER s m# m#; SCARD s; SMOVE s t m#
+    SSCAN s 0 COUNT 3; SCARD t
+    RPUSH l # # # # # #; LPUSH l # # # # # #; RPUSHX l # # #; LPOP l; RPOP l; LPOP l 3; RPOP l 2; LLEN l
+    LINDEX l ?; LSET l ? #; LRANGE l ? ?; LTRIM l 1 -2; LMOVE l l LEFT RIGHT; LMOVE l l LEFT LEFT
+    RPOPLPUSH l m; BLPOP m l 0; BRPOP l 0; LMPOP 2 m l RIGHT COUNT 2; LINSERT l AFTER # #
+    ZADD z # m# # m# # m# # m#; ZADD z # m# # m# # m# # m#; ZADD z GT CH # m#; ZINCRBY z # m#; ZREM z m#
+    ZSCORE z m#; ZMSCORE z m# m#; ZCARD z; ZPOPMIN z; ZPOPMAX z 2; BZPOPMIN z 0; ZMPOP 1 z MAX
+    ZRANGE z ? ? WITHSCORES; ZRANGE z ? ? REV; ZREVRANGE z ? ?; ZREMRANGEBYRANK z 1 1; ZRANK z m#
+    ZSCAN z 0 COUNT 2; ZRANGE z # # BYSCORE
+    XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XADD x MAXLEN 12 0-* f #
+    XTRIM x MINID ~ 0-#; XADD x MINID 0-# 0-* f #; XTRIM x MAXLEN ~ 9; XDEL x 0-#; XLEN x
+    XRANGE x 0-# + COUNT 2; XRANGE x (0-# 0-#; XREVRANGE x + - COUNT 3; XREVRANGE x 0-# - COUNT 2
+    XREAD COUNT 2 STREAMS x 0-#; XGROUP CREATE x g 0; XGROUP SETID x g 0-#; XACK x g 0-#
+    XREADGROUP GROUP g c COUNT 2 STREAMS x >; XREADGROUP GROUP g c COUNT 3 STREAMS x 0; XPENDING x g
+    XCLAIM x g d 0 0-# 0-#; XAUTOCLAIM x g d 0 0 COUNT 1; XINFO STREAM x; XINFO GROUPS x
+    SET k @; SET k @ NX; SET k # XX KEEPTTL; SET k @ GET; GET k; MGET k h n#; APPEND k #; DEL k n#
+    EXISTS k h n#; TYPE k; TTL k; EXPIRE k 1#; PERSIST k; EXPIRE z 1#; SET n# #; RENAME t u
+    SCAN 0 COUNT 100";
+
+/// A shard whose reads complete late, while it flushes and unloads.
+struct Cold {
+    harness: Harness,
+    in_flight: Vec<Fetched>,
+    tickets: u64,
+    has_summaries: bool,
+}
+
+fn harness() -> Harness {
+    let mut harness = Harness::new(1);
+    let it = &mut harness.settings;
+    (it.hash_max_listpack_entries, it.set_max_listpack_entries, it.zset_max_listpack_entries) =
+        (3, 3, 3);
+    it.stream_node_max_entries = 3;
+    harness
+}
+
+fn spec(args: &[&[u8]]) -> &'static Spec {
+    all().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(args[0])).unwrap()
+}
+
+fn words(line: &str) -> Vec<&[u8]> {
+    line.split_whitespace().map(str::as_bytes).collect()
+}
+
+impl Cold {
+    fn new(has_summaries: bool) -> Self {
+        Self { harness: harness(), in_flight: Vec::new(), tickets: 0, has_summaries }
+    }
+
+    fn flush(&mut self) {
+        let keyspace = self.harness.db.shard(0);
+        let mut flush = keyspace.flush_now(self.harness.index - 1, 1);
+        // As an older release would.
+        flush.ops.retain(|op| {
+            self.has_summaries || !matches!(op, TableOp::Put(key, _) if key[0] == SUMMARY_PREFIX)
+        });
+        self.harness.tables[0].apply(&flush);
+        keyspace.flushed(flush.mark);
+    }
+
+    fn churn(&mut self, prng: &mut Prng) {
+        let keyspace = self.harness.db.shard(0);
+        match prng.below(8) {
+            0 => self.flush(),
+            1 | 2 => keyspace.unload(),
+            3 => _ = keyspace.age_pins(),
+            4 | 5 => {
+                self.tickets += 1;
+                self.in_flight
+                    .push(keyspace.take_fetch(self.tickets, 3, 1 + prng.below(9) as usize).read());
+            }
+            _ => self.in_flight.drain(..).rev().for_each(|it| keyspace.apply_fetched(it)),
+        }
+    }
+
+    fn request(&mut self, args: &[&[u8]]) -> Wait {
+        let Harness { db, settings, .. } = &mut self.harness;
+        let wait = request(db, spec(args), args, settings).0;
+        key_positions(spec(args), args)
+            .iter()
+            .for_each(|at| set_pinned(db, args[*at], wait != Wait::No));
+        wait
+    }
+
+    fn run(&mut self, line: &str) -> String {
+        while self.request(&words(line)) != Wait::No {
+            fetch(self.harness.db.shard(0), 100);
+        }
+        self.harness.run(line)
+    }
+}
+
+fn draw(prng: &mut Prng) -> String {
+    let all = Vec::from_iter(COMMANDS.trim().split([';', '\n']));
+    let template = all[prng.below(all.len() as u64) as usize];
+    let expand = |c| match c {
+        '#' => prng.below(30).to_string(),
+        '?' => (prng.below(16) as i64 - 8).to_string(),
+        '@' => prng.below(10).to_string().repeat(200),
+        c => c.to_string(),
+    };
+    template.trim().chars().map(expand).collect()
+}
+
+fn compare(seed: u64) {
+    let (prng, mut warm) = (&mut Prng::new(seed), harness());
+    let (mut leader, mut follower) = (Cold::new(true), Cold::new(!seed.is_multiple_of(3)));
+    for step in 0..900 {
+        let (line, other) = (draw(prng), draw(prng));
+        let (args, context) = (words(&line), format!("seed {seed}, step {step}: {line}"));
+        (0..3).for_each(|_| [&mut leader, &mut follower].into_iter().for_each(|it| it.churn(prng)));
+        // Its reads are overtaken by the next commands.
+        leader.request(&words(&other));
+        if prng.below(20) == 0 {
+            [&mut warm, &mut leader.harness]
+                .into_iter()
+                .for_each(|it| it.run_and_undo(&[&args, &words(&other)]));
+        } else {
+            let is_prefetched = prng.below(4) > 0 && !line.starts_with("SCAN");
+            while is_prefetched && leader.request(&args) != Wait::No {
+                leader.churn(prng);
+            }
+            let reads = leader.harness.tables[0].reads();
+            assert_eq!(leader.harness.run(&line), warm.run(&line), "{context}");
+            assert!(
+                !is_prefetched || leader.harness.tables[0].reads() == reads,
+                "{context} read the table"
+            );
+        }
+        assert_eq!(leader.harness.batches, warm.batches, "{context}");
+        let is_prefetched = prng.below(4) > 0;
+        while is_prefetched
+            && follower.harness.db.shard(0).request_for_replay(&warm.batches[0]) != Wait::No
+        {
+            follower.churn(prng);
+        }
+        let reads = follower.harness.tables[0].reads();
+        follower.harness.db.shard(0).replay(warm.index - 1, &warm.batches[0]).expect(&context);
+        assert!(
+            !is_prefetched || follower.harness.tables[0].reads() == reads,
+            "{context}: replay read the table"
+        );
+        follower.harness.index = warm.index;
+        if prng.below(60) == 0 {
+            std::mem::swap(&mut leader, &mut follower);
+        }
+    }
+    for mut cold in [leader, follower] {
+        assert_eq!(cold.harness.db.shard(0).take_damage(), None, "seed {seed}");
+        assert!(cold.harness.db.shard(0).load_some(usize::MAX).unwrap());
+        assert_eq!(dump(cold.harness.db.shard(0)), dump(warm.db.shard(0)), "seed {seed}");
+    }
+}
+
+#[test]
+fn cold_shards_answer_and_log_like_resident_ones() {
+    (0..20).for_each(compare);
+}
+
+#[test]
+#[ignore = "long"]
+fn cold_shards_do_so_for_many_seeds() {
+    (20..300).for_each(compare);
+}
+
+/// Collections of 2,000 elements and a long string, all only in the table.
+fn stored(has_summaries: bool) -> Cold {
+    let mut cold = Cold::new(has_summaries);
+    for n in 0..2_000 {
+        for line in [
+            "HSET h f# v",
+            "SADD s m#",
+            "RPUSH l #",
+            "ZADD z # m#",
+            "XADD x 1-# f v",
+            "APPEND k 0123456789",
+        ] {
+            cold.harness.run(&line.replace('#', &n.to_string()));
+        }
+    }
+    cold.flush();
+    cold.harness.db.shard(0).unload();
+    cold
+}
+
+#[test]
+fn a_command_loads_only_what_it_touches() {
+    let mut cold = stored(true);
+    let lines = "HLEN h; HGET h f7; HSET h f8 w; SADD s new; LPOP l; RPUSH l x; LINDEX l -2; ZADD z 5 m9; ZPOPMAX z; \
+                 ZRANGE z 0 1; XADD x MAXLEN 2000 2-0 f v; XLEN x; EXISTS k; TTL k; TYPE k; SCAN 0";
+    for line in lines.split("; ") {
+        cold.run(line);
+        assert!(cold.harness.db.shard(0).held_bytes() < 5_000, "{line}");
+    }
+}
+
+#[test]
+fn a_collection_of_an_older_release_is_counted_once_without_being_loaded() {
+    let mut cold = stored(false);
+    cold.has_summaries = true;
+    for bytes_max in [5_000, 500] {
+        assert!(cold.run("HLEN h").contains("2000"));
+        assert!(cold.harness.db.shard(0).held_bytes() < bytes_max);
+        cold.flush();
+        while cold.harness.db.shard(0).age_pins() {}
+        cold.harness.db.shard(0).unload();
+    }
+    cold.run("DEL h");
+    cold.flush();
+    assert!(cold.harness.tables[0].pairs().iter().all(|(key, _)| key[0] != SUMMARY_PREFIX));
+}
+
+#[test]
+fn what_cannot_fit_is_refused_and_the_collection_stays_usable() {
+    let mut cold = stored(true);
+    cold.harness.settings.load_bytes_max = 30_000;
+    for line in ["HGETALL h", "ZRANK z m5", "LRANGE l 0 -1", "XRANGE x - +", "SMEMBERS s"] {
+        assert!(cold.run(line).contains("OOM this command needs more"), "{line}");
+    }
+    cold.run("SPOP s 2");
+    assert!(cold.run("SCARD s").contains("1998"));
+    assert!(cold.run("HSCAN h 0 COUNT 1").contains("f0"));
+}

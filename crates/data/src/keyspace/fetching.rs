@@ -1,0 +1,359 @@
+//! Table reads that run on another thread.
+//!
+//! ```text
+//! request ─▶ take_fetch ─▶ Fetch::read, on a snapshot ─▶ apply_fetched ─▶ the requester retries
+//! ```
+//!
+//! A result adds only what memory does not know, and what memory does not know is unchanged since
+//! the snapshot. That would be false if memory forgot a key meanwhile. So a key with a read in flight
+//! is not unloaded, and dropping its tombstone cancels the read.
+
+use super::Keyspace;
+use super::index::bucket_hash;
+use super::listing::{self, Listing};
+use super::lookup::{Depth, Found, Gap, Lookup};
+use super::sweep::{Candidates, SweepRange};
+use crate::place::place_hash;
+use crate::table::{Table, TableError};
+use crate::value::entry::Entry;
+use hashbrown::HashTable;
+use quorate_base::ShardId;
+use std::collections::VecDeque;
+
+/// A pin ends after this many calls of [`Keyspace::age_pins`], unless its requester renews it.
+pub(super) const PIN_TICKS: u8 = 3;
+
+/// A range of more elements takes too long for other requests to queue behind it.
+const BRIEF_ELEMENTS: usize = if cfg!(test) { 8 } else { 2_000 };
+
+/// Longer values have allocator pages of their own.
+const COPIED_BYTES: usize = 64 << 10;
+
+/// How long a request must wait for its data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wait {
+    /// It is in memory.
+    #[default]
+    No,
+    /// For a few reads.
+    Brief,
+    /// For much of a big collection.
+    Long,
+}
+
+/// The keys that requests wait for or are about to use.
+#[derive(Debug, Default)]
+pub(crate) struct Fetching {
+    pins: HashTable<Pin>,
+    pub(super) queue: VecDeque<Request>,
+}
+
+#[derive(Debug)]
+struct Pin {
+    place: u64,
+    key: Box<[u8]>,
+    state: State,
+    ticks: u8,
+    /// Only time ends this pin, so that other users of the key cannot undo a long load.
+    is_long: bool,
+    /// The load continues by itself until the collection is whole or needs this many bytes.
+    whole_up_to: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Idle,
+    Queued,
+    /// By the fetch with this ticket.
+    Reading(u64),
+    Absent,
+    /// The command repeats the read, and so gets the error.
+    Failed,
+}
+
+#[derive(Debug)]
+pub(super) enum Request {
+    Key(u64, Box<[u8]>, Lookup),
+    Listing { from: u64, limit: usize },
+    Sweep(SweepRange),
+}
+
+#[derive(Debug)]
+enum Response {
+    Key(u64, Box<[u8]>, Result<Found, TableError>),
+    Listing { from: u64, limit: usize, found: Result<Listing, TableError> },
+    Sweep(Result<Candidates, TableError>),
+}
+
+/// Reads from a snapshot of one table.
+pub struct Fetch {
+    shard: ShardId,
+    ticket: u64,
+    table: Box<dyn Table>,
+    requests: Vec<Request>,
+    pairs: usize,
+}
+
+/// The results of a [`Fetch`].
+#[derive(Debug)]
+pub struct Fetched {
+    /// The shard that asked.
+    pub shard: ShardId,
+    ticket: u64,
+    responses: Vec<Response>,
+}
+
+impl Fetch {
+    /// Returns the number of reads.
+    pub fn reads(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Blocks on the disk.
+    pub fn read(self) -> Fetched {
+        let table = &*self.table;
+        let responses = self.requests.into_iter().map(|request| match request {
+            Request::Key(place, key, lookup) => {
+                let found = lookup.read(table, place, &key, &mut { self.pairs });
+                Response::Key(place, key, found)
+            }
+            Request::Listing { from, limit } => {
+                Response::Listing { from, limit, found: listing::read(table, from, limit) }
+            }
+            Request::Sweep(range) => Response::Sweep(range.read(table)),
+        });
+        Fetched { shard: self.shard, ticket: self.ticket, responses: responses.collect() }
+    }
+}
+
+impl State {
+    pub(super) fn is_pending(self) -> bool {
+        matches!(self, Self::Queued | Self::Reading(_))
+    }
+}
+
+impl Fetching {
+    pub(crate) fn is_absent(&self, place: u64, key: &[u8]) -> bool {
+        self.get(place, key).is_some_and(|pin| pin.state == State::Absent)
+    }
+
+    pub(crate) fn is_pinned(&self, place: u64, key: &[u8]) -> bool {
+        self.get(place, key).is_some_and(|pin| pin.ticks > 0 || pin.state.is_pending())
+    }
+
+    /// Keeps a key in memory while its request waits for other keys.
+    pub(crate) fn pin(&mut self, place: u64, key: &[u8]) {
+        self.renew(place, key);
+    }
+
+    pub(crate) fn unpin(&mut self, place: u64, key: &[u8]) {
+        if let Some(pin) = self.get_mut(place, key).filter(|pin| !pin.is_long) {
+            pin.ticks = 0;
+        }
+    }
+
+    /// Cancels the read of a key that leaves the index, and what an earlier one found.
+    #[inline]
+    pub(crate) fn forget(&mut self, place: u64, key: &[u8]) {
+        if let Some(pin) = self.get_mut(place, key).filter(|pin| pin.state != State::Queued) {
+            pin.state = State::Idle;
+        }
+    }
+
+    pub(crate) fn forget_all(&mut self) {
+        self.pins.clear();
+    }
+
+    fn renew(&mut self, place: u64, key: &[u8]) -> &mut Pin {
+        let new = || Pin {
+            place,
+            key: key.into(),
+            state: State::Idle,
+            ticks: 0,
+            is_long: false,
+            whole_up_to: None,
+        };
+        let entry = self.pins.entry(
+            bucket_hash(place),
+            |pin| *pin.key == *key,
+            |pin| bucket_hash(pin.place),
+        );
+        let pin = entry.or_insert_with(new).into_mut();
+        pin.ticks = PIN_TICKS;
+        pin
+    }
+
+    fn get(&self, place: u64, key: &[u8]) -> Option<&Pin> {
+        self.pins.find(bucket_hash(place), |pin| *pin.key == *key)
+    }
+
+    fn get_mut(&mut self, place: u64, key: &[u8]) -> Option<&mut Pin> {
+        self.pins.find_mut(bucket_hash(place), |pin| *pin.key == *key)
+    }
+}
+
+impl Keyspace {
+    /// Queues a read of `gap`, unless the key has one pending.
+    pub(crate) fn request(&mut self, place: u64, key: &[u8], gap: Gap) -> Wait {
+        let pin = self.fetching.renew(place, key);
+        let coll = self.index.get(place, key).and_then(Entry::coll);
+        pin.is_long |= match &gap {
+            Gap::Range(range, _) => {
+                range.count > BRIEF_ELEMENTS
+                    && coll.and_then(|it| it.rest.as_ref()).is_some_and(|it| it.is_big)
+            }
+            Gap::Length => true,
+            Gap::Record(_) | Gap::Names(_) => false,
+        };
+        let wait = if pin.is_long { Wait::Long } else { Wait::Brief };
+        if pin.state == State::Failed {
+            return Wait::No;
+        } else if !pin.state.is_pending() {
+            pin.state = State::Queued;
+            self.fetching.queue.push_back(Request::Key(place, key.into(), Lookup::new(gap, coll)));
+        }
+        wait
+    }
+
+    /// Requests all of a key, unless it needs more than `bytes_max`. The load outlasts a requester
+    /// that times out.
+    pub(crate) fn request_whole(&mut self, place: u64, key: &[u8], bytes_max: u64) -> Wait {
+        match self
+            .gap(place, key, Depth::Elements)
+            .filter(|gap| !self.exceeds(place, key, gap, bytes_max))
+        {
+            None => Wait::No,
+            Some(gap) => {
+                let pin = self.fetching.renew(place, key);
+                pin.whole_up_to = pin.whole_up_to.max(Some(bytes_max));
+                self.request(place, key, gap)
+            }
+        }
+    }
+
+    /// Whether filling `gap` would take more than `bytes_max`, judging by a good sample of elements.
+    pub(crate) fn exceeds(&self, place: u64, key: &[u8], gap: &Gap, bytes_max: u64) -> bool {
+        let Gap::Range(_, elements) = gap else { return false };
+        self.index.get(place, key).and_then(Entry::coll).is_some_and(|coll| {
+            let (bytes, loaded) = (coll.elements.bytes() as u64, coll.elements.len().max(1) as u64);
+            bytes >= bytes_max / 8 && (bytes / loaded).saturating_mul(*elements as u64) > bytes_max
+        })
+    }
+
+    /// Loads a key whose first `limit` pairs were read ahead. Returns false if it has requested more.
+    pub fn want(&mut self, key: &[u8], limit: usize) -> Result<bool, TableError> {
+        let place = place_hash(self.index.seed(), key);
+        if self.resident
+            || !self.is_wanted(key)
+                && self.load_to(place, key, Depth::Elements, &mut limit.max(1))?
+        {
+            return Ok(true);
+        }
+        Ok(self.request_whole(place, key, u64::MAX) == Wait::No)
+    }
+
+    /// Whether a read of `key` is pending.
+    pub fn is_wanted(&self, key: &[u8]) -> bool {
+        self.is_reading(place_hash(self.index.seed(), key))
+    }
+
+    /// Whether a read of the key with this place hash is pending.
+    pub fn is_reading(&self, place: u64) -> bool {
+        self.fetching
+            .pins
+            .iter_hash(bucket_hash(place))
+            .any(|pin| pin.place == place && pin.state.is_pending())
+    }
+
+    /// Whether a read of any key is pending.
+    pub fn has_wanted(&self) -> bool {
+        self.fetching.pins.iter().any(|pin| pin.state.is_pending())
+    }
+
+    /// Whether any request has recently waited for the table.
+    pub fn is_fetching(&self) -> bool {
+        !self.fetching.pins.is_empty() || !self.listings.is_empty()
+    }
+
+    /// Returns the number of reads that [`Keyspace::take_fetch`] has yet to take.
+    pub fn queued_reads(&self) -> usize {
+        self.fetching.queue.len()
+    }
+
+    /// Takes up to `reads` queued reads of about `pairs` pairs each. No other fetch of this shard,
+    /// even by an earlier keyspace, may have the same `ticket`.
+    pub fn take_fetch(&mut self, ticket: u64, reads: usize, pairs: usize) -> Fetch {
+        let requests =
+            Vec::from_iter(self.fetching.queue.drain(..reads.min(self.fetching.queue.len())));
+        for request in &requests {
+            let state = match request {
+                Request::Key(place, key, _) => {
+                    self.fetching.get_mut(*place, key).map(|pin| &mut pin.state)
+                }
+                Request::Listing { from, limit } => {
+                    self.listings.get_mut(*from, *limit).map(|it| &mut it.state)
+                }
+                Request::Sweep(_) => Some(&mut self.sweep.state),
+            };
+            state.into_iter().for_each(|state| *state = State::Reading(ticket));
+        }
+        Fetch { shard: self.shard, ticket, table: self.table.snapshot(), requests, pairs }
+    }
+
+    /// Merges the results that are still awaited. [`Keyspace::take_damage`] reports errors.
+    pub fn apply_fetched(&mut self, fetched: Fetched) {
+        let awaited = State::Reading(fetched.ticket);
+        for response in fetched.responses {
+            match response {
+                Response::Key(place, key, found) => {
+                    if self.fetching.get(place, &key).is_some_and(|pin| pin.state == awaited) {
+                        self.apply_key(place, &key, found);
+                    }
+                }
+                Response::Listing { from, limit, found } => {
+                    if let Some(page) =
+                        self.listings.get_mut(from, limit).filter(|it| it.state == awaited)
+                    {
+                        (page.state, page.found, page.ticks) = (State::Idle, found.ok(), PIN_TICKS);
+                    }
+                }
+                Response::Sweep(found) if self.sweep.state == awaited => {
+                    self.sweep.on_read(found.map_err(|error| self.table.fail(error)).ok());
+                }
+                Response::Sweep(_) => {}
+            }
+        }
+    }
+
+    fn apply_key(&mut self, place: u64, key: &[u8], found: Result<Found, TableError>) {
+        let merged = match found {
+            _ if self.resident => Ok(true),
+            // A copy reuses the memory that this thread has freed by unloading.
+            Ok(Found::Record(Entry::Flat(bytes), _)) if bytes.len() <= COPIED_BYTES => {
+                self.merge_found(place, key, Found::Record(Entry::Flat(bytes[..].into()), None))
+            }
+            Ok(found) => self.merge_found(place, key, found),
+            Err(error) => Err(self.table.fail(error)),
+        };
+        let pin = self.fetching.renew(place, key);
+        pin.state =
+            merged.map_or(State::Failed, |exists| if exists { State::Idle } else { State::Absent });
+        if let Some(bytes_max) = pin.whole_up_to.take() {
+            self.request_whole(place, key, bytes_max);
+        }
+    }
+
+    /// Ends the pins that nobody renews. Call it at the interval at which requesters retry. Returns
+    /// whether any remain.
+    pub fn age_pins(&mut self) -> bool {
+        let pins = &mut self.fetching.pins;
+        pins.retain(|pin| {
+            pin.ticks = pin.ticks.saturating_sub(1);
+            pin.ticks > 0 || pin.state.is_pending()
+        });
+        if pins.is_empty() {
+            *pins = HashTable::new();
+        }
+        self.listings.age() || !pins.is_empty()
+    }
+}

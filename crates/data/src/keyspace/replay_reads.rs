@@ -1,0 +1,138 @@
+//! Requests the stored data that replaying a log entry will read. Plain sets and deletes need none.
+
+use super::Keyspace;
+use super::effects::{
+    CLEAR, CLOSE, DECIDED, DELETE, DONE, EVENT, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, FORGOTTEN, FORMAT,
+    KEEP, OPEN, OWNERSHIP, PATCH, PREPARED, PURGE, PUT, REMOVE, RENAME, SESSION, SET, SETTLED,
+    VERSIONS, has_flag,
+};
+use super::fetching::Wait;
+use super::flush::element_key;
+use super::lookup::{Depth, Gap};
+use super::prepared;
+use super::requests::read_outcome;
+use crate::eventual::batch;
+use crate::place::place_hash;
+use crate::value::entry::Entry;
+use crate::value::sorted::Sub;
+use quorate_base::codec::Reader;
+use std::collections::BTreeMap;
+
+/// By key: the depth of its record, and the elements that are put.
+type Uses<'a> = BTreeMap<&'a [u8], (Depth, Vec<&'a [u8]>)>;
+
+impl Keyspace {
+    /// Queues reads of what [`Keyspace::replay`] lacks for `payload`.
+    pub fn request_for_replay(&mut self, payload: &[u8]) -> Wait {
+        if self.resident {
+            return Wait::No;
+        }
+        let mut uses = Uses::new();
+        match payload.split_first_chunk::<9>() {
+            // Replay reports a malformed entry.
+            Some(([FORMAT, ..], effects)) => _ = collect(effects, false, &mut uses),
+            _ => uses.extend(batch::keys(payload).map(|key| (key, (Depth::Elements, Vec::new())))),
+        }
+        let seed = self.index.seed();
+        let waits = uses
+            .iter()
+            .map(|(key, (depth, puts))| self.request_use(place_hash(seed, key), key, *depth, puts));
+        let wait = waits.max().unwrap_or_default();
+        for key in uses.keys() {
+            match wait {
+                Wait::No => self.fetching.unpin(place_hash(seed, key), key),
+                Wait::Brief | Wait::Long => self.fetching.pin(place_hash(seed, key), key),
+            }
+        }
+        wait
+    }
+
+    fn request_use(&mut self, place: u64, key: &[u8], depth: Depth, puts: &[&[u8]]) -> Wait {
+        if depth == Depth::Elements {
+            return self.request_whole(place, key, u64::MAX);
+        }
+        // The length stays exact only if each put is known to add or to replace.
+        let names = || {
+            let coll = self
+                .index
+                .get(place, key)
+                .and_then(Entry::coll)
+                .filter(|it| it.known_len().is_some())?;
+            let unknown = puts.iter().filter(|sub| {
+                !coll.knows(sub)
+                    && self.table.may_contain(&element_key(place, coll.generation, sub))
+            });
+            Some(Vec::from_iter(unknown.map(|sub| Sub::from_slice(sub))))
+                .filter(|it| !it.is_empty())
+                .map(Gap::Names)
+        };
+        self.gap(place, key, depth)
+            .or_else(names)
+            .map_or(Wait::No, |gap| self.request(place, key, gap))
+    }
+}
+
+/// The keys of prepared effects are locked, and so stay in memory until they apply.
+fn collect<'a>(effects: &'a [u8], is_prepared: bool, uses: &mut Uses<'a>) -> Option<()> {
+    let (reader, mut open) = (&mut Reader::new(effects), None);
+    while let Some(code) = reader.u8() {
+        let mut add = |key, depth: Depth| {
+            let used = uses.entry(key).or_insert((depth, Vec::new()));
+            used.0 = used.0.max(depth);
+            key
+        };
+        match code {
+            SET | DELETE => {
+                let flags = reader.u8()?;
+                reader.take(if has_flag(flags, FLAG_EXPIRES) { 8 } else { 0 })?;
+                if has_flag(flags, FLAG_DEAD) {
+                    reader.varint()?;
+                }
+                let key = reader.bytes()?;
+                if is_prepared {
+                    add(key, Depth::Head);
+                }
+                if code == SET {
+                    reader.bytes()?;
+                }
+            }
+            PATCH => _ = (add(reader.bytes()?, Depth::Value), reader.varint()?, reader.bytes()?),
+            EXPIRE => _ = (add(reader.bytes()?, Depth::Value), reader.u64()?),
+            RENAME => {
+                _ = (add(reader.bytes()?, Depth::Elements), add(reader.bytes()?, Depth::Head))
+            }
+            OPEN => open = Some(add(reader.take(2).and_then(|_| reader.bytes())?, Depth::Head)),
+            PUT => {
+                uses.get_mut(open?)?.1.push(reader.bytes()?);
+                reader.bytes()?;
+            }
+            PREPARED if !is_prepared => {
+                prepared::read_transaction(reader)?;
+                prepared::read_keys(reader)?;
+                collect(reader.bytes()?, true, uses)?;
+            }
+            _ => skip(code, reader)?,
+        }
+    }
+    Some(())
+}
+
+fn skip(code: u8, reader: &mut Reader<'_>) -> Option<()> {
+    match code {
+        CLEAR => {}
+        REMOVE | OWNERSHIP | KEEP => _ = reader.bytes()?,
+        CLOSE => _ = (reader.take(2)?, reader.bytes()?),
+        EVENT => _ = (reader.bytes()?, reader.bytes()?),
+        SESSION | PURGE => _ = reader.u64()?,
+        DONE => _ = (prepared::read_request(reader)?, reader.varint()?, read_outcome(reader)?),
+        SETTLED => _ = (prepared::read_transaction(reader)?, reader.u8()?),
+        DECIDED => _ = (prepared::read_request(reader)?, prepared::read_shards(reader)?),
+        VERSIONS => (0..reader.varint()?)
+            .try_for_each(|_| reader.bytes().and_then(|_| reader.varint()).map(drop))?,
+        FORGOTTEN => {
+            (0..reader.varint()?).try_for_each(|_| prepared::read_request(reader).map(drop))?
+        }
+        _ => return None,
+    }
+    Some(())
+}

@@ -1,0 +1,165 @@
+//! Drops keys from memory, least recently used first, and frees cleared keys in steps.
+//!
+//! The owner samples idle times over its shards and picks a cutoff. A hand then passes over each
+//! index and unloads the clean keys that are idle for longer. Stamps count seconds, so at the cutoff
+//! itself a used key gets a second chance, as in CLOCK. A big dirty collection loses only
+//! its clean elements.
+
+use super::size_estimate::Sample;
+use super::sweep::Sweep;
+use super::{Keyspace, PLACE_BYTES};
+use crate::place::place_hash;
+use crate::value::entry::{Entry, STORED, USED};
+use crate::value::sorted::Sub;
+use quorate_base::Millis;
+
+/// A dirty collection of this size is worth unloading in part.
+const BIG_BYTES: usize = if cfg!(test) { 0 } else { 4 << 10 };
+
+/// The entries of a shard whose idle times are sampled.
+const SAMPLES: usize = 32;
+
+/// Drops one cleared key, or its expiry, per item.
+pub(super) type Garbage = Box<dyn Iterator<Item = ()> + Send>;
+
+/// The result of [`Keyspace::unload_some`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unloaded {
+    /// The entries that were examined.
+    pub examined: usize,
+    /// The memory that was freed.
+    pub bytes: usize,
+}
+
+impl Keyspace {
+    /// Whether the table has every clean entry, and there may be one.
+    pub fn may_unload(&self) -> bool {
+        self.flushing.is_none() && !self.cleared && !self.index.is_empty()
+    }
+
+    /// Yields idle seconds of keys ahead of the hand, each with the memory that it stands for.
+    pub fn idle_times(&self, now: Millis) -> impl Iterator<Item = (u32, usize)> {
+        let (entries, _) = self.index.segment_from(self.unload_from);
+        let sampled = Vec::from_iter(entries.take(SAMPLES));
+        let sampled_bytes = sampled.iter().map(|entry| entry.bytes()).sum::<usize>().max(1);
+        let factor = self.entry_bytes as f64 / sampled_bytes as f64;
+        sampled.into_iter().map(move |it| {
+            (self.uses.idle(now, it.accessed()), (it.bytes() as f64 * factor) as usize)
+        })
+    }
+
+    /// Advances the hand by one index segment, or until about `bytes` are freed.
+    pub fn unload_some(&mut self, now: Millis, idle_cutoff: u32, bytes: usize) -> Unloaded {
+        let (seed, dirty, mut done) = (self.index.seed(), self.cycle.dirty(), Unloaded::default());
+        let (entries, next) = self.index.segment_from_mut(self.unload_from);
+        let (mut victims, mut victim_bytes) = (Vec::new(), 0);
+        self.unload_from = next;
+        for entry in entries {
+            done.examined += 1;
+            let (flags, idle) = (entry.flags(), self.uses.idle(now, entry.accessed()));
+            if idle < idle_cutoff || flags & dirty != 0 && !is_big(entry) {
+                continue;
+            } else if idle == idle_cutoff && flags & USED != 0 {
+                entry.set_flags(flags & !USED);
+                continue;
+            }
+            let place = place_hash(seed, entry.key());
+            if !self.fetching.is_pinned(place, entry.key()) && !self.transactions.locks(entry.key())
+            {
+                victims.push((place, Sub::from_slice(entry.key())));
+                victim_bytes += if flags & dirty == 0 { entry.bytes() } else { 0 };
+                if victim_bytes >= bytes {
+                    break;
+                }
+            }
+        }
+        for (place, key) in victims {
+            done.bytes += self.unload_key(place, &key);
+        }
+        done
+    }
+
+    /// Drops everything that is clean and not pinned.
+    pub fn unload(&mut self) {
+        let keys = Vec::from_iter(
+            self.index
+                .iter()
+                .map(|it| (place_hash(self.index.seed(), it.key()), it.key().to_vec())),
+        );
+        for (place, key) in keys {
+            if self.may_unload() && !self.fetching.is_pinned(place, &key) {
+                self.unload_key(place, &key);
+            }
+        }
+    }
+
+    /// Returns the freed bytes.
+    fn unload_key(&mut self, place: u64, key: &[u8]) -> usize {
+        assert!(self.may_unload(), "shard {}: the table may lack clean entries", self.shard);
+        let dirty = self.cycle.dirty();
+        // A migration sends this value in pieces.
+        let is_followed = self.interest.tracker().is_some_and(|tracker| tracker.follows(key));
+        let Some(entry) = self.index.get(place, key).filter(|_| !is_followed) else { return 0 };
+        let (before, is_dirty) = (entry.bytes(), entry.flags() & dirty != 0);
+        // Merges need whole values, and only a stored record makes the background load return here.
+        let has_stored_elements = entry
+            .coll()
+            .is_some_and(|it| super::version_index(it.generation) <= self.durable.applied);
+        if is_dirty && !(is_big(entry) && has_stored_elements && self.eventual.is_none()) {
+            return 0;
+        }
+        self.end_residence();
+        if !is_dirty {
+            self.fetching.forget(place, key);
+            if let Some(at) = self.remove_clean(place, key).expiry() {
+                self.interest.unloaded(key, at);
+                self.sweep.note_expiry(at);
+            }
+            return before + PLACE_BYTES;
+        }
+        let entry = self.index.get_mut(place, key).expect("it was just found");
+        self.parts.remove(entry);
+        if let Entry::Coll(coll) = entry {
+            coll.unload_clean(dirty);
+        }
+        self.parts.add(entry);
+        self.entry_bytes = self.entry_bytes + entry.bytes() - before;
+        before.saturating_sub(entry.bytes())
+    }
+
+    fn end_residence(&mut self) {
+        if self.resident {
+            self.sample = Sample::all(self.keys, self.held_bytes());
+            self.sweep = Sweep::new(true);
+            // These entries may have been created while the shard was resident.
+            for place in &self.dirty {
+                self.index
+                    .at_place_mut(*place)
+                    .for_each(|entry| entry.set_flags(entry.flags() | STORED));
+            }
+        }
+        (self.resident, self.load_from) = (false, Some(Vec::new()));
+    }
+
+    pub(super) fn remove_clean(&mut self, place: u64, key: &[u8]) -> Entry {
+        let entry = self.index.remove(place, key).expect("the caller found the key");
+        self.entry_bytes -= entry.bytes();
+        self.parts.remove(&entry);
+        self.tombs.remove(&entry);
+        self.move_expiry(place, entry.expiry(), None);
+        entry
+    }
+
+    /// Frees up to `limit` cleared keys, and subtracts them from it.
+    pub fn free_garbage(&mut self, limit: &mut usize) {
+        let freed = self.garbage.as_mut().map_or(0, |garbage| garbage.take(*limit).count());
+        if freed < *limit {
+            self.garbage = None;
+        }
+        *limit -= freed;
+    }
+}
+
+fn is_big(entry: &Entry) -> bool {
+    entry.coll().is_some() && entry.bytes() > BIG_BYTES
+}

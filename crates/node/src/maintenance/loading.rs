@@ -1,0 +1,342 @@
+//! Makes requests wait while other threads read their data.
+//!
+//! A request asks for what it lacks, and waits in its usual queue: as a job, behind a leader's locks,
+//! or as a log entry. At the end of the turn, each shard's home hands all queued reads to the runtime.
+//! Results wake the shard's waiters, which ask again. They also retry at every maintenance interval,
+//! which renews the pins on their keys.
+
+use crate::clients::conn::Conn;
+
+use crate::cluster::SpaceKind;
+use crate::config::Config;
+use crate::home;
+use crate::protocol::event::{Effect, ReadAhead, ReadTask};
+use crate::protocol::ids::{JobId, WorkerId};
+use crate::protocol::message::Message;
+use crate::protocol::request::{Args, Origin};
+use crate::shards::Shards;
+use crate::turn::Turn;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use quorate_base::ShardId;
+use quorate_data::Keyspace;
+use quorate_data::command::Spec;
+use quorate_data::commands::demand;
+use quorate_data::keyspace::fetching::{Fetched, Wait};
+use quorate_data::settings::Settings;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A turn's reads are divided into this many tasks, which the runtime runs in parallel.
+const TASKS: usize = 8;
+
+/// Waking a thread costs about as much as a read, so a task gets at least this many.
+const TASK_READS_MIN: usize = 4;
+
+/// The reads of a task, whose results arrive together.
+/// At the bound: there are more tasks.
+const TASK_READS_MAX: usize = 32;
+
+/// A command may load at least the smallest `memory` setting, which simulations go below.
+pub(crate) const LOAD_BYTES_MIN: u64 = 16 << 20;
+
+/// A shard and the place hash of a key.
+type Awaited = (ShardId, u64);
+
+/// A worker's reads and those who wait for them.
+#[derive(Debug, Default)]
+pub(crate) struct Loading {
+    last_ticket: u64,
+    /// What results have added to memory since the budget was checked.
+    pub(super) added_bytes: u64,
+    /// Shards that may have queued reads.
+    queued: BTreeSet<ShardId>,
+    /// Shards that may have pins or waiters.
+    active: BTreeSet<ShardId>,
+    /// Shards with results that their waiters have not seen.
+    pub(super) arrived: BTreeSet<ShardId>,
+    /// Results for shards that are lent.
+    late: Vec<Fetched>,
+    /// Other workers whose jobs wait for a shard of this home.
+    borrowers: BTreeSet<(ShardId, WorkerId)>,
+    /// Waiting jobs in arrival order, each with a key that it lacks if that is known.
+    jobs: BTreeMap<JobId, Option<Awaited>>,
+    /// What the latest request lacked.
+    last_awaited: Option<Awaited>,
+}
+
+/// Requests stored data.
+pub(crate) struct Loader<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) config: &'a Config,
+    pub(crate) settings: &'a Settings,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) loading: &'a mut Loading,
+}
+
+impl Loading {
+    /// Returns the waiting jobs that arrived before `job`, the latest first.
+    pub(crate) fn jobs_before(&self, job: JobId) -> impl Iterator<Item = &JobId> {
+        self.jobs.range(..job).rev().map(|(id, _)| id)
+    }
+
+    /// Parks the job whose data was requested last.
+    pub(crate) fn park(&mut self, job: JobId) {
+        self.jobs.insert(job, self.last_awaited.take());
+    }
+
+    pub(crate) fn is_parked(&self, job: JobId) -> bool {
+        self.jobs.contains_key(&job)
+    }
+
+    /// Notes that a shard has queued reads or waiters.
+    pub(crate) fn expect(&mut self, shard: ShardId) {
+        self.queued.insert(shard);
+        self.active.insert(shard);
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.jobs.is_empty() && self.active.is_empty()
+    }
+}
+
+impl Loader<'_> {
+    /// Returns whether a command has its data in memory, and otherwise requests it.
+    #[inline]
+    pub(crate) fn is_loaded(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
+        self.shards.are_resident(shards) || self.request(shards, &[(spec, args)], &[]) == Wait::No
+    }
+
+    /// Like [`Self::is_loaded`], for the queued commands of a transaction.
+    pub(crate) fn is_exec_loaded(&mut self, conn: &Conn, shards: &[ShardId]) -> bool {
+        if self.shards.are_resident(shards) {
+            return true;
+        }
+        let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
+        let calls = Vec::from_iter(queued.filter_map(|(command, args)| match command {
+            Command::Data(spec) => Some((*spec, args.slices())),
+            Command::Server(_) => None,
+        }));
+        let watched = Vec::from_iter(conn.watched.iter().map(|it| &it.key[..]));
+        self.request(shards, &calls, &watched) == Wait::No
+    }
+
+    /// Like [`Self::is_loaded`], for `WATCH`.
+    pub(crate) fn are_heads_loaded(&mut self, shards: &[ShardId], keys: &[&[u8]]) -> bool {
+        self.request(shards, &[] as &[(_, [_; 0])], keys) == Wait::No
+    }
+
+    /// Requests the data of commands that execute together, and the heads of `watched` keys.
+    pub(crate) fn request<'k>(
+        &mut self,
+        shards: &[ShardId],
+        calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
+        watched: &[&[u8]],
+    ) -> Wait {
+        let db = &mut self.shards.db;
+        let mut wait =
+            watched.iter().map(|key| demand::request_head(db, key)).max().unwrap_or_default();
+        self.loading.last_awaited = None;
+        for (spec, args) in calls {
+            let (own, at) = demand::request(db, spec, args.as_ref(), self.settings);
+            wait = wait.max(own);
+            if let Some(place) = at.map(|at| db.route(args.as_ref()[at])) {
+                self.loading.last_awaited = Some((place.shard, place.hash));
+            }
+        }
+        let keys = calls.iter().flat_map(|(spec, args)| {
+            demand::key_positions(spec, args.as_ref()).into_iter().map(|at| args.as_ref()[at])
+        });
+        keys.for_each(|key| demand::set_pinned(db, key, wait != Wait::No));
+        watched.iter().for_each(|key| demand::set_pinned(db, key, wait != Wait::No));
+        if wait != Wait::No {
+            shards.iter().for_each(|shard| self.loading.expect(*shard));
+        }
+        wait
+    }
+
+    /// Like [`Self::request`], for keys that are all in `shard`, whatever the map says.
+    pub(crate) fn request_in<'k>(
+        &mut self,
+        shard: ShardId,
+        calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
+        watched: &[&[u8]],
+    ) -> Wait {
+        let pinned = self.shards.db.pin(Some(shard));
+        let wait = self.request(&[shard], calls, watched);
+        self.shards.db.pin(pinned);
+        wait
+    }
+
+    /// Requests all of these keys of `shard`.
+    pub(crate) fn request_keys(&mut self, shard: ShardId, keys: &[Vec<u8>]) -> Wait {
+        let db = &mut self.shards.db;
+        let pinned = db.pin(Some(shard));
+        let wait = keys.iter().map(|key| demand::request_all(db, key)).max().unwrap_or_default();
+        keys.iter().for_each(|key| demand::set_pinned(db, key, wait != Wait::No));
+        db.pin(pinned);
+        self.loading.expect(shard);
+        wait
+    }
+
+    /// Returns whether a log entry or batch has its data in memory, and otherwise requests it.
+    #[inline]
+    pub(crate) fn is_replayable(&mut self, shard: ShardId, payload: &[u8]) -> bool {
+        let is_ready = self.shards.db.shard(shard).request_for_replay(payload) == Wait::No;
+        if !is_ready {
+            self.loading.expect(shard);
+        }
+        is_ready
+    }
+
+    /// Requests a key that a later command of a pipeline names.
+    pub(crate) fn prefetch(&mut self, key: &[u8]) {
+        if demand::request_head(&mut self.shards.db, key) != Wait::No {
+            self.loading.expect(self.shards.db.route(key).shard);
+        }
+    }
+
+    /// Hands the queued reads to the runtime. A borrowed shard takes its own back to its home.
+    pub(crate) fn submit(&mut self) {
+        if self.loading.queued.is_empty() {
+            return;
+        }
+        let mut shards = std::mem::take(&mut self.loading.queued);
+        shards.retain(|it| {
+            home(*it, self.config.workers) == self.id && self.shards.db.get(*it).is_some()
+        });
+        let total: usize = shards.iter().map(|it| self.shards.db.shard(*it).queued_reads()).sum();
+        let per_task = total.div_ceil((total / TASK_READS_MIN).clamp(1, TASKS)).min(TASK_READS_MAX);
+        let (mut tasks, mut room) = (Vec::<Vec<_>>::new(), 0);
+        for shard in shards {
+            let keyspace = self.shards.db.shard(shard);
+            while keyspace.queued_reads() > 0 {
+                if room == 0 {
+                    tasks.push(Vec::new());
+                    room = per_task;
+                }
+                // Results can outlive their worker, when a standalone node becomes a cluster.
+                self.loading.last_ticket =
+                    (self.loading.last_ticket + 1).max(self.turn.now.mono_us);
+                let fetch =
+                    keyspace.take_fetch(self.loading.last_ticket, room, self.config.load_pairs);
+                room -= fetch.reads();
+                tasks.last_mut().expect("one was just added").push(fetch);
+            }
+        }
+        let effect =
+            |fetches| Effect::ReadAhead(ReadAhead { ticket: 0, task: ReadTask::Fetches(fetches) });
+        self.turn.effects.extend(tasks.into_iter().map(effect));
+    }
+
+    pub(crate) fn on_fetched(&mut self, fetched: Fetched) {
+        let shard = fetched.shard;
+        if self.shards.db.get(shard).is_some() {
+            let keyspace = self.shards.db.shard(shard);
+            let before = keyspace.held_bytes();
+            keyspace.apply_fetched(fetched);
+            self.loading.added_bytes += keyspace.held_bytes().saturating_sub(before);
+            self.loading.expect(shard);
+            self.loading.arrived.insert(shard);
+        } else if self.config.cluster.is_none() {
+            self.loading.late.push(fetched);
+        }
+    }
+
+    /// Takes over the reads that a borrower has queued, and applies those that have ended meanwhile.
+    pub(crate) fn on_returned(&mut self, shard: ShardId, borrower: WorkerId) {
+        if self.shards.db.get(shard).is_some_and(Keyspace::is_fetching) {
+            self.loading.expect(shard);
+            self.loading.borrowers.insert((shard, borrower));
+        }
+        for fetched in std::mem::take(&mut self.loading.late) {
+            self.on_fetched(fetched);
+        }
+    }
+}
+
+/// Returns the valid data commands among `commands`.
+pub(crate) fn data_calls<'a>(
+    worker: &Worker,
+    commands: impl Iterator<Item = &'a Args>,
+) -> Vec<(&'static Spec, Vec<&'a [u8]>)> {
+    let calls = commands.map(|args| args.slices().to_vec()).filter_map(|args| {
+        match worker.commands.get(args.first()?)? {
+            Command::Data(spec) if spec.accepts(args.len()) => Some((spec, args)),
+            _ => None,
+        }
+    });
+    calls.collect()
+}
+
+/// Retries those who wait for shards with new results.
+pub(crate) fn wake(worker: &mut Worker) {
+    let loading = &mut worker.maintenance.loading;
+    if loading.arrived.is_empty() {
+        return;
+    }
+    let arrived = std::mem::take(&mut loading.arrived);
+    for (shard, borrower) in loading.borrowers.extract_if(.., |it| arrived.contains(&it.0)) {
+        worker.turn.send(borrower, Message::Fetched(shard));
+    }
+    arrived.iter().for_each(|shard| retry_shard(worker, *shard));
+    retry_jobs(worker, |shards, (shard, place)| match shards.db.get(shard) {
+        Some(keyspace) => !keyspace.is_reading(place),
+        None => arrived.contains(&shard),
+    });
+}
+
+/// Another worker's shard has new results.
+pub(crate) fn on_fetched_elsewhere(worker: &mut Worker, shard: ShardId) {
+    worker.maintenance.loading.arrived.insert(shard);
+}
+
+/// Ages the pins and retries all waiters.
+pub(super) fn tick(worker: &mut Worker) {
+    for shard in std::mem::take(&mut worker.maintenance.loading.active) {
+        if worker.shards.db.get(shard).is_some() && worker.shards.db.shard(shard).age_pins() {
+            worker.maintenance.loading.active.insert(shard);
+        }
+        if worker.topology.in_cluster() && worker.shards.may_execute(shard) {
+            worker.refuse_late(shard);
+        }
+        retry_shard(worker, shard);
+    }
+    retry_jobs(worker, |_, _| true);
+}
+
+fn retry_shard(worker: &mut Worker, shard: ShardId) {
+    if !worker.topology.in_cluster() || !worker.shards.hosts(shard) || worker.check_damage(shard) {
+        return;
+    }
+    // That resumes replay and bounded reads.
+    worker.shards.mark_ready(shard);
+    let has_waiters = worker.shards.replica(shard).waiting.awaits_load();
+    if has_waiters && worker.shards.may_execute(shard) {
+        worker.admit_waiters(shard);
+    } else if has_waiters {
+        // A leadership transfer may yet fail.
+        worker.maintenance.loading.active.insert(shard);
+    }
+    let is_migrating = worker.shards.db.shard(shard).interest().tracker().is_some();
+    if is_migrating || worker.shards.kind(shard) == SpaceKind::Eventual {
+        worker.migrator().hurry(shard);
+    }
+}
+
+/// Restarts the jobs whose key may have arrived, but none ahead of an earlier one of its client.
+fn retry_jobs(worker: &mut Worker, has_arrived: impl Fn(&Shards, Awaited) -> bool) {
+    let mut stalled = BTreeSet::new();
+    let due = worker.maintenance.loading.jobs.extract_if(.., |id, awaited| {
+        let client = match worker.jobs.by_id.get(id).map(|job| job.origin) {
+            Some(Origin::Remote { worker, conn, .. }) => Some((worker, conn)),
+            _ => None,
+        };
+        let is_due = client.is_none_or(|it| !stalled.contains(&it))
+            && awaited.is_none_or(|it| has_arrived(&worker.shards, it));
+        stalled.extend(client.filter(|_| !is_due));
+        is_due
+    });
+    let due = due.map(|(id, _)| id).collect();
+    worker.start_again(due);
+}
