@@ -19,7 +19,7 @@
 //! - A directory without a pointer, and a generation the pointer does not name, are leftovers and
 //!   are removed when the store opens.
 //! - The first failed write or sync makes a shard read-only until it is reopened. A full disk is
-//!   not such a failure, unless the manifest was already switched (see `shard`).
+//!   not such a failure, unless the manifest was already switched (see `generation`).
 //! - Readers hold a [`snapshot`] and take no lock that is held across disk work.
 //! - Unpersisted data is held as sorted runs in memory, which `persist` writes as one table (see
 //!   `recent`). A shard has a bounded number of overlapping runs, in memory and on disk.
@@ -27,32 +27,39 @@
 //!   not at all is verified before a tree is opened (`files::check_tree`).
 
 mod cache;
+mod chunks;
 mod error;
 mod files;
+mod generation;
 mod gone;
 mod keys;
+mod policy;
+mod reader;
 mod recent;
+mod runs;
 mod shard;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod waste;
 
 pub use error::StoreError;
 
 use lsm_tree::{Cache, DescriptorTable};
 use quorate_base::ShardId;
 use quorate_data::table::{Checkpoint, Flush, Table};
+use reader::Reader;
 use shard::Shard;
-use snapshot::Reader;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
 /// A store's resource limits.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
-    /// The size of the block cache, shared by all shards. Indexes and filters of the youngest
-    /// tables are pinned outside this budget.
+    /// The size of the block cache, shared by all shards. All filters, and the indexes of the
+    /// youngest tables, are pinned outside this budget.
     pub cache_bytes: u64,
     /// Table files kept open, all shards together.
     pub open_files_max: usize,
@@ -89,6 +96,8 @@ pub const COMPACT_RESERVE_BYTES: u64 = 32 << 20;
 struct Shared {
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
+    allows_chunks: AtomicBool,
+    written_bytes: AtomicU64,
 }
 
 /// All trees of a node.
@@ -108,6 +117,8 @@ impl Store {
         let shared = Arc::new(Shared {
             cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
             descriptors: Arc::new(DescriptorTable::new(options.open_files_max)),
+            allows_chunks: AtomicBool::new(false),
+            written_bytes: AtomicU64::new(0),
         });
         let mut shards = BTreeMap::new();
         for (path, name) in files::list(&dir)? {
@@ -120,6 +131,12 @@ impl Store {
         Ok(Self { dir, shared, shards: RwLock::new(shards) })
     }
 
+    /// Stores long values in chunks from now on. Older releases would misread them, so the caller
+    /// must first make those reject the directory. Existing chunks are read and deleted either way.
+    pub fn allow_chunks(&self) {
+        self.shared.allows_chunks.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the shards that have a tree, in ascending order.
     pub fn shards(&self) -> Vec<ShardId> {
         let shards = self.shards.read().expect("no holder of this lock panics");
@@ -129,7 +146,7 @@ impl Store {
     /// Returns a reader of `shard`, which need not exist yet. Each read sees the last completed
     /// [`Store::write`] atomically.
     pub fn table(&self, shard: ShardId) -> Box<dyn Table> {
-        Box::new(Reader::new(self.shard(shard).published()))
+        Box::new(Reader::Newest(self.shard(shard).published()))
     }
 
     /// Creates the few files that a [`Store::write`] to `shard` needs; `clear` is the flush's flag.
@@ -167,6 +184,23 @@ impl Store {
     /// at a time.
     pub fn maintain(&self, shard: ShardId) -> Result<bool, StoreError> {
         self.shard(shard).maintain()
+    }
+
+    /// Makes [`Store::maintain`] tolerate less waste and fewer runs in `shard`, until its next
+    /// persist. Meant for when the node has time to spare.
+    pub fn settle(&self, shard: ShardId) {
+        self.shard(shard).settle();
+    }
+
+    /// Whether a reader kept the last [`Store::maintain`] of `shard` from releasing an old state,
+    /// whose files may still take space.
+    pub fn awaits_readers(&self, shard: ShardId) -> bool {
+        self.shard(shard).awaits_readers()
+    }
+
+    /// Returns the bytes added to all memtables since the store was opened.
+    pub fn written_bytes(&self) -> u64 {
+        self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the free space that the next [`Store::maintain`] of `shard` may need, including

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Long keys with the same first `KEY_MAX` bytes form a contiguous *group* in hash order, which an
-//! ordered scan must sort. Table keys never start with 0xff; `gone` keeps its records there too.
+//! ordered scan must sort. Table keys never start with 0xff; `gone` and `chunks` keep their records
+//! there too.
 
 use quorate_data::table::Checkpoint;
 use std::borrow::Cow;

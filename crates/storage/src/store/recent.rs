@@ -5,6 +5,7 @@
 //! of being allocated individually.
 
 use super::keys;
+use super::runs::is_before;
 use byteview::ByteView;
 use lsm_tree::{InternalValue, SeqNo, Slice, ValueType};
 use quorate_data::table::TableOp;
@@ -40,8 +41,7 @@ impl Recent {
     }
 
     /// Adds a run, which shadows earlier pairs with the same keys.
-    pub(super) fn push(&mut self, batch: Batch) {
-        let (pairs, bytes) = batch.finish();
+    pub(super) fn push(&mut self, Sorted { pairs, bytes, .. }: Sorted) {
         if pairs.is_empty() {
             return;
         }
@@ -77,6 +77,11 @@ impl Recent {
     pub(super) fn range(&self, from: &[u8], to: Bound<&[u8]>) -> Merged<'_> {
         Merged::new(&self.runs, from, to)
     }
+
+    /// Returns each run's pairs and tombstones in a key range.
+    pub(super) fn ranges(&self, from: &[u8], to: Bound<&[u8]>) -> Vec<&[InternalValue]> {
+        self.runs.iter().map(|run| within(run, from, to)).collect()
+    }
 }
 
 /// The rest of a run, with the [`head`] of its first key for quick comparisons.
@@ -94,13 +99,7 @@ pub(super) struct Merged<'a> {
 impl<'a> Merged<'a> {
     fn new(runs: &'a [Run], from: &[u8], to: Bound<&[u8]>) -> Self {
         let cursor = |run: &'a Run| {
-            let start = run.partition_point(|pair| *pair.key.user_key < *from);
-            let end = run.partition_point(|pair| match to {
-                Bound::Included(to) => *pair.key.user_key <= *to,
-                Bound::Excluded(to) => *pair.key.user_key < *to,
-                Bound::Unbounded => true,
-            });
-            let rest = run.get(start..end)?;
+            let rest = within(run, from, to);
             Some(Cursor { head: head(key_of(rest.first()?)), rest })
         };
         Self { cursors: runs.iter().rev().filter_map(cursor).collect() }
@@ -262,8 +261,7 @@ impl Batch {
         }
     }
 
-    /// Returns the pairs in key order, and their memory use.
-    fn finish(mut self) -> (Vec<InternalValue>, u64) {
+    pub(super) fn finish(mut self) -> Sorted {
         self.end_chunk(0);
         if !self.pairs.is_sorted_by(|a, b| key_of(a) < key_of(b)) {
             // A put wins over a delete of the same key.
@@ -273,8 +271,36 @@ impl Batch {
             self.pairs.dedup_by(|a, b| key_of(a) == key_of(b));
         }
         let bytes = self.bytes + size_of_val(&self.pairs[..]) as u64;
-        (self.pairs, bytes)
+        Sorted { seqno: self.seqno, pairs: self.pairs, bytes }
     }
+}
+
+/// A finished [`Batch`].
+pub(super) struct Sorted {
+    seqno: SeqNo,
+    /// In key order, without duplicates.
+    pub(super) pairs: Vec<InternalValue>,
+    /// The memory use.
+    pub(super) bytes: u64,
+}
+
+impl Sorted {
+    /// Adds records of the store's own, which it does not hold yet. `None` is a tombstone.
+    pub(super) fn add_records(&mut self, records: Vec<(Vec<u8>, Option<Slice>)>) {
+        let first = self.pairs.partition_point(|pair| key_of(pair) < keys::END);
+        for (key, value) in records {
+            let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
+            let value = value.unwrap_or_else(|| Slice::new(&[]));
+            self.bytes += (key.len() + value.len() + size_of::<InternalValue>()) as u64;
+            self.pairs.push(InternalValue::from_components(key, value, self.seqno, kind));
+        }
+        self.pairs[first..].sort_by(|a, b| key_of(a).cmp(key_of(b)));
+    }
+}
+
+fn within<'a>(run: &'a [InternalValue], from: &[u8], to: Bound<&[u8]>) -> &'a [InternalValue] {
+    let rest = &run[run.partition_point(|pair| key_of(pair) < from)..];
+    &rest[..rest.partition_point(|pair| is_before(key_of(pair), to))]
 }
 
 fn key_of(pair: &InternalValue) -> &[u8] {

@@ -1,37 +1,22 @@
 //! One shard's tree: its generations, and the steps that change it.
-//!
-//! # Persisting or compacting on a full disk
-//!
-//! `lsm-tree` writes new tables, then a manifest `v<n>`, then switches `current` to it, and only
-//! then uses the new state. If the disk fills before the switch, the old state is intact in memory
-//! and on disk, and the next manifest overwrites the unfinished one. The unfinished tables would
-//! stay until the tree is reopened, so they are removed here. If the file `current` shows that the
-//! switch did happen, memory and disk disagree, and the shard stops.
 
 mod rewrite;
 
-use super::error::READ;
+use super::chunks::Roster;
+use super::generation::Generation;
 use super::gone::{self, RangeTombstones};
 use super::keys;
+use super::policy::Plan;
 use super::recent::{Batch, Recent};
-use super::snapshot::{Published, Snapshot};
-use super::{COMPACT_RESERVE_BYTES, Shared, StoreError, StoreStats, files};
-use lsm_tree::compaction::PullDown;
-use lsm_tree::config::CompressionPolicy;
-use lsm_tree::{
-    AbstractTree, AnyTree, CompressionType, Config, DescriptorTable, SeqNo, SequenceNumberCounter,
-    Tree,
-};
+use super::snapshot::{Order, Published, Snapshot, View};
+use super::{Shared, StoreError, StoreStats, files};
+use lsm_tree::{AbstractTree, DescriptorTable, SeqNo};
 use quorate_base::ShardId;
 use quorate_data::table::{Checkpoint, Flush, TableOp};
-use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-/// Overlapping runs at which `maintain` merges level 0. Every read searches all runs.
-pub(super) const RUNS_MERGE: usize = if cfg!(test) { 4 } else { 16 };
 /// Level-0 runs of a shard (soft limit).
 /// At the bound: a persist compacts first, if there is disk space.
 const RUNS_MAX: usize = if cfg!(test) { 6 } else { 48 };
@@ -40,308 +25,8 @@ const RUNS_MAX: usize = if cfg!(test) { 6 } else { 48 };
 const RUNS_STUCK: usize = if cfg!(test) { 12 } else { 200 };
 /// The hard limit on runs. The manifest counts at most 255; beyond that tables would be lost.
 const RUNS_LIMIT: usize = 250;
-/// The target size of a table file in the last level.
-const TABLE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 64 << 20 };
-/// Below this much free disk space, garbage is compacted early.
-const SHORT_BYTES: u64 = if cfg!(test) { 48 << 20 } else { 128 << 20 };
-/// An early compaction must be likely to reclaim 1/`WASTE_PART` of the tree.
-const WASTE_PART: u64 = 4;
 /// Unpersisted bytes at which `maintain` adds no more tombstones.
 const TOMBSTONE_BYTES_MAX: u64 = 16 << 20;
-
-/// A tree in its own directory.
-pub(super) struct Generation {
-    number: u64,
-    pub(super) dir: PathBuf,
-    pub(super) tree: Tree,
-    seqno: SequenceNumberCounter,
-    /// Held during a compaction.
-    compacting: Mutex<()>,
-    /// The last level has an unreadable file, so it is not compacted.
-    is_base_damaged: AtomicBool,
-    /// Another level has an unreadable file, so no level is compacted.
-    is_rest_damaged: AtomicBool,
-    /// A compaction ran out of space, so size estimates no longer subtract deleted pairs.
-    was_misjudged: AtomicBool,
-    /// The next compaction merges all levels.
-    must_rewrite: AtomicBool,
-}
-
-/// A planned compaction.
-#[derive(Clone, Copy)]
-struct Plan {
-    merge: Merge,
-    /// An estimated upper bound on its output.
-    bytes: u64,
-}
-
-#[derive(Clone, Copy)]
-enum Merge {
-    /// Merges level 0 into this level.
-    Youngest { into: u8 },
-    /// Merges all levels into the last.
-    All,
-    /// Merges all levels but the last into the second to last.
-    AllButBase { into: u8 },
-}
-
-impl Plan {
-    /// Returns the free space required. The output is no larger than the input, apart from per-file
-    /// overhead.
-    fn needed_bytes(self) -> u64 {
-        self.bytes + self.bytes / 16 + COMPACT_RESERVE_BYTES
-    }
-}
-
-impl Generation {
-    fn open(number: u64, dir: PathBuf, shared: &Shared) -> Result<Arc<Self>, StoreError> {
-        let seqno = SequenceNumberCounter::default();
-        let tree = Config::new(&dir, seqno.clone(), SequenceNumberCounter::default())
-            .use_cache(Arc::clone(&shared.cache))
-            .use_descriptor_table(Some(Arc::clone(&shared.descriptors)))
-            .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
-            .open()
-            .map_err(|e| StoreError::tree("open", &dir, e))?;
-        let AnyTree::Standard(tree) = tree else {
-            return Err(StoreError::damaged(&dir, "it is a tree of another kind"));
-        };
-        seqno.fetch_max(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
-        Ok(Arc::new(Self {
-            number,
-            dir,
-            tree,
-            seqno,
-            compacting: Mutex::new(()),
-            is_base_damaged: AtomicBool::new(false),
-            is_rest_damaged: AtomicBool::new(false),
-            was_misjudged: AtomicBool::new(false),
-            must_rewrite: AtomicBool::new(false),
-        }))
-    }
-
-    /// Returns a sequence number above that of every completed write.
-    pub(super) fn next_seqno(&self) -> SeqNo {
-        self.seqno.get()
-    }
-
-    /// Runs one compaction, unless another thread is compacting. Returns whether the tree changed.
-    /// Pairs at or above `watermark` keep their sequence numbers.
-    ///
-    /// Level 0 collects the runs of persists, the last level is the base, and each level between
-    /// holds at most one run, merged from level 0. The base is rewritten only when the levels above
-    /// match its size, or no level is free. This keeps write amplification low and bounds garbage
-    /// by the live data plus the young runs. An unreadable base is left alone, and the other levels
-    /// are merged above it.
-    fn compact(&self, watermark: SeqNo) -> Result<bool, CompactError> {
-        // The plan must stay valid while it runs: merging level 0 past an occupied level would
-        // resurrect old values.
-        let Ok(_compacting) = self.compacting.try_lock() else { return Ok(false) };
-        let fail = |e| StoreError::tree("compact", &self.dir, e);
-        let Some(plan) = self.plan() else { return Ok(false) };
-        let version = self.tree.current_version();
-        let files = files::table_files(&self.dir)?;
-        let pull = |from, into| self.tree.compact(Arc::new(PullDown(from, into)), watermark);
-        let done = match plan.merge {
-            Merge::All => self.tree.major_compact(TABLE_BYTES, watermark),
-            Merge::Youngest { into } => pull(0, into).map(drop),
-            // Oldest first, so that no occupied level is skipped.
-            Merge::AllButBase { into } => (0..into)
-                .rev()
-                .filter(|from| version.level(usize::from(*from)).is_some_and(|l| !l.is_empty()))
-                .try_for_each(|from| pull(from, into).map(drop)),
-        };
-        match done {
-            Err(error) if StoreError::is_disk_full(&error) => {
-                self.was_misjudged.store(true, Ordering::Relaxed);
-                return Err(CompactError::Full { files, plan });
-            }
-            Err(error) => {
-                // The error may come from a read or a write; find out which.
-                let is_unreadable = self.scan_for_corruption();
-                return Err(match fail(error) {
-                    error @ StoreError::Damaged { .. } => CompactError::Damaged { files, error },
-                    error if is_unreadable => {
-                        let error = StoreError::damaged(&self.dir, error.to_string());
-                        CompactError::Damaged { files, error }
-                    }
-                    error => error.into(),
-                });
-            }
-            Ok(()) => {}
-        }
-        if matches!(plan.merge, Merge::All) {
-            self.must_rewrite.store(false, Ordering::Relaxed);
-        }
-        // Snapshots own the files they read, so the tree itself need not remember older states.
-        self.tree.get_version_history_lock().maintenance(&self.dir, SeqNo::MAX).map_err(fail)?;
-        Ok(self.tree.current_version().id() != version.id())
-    }
-
-    /// Scans all tables after a failed compaction. Returns whether any is unreadable.
-    fn scan_for_corruption(&self) -> bool {
-        // Other errors, such as running out of file descriptors, are not corruption.
-        let says_so =
-            |error| matches!(StoreError::tree(READ, &self.dir, error), StoreError::Damaged { .. });
-        let is_damaged = |table: &lsm_tree::Table| match table.scan() {
-            // Stop at the first error, which the iterator would repeat forever.
-            Ok(mut pairs) => pairs.find_map(Result::err).is_some_and(says_so),
-            Err(error) => says_so(error),
-        };
-        let version = self.tree.current_version();
-        let levels = version.iter_levels().map(|level| {
-            let mut tables = level.iter().flat_map(|run| run.iter());
-            tables.any(is_damaged)
-        });
-        let levels: Vec<bool> = levels.collect();
-        let (base, rest) = levels.split_last().expect("a tree has levels");
-        self.is_base_damaged.store(*base, Ordering::Relaxed);
-        self.is_rest_damaged.store(rest.contains(&true), Ordering::Relaxed);
-        self.is_damaged()
-    }
-
-    /// Whether an unreadable table has been found.
-    fn is_damaged(&self) -> bool {
-        self.is_base_damaged.load(Ordering::Relaxed) || self.is_rest_damaged.load(Ordering::Relaxed)
-    }
-
-    /// Returns the compaction that [`Generation::compact`] would run now.
-    fn plan(&self) -> Option<Plan> {
-        if self.is_rest_damaged.load(Ordering::Relaxed) {
-            return None;
-        } else if self.must_rewrite.load(Ordering::Relaxed) && !self.is_damaged() {
-            return Some(Plan { merge: Merge::All, bytes: self.tree.disk_space() });
-        } else if self.tree.l0_run_count() < RUNS_MERGE {
-            return self.plan_for_space();
-        }
-        let version = self.tree.current_version();
-        let mut sizes = Vec::new();
-        for level in version.iter_levels() {
-            sizes.push(level.size());
-        }
-        let (base, above) = sizes.split_last().expect("a tree has levels");
-        let free = above.iter().skip(1).take_while(|size| **size == 0).count();
-        let is_base_damaged = self.is_base_damaged.load(Ordering::Relaxed);
-        let number = |level| u8::try_from(level).expect("a tree has few levels");
-        let (merge, bytes) = if is_base_damaged && free == 0 {
-            // The levels are merged one by one while the earlier files still exist.
-            (Merge::AllButBase { into: number(above.len() - 1) }, 3 * above.iter().sum::<u64>())
-        } else if !is_base_damaged && (free == 0 || above.iter().sum::<u64>() >= *base) {
-            (Merge::All, sizes.iter().sum())
-        } else {
-            (Merge::Youngest { into: number(free) }, sizes[0])
-        };
-        Some(Plan { merge, bytes })
-    }
-
-    /// Plans a full compaction if disk space is low and enough of the tree is garbage, which only a
-    /// full compaction reclaims.
-    fn plan_for_space(&self) -> Option<Plan> {
-        let is_short = files::free_bytes(&self.dir).is_ok_and(|free| free < SHORT_BYTES);
-        if !is_short || self.is_base_damaged.load(Ordering::Relaxed) {
-            return None;
-        }
-        let version = self.tree.current_version();
-        let (mut bytes, mut base) = (0, 0);
-        for level in version.iter_levels() {
-            base = level.size();
-            bytes += base;
-        }
-        let removed = self.tree.tombstone_count();
-        let pairs = (self.tree.approximate_len() as u64).saturating_sub(removed);
-        let above = bytes - base;
-        if above == 0 || above < base / WASTE_PART && removed < pairs / WASTE_PART {
-            return None;
-        }
-        // Assume that all pairs have about the same size.
-        let is_known = !self.was_misjudged.load(Ordering::Relaxed);
-        let gone = if is_known { removed.min(pairs) } else { 0 };
-        let left = u128::from(bytes) * u128::from(pairs - gone) / u128::from(pairs.max(1));
-        Some(Plan { merge: Merge::All, bytes: left as u64 })
-    }
-
-    /// Removes the partial output of a compaction that hit a full disk or corruption. The tree must
-    /// not be written meanwhile.
-    fn after(&self, error: CompactError) -> StoreError {
-        match error {
-            CompactError::Other(error) => error,
-            CompactError::Damaged { files, error } => self.rolled_back(&files, error),
-            CompactError::Full { files, plan, .. } => self.rolled_back(&files, self.full(plan)),
-        }
-    }
-
-    /// Rolls back a compaction. Returns `error`, or a fatal error if the rollback fails.
-    fn rolled_back(&self, files: &BTreeSet<u64>, error: StoreError) -> StoreError {
-        match self.roll_back(files) {
-            Ok(true) => error,
-            Ok(false) => {
-                let why =
-                    format!("the manifest on disk no longer matches the tree, after: {error}");
-                StoreError::io("compact", &self.dir, std::io::Error::other(why))
-            }
-            Err(error) => error,
-        }
-    }
-
-    fn full(&self, plan: Plan) -> StoreError {
-        StoreError::Full { path: self.dir.clone(), needed_bytes: plan.needed_bytes() }
-    }
-
-    /// Removes the tables that are neither in `files` nor in the tree. Returns false if the current
-    /// manifest on disk is not the tree's.
-    fn roll_back(&self, files: &BTreeSet<u64>) -> Result<bool, StoreError> {
-        let version = self.tree.current_version();
-        if files::current_version(&self.dir)? != version.id() {
-            return Ok(false);
-        }
-        let known: BTreeSet<u64> = version.iter_tables().map(lsm_tree::Table::id).collect();
-        for table in files::table_files(&self.dir)?.difference(files) {
-            if !known.contains(table) {
-                files::remove_table(&self.dir, *table)?;
-            }
-        }
-        Ok(true)
-    }
-
-    /// Removes the files of a generation that has no readers.
-    fn remove(&self, descriptors: &DescriptorTable) -> Result<(), StoreError> {
-        files::remove_dir(&self.dir)?;
-        // A deleted file uses disk space until it is closed.
-        for table in self.tree.current_version().iter_tables() {
-            descriptors.remove_for_table(&(self.tree.id(), table.id()).into());
-        }
-        Ok(())
-    }
-
-    /// Writes `recent` as a durable run of the tree.
-    fn add(&self, recent: &Recent) -> lsm_tree::Result<()> {
-        let pairs = recent.range(b"", Bound::Unbounded).cloned().map(Ok);
-        if let Some((tables, blobs)) = self.tree.flush_to_tables(pairs)? {
-            self.tree.register_tables(&tables, blobs.as_deref(), None, &[], SeqNo::MAX)?;
-        }
-        Ok(())
-    }
-}
-
-/// Why a compaction failed.
-enum CompactError {
-    /// The disk is full. `files` lists the tables from before the compaction.
-    Full {
-        files: BTreeSet<u64>,
-        plan: Plan,
-    },
-    /// An input table is unreadable.
-    Damaged {
-        files: BTreeSet<u64>,
-        error: StoreError,
-    },
-    Other(StoreError),
-}
-
-impl From<StoreError> for CompactError {
-    fn from(error: StoreError) -> Self {
-        Self::Other(error)
-    }
-}
 
 /// A shard, which may not exist on disk yet.
 pub(super) struct Shard {
@@ -367,6 +52,8 @@ struct Writer {
     next_generation: u64,
     /// The unpersisted writes of `live`.
     recent: Recent,
+    /// The long values of `live`; loaded by the first write.
+    roster: Option<Roster>,
     /// The range tombstones of `live`.
     gone: RangeTombstones,
     /// The oldest range tombstone has been converted to point tombstones up to this key.
@@ -401,6 +88,7 @@ impl Shard {
             durable: Checkpoint::default(),
             next_generation: 1,
             recent: Recent::default(),
+            roster: None,
             gone: RangeTombstones::default(),
             gone_until: Vec::new(),
             superseded: None,
@@ -504,7 +192,7 @@ impl Shard {
                 if counts { writer.superseded = Some(old) } else { writer.retired.push(old) }
             }
             (writer.gone, writer.gone_until) = (RangeTombstones::default(), Vec::new());
-            writer.recent = Recent::default();
+            (writer.recent, writer.roster) = (Recent::default(), None);
         }
         writer.live = writer.live.take().or_else(|| writer.next.take());
         let generation = Arc::clone(writer.live.as_ref().expect("made if there was none"));
@@ -525,9 +213,26 @@ impl Shard {
         }
         batch.add_ops(ops);
         batch.put(keys::CHECKPOINT, &keys::encode_checkpoint(flush.mark));
-        writer.recent.push(batch);
+        self.push(writer, &generation, batch)?;
         writer.written = flush.mark;
         self.publish(writer);
+        Ok(())
+    }
+
+    /// Adds `batch` to the memtable, with the changes of chunks that it implies.
+    fn push(
+        &self,
+        writer: &mut Writer,
+        live: &Arc<Generation>,
+        batch: Batch,
+    ) -> Result<(), StoreError> {
+        let before = View::capture(live, writer.recent.clone(), RangeTombstones::default());
+        let mut roster = writer.roster.take().map_or_else(|| Roster::load(&before), Ok)?;
+        let mut batch = batch.finish();
+        roster.apply(&before, &mut batch, self.shared.allows_chunks.load(Ordering::Relaxed))?;
+        writer.roster = Some(roster);
+        self.shared.written_bytes.fetch_add(batch.bytes, Ordering::Relaxed);
+        writer.recent.push(batch);
         Ok(())
     }
 
@@ -575,6 +280,7 @@ impl Shard {
 
     /// Writes the unpersisted data as a durable run of the tree.
     fn write_recent(&self, writer: &mut Writer, live: &Generation) -> Result<(), StoreError> {
+        live.is_settling.store(false, Ordering::Relaxed);
         // This leaves few runs, unless another thread is compacting or the disk is full.
         while live.tree.l0_run_count() >= RUNS_MAX
             && let Some(plan) = live.plan()
@@ -657,14 +363,29 @@ impl Shard {
         Ok(changed)
     }
 
+    /// See [`super::Store::awaits_readers`].
+    pub(super) fn awaits_readers(&self) -> bool {
+        let writer = self.writer();
+        !writer.replaced.is_empty() || !writer.retired.is_empty()
+    }
+
+    /// See [`super::Store::settle`].
+    pub(super) fn settle(&self) {
+        if let Some(live) = &self.writer().live {
+            live.is_settling.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// See [`super::Store::maintain_bytes`].
     pub(super) fn maintain_bytes(&self) -> u64 {
         let writer = self.writer();
-        let Some(live) = &writer.live else { return 0 };
+        let Some(live) = writer.live.clone() else { return 0 };
         let unread = |generation: &Arc<Generation>| Arc::strong_count(generation) == 1;
         let sweeps = writer.retired.iter().any(unread);
         let buries =
             writer.gone.oldest().is_some() && self.unpersisted_bytes() < TOMBSTONE_BYTES_MAX;
+        // Planning may read indexes.
+        drop(writer);
         if sweeps || buries { 0 } else { live.plan().map_or(0, Plan::needed_bytes) }
     }
 
@@ -682,7 +403,7 @@ impl Shard {
         let from = writer.gone_until.clone().max(prefix.clone());
         let mut batch = Batch::new(live.seqno.next());
         let (mut buried, mut passed, mut reached) = (0, 0, None);
-        all.walk(&from, Some(&end), &mut |pair, key, value| {
+        all.walk(&from, Some(&end), Order::Ascending, &mut |pair, key, value| {
             let is_full = buried >= gone::KEYS_MAX || passed >= gone::PASSED_MAX;
             // A group of long keys is unordered, so the walk cannot stop inside one.
             if is_full && keys::group(&pair.key.user_key).is_none() {
@@ -697,12 +418,14 @@ impl Shard {
             }
             true
         })?;
-        writer.gone_until = reached.unwrap_or_else(|| {
+        if reached.is_none() {
             batch.delete(&gone::record_key(&prefix));
+        }
+        self.push(writer, &live, batch)?;
+        writer.gone_until = reached.unwrap_or_else(|| {
             writer.gone.remove(&prefix);
             Vec::new()
         });
-        writer.recent.push(batch);
         self.publish(writer);
         Ok(true)
     }
@@ -716,7 +439,7 @@ impl Shard {
         writer.pointed = None;
         (writer.written, writer.durable) = (Checkpoint::default(), Checkpoint::default());
         (writer.gone, writer.gone_until) = (RangeTombstones::default(), Vec::new());
-        writer.recent = Recent::default();
+        (writer.recent, writer.roster) = (Recent::default(), None);
         let (live, superseded) = (writer.live.take(), writer.superseded.take());
         writer.retired.extend(live.into_iter().chain(superseded));
         self.publish(&mut writer);
@@ -729,12 +452,12 @@ impl Shard {
 
     pub(super) fn add_stats(&self, stats: &mut StoreStats) {
         let snapshot = Arc::clone(&self.published.read().expect("no holder of this lock panics"));
-        let Some(figures) = snapshot.figures() else { return };
+        let Some(files) = snapshot.files() else { return };
         stats.shards += 1;
-        stats.tables += figures.tables;
-        stats.disk_bytes += figures.bytes;
+        stats.tables += files.tables().count();
+        stats.disk_bytes += files.bytes;
         stats.unpersisted_bytes += self.unpersisted_bytes();
-        stats.runs_max = stats.runs_max.max(figures.runs);
+        stats.runs_max = stats.runs_max.max(files.runs.len());
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
@@ -788,7 +511,8 @@ fn delete_prefix(
     seqno: SeqNo,
 ) -> Result<(), StoreError> {
     let (mut seen, mut more) = (0, false);
-    let read = before.walk(&prefix, Some(&keys::after_prefix(&prefix)), &mut |pair, _, value| {
+    let end = keys::after_prefix(&prefix);
+    let read = before.walk(&prefix, Some(&end), Order::Ascending, &mut |pair, _, value| {
         more = seen >= gone::KEYS_MAX && gone.takes(&prefix);
         if !more && value.is_some() {
             batch.delete(&pair.key.user_key);

@@ -7,38 +7,46 @@
 //! empty: see `recent`.
 
 use super::StoreError;
+use super::chunks::{self, Tail};
 use super::error::READ;
+use super::generation::Generation;
 use super::gone::{self, RangeTombstones};
 use super::keys;
 use super::recent::{Merged, Recent};
-use super::shard::Generation;
+use super::runs::Runs;
+use lsm_tree::InternalValue;
 use lsm_tree::merge::{BoxedIterator, Merger};
 use lsm_tree::mvcc_stream::MvccStream;
-use lsm_tree::table::filter::standard_bloom::Builder;
-use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice};
-use quorate_data::table::{Checkpoint, Table, TableError, Visit};
+use quorate_data::table::{Checkpoint, VisitHead};
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock};
 
-type Get = dyn Fn(&[u8]) -> lsm_tree::Result<Option<InternalValue>> + Send + Sync;
-type Below = dyn Fn(&[u8], &[u8]) -> u64 + Send + Sync;
 type Pair = lsm_tree::Result<InternalValue>;
-type Range = dyn Fn(&[u8], Bound<&[u8]>) -> Box<dyn Iterator<Item = Pair>> + Send + Sync;
 
 /// Receives the stored pair and its decoded key and value (`None` if deleted). Returning false ends
 /// the walk.
-type VisitStored<'a> = dyn FnMut(&InternalValue, &[u8], Option<&[u8]>) -> bool + 'a;
-/// Long keys with a common stored prefix, and their values.
-type Group = Vec<(Vec<u8>, Vec<u8>)>;
+type VisitStored<'a> = dyn FnMut(&InternalValue, &[u8], Option<Value<'_>>) -> bool + 'a;
 
-/// Statistics of a snapshot's files.
-pub(super) struct Figures {
-    pub(super) tables: usize,
-    pub(super) bytes: u64,
-    /// The number of sorted runs, each of which a read may have to search.
-    pub(super) runs: usize,
+/// The inline part of a value, and the rest if it is in chunks.
+type Value<'a> = (&'a [u8], Option<Tail>);
+
+/// Long keys with a common stored prefix, and their values.
+type Group = Vec<(Vec<u8>, Vec<u8>, Option<Tail>)>;
+
+#[derive(Clone, Copy)]
+pub(super) enum Order {
+    Ascending,
+    Descending,
+}
+
+/// How much of a long value to read.
+#[derive(Clone, Copy)]
+pub(super) enum Extent {
+    Head,
+    Whole,
 }
 
 /// A shard's contents and checkpoint as of one flush.
@@ -47,12 +55,9 @@ pub(super) struct Snapshot {
     view: Option<View>,
 }
 
-struct View {
-    // The closures own values of types that `lsm-tree` does not let us name.
-    get: Box<Get>,
-    range: Box<Range>,
-    figures: Box<dyn Fn() -> Figures + Send + Sync>,
-    below: Box<Below>,
+/// The pairs of a tree, by tree key.
+pub(super) struct View {
+    files: Runs,
     generation: Arc<Generation>,
     /// Newer than the files.
     recent: Recent,
@@ -75,26 +80,43 @@ impl Snapshot {
         mark: Checkpoint,
         gone: RangeTombstones,
     ) -> Self {
-        let seqno = generation.next_seqno();
-        Self { mark, view: Some(View::capture(generation, seqno, recent, gone)) }
+        Self { mark, view: Some(View::capture(generation, recent, gone)) }
     }
 
-    pub(super) fn figures(&self) -> Option<Figures> {
-        self.view.as_ref().map(|view| (view.figures)())
+    pub(super) fn files(&self) -> Option<&Runs> {
+        self.view.as_ref().map(|view| &view.files)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    /// Returns the size of the files and the memtable, including waste.
+    pub(super) fn bytes(&self) -> u64 {
+        self.view.as_ref().map_or(0, |view| view.files.bytes + view.recent.bytes())
+    }
+
+    /// Returns false only if `key` is absent. Does no I/O.
+    pub(super) fn may_contain(&self, key: &[u8]) -> bool {
+        let Some(view) = &self.view else { return false };
+        let stored = keys::stored(key);
+        view.recent.get(&stored).map_or_else(|| view.files.may_contain(&stored), is_live)
+    }
+
+    /// Returns the value of `key` and its full length.
+    pub(super) fn get(
+        &self,
+        key: &[u8],
+        extent: Extent,
+    ) -> Result<Option<(Vec<u8>, usize)>, StoreError> {
         let Some(view) = &self.view else { return Ok(None) };
         let stored = keys::stored(key);
         let Some(pair) = view.pair(&stored)? else { return Ok(None) };
         if view.gone.hides(&stored, pair.key.seqno) {
             return Ok(None);
         }
-        match keys::decode(&stored, &pair.value) {
-            // Compare the full key, in case two long keys have the same hash.
-            Some((full, value)) => Ok((full == key).then(|| value.to_vec())),
-            None => Err(view.malformed()),
+        let (full, value) = view.decode(&pair)?;
+        // Two long keys may have the same hash.
+        if full != key {
+            return Ok(None);
         }
+        view.read(value, extent).map(|(value, len)| Some((value.into_owned(), len)))
     }
 
     /// Reads the tree's checkpoint record, if any.
@@ -131,30 +153,44 @@ impl Snapshot {
         &self,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
+        order: Order,
+        extent: Extent,
+        visit: &mut VisitHead<'_>,
     ) -> Result<(), StoreError> {
+        let Some(view) = &self.view else { return Ok(()) };
+        let mut failure = Ok(());
+        let mut visit = |key: &[u8], value: Option<Value<'_>>| match value
+            .map(|value| view.read(value, extent))
+        {
+            None => visit(key, None),
+            Some(Ok((value, len))) => visit(key, Some((&value, len))),
+            Some(Err(error)) => {
+                failure = Err(error);
+                false
+            }
+        };
         let (mut long, mut prefix) = (Group::new(), Vec::new());
         let mut open = true;
-        self.walk(from, to, &mut |pair, key, value| {
+        self.walk(from, to, order, &mut |pair, key, value| {
             let group = keys::group(&pair.key.user_key);
             if !long.is_empty() && group != Some(&prefix[..]) {
-                open = visit_sorted(&mut long, visit);
+                open = visit_sorted(&mut long, order, &mut visit);
             }
             match group {
                 _ if !open => {}
                 // One group of long keys at a time is held in memory.
                 Some(group) => {
                     prefix = group.to_vec();
-                    long.extend(value.map(|value| (key.to_vec(), value.to_vec())));
+                    long.extend(value.map(|(start, tail)| (key.to_vec(), start.to_vec(), tail)));
                 }
                 None => open = visit(key, value),
             }
             open
         })?;
         if open {
-            visit_sorted(&mut long, visit);
+            visit_sorted(&mut long, order, &mut visit);
         }
-        Ok(())
+        failure
     }
 
     /// Like `scan`, but also passes the stored pairs, and does not sort groups of long keys.
@@ -162,6 +198,7 @@ impl Snapshot {
         &self,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut VisitStored<'_>,
     ) -> Result<(), StoreError> {
         let Some(view) = &self.view else { return Ok(()) };
@@ -177,11 +214,15 @@ impl Snapshot {
         } else {
             Bound::Excluded(to)
         };
-        for pair in view.pairs(lower, upper) {
+        let pairs: &mut dyn Iterator<Item = Pair> = match order {
+            Order::Ascending => &mut view.pairs(lower, upper),
+            Order::Descending => &mut view.pairs_back(lower, upper),
+        };
+        for pair in pairs {
             let pair = pair.map_err(|e| view.error(e))?;
             let stored = &pair.key.user_key;
             let (key, value) = if is_live(&pair) && !view.gone.hides(stored, pair.key.seqno) {
-                let pair = keys::decode(stored, &pair.value).ok_or_else(|| view.malformed())?;
+                let pair = view.decode(&pair)?;
                 (pair.0, Some(pair.1))
             } else if keys::group(stored).is_none() {
                 (&stored[..], None)
@@ -197,100 +238,67 @@ impl Snapshot {
 }
 
 impl View {
-    /// Captures the tree's current files, for reading as of `seqno`.
-    fn capture(
+    /// Captures the tree's current files.
+    pub(super) fn capture(
         generation: &Arc<Generation>,
-        seqno: SeqNo,
         recent: Recent,
         gone: RangeTombstones,
     ) -> Self {
-        let tree = &generation.tree;
-        let version = tree.current_version();
-        let (levels, files, sizes) = (version.clone(), version.clone(), version.clone());
-        let get = move |key: &[u8]| {
-            let hash = Builder::get_hash(key);
-            for level in version.iter_levels() {
-                for table in level.iter().filter_map(|run| run.get_for_key(key)) {
-                    if let Some(entry) = table.get(key, seqno, hash)? {
-                        return Ok(Some(entry).filter(is_live));
-                    }
-                }
-            }
-            Ok(None)
-        };
-        let range = move |from: &[u8], to: Bound<&[u8]>| -> Box<dyn Iterator<Item = Pair>> {
-            let bounds = (Bound::Included(Slice::from(from)), to.map(Slice::from));
-            let mut runs: Vec<BoxedIterator<'static>> = Vec::new();
-            for run in files.iter_levels().flat_map(|level| level.iter()) {
-                let Some((first, last)) = run.range_overlap_indexes(&bounds) else { continue };
-                let (run, bounds) = (run.clone(), bounds.clone());
-                let pairs = (first..=last).flat_map(move |i| run[i].range(bounds.clone()));
-                runs.push(Box::new(pairs));
-            }
-            // Avoid the tree's own iterator, which silently skips any number of tombstones.
-            Box::new(MvccStream::new(Merger::new(runs)))
-        };
-        let figures = move || Figures {
-            tables: levels.iter_levels().map(|level| level.table_count()).sum(),
-            bytes: levels.iter_levels().fold(0, |sum, level| sum + level.size()),
-            runs: levels.iter_levels().map(|level| level.run_count()).sum(),
-        };
-        let below = move |key: &[u8], end: &[u8]| {
-            let part = |table: &lsm_tree::Table| {
-                let (keys, bytes) = (&table.metadata.key_range, table.metadata.file_size);
-                // Exclude the store's own records, which sort last.
-                part_below(key, keys.min(), (&keys.max()[..]).min(end), bytes)
-            };
-            // Use only the last level. It has at least half the data, in files of few slots each.
-            // Newer files span all slots and would suggest a uniform distribution.
-            let oldest = sizes.iter_levels().last().into_iter().flat_map(|level| level.iter());
-            oldest.flat_map(|run| run.iter()).map(part).sum()
-        };
-        Self {
-            get: Box::new(get),
-            range: Box::new(range),
-            figures: Box::new(figures),
-            below: Box::new(below),
-            generation: Arc::clone(generation),
-            recent,
-            gone,
-        }
+        Self { files: Runs::of(&generation.tree), generation: Arc::clone(generation), recent, gone }
     }
 
     /// Returns the live pair for a tree key.
-    fn pair(&self, stored: &[u8]) -> Result<Option<InternalValue>, StoreError> {
+    pub(super) fn pair(&self, stored: &[u8]) -> Result<Option<InternalValue>, StoreError> {
         match self.recent.get(stored) {
             Some(pair) => Ok(Some(pair).filter(|pair| is_live(pair)).cloned()),
-            None => (self.get)(stored).map_err(|e| self.error(e)),
+            None => Ok(self.files.get(stored).map_err(|e| self.error(e))?.filter(is_live)),
         }
     }
 
     /// Returns the pairs and tombstones in a key range, in key order.
-    fn pairs(&self, from: &[u8], to: Bound<&[u8]>) -> Pairs<'_> {
-        let tree = (self.range)(from, to).peekable();
+    pub(super) fn pairs(&self, from: &[u8], to: Bound<&[u8]>) -> Pairs<'_> {
+        // Avoid the tree's own iterator, which silently skips any number of tombstones.
+        let tree = MvccStream::new(Merger::new(self.files.ranges(from, to))).peekable();
         Pairs { recent: self.recent.range(from, to), tree }
     }
 
-    fn error(&self, error: lsm_tree::Error) -> StoreError {
+    /// Like [`View::pairs`], in descending order.
+    fn pairs_back(&self, from: &[u8], to: Bound<&[u8]>) -> impl Iterator<Item = Pair> {
+        let mut runs = self.files.ranges(from, to);
+        for run in self.recent.ranges(from, to) {
+            runs.push(Box::new(run.iter().cloned().map(Ok)));
+        }
+        MvccStream::new(Merger::new(runs)).rev()
+    }
+
+    /// Returns the table key and the value of a live pair.
+    fn decode<'a>(&self, pair: &'a InternalValue) -> Result<(&'a [u8], Value<'a>), StoreError> {
+        let (inline, tail) = chunks::decode(pair).ok_or_else(|| self.malformed())?;
+        let (key, start) =
+            keys::decode(&pair.key.user_key, inline).ok_or_else(|| self.malformed())?;
+        Ok((key, (start, tail)))
+    }
+
+    /// Returns a value's bytes and its full length.
+    fn read<'a>(
+        &self,
+        (start, tail): Value<'a>,
+        extent: Extent,
+    ) -> Result<(Cow<'a, [u8]>, usize), StoreError> {
+        let len = start.len() + tail.map_or(0, |tail| tail.bytes);
+        match (tail, extent) {
+            (Some(tail), Extent::Whole) => Ok((tail.read(self, start)?.into(), len)),
+            _ => Ok((start.into(), len)),
+        }
+    }
+
+    pub(super) fn error(&self, error: lsm_tree::Error) -> StoreError {
         StoreError::tree(READ, &self.generation.dir, error)
     }
 
-    fn malformed(&self) -> StoreError {
+    pub(super) fn malformed(&self) -> StoreError {
         StoreError::damaged(&self.generation.dir, "a record has the wrong length")
     }
-}
-
-/// Estimates how many of the `bytes` between two keys lie below `key`, by linear interpolation.
-fn part_below(key: &[u8], min: &[u8], max: &[u8], bytes: u64) -> u64 {
-    if key <= min || key > max {
-        return if key <= min { 0 } else { bytes };
-    }
-    let [key, min, max] = [key, min, max].map(|key| {
-        let mut first = [0; 8];
-        first.iter_mut().zip(key).for_each(|(to, from)| *to = *from);
-        u128::from(u64::from_be_bytes(first))
-    });
-    (u128::from(bytes) * (key - min) / (max - min).max(1)) as u64
 }
 
 fn is_live(pair: &InternalValue) -> bool {
@@ -298,9 +306,9 @@ fn is_live(pair: &InternalValue) -> bool {
 }
 
 /// Merges the files' pairs and tombstones with the newer ones in memory.
-struct Pairs<'a> {
+pub(super) struct Pairs<'a> {
     recent: Merged<'a>,
-    tree: Peekable<Box<dyn Iterator<Item = Pair>>>,
+    tree: Peekable<MvccStream<Merger<BoxedIterator<'a>>>>,
 }
 
 impl Iterator for Pairs<'_> {
@@ -322,75 +330,14 @@ impl Iterator for Pairs<'_> {
     }
 }
 
-fn visit_sorted(group: &mut Group, visit: &mut Visit<'_>) -> bool {
-    group.sort_unstable();
-    group.drain(..).all(|(key, value)| visit(&key, Some(&value)))
-}
-
-/// A worker's view of one shard: always the newest snapshot.
-pub(super) struct Reader {
-    published: Published,
-}
-
-impl Reader {
-    pub(super) fn new(published: Published) -> Self {
-        Self { published }
-    }
-
-    fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.published.read().expect("no holder of this lock panics"))
-    }
-}
-
-impl Table for Reader {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        Reader::snapshot(self).get(key).map_err(|e| TableError(e.to_string()))
-    }
-
-    fn scan(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), TableError> {
-        Reader::snapshot(self).scan(from, to, visit).map_err(|e| TableError(e.to_string()))
-    }
-
-    fn bytes_below(&self, key: &[u8], end: &[u8]) -> u64 {
-        Reader::snapshot(self).view.as_ref().map_or(0, |view| (view.below)(key, end))
-    }
-
-    fn mark(&self) -> Checkpoint {
-        Reader::snapshot(self).mark
-    }
-
-    fn snapshot(&self) -> Box<dyn Table> {
-        Box::new(Pinned(Reader::snapshot(self)))
-    }
-}
-
-/// A reader pinned to one snapshot.
-struct Pinned(Arc<Snapshot>);
-
-impl Table for Pinned {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        self.0.get(key).map_err(|e| TableError(e.to_string()))
-    }
-
-    fn scan(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), TableError> {
-        self.0.scan(from, to, visit).map_err(|e| TableError(e.to_string()))
-    }
-
-    fn mark(&self) -> Checkpoint {
-        self.0.mark
-    }
-
-    fn snapshot(&self) -> Box<dyn Table> {
-        Box::new(Self(Arc::clone(&self.0)))
-    }
+fn visit_sorted(
+    group: &mut Group,
+    order: Order,
+    mut visit: impl FnMut(&[u8], Option<Value<'_>>) -> bool,
+) -> bool {
+    group.sort_unstable_by(|a, b| match order {
+        Order::Ascending => a.0.cmp(&b.0),
+        Order::Descending => b.0.cmp(&a.0),
+    });
+    group.drain(..).all(|(key, start, tail)| visit(&key, Some((&start, tail))))
 }

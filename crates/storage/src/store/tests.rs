@@ -1,7 +1,10 @@
+mod compaction;
+mod long_values;
+
 use super::*;
 use proptest::prelude::*;
 use quorate_base::Prng;
-use quorate_data::table::{Run, TableOp};
+use quorate_data::table::{HEAD_BYTES, Run, TableOp};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +16,9 @@ fn small() -> StoreOptions {
 }
 
 fn open(dir: &Path) -> Store {
-    Store::open(dir, small()).unwrap()
+    let store = Store::open(dir, small()).unwrap();
+    store.allow_chunks();
+    store
 }
 
 fn contents(table: &dyn Table) -> Result<Model, quorate_data::table::TableError> {
@@ -26,6 +31,44 @@ fn contents(table: &dyn Table) -> Result<Model, quorate_data::table::TableError>
         true
     })?;
     Ok(found)
+}
+
+fn backwards(table: &dyn Table, from: &[u8], to: Option<&[u8]>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut found = Vec::new();
+    let scanned = table.scan_back(from, to, &mut |key, value| {
+        found.extend(value.map(|value| (key.to_vec(), value.to_vec())));
+        true
+    });
+    scanned.map(|()| found).unwrap()
+}
+
+/// Compares descending scans, heads and filters with the model.
+fn check_other_reads(table: &dyn Table, model: &Model) {
+    assert!(backwards(table, b"", None).iter().rev().map(|(key, value)| (key, value)).eq(model));
+    let mut expected = model.iter();
+    let scanned = table.scan_heads(b"", None, &mut |key, head| {
+        let Some((head, len)) = head else { return true };
+        let (next, value) = expected.next().unwrap();
+        assert!(key == next && len == value.len() && value.starts_with(head));
+        assert!(head.len() >= len.min(HEAD_BYTES) && table.may_contain(key));
+        assert!(table.get_head(key).unwrap() == Some((head.to_vec(), len)));
+        true
+    });
+    assert!(scanned.is_ok() && expected.next().is_none());
+}
+
+/// Writes and persists `ops` in shard 0.
+fn commit(store: &Store, ops: impl IntoIterator<Item = TableOp>) {
+    store.write(flush(0, 1, false, ops.into_iter().collect())).unwrap();
+    store.persist(0).unwrap();
+}
+
+/// Does all background work of shard 0, as an idle node would.
+fn settle(store: &Store) {
+    while store.maintain(0).unwrap() {}
+    store.persist(0).unwrap();
+    store.settle(0);
+    while store.maintain(0).unwrap() {}
 }
 
 fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> TableOp {
@@ -105,7 +148,11 @@ fn key_of(n: u8) -> Vec<u8> {
 
 fn ops_of(puts: &[(u8, u16)], deletes: &[u8], prefix: Option<u8>) -> Vec<TableOp> {
     let puts = puts.iter().filter(|(n, _)| Some(n >> 4) != prefix);
-    let value_of = |value: u16| vec![value as u8; usize::from(value) % 700];
+    let value_of = |value: u16| match value % 16 {
+        // Long values, which often have chunks in common.
+        0 => vec![(value % 3) as u8; usize::from(value) * 4],
+        _ => vec![value as u8; usize::from(value) % 700],
+    };
     let puts: BTreeMap<_, _> = puts.map(|&(n, value)| (key_of(n), value_of(value))).collect();
     // Put every other key in a run, interleaved with single puts.
     let (mut run, mut ops) = (Run::new(Vec::new()), Vec::new());
@@ -177,11 +224,13 @@ fn run(steps: Vec<Step>) {
                     .map(|(key, value)| (key.clone(), value.clone()))
                     .collect();
                 assert_eq!(found, expected);
+                assert!(backwards(&*table, &from, to.as_deref()).iter().rev().eq(&expected));
             }
         }
         let table = store.table(3);
         assert_eq!(table.mark(), mark);
         assert!(contents(&*table).unwrap() == model, "contents differ after step {i}");
+        check_other_reads(&*table, &model);
         for n in 0..=255 {
             assert!(table.get(&key_of(n)).unwrap() == model.get(&key_of(n)).cloned(), "key {n}");
         }
@@ -510,6 +559,9 @@ fn a_shard_keeps_working_around_an_unreadable_table() {
 
     let table = store.table(1);
     let unreadable = (0..400).find(|n| table.get(&key(*n)).is_err()).expect("a block is damaged");
+    // Compaction reads the base once the levels above match its size.
+    applied += 1;
+    write(applied, (0..5).map(|n| put([b'c', n], [3; 10_000])).collect()).unwrap();
     let mut damaged = 0;
     for n in 0..400 {
         applied += 1;
@@ -681,6 +733,7 @@ fn a_scan_reports_tombstones() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.write(flush(1, 1, false, (0..100u8).map(|n| put([5, n], [n])).collect())).unwrap();
+    store.persist(1).unwrap();
     let first = |from: &[u8]| {
         let mut first = None;
         store
@@ -739,8 +792,8 @@ fn compactions_bound_runs_and_disk_use_and_keep_live_data() {
         assert!(contents(&*store.table(1)).unwrap() == model, "after round {round}");
     }
     let between = 5;
-    assert!(runs_most > shard::RUNS_MERGE + 1, "no intermediate level was used");
-    assert!(runs_most <= shard::RUNS_MERGE + between + 1, "{runs_most} runs");
+    assert!(runs_most > policy::RUNS_MERGE + 1, "no intermediate level was used");
+    assert!(runs_most <= policy::RUNS_MERGE + between + 1, "{runs_most} runs");
     let live: usize = model.iter().map(|(key, value)| key.len() + value.len()).sum();
     assert!(disk_bytes_most < 4 * live as u64, "{disk_bytes_most} bytes on disk for {live}");
     for n in 0..3000 {
@@ -975,7 +1028,8 @@ fn a_rewrite_wipes_removed_pairs_under_load_once_their_readers_are_gone() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let keys = || (0..20).map(|n| format!("p{n}secret").into_bytes());
-        store.write(flush(0, 1, false, keys().map(|key| put(key, "secret")).collect())).unwrap();
+        let puts = keys().zip(0..).map(|(key, n)| put(key, "secret".repeat(1 + n % 2 * 3000)));
+        store.write(flush(0, 1, false, puts.collect())).unwrap();
         store.persist(0).unwrap();
         let reader = store.table(0).snapshot();
         match way {
@@ -993,8 +1047,10 @@ fn a_rewrite_wipes_removed_pairs_under_load_once_their_readers_are_gone() {
             store.advance_rewrite(0).unwrap()
         };
         assert!(!(3..7).any(step) && has_secret(dir.path()), "{way}");
+        assert!(store.awaits_readers(0));
         drop(reader);
         assert!(step(7) && !has_secret(dir.path()), "{way}");
+        assert!(!store.awaits_readers(0));
         drop(store);
         let kept = Model::from([(b"other".to_vec(), b"kept".to_vec())]);
         assert_eq!(contents(&*open(dir.path()).table(0)).unwrap(), kept, "{way}");

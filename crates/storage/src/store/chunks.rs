@@ -1,0 +1,213 @@
+//! Stores a long value as a head and chunks, so that its start can be read, and a part of it
+//! replaced, without the rest.
+//!
+//! ```text
+//! head    tree key                     → 0 u32 │ id │ bytes in chunks u64 LE │ start of the value
+//! roster  0xff "l" │ id                → xxh3-64 of the tree key, LE
+//! chunk   0xff "v" │ id │ number u32 BE → up to CHUNK_BYTES
+//!
+//! id      the key's first 8 bytes │ sequence number u64 BE │ position in its batch u32 BE
+//! ```
+//!
+//! A head has the value type `Indirection`, which format 1 of the data directory never uses, so
+//! older values of any length are read as they are. When it compacts, `lsm-tree` parses such a value
+//! as four varints, hence the zeros.
+//!
+//! The batch that replaces or deletes a head also deletes its chunks. The roster says which keys
+//! may have a head, so that other writes read nothing. The chunks of an unreadable head stay until
+//! the shard is cleared or rebuilt.
+
+use super::recent::Sorted;
+use super::snapshot::View;
+use super::{StoreError, keys};
+use lsm_tree::{InternalValue, Slice, ValueType};
+use quorate_data::table::HEAD_BYTES;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Part of the format. Longer values are split.
+pub(super) const CHUNK_BYTES: usize = 16 << 10;
+/// Old chunks are read for comparison while about one in this many is unchanged. Values with fewer
+/// chunks are rewritten without it.
+const COMPARED_PER_MATCH: usize = 8;
+
+const ROSTER_FROM: &[u8] = b"\xffl";
+const ROSTER_TO: &[u8] = b"\xffm";
+const CHUNKS: &[u8] = b"\xffv";
+const HEAD_PREFIX: &[u8] = &[0; 4];
+
+type Id = [u8; 20];
+
+/// The part of a value that is stored in chunks.
+#[derive(Clone, Copy)]
+pub(super) struct Tail {
+    id: Id,
+    pub(super) bytes: usize,
+}
+
+/// Splits a stored value into its inline part and its tail; `None` if it is malformed.
+pub(super) fn decode(pair: &InternalValue) -> Option<(&[u8], Option<Tail>)> {
+    if pair.key.value_type != ValueType::Indirection {
+        return Some((&pair.value, None));
+    }
+    let (id, rest) = pair.value.strip_prefix(HEAD_PREFIX)?.split_first_chunk()?;
+    let (bytes, start) = rest.split_first_chunk()?;
+    Some((start, Some(Tail { id: *id, bytes: u64::from_le_bytes(*bytes).try_into().ok()? })))
+}
+
+/// Returns the first bytes of the key that owns a chunk; `None` for other tree keys.
+pub(super) fn place(stored: &[u8]) -> Option<&[u8]> {
+    stored.strip_prefix(CHUNKS)?.get(..8)
+}
+
+impl Tail {
+    /// Returns `start` followed by the chunks.
+    pub(super) fn read(self, view: &View, start: &[u8]) -> Result<Vec<u8>, StoreError> {
+        let len = start.len() + self.bytes;
+        let mut value = Vec::with_capacity(len);
+        value.extend_from_slice(start);
+        for number in 0..self.chunks() {
+            let chunk = view.pair(&self.chunk_key(number))?.ok_or_else(|| view.malformed())?;
+            value.extend_from_slice(&chunk.value);
+        }
+        if value.len() == len { Ok(value) } else { Err(view.malformed()) }
+    }
+
+    fn chunks(self) -> usize {
+        self.bytes.div_ceil(CHUNK_BYTES)
+    }
+
+    fn chunk_key(self, number: usize) -> Vec<u8> {
+        let number = u32::try_from(number).expect("a value is shorter than 64 TiB");
+        [CHUNKS, &self.id, &number.to_be_bytes()].concat()
+    }
+
+    fn roster_key(self) -> Vec<u8> {
+        [ROSTER_FROM, &self.id].concat()
+    }
+}
+
+/// The keys of a tree that have a head.
+#[derive(Default)]
+pub(super) struct Roster {
+    /// The number of heads by the hash of their key.
+    heads: BTreeMap<u64, u32>,
+    /// Part of the roster is unreadable, so any key may have a head.
+    is_partial: bool,
+}
+
+/// Changes of chunks and of the roster. `None` deletes.
+type Changes = Vec<(Vec<u8>, Option<Slice>)>;
+
+impl Roster {
+    pub(super) fn load(view: &View) -> Result<Self, StoreError> {
+        let mut roster = Self::default();
+        let read = view.pairs(ROSTER_FROM, Bound::Excluded(ROSTER_TO)).try_for_each(|pair| {
+            let pair = pair.map_err(|e| view.error(e))?;
+            if !pair.is_tombstone() {
+                let hash = (*pair.value).try_into().map_err(|_| view.malformed())?;
+                *roster.heads.entry(u64::from_le_bytes(hash)).or_default() += 1;
+            }
+            Ok(())
+        });
+        match read {
+            Err(StoreError::Damaged { .. }) => roster.is_partial = true,
+            read => read?,
+        }
+        Ok(roster)
+    }
+
+    /// Deletes the chunks that `batch` makes obsolete in `before`, and with `may_split` splits its
+    /// long values. After an error the roster must be loaded again.
+    pub(super) fn apply(
+        &mut self,
+        before: &View,
+        batch: &mut Sorted,
+        may_split: bool,
+    ) -> Result<(), StoreError> {
+        let mut changes = Changes::new();
+        for (position, pair) in (0..).zip(&mut batch.pairs) {
+            let old = self.find(before, &pair.key.user_key)?;
+            let mut kept = 0;
+            if may_split && let Some(bytes) = tail_bytes(pair) {
+                let new =
+                    Tail { id: old.map_or_else(|| new_id(pair, position), |it| it.id), bytes };
+                if old.is_none() {
+                    let hash = xxh3_64(&pair.key.user_key);
+                    *self.heads.entry(hash).or_default() += 1;
+                    changes.push((new.roster_key(), Some(Slice::new(&hash.to_le_bytes()))));
+                }
+                split(before, pair, new, old.map_or(0, Tail::chunks), &mut changes);
+                batch.bytes -= bytes as u64;
+                kept = new.chunks();
+            } else if let Some(old) = old {
+                self.remove(xxh3_64(&pair.key.user_key));
+                changes.push((old.roster_key(), None));
+            }
+            if let Some(old) = old {
+                changes.extend((kept..old.chunks()).map(|number| (old.chunk_key(number), None)));
+            }
+        }
+        batch.add_records(changes);
+        Ok(())
+    }
+
+    /// Returns the tail stored for a key, even if a range tombstone hides it.
+    fn find(&self, view: &View, stored: &[u8]) -> Result<Option<Tail>, StoreError> {
+        let is_listed = !self.heads.is_empty() && self.heads.contains_key(&xxh3_64(stored));
+        if !is_listed && !self.is_partial {
+            return Ok(None);
+        }
+        match view.pair(stored) {
+            // An unreadable value can still be replaced.
+            Err(StoreError::Damaged { .. }) => Ok(None),
+            pair => Ok(pair?.and_then(|pair| decode(&pair)?.1)),
+        }
+    }
+
+    fn remove(&mut self, hash: u64) {
+        if let Some(count @ 2..) = self.heads.remove(&hash) {
+            self.heads.insert(hash, count - 1);
+        }
+    }
+}
+
+/// Returns how much of a pair belongs in chunks; `None` if its value is short.
+fn tail_bytes(pair: &InternalValue) -> Option<usize> {
+    let (_, value) = keys::decode(&pair.key.user_key, &pair.value)?;
+    (value.len() > CHUNK_BYTES).then(|| value.len() - HEAD_BYTES)
+}
+
+fn new_id(pair: &InternalValue, position: u32) -> Id {
+    let mut id = Id::default();
+    id[..8].iter_mut().zip(pair.key.user_key.iter()).for_each(|(to, from)| *to = *from);
+    id[8..16].copy_from_slice(&pair.key.seqno.to_be_bytes());
+    id[16..].copy_from_slice(&position.to_be_bytes());
+    id
+}
+
+/// Turns `pair` into a head, and adds the chunks that differ from the `stored` ones. Bytes are
+/// compared, not hashes, for which a client could craft collisions.
+fn split(
+    before: &View,
+    pair: &mut InternalValue,
+    tail: Tail,
+    stored: usize,
+    changes: &mut Changes,
+) {
+    let (start, rest) = pair.value.split_at(pair.value.len() - tail.bytes);
+    let mut compared = if stored > COMPARED_PER_MATCH { COMPARED_PER_MATCH } else { 0 };
+    for (number, chunk) in rest.chunks(CHUNK_BYTES).enumerate() {
+        let key = tail.chunk_key(number);
+        if number < compared.min(stored)
+            && matches!(before.pair(&key), Ok(Some(old)) if *old.value == *chunk)
+        {
+            compared += COMPARED_PER_MATCH;
+        } else {
+            changes.push((key, Some(Slice::new(chunk))));
+        }
+    }
+    pair.value = [HEAD_PREFIX, &tail.id, &(tail.bytes as u64).to_le_bytes(), start].concat().into();
+    pair.key.value_type = ValueType::Indirection;
+}
