@@ -16,8 +16,11 @@
 //! - No write starts that might not fit on the disk, since a failed write stops the node. While the
 //!   store waits for space, the journal driver has client writes rejected.
 
+mod settling;
 #[cfg(test)]
 mod tests;
+
+pub use settling::Settling;
 
 use crate::{MILLISECOND, Micros, SECOND};
 use quorate_base::{Index, ShardId};
@@ -28,6 +31,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Idle time after which a table is persisted. Also the retry interval on a full disk.
 const IDLE: Micros = 500 * MILLISECOND;
+
+/// When idle, all shards with this many unpersisted bytes are persisted, so that compaction sees
+/// their deletions. The others follow one per [`IDLE`].
+const PROMPT_BYTES: u64 = 256 << 10;
 
 /// Persisting a shard needs free space of 1.5 times its unpersisted bytes, plus this margin.
 const PERSIST_MARGIN_BYTES: u64 = 8 << 20;
@@ -284,7 +291,11 @@ impl StoreDriver {
                 }
             } else if !self.unpersisted.is_empty() && now >= self.active_at + IDLE {
                 self.active_at = now;
-                self.jobs.push_back(Job::AnyOf(self.unpersisted.keys().copied().collect()));
+                let shards = self.unpersisted.keys().copied();
+                let (large, small): (VecDeque<_>, _) =
+                    shards.partition(|shard| self.unpersisted[shard] >= PROMPT_BYTES);
+                self.jobs.extend(large.into_iter().map(Job::One));
+                self.jobs.push_back(Job::AnyOf(small));
             } else {
                 return Ok(Next::Wait(self.wait()));
             }

@@ -58,6 +58,9 @@ pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 /// introduces a feature.
 pub const LEVEL: u32 = 16;
 
+/// Tables store long values in chunks.
+pub const CHUNKS_LEVEL: u32 = 16;
+
 /// Commands and transactions may span several shards.
 pub(crate) const DISTRIBUTED_TXN_LEVEL: u32 = 2;
 

@@ -33,8 +33,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The format version of the data directory.
-const FORMAT: u32 = 1;
+/// The format version of the data directory. From 2 on, tables may hold long values in chunks.
+const FORMAT: u32 = 2;
+
+/// The format that older releases read, a subset of [`FORMAT`]. A directory keeps it while the node
+/// may be rolled back.
+const FIRST_FORMAT: u32 = 1;
 
 /// Shards per database other than 0 on a standalone node. They are numbered after the spaces'
 /// shards and cost little while empty. Never change this: it determines where keys are stored.
@@ -184,11 +188,20 @@ impl Identity {
         })?;
         let identity: Self = serde_json::from_str(&text)
             .map_err(|e| ServeError::Identity { path: path.to_owned(), reason: e.to_string() })?;
-        if identity.format != FORMAT {
+        if !(FIRST_FORMAT..=FORMAT).contains(&identity.format) {
             let path = path.to_owned();
             return Err(ServeError::Format { path, found: identity.format, known: FORMAT });
         }
         Ok(identity)
+    }
+
+    /// Durably records the current format in `path`, so that older releases reject the directory.
+    pub(crate) fn raise_format(&mut self, path: &Path) -> std::io::Result<()> {
+        if self.format < FORMAT {
+            Self { format: FORMAT, ..self.clone() }.save(path)?;
+            self.format = FORMAT;
+        }
+        Ok(())
     }
 
     fn load_or_create(
@@ -235,7 +248,7 @@ impl Identity {
             None => random()?,
         };
         let mut identity = Self {
-            format: FORMAT,
+            format: FIRST_FORMAT,
             node: random()?,
             replaced_at: if config.replace { milliseconds_since_1970() } else { 0 },
             seed,
@@ -260,7 +273,8 @@ impl Identity {
         mut spaces: Vec<SpaceIdentity>,
         databases: bool,
     ) -> std::io::Result<Self> {
-        let mut identity = Self { seed, databases, ..Self::new(&Config::default(), None)? };
+        let mut identity =
+            Self { format: FORMAT, seed, databases, ..Self::new(&Config::default(), None)? };
         if !spaces.is_empty() {
             // A backup sorts spaces by prefix; here the default space must come first.
             spaces.sort_unstable_by_key(|space| space.id);

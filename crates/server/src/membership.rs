@@ -38,8 +38,9 @@ use crate::serve::{Fatal, spawn};
 use crate::tls::{self, Authority, NodeCredentials, Tls};
 use quorate_drivers::Micros;
 use quorate_drivers::membership::{self, Copy, FOUNDER, MembershipDriver, Notice, first_map};
-use quorate_node::cluster::{ClusterMap, Member};
+use quorate_node::cluster::{CHUNKS_LEVEL, ClusterMap, Member};
 use quorate_node::{ConnId, Control, WorkerId, config, home};
+use quorate_storage::store::Store;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -94,6 +95,7 @@ pub(crate) struct MembershipThread {
     started_as: Arc<quorate_node::Config>,
     dir: PathBuf,
     identity: Identity,
+    store: Arc<Store>,
     /// Peer TLS with the operator's certificates, if any.
     brought: Option<Tls>,
     around: RuntimeHandles,
@@ -161,7 +163,7 @@ impl MembershipThread {
     pub(crate) fn new(
         config: Arc<Config>,
         started_as: Arc<quorate_node::Config>,
-        (dir, identity): (PathBuf, Identity),
+        (dir, identity, store): (PathBuf, Identity, Arc<Store>),
         brought: Option<Tls>,
         around: RuntimeHandles,
         (sender, requests): (Sender<Request>, Receiver<Request>),
@@ -172,6 +174,7 @@ impl MembershipThread {
             started_as,
             dir,
             identity,
+            store,
             brought,
             around,
             requests,
@@ -180,6 +183,7 @@ impl MembershipThread {
             state: State::Alone,
             started: Instant::now(),
         };
+        thread.note_level(start.as_ref().map_or(thread.config.level, |it| it.belongs.map.level));
         let links = start.map(|start| thread.belong(start)).transpose()?;
         Ok((thread, links))
     }
@@ -230,6 +234,17 @@ impl MembershipThread {
                     let _ = sender.send(member.driver.map().clone());
                 }
             }
+        }
+    }
+
+    /// Switches to the current format of the directory once `level` rules out a rollback.
+    fn note_level(&mut self, level: u32) {
+        if level < CHUNKS_LEVEL {
+            return;
+        }
+        match self.identity.raise_format(&self.dir.join("node.json")) {
+            Ok(()) => self.store.allow_chunks(),
+            Err(error) => tracing::warn!(%error, "cannot update node.json; keeping the old format"),
         }
     }
 
@@ -523,6 +538,7 @@ impl MembershipThread {
         if !self.drive(|driver, now, notices| driver.on_map(now, map.clone(), notices)) {
             self.leave();
         }
+        self.note_level(map.level);
     }
 
     /// Exits after this node's removal. Other nodes have its data.

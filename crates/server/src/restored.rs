@@ -94,8 +94,11 @@ impl Restoring {
 
     /// Opens the empty store.
     pub fn store(&self) -> Result<Store, Error> {
-        Ok(Store::open(self.path.join("store"), StoreOptions::default())
-            .map_err(ServeError::Store)?)
+        let store = Store::open(self.path.join("store"), StoreOptions::default())
+            .map_err(ServeError::Store)?;
+        // A restored identity has the current format.
+        store.allow_chunks();
+        Ok(store)
     }
 
     /// Writes the journal and identity files. The tables must be complete.

@@ -39,7 +39,7 @@ use quorate_base::text::printable;
 use quorate_client::args::Durability;
 use quorate_client::os::{random, signal};
 use quorate_drivers::journal::JournalDriver;
-use quorate_drivers::store::StoreDriver;
+use quorate_drivers::store::{Settling, StoreDriver};
 use quorate_node::config::{
     About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
 };
@@ -380,6 +380,8 @@ impl Node {
             tidied: node.store.clone(),
             inboxes: inboxes.clone(),
             fatal: Fatal,
+            settling: Settling::default(),
+            started: Instant::now(),
             postponed: BTreeSet::new(),
             unreadable: BTreeSet::new(),
             rewriting: None,
@@ -388,7 +390,7 @@ impl Node {
         // Never joined: a compaction is safe to interrupt.
         spawn("tidy".into(), move || thread.run())?;
         let thread = store::StoreThread {
-            store: found.store,
+            store: Arc::clone(&found.store),
             driver: StoreDriver::new(node.memory.unpersisted_bytes(), 0),
             started: Instant::now(),
             requests: store_requests,
@@ -423,7 +425,7 @@ impl Node {
         let (thread, links) = MembershipThread::new(
             Arc::clone(config),
             Arc::clone(&node_config),
-            (dir.path.clone(), dir.identity.clone()),
+            (dir.path.clone(), dir.identity.clone(), found.store),
             brought,
             around,
             (membership_sender, membership_requests),

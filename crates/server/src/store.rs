@@ -10,7 +10,7 @@ use crate::{allocator, journal, queue, redis_sync};
 use quorate_base::ShardId;
 use quorate_drivers::Micros;
 pub(crate) use quorate_drivers::store::Request;
-use quorate_drivers::store::{Next, Notice, StoreDriver};
+use quorate_drivers::store::{Next, Notice, Settling, StoreDriver};
 use quorate_node::{ReadAhead, WorkerId, home};
 use quorate_storage::store::{Store, StoreError};
 use std::collections::BTreeSet;
@@ -99,6 +99,9 @@ pub(crate) struct CompactionThread {
     pub(crate) tidied: Sender<Request>,
     pub(crate) inboxes: Inboxes,
     pub(crate) fatal: Fatal,
+    /// Its time is relative to `started`.
+    pub(crate) settling: Settling,
+    pub(crate) started: Instant,
     /// Shards whose compaction is waiting for disk space.
     pub(crate) postponed: BTreeSet<ShardId>,
     /// Shards whose corruption has already been logged.
@@ -113,16 +116,20 @@ impl CompactionThread {
     /// Serves requests until the channel closes.
     pub(crate) fn run(mut self) {
         lower_priority();
+        // The last process may have left waste.
+        self.store.shards().into_iter().for_each(|shard| self.settling.add(shard, 0));
         loop {
+            let until_settling = self.settle_one();
             let wait = if self.postponed.is_empty() { Duration::MAX } else { COMPACT_RETRY };
             self.advance_rewrite();
             let wait = if self.rewriting.is_some() { REWRITE_POLL } else { wait };
-            match self.untidy.recv_timeout(wait) {
+            match self.untidy.recv_timeout(wait.min(until_settling)) {
                 Ok(first) => {
                     // Deduplicate the queued requests.
                     let others: BTreeSet<Compact> = self.untidy.try_iter().collect();
                     [first].into_iter().chain(others).for_each(|request| self.serve(request));
                 }
+                Err(RecvTimeoutError::Timeout) if until_settling.is_zero() => {}
                 Err(RecvTimeoutError::Timeout) => {
                     for shard in self.postponed.clone() {
                         self.tidy(shard);
@@ -135,9 +142,34 @@ impl CompactionThread {
 
     fn serve(&mut self, request: Compact) {
         match request {
-            Compact::Shard(shard) => self.tidy(shard),
+            Compact::Shard(shard) => {
+                self.settling.add(shard, self.now());
+                self.tidy(shard);
+            }
             Compact::Rewrite => self.rewriting = Some((self.store.begin_rewrite(), Instant::now())),
         }
+    }
+
+    /// Settles a shard if one is due. Returns the time until the next may be.
+    fn settle_one(&mut self) -> Duration {
+        if let Some(shard) = self.settling.next(self.now(), self.store.written_bytes())
+            && !self.unreadable.contains(&shard)
+        {
+            self.store.settle(shard);
+            // Reporting no work would keep the store thread from becoming idle.
+            if self.compact(shard) {
+                self.report(shard);
+            }
+            if self.store.awaits_readers(shard) {
+                self.settling.add(shard, self.now());
+            }
+        }
+        let until = |at: Micros| Duration::from_micros(at.saturating_sub(self.now()));
+        self.settling.wait().map_or(Duration::MAX, until)
+    }
+
+    fn now(&self) -> Micros {
+        self.started.elapsed().as_micros() as Micros
     }
 
     fn advance_rewrite(&mut self) {
@@ -166,11 +198,17 @@ impl CompactionThread {
         }
     }
 
-    /// Compacts a shard as far as disk space allows.
     fn tidy(&mut self, shard: ShardId) {
+        self.compact(shard);
+        self.report(shard);
+    }
+
+    /// Compacts a shard as far as disk space allows. Returns whether anything changed.
+    fn compact(&mut self, shard: ShardId) -> bool {
+        let mut changed = false;
         let has_space = loop {
             match self.tidy_some(shard) {
-                Ok(true) => {}
+                Ok(true) => changed = true,
                 Ok(false) => {
                     self.unreadable.remove(&shard);
                     break true;
@@ -202,6 +240,10 @@ impl CompactionThread {
         if has_space && self.postponed.remove(&shard) {
             tracing::info!(shard, "completed a compaction that was waiting for disk space");
         }
+        changed
+    }
+
+    fn report(&self, shard: ShardId) {
         // An error means that the node is stopping.
         let _ = self.tidied.send(Request::CompactionDone(shard));
     }

@@ -207,3 +207,13 @@ fn a_deferred_flush_survives_a_persist_of_its_table() {
     let mark = Checkpoint { applied: 2, term: 1, keys: 1 };
     assert!(server.notices.contains(&Notice::Flushed { shard: 0, mark }), "{:?}", server.notices);
 }
+
+#[test]
+fn all_shards_with_many_changes_are_persisted_once_writes_stop() {
+    let mut server = Server { driver: StoreDriver::new(32 << 20, 0), ..Server::new() };
+    for (shard, bytes) in [(0, 1), (1, 1), (2, 1 << 20), (3, 1 << 20)] {
+        server.write(shard, 1, bytes, false);
+    }
+    server.run(IDLE);
+    assert_eq!(server.persisted, [2, 3, 0]);
+}

@@ -218,7 +218,7 @@ fn a_directory_that_lost_its_identity_is_refused() {
     refused(data.path(), &[], &["node.json", "restore"]);
     std::fs::write(&identity, &text[..text.len() / 2]).expect("a directory of ours");
     refused(data.path(), &[], &["node.json", "restore"]);
-    std::fs::write(&identity, text.replace("\"format\": 1", "\"format\": 999")).expect("ours");
+    std::fs::write(&identity, text.replace("\"format\": 2", "\"format\": 999")).expect("ours");
     refused(data.path(), &[], &["node.json", "999"]);
     std::fs::write(&identity, &text).expect("a directory of ours");
     assert_eq!(Node::start(data.path(), &[]).client().line("GET a").bytes(), b"1");

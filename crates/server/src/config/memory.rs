@@ -50,7 +50,7 @@ impl Memory {
 
     /// Size of the block cache.
     pub(crate) fn cache_bytes(&self) -> u64 {
-        (self.allowed.bytes / SERVING_PART).clamp(4 << 20, 64 << 20)
+        (self.allowed.bytes / SERVING_PART).min(self.data_bytes() / 4).clamp(4 << 20, 64 << 20)
     }
 
     /// Bytes of flushes that may wait in memory to be written to tables.
