@@ -145,7 +145,7 @@ impl Driver {
 }
 
 /// Returns a percentile of sorted nanoseconds, in milliseconds.
-fn percentile_ms(sorted: &[u64], percent: usize) -> f64 {
+pub(crate) fn percentile_ms(sorted: &[u64], percent: usize) -> f64 {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
     sorted.get(rank - 1).map_or(0.0, |nanos| *nanos as f64 / 1e6)
 }

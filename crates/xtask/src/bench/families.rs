@@ -114,12 +114,14 @@ pub(crate) fn durable(plan: &Plan<'_>, generator: &Generator) -> Outcome<Section
         },
         wanted: wanted.map(|times| Wanted(Peer::Redis, OPS, times)).into_iter().collect(),
     };
+    let large = Work {
+        name: "SET 1 KiB, 64 clients".into(),
+        run: Run { traffic: Traffic::Test("set", 1024), ..work(64, 150_000, None).run },
+        wanted: vec![Wanted(Peer::Valkey, OPS, 1.2)],
+    };
     let works =
-        [work(1, 15_000, None), work(64, 200_000, Some(1.3)), work(256, 250_000, Some(1.3))];
-    let method = format!(
-        "SET of 64-byte values on {} random keys, without pipelining.",
-        grouped(KEYS as f64, 0)
-    );
+        [work(1, 15_000, None), work(64, 200_000, Some(1.3)), work(256, 250_000, Some(1.3)), large];
+    let method = format!("SET on {} random keys, without pipelining.", grouped(KEYS as f64, 0));
     throughput(plan, generator, "durable", "Durable writes", method, Guarantee::Synced, &works)
 }
 

@@ -19,7 +19,7 @@ const WATCH: Duration = Duration::from_secs(20);
 /// Both, in a smoke test.
 const QUICK: Duration = Duration::from_secs(3);
 /// The CPU target, in percent of a core.
-const WANTED_PERCENT: f64 = 2.0;
+const WANTED_PERCENT: f64 = 1.0;
 
 /// CPU and memory of three idle nodes.
 pub(crate) fn idle(plan: &Plan<'_>) -> Outcome<Section> {

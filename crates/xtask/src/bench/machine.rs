@@ -167,6 +167,19 @@ pub(crate) fn write_back(directory: &Path) {
     let _ = Command::new("sync").arg("-f").arg(directory).status();
 }
 
+/// Evicts the clean pages of all files below `directory` from the page cache. Needs no privileges.
+pub(crate) fn drop_page_cache(directory: &Path) -> Outcome<()> {
+    let each_file = "-type f -exec dd if={} iflag=nocache count=0 status=none ;".split(' ');
+    let output = Command::new("find").arg(directory).args(each_file).env("LC_ALL", "C").output();
+    let errors = output.map_err(|e| format!("cannot run find: {e}"))?.stderr;
+    // A compaction may remove files meanwhile.
+    let is_removed = |line: &str| line.contains('/') && line.contains("No such file");
+    match String::from_utf8_lossy(&errors).lines().find(|line| !is_removed(line)) {
+        Some(error) => Err(format!("cannot drop the page cache: {error}")),
+        None => Ok(()),
+    }
+}
+
 /// A program on `PATH`.
 pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;

@@ -35,6 +35,7 @@ const STAND_IN: &str = "XTASK_BENCH_SUBJECT";
 enum Dialect {
     Quorate,
     Redis,
+    Kvrocks,
     /// This program itself, see `baseline.rs`.
     Baseline,
 }
@@ -95,17 +96,19 @@ pub(crate) struct System<'a> {
     pub(crate) rewrites: bool,
     /// Whether the load generator speaks TLS with it. Only for Quorate, whose port takes both.
     pub(crate) tls: bool,
+    /// Quorate's memory budget or Kvrocks' block cache, instead of the default.
+    pub(crate) cache_mib: Option<u64>,
 }
 
 impl<'a> System<'a> {
     /// For throughput and memory: no compaction during the measurement.
     pub(crate) fn steady(program: &'a Program, guarantee: Guarantee) -> Self {
-        Self { program, guarantee, rewrites: false, tls: false }
+        Self { program, guarantee, rewrites: false, tls: false, cache_mib: None }
     }
 
     /// For restarts: the append-only file compacted as the server's defaults say.
     pub(crate) fn as_shipped(program: &'a Program, guarantee: Guarantee) -> Self {
-        Self { program, guarantee, rewrites: true, tls: false }
+        Self { program, guarantee, rewrites: true, tls: false, cache_mib: None }
     }
 
     /// Program and settings, as printed in the report.
@@ -117,6 +120,8 @@ impl<'a> System<'a> {
             (Dialect::Redis, Guarantee::Synced) => "AOF always",
             (Dialect::Redis, Guarantee::WithinSecond) => "AOF everysec",
             (Dialect::Redis, Guarantee::Snapshot) => "RDB",
+            (Dialect::Kvrocks, Guarantee::Synced) => "WAL sync",
+            (Dialect::Kvrocks, _) => "WAL synced every second",
         };
         format!("{}, {settings}", self.program.name)
     }
@@ -127,6 +132,8 @@ impl<'a> System<'a> {
         let port = port.to_string();
         let listen = format!("127.0.0.1:{port}");
         let workers = self.program.workers.map(|workers| workers.to_string());
+        let unit = if self.program.is_kvrocks() { "" } else { "mb" };
+        let cache = self.cache_mib.map(|mib| format!("{mib}{unit}"));
         let mut line: Vec<&str> = Vec::new();
         match self.program.dialect {
             Dialect::Quorate => {
@@ -135,9 +142,17 @@ impl<'a> System<'a> {
                 line.extend(["serve", "--listen", &listen, "--data", &directory]);
                 line.extend(["--durability", durability]);
                 line.extend(workers.iter().flat_map(|workers| ["--workers", workers]));
+                line.extend(cache.iter().flat_map(|cache| ["--memory", cache]));
                 if self.tls {
                     line.extend(["--tls-cert", &cert, "--tls-key", &key]);
                 }
+            }
+            Dialect::Kvrocks => {
+                let sync = if self.guarantee == Guarantee::Synced { "yes" } else { "no" };
+                line.extend(["--port", &port, "--bind", "127.0.0.1", "--dir", &directory]);
+                line.extend(["--rocksdb.write_options.sync", sync, "--rocksdb.compression", "no"]);
+                line.extend(workers.iter().flat_map(|workers| ["--workers", workers]));
+                line.extend(cache.iter().flat_map(|cache| ["--rocksdb.block_cache_size", cache]));
             }
             Dialect::Baseline => line.extend(["baseline", &port]),
             Dialect::Redis => {
@@ -159,6 +174,15 @@ impl<'a> System<'a> {
 }
 
 impl Program {
+    pub(crate) fn is_kvrocks(&self) -> bool {
+        self.dialect == Dialect::Kvrocks
+    }
+
+    /// Whether all its data must fit in memory.
+    pub(crate) fn is_memory_only(&self) -> bool {
+        self.dialect == Dialect::Redis
+    }
+
     /// Name, version and build.
     pub(crate) fn identity(&self) -> String {
         let build = &self.build;
@@ -177,6 +201,8 @@ pub(crate) struct Programs {
     pub(crate) missing: Vec<String>,
     /// Etcd, or the command that installs it.
     pub(crate) etcd: Result<Etcd, String>,
+    /// Kvrocks, or the command that installs it.
+    pub(crate) kvrocks: Result<Program, String>,
 }
 
 impl Programs {
@@ -196,12 +222,25 @@ impl Programs {
         };
         let redis = redis().map_err(|hint| missing.push(hint)).ok();
         let valkey = valkey().map_err(|hint| missing.push(hint)).ok();
-        Ok(Self { subject, redis, valkey, baseline: baseline()?, missing, etcd: etcd() })
+        Ok(Self {
+            subject,
+            redis,
+            valkey,
+            baseline: baseline()?,
+            missing,
+            etcd: etcd(),
+            kvrocks: kvrocks(workers),
+        })
     }
 
     /// Returns the subject, then Redis and Valkey if installed.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Program> {
         std::iter::once(&self.subject).chain(&self.redis).chain(&self.valkey)
+    }
+
+    /// Returns the subject, then Valkey and Kvrocks if installed.
+    pub(crate) fn with_kvrocks(&self) -> impl Iterator<Item = &Program> {
+        std::iter::once(&self.subject).chain(&self.valkey).chain(&self.kvrocks)
     }
 }
 
@@ -264,6 +303,14 @@ fn valkey() -> Result<Program, String> {
          libjemalloc2`",
     )?;
     Ok(peer(format!("Valkey {version}"), path, Some(preload)))
+}
+
+fn kvrocks(workers: Option<usize>) -> Result<Program, String> {
+    const HINT: &str = "Kvrocks is missing: `micromamba install -c conda-forge kvrocks`";
+    let path = find_program("kvrocks").ok_or(HINT)?;
+    let line = first_line(&path.display().to_string(), &["--version"]).ok_or(HINT)?;
+    let name = format!("Kvrocks {}", line.split(' ').nth(2).ok_or(HINT)?);
+    Ok(Program { dialect: Dialect::Kvrocks, workers, ..peer(name, path, None) })
 }
 
 fn baseline() -> Outcome<Program> {
@@ -352,6 +399,11 @@ impl Server {
             }
             thread::sleep(Duration::from_millis(5));
         }
+    }
+
+    /// The directory of its data and log.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The process id.
