@@ -50,6 +50,8 @@ rare_paths! {
         "A leader overestimated a follower's log.";
     EntriesLetGo, "entries let go that a follower lacks",
         "A leader evicted entries that a slow follower needed.";
+    SentFromJournal, "entries sent from the journal",
+        "A leader read evicted entries back for a follower.";
     QuorumLost, "leader stepped down by lost quorum",
         "A leader had no quorum for an election timeout.";
     LeaseRefused, "lease refused",
@@ -179,6 +181,8 @@ rare_paths! {
         "An outcome query found the write executed.";
     OutcomeVoid, "write given up by a question",
         "An outcome query voided a write that was not executed.";
+    JournalFellShort, "journal could not serve a follower",
+        "A leader fell back from its journal to a snapshot.";
     SnapshotBegun, "snapshot begun",
         "A leader began to send a snapshot.";
     SnapshotInstalled, "snapshot installed",

@@ -17,6 +17,7 @@
 //! - An append to a full disk is retried until it succeeds: its commands have already executed, and
 //!   their clients wait as long as it takes. Any other failure stops the node.
 
+mod catch_up;
 mod pace;
 #[cfg(test)]
 mod tests;
@@ -26,8 +27,8 @@ use crate::{MILLISECOND, Micros, SECOND};
 use pace::Pace;
 use quorate_base::{Index, ShardId};
 use quorate_log::{Body, Record};
-use quorate_node::{DISK_RESERVE_BYTES, Frame, Wipe, WorkerId};
-use quorate_storage::journal::{Disk, Journal, JournalError};
+use quorate_node::{CatchUpRequest, DISK_RESERVE_BYTES, Frame, JournalRead, Wipe, WorkerId};
+use quorate_storage::journal::{Disk, Extent, Journal, JournalError};
 use std::collections::{BTreeMap, VecDeque};
 use wipe::Wiping;
 
@@ -93,6 +94,8 @@ pub enum Request<W> {
     Used,
     /// Remove all present segments. Only one wipe runs at a time.
     Wipe(Wipe),
+    /// Retain or read entries for a lagging follower.
+    CatchUp(CatchUpRequest),
     /// Make all earlier appends durable.
     Sync(W),
     /// Make everything durable and stop.
@@ -127,6 +130,8 @@ pub enum Notice<W> {
     ReclaimSpace,
     /// To the store: the journal's part of this wipe is done.
     Wiped(Wipe),
+    /// To the reader: send the worker the entries of this extent, or none.
+    Located(JournalRead, Option<Extent>),
 }
 
 /// The runtime's next action.
@@ -181,7 +186,8 @@ pub struct Batch<W> {
 pub struct Bounds {
     /// Above this size the oldest shards are flushed, which bounds restart time.
     pub tail_bytes_max: u64,
-    /// Writes are throttled while the tables lag by more than this.
+    /// Writes are throttled while the tables lag by more than this. Segments retained for followers
+    /// may take the rest of it.
     pub behind_bytes_max: u64,
     /// The number of segments kept for reuse.
     pub segments_prepared: usize,
@@ -210,6 +216,9 @@ pub struct JournalDriver<W> {
     unsynced_since: Option<Micros>,
     pace: Pace,
     wiping: Option<Wiping>,
+    catch_ups: Vec<CatchUpRequest>,
+    /// The oldest retained segment may no longer be needed.
+    may_free_retained: bool,
     /// The store is waiting for disk space.
     store_waits: bool,
     /// The spare segments have already been released for the current append.
@@ -247,6 +256,7 @@ impl<W> Request<W> {
         match self {
             Self::Append { frame, .. } => frame.sync,
             Self::Durable { .. } | Self::StoreWaits(_) => false,
+            Self::CatchUp(request) => matches!(request, CatchUpRequest::Read(_)),
             Self::Used | Self::Wipe(_) | Self::Sync(_) | Self::Close => true,
         }
     }
@@ -270,6 +280,8 @@ impl<W> JournalDriver<W> {
             unsynced_since: None,
             pace: Pace::default(),
             wiping: None,
+            catch_ups: Vec::new(),
+            may_free_retained: false,
             store_waits: false,
             has_no_spares: false,
             reported: DiskState::default(),
@@ -296,6 +308,7 @@ impl<W> JournalDriver<W> {
                 self.needs_space_check = true;
             }
             Request::Wipe(wipe) => self.wiping = Some(Wiping::new(wipe)),
+            Request::CatchUp(request) => self.catch_ups.push(request),
             request => self.waiting.push_back(request),
         }
     }
@@ -328,6 +341,7 @@ impl<W> JournalDriver<W> {
             Doing::Full(until) => {
                 // Until the batch is written, only trim, which frees space.
                 let needs_trim = self.needs_trim;
+                self.serve_catch_ups(journal, notices)?;
                 self.trim(journal)?;
                 return Ok(if needs_trim || now >= until {
                     self.append(now)
@@ -338,9 +352,10 @@ impl<W> JournalDriver<W> {
             Doing::Nothing | Doing::Gathering(_) | Doing::Pausing(_) => {}
         }
         if self.reported.free_bytes.is_none() {
-            self.free_bytes = journal.room()?.disk_free_bytes;
+            self.free_bytes = self.limit_retained(journal)?;
             self.report(DiskState { free_bytes: Some(self.free_bytes), ..self.reported }, notices);
         }
+        self.serve_catch_ups(journal, notices)?;
         self.advance_wipe(now, journal, notices)?;
         // Workers append to the journal, too.
         let is_tight = self.is_tight() && now >= self.space_checked_at + SPACE_CHECK_TIGHT;
@@ -372,6 +387,7 @@ impl<W> JournalDriver<W> {
     pub fn wait(&self) -> Wait {
         let (until, ends_with) = match self.doing {
             Doing::Appending(_) | Doing::Ended => (Micros::MAX, EndsWith::Nothing),
+            _ if self.has_catch_up_work() => (0, EndsWith::Request),
             Doing::Full(until) => (if self.needs_trim { 0 } else { until }, EndsWith::Request),
             _ if self.needs_trim
                 || self.needs_space_check
@@ -441,9 +457,12 @@ impl<W> JournalDriver<W> {
         journal: &mut Journal<D>,
         notices: &mut Vec<Notice<W>>,
     ) -> Result<(), JournalError> {
+        let had_retained = journal.limit_retained(0)? > 0;
         // Spare segments may hold all the remaining space. An append prepares one before it fails,
         // so releasing them helps only once.
-        if journal.keep_prepared(0)? > 0 && !std::mem::replace(&mut self.has_no_spares, true) {
+        let had_spares =
+            journal.keep_prepared(0)? > 0 && !std::mem::replace(&mut self.has_no_spares, true);
+        if had_retained || had_spares {
             self.doing = Doing::Full(now);
             return Ok(());
         }
@@ -479,6 +498,7 @@ impl<W> JournalDriver<W> {
                 Request::Durable { .. }
                 | Request::StoreWaits(_)
                 | Request::Used
+                | Request::CatchUp(_)
                 | Request::Wipe(_) => {
                     unreachable!("only requests that need an append are queued")
                 }
@@ -525,7 +545,7 @@ impl<W> JournalDriver<W> {
         notices: &mut Vec<Notice<W>>,
     ) -> Result<(), JournalError> {
         (self.needs_space_check, self.space_checked_at) = (false, now);
-        let free_bytes = journal.room()?.disk_free_bytes;
+        let free_bytes = self.limit_retained(journal)?;
         let spare_segments = match free_bytes {
             // The store needs the space now.
             _ if self.store_waits => 1,

@@ -10,10 +10,12 @@
 //! parts.rs        parsing the shards' partial replies
 //! replies.rs      replies that replace a command's own
 //! shard_event.rs  replication events for the node's log
+//! catch_up.rs     requests to the journal for lagging followers
 //! ids.rs          ids of connections, workers and jobs
 //! ```
 
 pub(crate) mod byzantine;
+pub(crate) mod catch_up;
 pub(crate) mod event;
 pub(crate) mod ids;
 pub(crate) mod redis_sync;

@@ -325,6 +325,7 @@ impl Shared {
             Effect::Damage(text) => tracing::error!("{text}"),
             Effect::OpenTable { shard } => self.ask_store(store::Request::Open(shard)),
             // Sending fails only during shutdown.
+            Effect::CatchUp(it) => drop(self.outlets.journal.send(journal::Request::CatchUp(it))),
             Effect::Wipe(wipe) => drop(self.outlets.journal.send(journal::Request::Wipe(wipe))),
             Effect::DropTable { shard } => self.ask_store(store::Request::Drop(shard)),
             // The read-ahead thread runs until the process exits.
@@ -484,6 +485,7 @@ impl Shared {
             }
             Input::Flushed(shard, mark) => self.step(Event::Flushed { shard, mark }),
             Input::FlushWanted(shard) => self.step(Event::FlushWanted { shard }),
+            Input::JournalRead(read, entries) => self.step(Event::JournalRead(read, entries)),
             Input::Wiped => self.step(Event::Wiped),
             Input::TableDamaged(shard) => self.step(Event::TableDamaged { shard }),
             Input::DiskFull(full) => self.step(Event::DiskFull { full }),

@@ -41,6 +41,8 @@ pub(crate) enum Input {
     FlushWanted(ShardId),
     TableDamaged(ShardId),
     Wiped,
+    /// Entries from the journal for a lagging follower.
+    JournalRead(quorate_node::JournalRead, Vec<quorate_node::LogEntry>),
     DiskFull(bool),
     /// A link is up. `session` distinguishes it from earlier links to the same node.
     PeerUp {

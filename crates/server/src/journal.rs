@@ -5,6 +5,7 @@
 //! failed write or sync ends the process, since the disk's state is then unknown until a restart
 //! recovers it.
 
+pub(crate) mod reader;
 mod shared;
 
 pub(crate) use shared::{SharedJournal, Shortcut};
@@ -40,6 +41,7 @@ pub(crate) struct JournalThread {
     pub(crate) inboxes: Inboxes,
     /// For requests to persist a shard early.
     pub(crate) store: Sender<store::Request>,
+    pub(crate) reader: Sender<reader::Located>,
     pub(crate) fatal: Fatal,
     pub(crate) observed: Arc<Observed>,
 }
@@ -161,6 +163,7 @@ impl JournalThread {
                 // Sending fails only during shutdown.
                 let _ = self.store.send(store::Request::Hurry(shard));
             }
+            Notice::Located(read, extent) => drop(self.reader.send((read, extent))),
             Notice::Wiped(wipe) => drop(self.store.send(store::Request::Wipe(wipe))),
             Notice::ReclaimSpace => drop(self.store.send(store::Request::ReclaimSpace)),
         }

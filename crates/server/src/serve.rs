@@ -362,7 +362,12 @@ impl Node {
             behind_bytes_max: config.journal,
             segments_prepared: startup::SEGMENTS_PREPARED,
         };
+        let (located, reads) = channel();
+        let (disk, homes) = (journal.lock().disk().reader(), inboxes.clone());
+        // Never joined: it only reads.
+        spawn("catch-up".into(), move || journal::reader::run(&reads, &disk, &homes))?;
         let thread = journal::JournalThread {
+            reader: located,
             journal,
             driver: JournalDriver::new(found.replicas.durable, bounds, 0),
             started: Instant::now(),

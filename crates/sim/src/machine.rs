@@ -47,6 +47,7 @@ pub(crate) enum Input {
     Flushed(ShardId, Checkpoint),
     FlushWanted(ShardId),
     Wiped,
+    JournalRead(quorate_node::JournalRead, Vec<quorate_log::Entry>),
     DiskFull(bool),
     DiskFree(u64),
     ReserveUsed(bool),

@@ -527,6 +527,7 @@ impl World {
             journal::Notice::Persisted { worker, ticket } => {
                 self.deliver(node, worker, Input::Persisted(ticket));
             }
+            journal::Notice::Located(read, extent) => self.read_journal(node, read, extent),
             journal::Notice::Synced(()) => {
                 if let Some(process) = &mut self.machines[node].process {
                     process.store.on_synced();

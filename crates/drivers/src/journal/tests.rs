@@ -253,3 +253,51 @@ fn a_wipe_removes_segments_and_spares_once_the_disk_and_the_tables_allow() {
     let (_, recovered) = Journal::open(server.journal.into_disk(), options).unwrap();
     assert_eq!(Vec::from_iter(recovered.shards[&0].entries.iter().map(|it| it.index)), [13]);
 }
+
+impl Server {
+    /// Appends and flushes a segment for each of `count` entries that a follower lacks.
+    fn with_laggard(count: u64) -> Self {
+        let mut server = Self::new();
+        server.ask(Request::CatchUp(CatchUpRequest::Retain { shard: 0, after: Some(0) }));
+        for applied in 1..=count {
+            server.append(applied, 40 << 10, true);
+            server.run(server.now + SECOND);
+            server.ask(Request::Durable { shard: 0, applied });
+        }
+        server.run(server.now + SECOND);
+        server
+    }
+
+    fn serves_laggard(&mut self) -> bool {
+        self.run(self.now + SECOND);
+        let read = JournalRead { worker: 0, shard: 0, peer: 2, after: 0 };
+        self.ask(Request::CatchUp(CatchUpRequest::Read(read)));
+        self.run(self.now);
+        let Some(Notice::Located(_, extent)) = self.notices.pop() else { panic!("no answer") };
+        assert_eq!(extent.is_some(), self.journal.retained_bytes() > 0);
+        extent.is_some()
+    }
+}
+
+#[test]
+fn segments_are_retained_up_to_the_bound_without_throttling_or_flushes() {
+    for (count, serves) in [(17, true), (18, false)] {
+        let mut server = Server::with_laggard(count);
+        assert_eq!(server.serves_laggard(), serves);
+        let presses = |it: &_| matches!(it, Notice::Throttled(_) | Notice::FlushWanted(_));
+        assert!(!server.notices.iter().any(presses));
+    }
+}
+
+#[test]
+fn retained_segments_go_when_they_are_unneeded_or_space_is_short() {
+    let caught_up = Request::CatchUp(CatchUpRequest::Retain { shard: 0, after: None });
+    for (request, capacity_bytes) in
+        [(caught_up, 0), (Request::StoreWaits(true), 0), (Request::Used, SPARE_BYTES)]
+    {
+        let mut server = Server::with_laggard(8);
+        server.journal.disk_mut().capacity_bytes = capacity_bytes;
+        server.ask(request);
+        assert!(!server.serves_laggard());
+    }
+}

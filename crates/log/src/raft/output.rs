@@ -190,6 +190,14 @@ impl RaftLog {
 
     /// Frees entries that are no longer needed.
     pub(super) fn trim(&mut self) {
+        self.evict();
+        if self.alone {
+            // A later member must not get entries that a purge has seen gone.
+            self.raft.mut_store().forget_evicted(Index::MAX);
+        }
+    }
+
+    fn evict(&mut self) {
         let allowed = self.compactable.min(self.raft.raft_log.applied).min(self.delivered);
         if self.raft.store().first() > allowed {
             return;

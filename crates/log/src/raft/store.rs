@@ -8,6 +8,7 @@
 //! position, including what the engine still calls unstable. Only during a call may positions
 //! at or above its unstable offset be stale, and those it never looks up here.
 
+use super::evicted::EvictedTerms;
 use super::members::is_change;
 use quorate_base::{Index, Term};
 use raft::eraftpb::{Entry as EngineEntry, Snapshot};
@@ -74,6 +75,7 @@ impl Gone {
 pub(super) struct Store {
     first: Index,
     gone: Gone,
+    evicted: EvictedTerms,
     slots: VecDeque<Slot>,
     bytes: usize,
     /// Indexes of membership changes not yet removed by [`Store::pop_change`].
@@ -91,6 +93,7 @@ impl Store {
         Self {
             first: applied + 1,
             gone: Gone::new(applied, applied_term),
+            evicted: EvictedTerms::new(applied, applied_term),
             slots: VecDeque::new(),
             bytes: 0,
             changes: VecDeque::new(),
@@ -119,6 +122,15 @@ impl Store {
 
     pub(super) fn gone(&self) -> &Gone {
         &self.gone
+    }
+
+    pub(super) fn evicted(&self) -> &EvictedTerms {
+        &self.evicted
+    }
+
+    /// Ensures that the evicted entries up to `upto` are never sent.
+    pub(super) fn forget_evicted(&mut self, upto: Index) {
+        self.evicted.forget_before(upto.min(self.first - 1));
     }
 
     pub(super) fn get(&self, index: Index) -> Option<&Slot> {
@@ -152,6 +164,7 @@ impl Store {
     pub(super) fn restart(&mut self, applied: Index, applied_term: Term) {
         (self.first, self.bytes) = (applied + 1, 0);
         self.gone = Gone::new(applied, applied_term);
+        self.evicted = EvictedTerms::new(applied, applied_term);
         self.slots.clear();
         self.changes.clear();
     }
@@ -176,6 +189,7 @@ impl Store {
         let slot = self.slots.pop_front().expect("the store is not empty");
         self.bytes -= slot.payload.len() + ENTRY_OVERHEAD_BYTES;
         self.gone.push(self.first, &slot);
+        self.evicted.push(self.first, slot.term);
         self.first += 1;
     }
 

@@ -2,6 +2,7 @@
 //! runs whole groups under seeded faults.
 
 mod elections;
+mod evicted;
 mod forgotten;
 mod guards;
 mod links;

@@ -3,6 +3,7 @@
 use crate::cluster::{Change, ClusterMap};
 use crate::config::Cluster;
 use crate::protocol::byzantine;
+use crate::protocol::catch_up::{CatchUpRequest, JournalRead};
 use crate::protocol::ids::JobId;
 use crate::protocol::message::Message;
 use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts, SyncTask};
@@ -12,7 +13,7 @@ use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::table::{Checkpoint, Flush, Stretch, Table, read_stretch};
-use quorate_log::Record;
+use quorate_log::{Entry, Record};
 use quorate_resp::Proto;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -170,6 +171,8 @@ pub enum Event<'a> {
         /// The table, which is empty.
         table: Box<dyn Table>,
     },
+    /// The answer to [`CatchUpRequest::Read`]: the next entries, or none if the journal lacks them.
+    JournalRead(JournalRead, Vec<Entry>),
     /// The answer to [`Effect::Wipe`].
     Wiped,
     /// The answer to [`Effect::ReadAhead`].
@@ -328,6 +331,8 @@ pub enum Effect {
         /// The shard.
         shard: ShardId,
     },
+    /// Have the journal retain or read entries for a lagging follower.
+    CatchUp(CatchUpRequest),
     /// Remove obsolete data from the node's files; answered by [`Event::Wiped`]. Only the first worker
     /// asks, and for one wipe at a time.
     Wipe(Wipe),

@@ -13,8 +13,8 @@ use crate::protocol::message::Requested;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{PeerMessage, Refusal};
 use crate::protocol::shard_event::ShardEventKind;
-use crate::replication::pace;
 use crate::replication::replica::{Phase, ReplicaView};
+use crate::replication::{catch_up, pace};
 use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
 use crate::worker::{Worker, stale_reads};
@@ -33,6 +33,7 @@ pub(crate) struct ClusterParts {
     pub(crate) residency: Residency,
     deadlines: BTreeSet<(Millis, ShardId)>,
     outputs: Outputs,
+    pub(crate) catch_ups: catch_up::CatchUps,
     pub(crate) statements: crate::ledger::statements::Statements,
     pub(crate) gathers: crate::clients::fanout::Gathers,
     pub(crate) surveys: Surveys,
@@ -265,6 +266,7 @@ impl Worker {
             }
         }
         self.cluster.outputs = out;
+        catch_up::update_retention(self, shard);
         self.report_long_entry(shard);
         self.release_answers(shard);
         self.tick_transactions(shard);
@@ -326,7 +328,7 @@ impl Worker {
             self.shards.replica(shard).held.pass(*passed);
         }
         for peer in out.need_snapshot.drain(..) {
-            self.begin_sending(shard, peer);
+            catch_up::on_lagging(self, shard, peer);
         }
         let commit = self.shards.commits[shard as usize];
         let durable = self.shards.db.get(shard).map_or(0, |k| k.durable().applied);

@@ -9,7 +9,8 @@ use crate::manual::Cue;
 use crate::queue::Micros;
 use crate::store;
 use crate::trace::{NoteKind, shorten};
-use quorate_node::{ConnId, Effect, Event, Time, WorkerId};
+use quorate_node::{ConnId, Effect, Event, JournalRead, Time, WorkerId};
+use quorate_storage::journal::Extent;
 
 /// The most inputs of one turn.
 const INPUTS_MAX: usize = 1024;
@@ -202,6 +203,7 @@ impl World {
             Effect::Byzantine { conn, slot, task } => {
                 self.on_byzantine_task(node, (worker, conn, slot), *task);
             }
+            Effect::CatchUp(request) => self.ask_journal(node, journal::Request::CatchUp(request)),
             Effect::OpenTable { shard } => self.ask_store(node, store::Request::Open(shard)),
             Effect::DropTable { shard } => self.ask_store(node, store::Request::Drop(shard)),
             Effect::Wipe(wipe) => self.ask_journal(node, journal::Request::Wipe(wipe)),
@@ -252,6 +254,18 @@ impl World {
         }
     }
 
+    /// Reads journal entries for a lagging follower, and delivers them after the disk's latency.
+    pub(super) fn read_journal(&mut self, node: usize, read: JournalRead, extent: Option<Extent>) {
+        let machine = &mut self.machines[node];
+        let Some(process) = &machine.process else { return };
+        let extent = extent.filter(|_| !self.shape.knobs.fails_journal_reads());
+        let entries = extent.and_then(|extent| extent.read(process.journal.disk()));
+        let us = machine.prng.below(READ_US_MAX);
+        let at = self.now + machine.disk_fault.stretch(self.now, us);
+        let input = Box::new(Input::JournalRead(read, entries.unwrap_or_default()));
+        self.queue.push(at, What::Mail { node, life: machine.life, worker: read.worker, input });
+    }
+
     fn send_if_connected(&mut self, client: usize, conn: ConnId, what: ToClient) {
         if self.is_manual() || self.clients.is_at(client, conn) {
             self.send_to_client(client, conn, what, self.now);
@@ -292,6 +306,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::PeerUp(node, _) => Event::PeerUp { node },
         Input::PeerDown(node) => Event::PeerDown { node },
         Input::PeerDistance(node, round_trip_ms) => Event::PeerDistance { node, round_trip_ms },
+        Input::JournalRead(read, entries) => Event::JournalRead(read, entries),
         Input::Wiped => Event::Wiped,
         Input::ByzantineSpace(space) => Event::ByzantineSpaces(vec![*space]),
         Input::ByzantineReply(conn, slot, reply) => Event::ByzantineReply { conn, slot, reply },
@@ -331,6 +346,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
             trace.add([11, *node]);
             trace.add_bytes(bytes);
         }
+        Input::JournalRead(read, entries) => trace.add([47, read.after, entries.len() as u64]),
         Input::Wiped => trace.add([41]),
         Input::ByzantineSpace(_) => trace.add([42]),
         Input::ByzantineReply(conn, slot, _) => trace.add([43, *conn, *slot]),

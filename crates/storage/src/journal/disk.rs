@@ -132,6 +132,11 @@ impl FileDisk {
         Ok(disk)
     }
 
+    /// Returns another handle to the directory, for a thread that only reads.
+    pub fn reader(&self) -> Self {
+        Self { directory: self.directory.clone(), direct: false, open: None }
+    }
+
     /// Whether synced writes use direct I/O.
     pub fn is_direct(&self) -> bool {
         self.direct

@@ -63,25 +63,30 @@
 
 pub mod disk;
 pub mod error;
+mod extents;
 mod frame;
 mod ledger;
 pub mod memory;
 mod recover;
+mod retention;
 #[cfg(test)]
 mod tests;
 mod wipe;
 
 pub use disk::{Disk, FileDisk};
 pub use error::{JournalError, Lost, Rot};
+pub use extents::Extent;
 pub use frame::BLOCK_BYTES;
 pub use ledger::SHARDS_MAX;
 pub use memory::MemoryDisk;
 pub use recover::{Recovered, RecoveredShard, Report};
 
+use extents::Extents;
 use frame::{FrameBuffer, Header, Item, Kind};
 use ledger::Ledger;
 use quorate_base::{Index, ShardId};
 use quorate_log::{Body, Record};
+use retention::Retention;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -144,6 +149,8 @@ pub struct Journal<D> {
     options: Options,
     id: u64,
     ledger: Ledger,
+    extents: Extents,
+    retention: Retention,
     /// Segments without frames, in order; they follow the current one without gaps.
     prepared: VecDeque<Prepared>,
     /// Where the next frame goes in the current segment, in bytes.
@@ -210,8 +217,13 @@ impl<D: Disk> Journal<D> {
         self.ensure_space(bytes as u64, RESERVE_BYTES)?;
         self.write_frame(sync)?;
         self.marked = false;
-        for record in records {
-            self.ledger.note(&Item::from(record));
+        let (segment, start) = (self.current_number(), self.tail - bytes as u64);
+        for item in records.iter().map(Item::from) {
+            self.ledger.note(&item);
+            self.extents.note(&item, segment, start..self.tail);
+            if let Item::State { shard, state: [] } = item {
+                self.retain(shard, None);
+            }
         }
         Ok(())
     }
@@ -259,6 +271,12 @@ impl<D: Disk> Journal<D> {
         if free > 0 && unless_full(self.release(free))?.is_none() {
             return Ok(0);
         }
+        self.free_released()
+    }
+
+    /// Recycles or removes the trimmed segments that are not retained, and returns their size.
+    fn free_released(&mut self) -> Result<u64, JournalError> {
+        self.release_excess();
         let mut freed_bytes = 0;
         while let Some(&segment) = self.released.front() {
             if unless_full(self.recycle(segment))?.is_none() {
@@ -279,7 +297,7 @@ impl<D: Disk> Journal<D> {
         self.marked = true;
         for _ in 0..count {
             let segment = self.ledger.release();
-            self.released.push_back(Prepared { number: segment.number, bytes: segment.bytes });
+            self.retire(Prepared { number: segment.number, bytes: segment.bytes });
         }
         Ok(())
     }
@@ -290,7 +308,7 @@ impl<D: Disk> Journal<D> {
         self.ledger.pins()
     }
 
-    /// Returns the size of all segments that hold frames.
+    /// Returns the size of the segments that a recovery would read.
     pub fn bytes(&self) -> u64 {
         self.ledger.bytes()
     }

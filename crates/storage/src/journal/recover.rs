@@ -3,9 +3,11 @@
 
 use super::disk::Disk;
 use super::error::{JournalError, Lost, Rot};
+use super::extents::Extents;
 use super::frame::{BLOCK_BYTES, Found, FrameBuffer, Item, Kind, VERSION};
 use super::frame::{guess_items, stated_version};
 use super::ledger::Ledger;
+use super::retention::Retention;
 use super::{Journal, Options, Prepared, Remains, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use super::{is_full, unless_full};
 use quorate_base::codec::Reader;
@@ -13,6 +15,7 @@ use quorate_base::{Index, ShardId};
 use quorate_log::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The contents of a recovered journal.
@@ -57,12 +60,13 @@ pub(super) fn open<D: Disk>(
         disk: &disk,
         segments: &segments,
         ledger: Ledger::default(),
+        extents: Extents::default(),
         recovered: Recovered::default(),
         window: Vec::new(),
     };
     let newest = reading.read()?;
-    let (ledger, recovered) = (reading.ledger, reading.recovered);
-    finish(disk, options, &segments, newest, ledger, recovered)
+    let Reading { ledger, extents, recovered, .. } = reading;
+    finish(disk, options, &segments, newest, ledger, extents, recovered)
 }
 
 /// A segment, read through a sliding window.
@@ -216,6 +220,7 @@ struct Reading<'a, D> {
     /// The size of each segment on disk, by number.
     segments: &'a BTreeMap<u64, u64>,
     ledger: Ledger,
+    extents: Extents,
     recovered: Recovered,
     /// The read buffer, reused between segments.
     window: Vec<u8>,
@@ -333,8 +338,10 @@ impl<'a, D: Disk> Reading<'a, D> {
         let whole_blocks = segment.len / BLOCK_BYTES * BLOCK_BYTES;
         self.ledger.begin(segment.number, whole_blocks as u64);
         self.recovered.report.segments += 1;
+        let number = segment.number;
         while let Some((found, body)) = segment.next(end)? {
-            if !self.take_in(body, found.items) {
+            let frame = end.offset as u64..end.after(&found).offset as u64;
+            if !self.take_in(body, found.items, number, frame) {
                 let what = "an intact frame has invalid content";
                 return Err(self.rot(segment, end, what, 0));
             }
@@ -346,11 +353,12 @@ impl<'a, D: Disk> Reading<'a, D> {
     }
 
     /// Applies one frame's items. Returns false if they are malformed.
-    fn take_in(&mut self, body: &[u8], items: u32) -> bool {
+    fn take_in(&mut self, body: &[u8], items: u32, segment: u64, frame: Range<u64>) -> bool {
         let mut reader = Reader::new(body);
         for _ in 0..items {
             let Some(item) = Item::take(&mut reader) else { return false };
             self.ledger.note(&item);
+            self.extents.note(&item, segment, frame.clone());
             self.recovered.take_in(item);
         }
         reader.is_empty()
@@ -394,6 +402,7 @@ fn finish<D: Disk>(
     segments: &BTreeMap<u64, u64>,
     newest: Option<Newest>,
     ledger: Ledger,
+    extents: Extents,
     mut recovered: Recovered,
 ) -> Result<(Journal<D>, Recovered), JournalError> {
     recovered.shards.retain(|_, shard| !shard.state.is_empty() || !shard.entries.is_empty());
@@ -426,6 +435,8 @@ fn finish<D: Disk>(
         id: newest.as_ref().map_or(options.id, |newest| newest.journal),
         options,
         ledger,
+        extents,
+        retention: Retention::default(),
         prepared,
         tail: newest.as_ref().map_or(0, |newest| newest.tail.end.offset as u64),
         sequence,

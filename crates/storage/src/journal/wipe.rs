@@ -16,7 +16,8 @@ impl<D: Disk> Journal<D> {
 
     /// Whether all segments from before [`Journal::begin_wipe`] are gone.
     pub fn is_wiped(&self) -> bool {
-        let oldest = self.released.front().map(|it| it.number).or(self.ledger.oldest());
+        let trimmed = self.released.front().or(self.retention.segments.front());
+        let oldest = trimmed.map(|it| it.number).or(self.ledger.oldest());
         oldest.is_none_or(|number| number >= self.wiped_below)
     }
 

@@ -1,0 +1,119 @@
+//! Serves followers whose next entries were evicted from memory.
+//!
+//! The node reads the entries from its journal, and they are sent as an ordinary append. The engine
+//! sees only the follower's reply.
+//!
+//! The journal may also hold a branch that a snapshot replaced. So the log remembers the terms of
+//! the entries that it evicts, and sends only entries that match: index and term identify an entry
+//! (Raft, section 5.3).
+
+use super::{RaftLog, wire};
+use crate::{Entry, Log};
+use quorate_base::ids::NodeId;
+use quorate_base::rare::RarePath;
+use quorate_base::{Index, Term};
+use raft::eraftpb::{Message, MessageType};
+use std::collections::VecDeque;
+
+/// Terms whose evicted entries a log can verify.
+/// At the bound: a follower that needs an older one gets a snapshot.
+const EVICTED_TERMS_MAX: usize = 64;
+
+/// The terms of the evicted entries, each with its first known index. Never empty.
+#[derive(Debug)]
+pub(super) struct EvictedTerms(VecDeque<(Index, Term)>);
+
+impl EvictedTerms {
+    pub(super) fn new(index: Index, term: Term) -> Self {
+        Self(VecDeque::from([(index, term)]))
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, index: Index, term: Term) {
+        if self.0.back().is_some_and(|(_, last)| *last == term) {
+            return;
+        }
+        if self.0.len() == EVICTED_TERMS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((index, term));
+    }
+
+    /// Forgets the positions before `index`, which must be evicted.
+    pub(super) fn forget_before(&mut self, index: Index) {
+        while self.0.get(1).is_some_and(|(start, _)| *start <= index) {
+            self.0.pop_front();
+        }
+        self.0[0].0 = self.first().max(index);
+    }
+
+    fn first(&self) -> Index {
+        self.0[0].0
+    }
+
+    fn term(&self, index: Index) -> Option<Term> {
+        self.0.iter().rfind(|(start, _)| *start <= index).map(|(_, term)| *term)
+    }
+}
+
+impl RaftLog {
+    /// Returns the index after which evicted entries may still be sent.
+    pub(super) fn serves_after(&self) -> Index {
+        self.raft.store().evicted().first().max(self.floor)
+    }
+
+    /// See [`Log::lacks_evicted`].
+    pub(super) fn evicted_position(&self, peer: NodeId) -> Option<Index> {
+        self.leading?;
+        let after = self.raft.prs().get(peer)?.next_idx.checked_sub(1)?;
+        // An empty replica needs all data, of which a snapshot is the shorter form.
+        (self.serves_after().max(1)..self.raft.store().first() - 1)
+            .contains(&after)
+            .then_some(after)
+    }
+
+    /// See [`Log::send_evicted`].
+    pub(super) fn append_evicted(&mut self, peer: NodeId, entries: &[Entry]) -> bool {
+        let Some(after) = self.evicted_position(peer) else { return false };
+        let is_ours = |(index, entry): &(Index, &Entry)| {
+            entry.index == *index && self.known_term(*index) == Some(entry.term)
+        };
+        let count = (after + 1..).zip(entries).take_while(is_ours).count();
+        let Some(log_term) = self.known_term(after).filter(|_| count > 0) else { return false };
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgAppend);
+        (message.index, message.log_term) = (after, log_term);
+        (message.term, message.commit) = (self.raft.term, self.raft.raft_log.committed);
+        let mut bytes = wire::encode_append(&message, self.floor, &entries[..count]);
+        wire::set_pace(&mut bytes, self.pace.own_ms);
+        let is_durable = self.durable_term == self.raft.term;
+        let queue = if is_durable { &mut self.own_now } else { &mut self.own_durable };
+        queue.push((peer, bytes));
+        self.reached.mark(RarePath::SentFromJournal);
+        true
+    }
+
+    /// Lowers a rejection's hint past the evicted entries of later terms than the follower's. The
+    /// engine does this only in memory, and would probe the rest one entry at a time.
+    pub(super) fn skip_evicted_conflicts(&self, reply: &mut Message) {
+        let mut terms = self.raft.store().evicted().0.iter();
+        if reply.reject
+            && reply.log_term > 0
+            && let Some((start, _)) = terms.find(|(_, term)| *term > reply.log_term)
+        {
+            reply.reject_hint = reply.reject_hint.min(start.saturating_sub(1));
+        }
+    }
+
+    /// Reports a follower that still lags after its reply, without waiting for the next heartbeat.
+    pub(super) fn continue_evicted(&mut self, peer: NodeId) {
+        if self.evicted_position(peer).is_some() {
+            self.raft.send_append(peer);
+        }
+    }
+
+    fn known_term(&self, index: Index) -> Option<Term> {
+        let store = self.raft.store();
+        if index < store.first() { store.evicted().term(index) } else { self.term_at(index) }
+    }
+}
