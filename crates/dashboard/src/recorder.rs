@@ -102,6 +102,18 @@ impl Recorder {
         self.last = Some(status.clone());
     }
 
+    /// Records a second in which nothing has happened, in place of [`Recorder::note`].
+    pub fn note_idle(&mut self) {
+        let Some(last) = &mut self.last else { return };
+        last.uptime_ms += 1_000;
+        let uptime_ms = last.uptime_ms;
+        push(&mut self.samples, Sample { uptime_ms, ..Sample::default() }, SAMPLES_MAX);
+        let (_, traffic) = self.traffic.back().cloned().unwrap_or_default();
+        push(&mut self.traffic, (uptime_ms, traffic), RATE_SAMPLES + 1);
+        let reads = self.stale_reads.back().cloned().unwrap_or_default();
+        push(&mut self.stale_reads, reads, STALE_READ_SAMPLES + 1);
+    }
+
     /// Builds a report from the current `status` and the history after `known`.
     pub fn report(&self, status: NodeStatus, known: &Cursor) -> Report {
         let run = (status.run_id.clone(), status.started_ms);
@@ -196,4 +208,20 @@ fn traffic(status: &NodeStatus) -> BTreeMap<SpaceId, TrafficStatus> {
         spaces.entry(shard.space).or_default().answered += shard.commands;
     }
     spaces
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_seconds_leave_no_gap_and_do_not_dilute_the_next_rate() {
+        let (mut recorder, mut status) = (Recorder::default(), NodeStatus::default());
+        recorder.note(&status);
+        recorder.note_idle();
+        (status.uptime_ms, status.load.commands) = (2_000, 50);
+        recorder.note(&status);
+        let samples = recorder.samples.iter().map(|it| (it.uptime_ms, it.answered));
+        assert_eq!(Vec::from_iter(samples), [(1_000, 0), (2_000, 50)]);
+    }
 }

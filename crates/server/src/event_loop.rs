@@ -185,6 +185,10 @@ impl Shared {
     }
 
     fn step_now(&self, event: Event<'_>) {
+        // An idle node has these events too. Elections and writes show as journal events.
+        if !matches!(event, Event::Tick | Event::Peer { .. } | Event::Message { .. }) {
+            self.outlets.observed.note_activity();
+        }
         // The first reading sets the turn's time. Later ones measure each step.
         let now = self.clock.now();
         self.worker.borrow_mut().step(now, event, &mut self.effects.borrow_mut());

@@ -9,7 +9,7 @@ use quorate_node::status::{
     ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts,
 };
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,7 @@ pub(crate) struct Observed {
     byzantine: Mutex<BTreeMap<String, ByzantineStatus>>,
     disk_free_bytes: AtomicU64,
     refused_clients: AtomicU64,
+    was_active: AtomicBool,
 }
 
 #[derive(Default)]
@@ -49,11 +50,25 @@ impl Default for Observed {
             byzantine: Mutex::default(),
             disk_free_bytes: AtomicU64::new(UNKNOWN),
             refused_clients: AtomicU64::new(0),
+            was_active: AtomicBool::new(false),
         }
     }
 }
 
 impl Observed {
+    /// Records that a worker has handled an event that may show in the node's history.
+    pub(crate) fn note_activity(&self) {
+        // Reading first keeps the cache line shared between the workers.
+        if !self.was_active.load(Ordering::Relaxed) {
+            self.was_active.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether there was any activity since the last call.
+    pub(crate) fn take_activity(&self) -> bool {
+        self.was_active.swap(false, Ordering::Relaxed)
+    }
+
     /// Updates the set of peers from the roster.
     pub(crate) fn name_nodes(&self, own: NodeId, places: &Places) {
         let mut links = locked(&self.links);

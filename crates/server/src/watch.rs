@@ -52,6 +52,13 @@ const MESSAGE_BATCHES_MAX: usize = 256;
 
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 
+/// A status visits every shard, so an idle node skips one for each so many shards.
+const SHARDS_PER_SKIP: usize = 500;
+
+/// Consecutive seconds that an idle node records without a status.
+/// At the bound: it takes one.
+const IDLE_SKIPS_MAX: usize = 20;
+
 /// Carries status messages from the links.
 pub(crate) type MessageBatches = mpsc::Sender<(NodeId, StatusQuery)>;
 
@@ -92,23 +99,33 @@ impl Watch {
 
     /// Records history and handles peers' status messages forever.
     pub(crate) async fn run(&self, mut message_batches: mpsc::Receiver<(NodeId, StatusQuery)>) {
-        let record = async {
-            let mut ticks = tokio::time::interval(RECORD_EVERY);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            loop {
-                ticks.tick().await;
-                // Bypass the cache, so that the first request after a pause gets a fresh status.
-                if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_PATIENCE).await {
-                    locked(&self.recorder).note(&status);
-                }
-            }
-        };
         let hear = async {
             while let Some((from, message_batch)) = message_batches.recv().await {
                 self.hear(from, message_batch).await;
             }
         };
-        tokio::join!(record, hear);
+        tokio::join!(self.record(), hear);
+    }
+
+    /// Adds a sample to the history every second.
+    async fn record(&self) {
+        let mut ticks = tokio::time::interval(RECORD_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut skips = 0;
+        loop {
+            ticks.tick().await;
+            if !self.around.observed.take_activity() && skips > 0 {
+                skips -= 1;
+                locked(&self.recorder).note_idle();
+                continue;
+            }
+            skips = 0;
+            // Bypass the cache, so that the first request after a pause gets a fresh status.
+            if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_PATIENCE).await {
+                skips = (status.shards.len() / SHARDS_PER_SKIP).min(IDLE_SKIPS_MAX);
+                locked(&self.recorder).note(&status);
+            }
+        }
     }
 
     /// Handles a status message. A malformed one is dropped, so its sender appears silent.

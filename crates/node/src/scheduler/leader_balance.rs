@@ -33,8 +33,11 @@ pub(crate) const WARY_MS: Millis = 30_000;
 /// The maximum backoff of a slow node. The backoff resets after the node is healthy for as long.
 const WARY_MS_MAX: Millis = 32 * WARY_MS;
 
-/// The interval between a worker's claims, so that shards pause one at a time.
+/// The interval between a worker's claims, so that few shards pause at a time.
 const NEXT_MS: Millis = 500;
+
+/// A worker claims one in this many of its shards at a time, so that thousands balance in seconds.
+const SHARDS_PER_CLAIM: usize = 64;
 
 /// A worker's schedule for claiming shards.
 #[derive(Debug, Default)]
@@ -127,7 +130,7 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Claims one shard that this node should lead, if a check is due.
+    /// Claims some shards that this node should lead, if a check is due.
     pub(crate) fn check_balance(&mut self) {
         if self.balance.next.is_none_or(|at| at > self.turn.now.mono) {
             return;
@@ -139,14 +142,16 @@ impl Scheduler<'_> {
         if self.slowness.is_slow() || self.disk.is_full || self.disk.throttled {
             return self.balance_after(WARY_MS);
         }
-        let wanted = || self.shards.ids().filter(|shard| self.is_missing(*shard));
         let last = self.balance.last;
-        let Some(shard) = wanted().find(|shard| *shard > last).or_else(|| wanted().next()) else {
-            return;
-        };
-        self.balance.last = shard;
-        self.balance_after(NEXT_MS);
-        self.claim(shard);
+        let later = self.shards.ids().filter(|shard| *shard > last);
+        let in_turn = later.chain(self.shards.ids().filter(|shard| *shard <= last));
+        let count = self.shards.iter().count().div_ceil(SHARDS_PER_CLAIM);
+        let wanted: Vec<_> = in_turn.filter(|shard| self.is_missing(*shard)).take(count).collect();
+        for shard in wanted {
+            self.balance.last = shard;
+            self.balance_after(NEXT_MS);
+            self.claim(shard);
+        }
     }
 
     /// Whether this node should lead one of this worker's shards, but does not.
