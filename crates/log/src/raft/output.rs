@@ -120,6 +120,9 @@ impl RaftLog {
             if self.repeats_long_probe(&message, bytes.len()) {
                 continue;
             }
+            if message.get_msg_type() == MessageType::MsgHeartbeat {
+                self.sleep.announced_floor = self.floor;
+            }
             wire::set_pace(&mut bytes, self.pace.own_ms);
             let waits = match message.get_msg_type() {
                 MessageType::MsgRequestVote | MessageType::MsgRequestVoteResponse => true,
@@ -179,7 +182,7 @@ impl RaftLog {
         self.delivered = self.delivered.max(commit);
     }
 
-    fn refresh_floor(&mut self) {
+    pub(super) fn refresh_floor(&mut self) {
         if self.leading.is_some() {
             let matched = self.raft.prs().iter().map(|(_, progress)| progress.matched).min();
             // Followers retain the archiver's entries too, so that the next leader can serve it.

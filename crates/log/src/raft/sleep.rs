@@ -38,6 +38,8 @@ pub(super) struct Sleep {
     pub(super) asleep: bool,
     /// Ticks since the last request.
     pub(super) quiet_ticks: u64,
+    /// The floor in the last heartbeat.
+    pub(super) announced_floor: Index,
     /// Peers known to be unreachable.
     gone: Vec<NodeId>,
     /// Peers not heard from in their current session, whose recorded progress may be stale.
@@ -125,6 +127,11 @@ impl RaftLog {
     /// Puts the group to sleep if it is idle.
     pub(super) fn sleep_if_idle(&mut self) {
         if self.sleep.quiet_ticks < QUIET_TICKS || !self.is_settled() {
+            return;
+        }
+        self.refresh_floor();
+        if self.sleep.announced_floor < self.floor && !self.conf.is_only(self.id) {
+            // Until a heartbeat tells them, followers retain entries for a peer that has caught up.
             return;
         }
         let last = self.last_index();
