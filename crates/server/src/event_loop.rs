@@ -186,6 +186,10 @@ impl Shared {
     }
 
     fn step_now(&self, event: Event<'_>) {
+        // An idle node has these events too. Elections and writes show as journal events.
+        if !matches!(event, Event::Tick | Event::Peer { .. } | Event::Message { .. }) {
+            self.outlets.observed.note_activity();
+        }
         // The first reading sets the turn's time. Later ones measure each step.
         let now = self.clock.now();
         self.worker.borrow_mut().step(now, event, &mut self.effects.borrow_mut());
@@ -326,6 +330,7 @@ impl Shared {
             Effect::Damage(text) => tracing::error!("{text}"),
             Effect::OpenTable { shard } => self.ask_store(store::Request::Open(shard)),
             // Sending fails only during shutdown.
+            Effect::CatchUp(it) => drop(self.outlets.journal.send(journal::Request::CatchUp(it))),
             Effect::Wipe(wipe) => drop(self.outlets.journal.send(journal::Request::Wipe(wipe))),
             Effect::DropTable { shard } => self.ask_store(store::Request::Drop(shard)),
             // The read-ahead thread runs until the process exits.
@@ -485,6 +490,7 @@ impl Shared {
             }
             Input::Flushed(shard, mark) => self.step(Event::Flushed { shard, mark }),
             Input::FlushWanted(shard) => self.step(Event::FlushWanted { shard }),
+            Input::JournalRead(read, entries) => self.step(Event::JournalRead(read, entries)),
             Input::Wiped => self.step(Event::Wiped),
             Input::TableDamaged(shard) => self.step(Event::TableDamaged { shard }),
             Input::DiskFull(full) => self.step(Event::DiskFull { full }),
