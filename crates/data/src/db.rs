@@ -64,6 +64,7 @@ pub struct Db {
     pub(crate) reading: bool,
     /// Sequence number of the last keyspace event.
     pub(crate) last_event: u64,
+    insertions: u64,
 }
 
 impl Db {
@@ -84,6 +85,7 @@ impl Db {
             author: None,
             reading: false,
             last_event: 0,
+            insertions: 0,
         }
     }
 
@@ -109,6 +111,12 @@ impl Db {
         let at = keyspace.shard() as usize;
         assert!(self.shards[at].is_none(), "shard {at} is already present");
         self.shards[at] = Some(keyspace);
+        self.insertions += 1;
+    }
+
+    /// Counts the calls of [`Db::insert`], for caching facts about all shards.
+    pub fn insertions(&self) -> u64 {
+        self.insertions
     }
 
     /// Turns recording of changed keys on or off in all shards.

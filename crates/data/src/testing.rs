@@ -138,6 +138,10 @@ impl Table for MemoryTable {
         Ok(())
     }
 
+    fn bytes(&self) -> u64 {
+        self.bytes_below(&[0x80], &[])
+    }
+
     fn bytes_below(&self, key: &[u8], _: &[u8]) -> u64 {
         let content = self.content();
         content

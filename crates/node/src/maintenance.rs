@@ -76,6 +76,8 @@ pub(crate) struct Maintenance {
     pub(crate) loading: loading::Loading,
     /// When shards that have deleted much are flushed.
     reclaim_at: Option<Millis>,
+    /// The last run found all shards resident and without expiries, at this count of insertions.
+    idle_at: Option<u64>,
     /// The journal ticket at the last check; if unchanged, no write has added memory.
     looked: u64,
     /// Round-robin cursors over the shards, for warming, expiry and sweeping.
@@ -128,7 +130,8 @@ impl Worker {
             || self.maintenance.sizes.has_news()
             || self.maintenance.looked != self.journal.last_ticket()
             || !self.maintenance.loading.is_idle()
-            || self.shards.db.iter().any(|k| expires(k) || !k.resident());
+            || self.maintenance.idle_at != Some(self.shards.db.insertions())
+                && self.shards.db.iter().any(|k| expires(k) || !k.resident());
         wanted.then_some(self.maintenance.next)
     }
 
@@ -165,6 +168,8 @@ impl Worker {
             }
         }
         self.maintainer().load();
+        let is_idle = self.shards.db.iter().all(|it| it.resident() && it.keys_with_expiry() == 0);
+        self.maintenance.idle_at = is_idle.then(|| self.shards.db.insertions());
     }
 
     /// Whether expired keys may be removed. On a full disk, expiry frees space, so it continues
@@ -551,13 +556,20 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Loads more of a non-resident shard if all of it fits in memory. Otherwise only the keys in
-    /// use are worth loading.
+    /// Loads more of a non-resident shard if everything fits in memory, or the shard is tiny. Otherwise
+    /// only the keys in use are worth loading.
     fn load(&mut self) {
         let count = self.shards.len();
         let headroom = (self.maintenance.budget.share(self.config.memory_bytes_max) / 10 * 9)
             .checked_sub(self.shards.memory_bytes());
         let Some(headroom) = headroom.filter(|_| !self.stopping) else { return };
+        let missing =
+            self.shards.db.iter().filter(|it| !it.resident()).map(Keyspace::missing_bytes);
+        let headroom = if missing.fold(0, u64::saturating_add) <= headroom {
+            headroom
+        } else {
+            headroom / budget::SLACK_PARTS
+        };
         for step in 0..count {
             let shard = (self.maintenance.warming + step) % count;
             if !self.shards.is_free(shard as ShardId) || !self.shards.is_serving(shard as ShardId) {

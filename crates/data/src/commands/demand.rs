@@ -151,7 +151,16 @@ impl<'a> Use<'a> {
                         let whole =
                             matches!(self.demand, Demand::Most(..)).then(|| gap_to_whole(coll));
                         whole.filter(fits).or_else(|| {
-                            check(&Probe { coll, args, at, settings, cursors: &db.cursors }).err()
+                            check(&Probe {
+                                coll,
+                                args,
+                                at,
+                                settings,
+                                cursors: &db.cursors,
+                                keyspace,
+                                place,
+                            })
+                            .err()
                         })
                     }
                     Some(_) => None,

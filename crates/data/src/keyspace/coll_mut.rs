@@ -187,10 +187,10 @@ impl<'a> CollMut<'a> {
         if self.keyspace.undo.is_some() {
             self.resolve(sub);
         }
-        let coll = self.coll();
+        let coll = self.coll.as_deref_mut().expect(OPEN);
         let old = coll.elements.remove(sub);
-        // Only the log, or the twin element of a sorted set, names an unknown element. It exists.
-        if old.is_none() && coll.knows(sub) {
+        // Only the log, or the twin element of a sorted set, names an unread element. It exists.
+        if old.is_none() && !self.keyspace.may_store(self.place, coll, sub) {
             return None;
         }
         coll.rest.iter_mut().for_each(|rest| rest.add_name(sub));

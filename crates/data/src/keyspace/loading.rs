@@ -6,7 +6,7 @@
 use super::Keyspace;
 use super::flush::{ELEMENT, RECORD, decode_record, element_key, record_key, split_key};
 use super::lookup::{Depth, Elements, Found, Gap, Lookup};
-use super::summary::SMALL_ELEMENTS;
+
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::types::validate::{is_aux, is_element, is_sound};
@@ -194,7 +194,7 @@ impl Keyspace {
                 coll.elements.insert_new(sub, val, 0);
             }
             found.ranges.into_iter().for_each(|(from, to)| rest.add(from, to));
-            rest.is_big |= found.is_cut && coll.elements.len() > SMALL_ELEMENTS;
+            rest.is_big |= found.is_cut;
             if coll.is_complete() {
                 let (len, rest) = (coll.known_len(), coll.rest.take());
                 is_valid = is_sound(coll) && len.is_none_or(|len| len == coll.len());
@@ -204,6 +204,11 @@ impl Keyspace {
         self.parts.add(entry);
         self.entry_bytes = self.entry_bytes + entry.bytes() - before;
         if is_valid { Ok(()) } else { Err(self.damaged(key)) }
+    }
+
+    /// Whether only a read can tell if `coll` has this element.
+    pub(crate) fn may_store(&self, place: u64, coll: &Coll, sub: &[u8]) -> bool {
+        !coll.knows(sub) && self.table.may_contain(&element_key(place, coll.generation, sub))
     }
 
     /// Loads an unknown element that is about to change, if its previous state matters.

@@ -7,7 +7,7 @@ use super::effects::{
     VERSIONS, has_flag,
 };
 use super::fetching::Wait;
-use super::flush::element_key;
+
 use super::lookup::{Depth, Gap};
 use super::prepared;
 use super::requests::read_outcome;
@@ -58,10 +58,7 @@ impl Keyspace {
                 .get(place, key)
                 .and_then(Entry::coll)
                 .filter(|it| it.known_len().is_some())?;
-            let unknown = puts.iter().filter(|sub| {
-                !coll.knows(sub)
-                    && self.table.may_contain(&element_key(place, coll.generation, sub))
-            });
+            let unknown = puts.iter().filter(|sub| self.may_store(place, coll, sub));
             Some(Vec::from_iter(unknown.map(|sub| Sub::from_slice(sub))))
                 .filter(|it| !it.is_empty())
                 .map(Gap::Names)

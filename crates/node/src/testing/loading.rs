@@ -173,10 +173,10 @@ fn who_would_wait_too_long_is_told_that_it_is_loading() {
 }
 
 #[test]
-fn shards_that_fit_are_loaded_and_of_the_others_only_what_is_used() {
+fn data_that_fits_is_loaded_and_otherwise_only_what_is_used() {
     let config = Node::config(1, 4, Durability::Sync);
     let value = "x".repeat(1_000);
-    for (memory_bytes_max, count) in [(u64::MAX, 4), (120_000, 2), (30_000, 0)] {
+    for (memory_bytes_max, count) in [(u64::MAX, 4), (300_000, 4), (120_000, 0), (30_000, 0)] {
         let mut node = Node::with_config(Config { memory_bytes_max, ..config.clone() });
         let client = node.client();
         for n in 0..200 {

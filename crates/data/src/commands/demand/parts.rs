@@ -5,12 +5,12 @@ use crate::commands::element_scan;
 use crate::db::cursors::Cursors;
 use crate::keyspace::loading::gap_to_whole;
 use crate::keyspace::lookup::Gap;
-use crate::parse;
 use crate::settings::Settings;
 use crate::types::{set, zset};
 use crate::value::entry::{Coll, Kind};
 use crate::value::partial::{End, Range};
 use crate::value::sorted::{Sub, prefix_end};
+use crate::{Keyspace, parse};
 
 /// `SPOP` draws from at least this many members of a set that does not fit in memory.
 const DRAWN_FROM: usize = 1_000;
@@ -22,11 +22,14 @@ pub(in crate::commands) struct Probe<'a> {
     pub(in crate::commands) at: usize,
     pub(in crate::commands) settings: &'a Settings,
     pub(super) cursors: &'a Cursors,
+    pub(super) keyspace: &'a Keyspace,
+    pub(super) place: u64,
 }
 
 impl Probe<'_> {
     pub(in crate::commands) fn names(&self, names: impl Iterator<Item = Sub>) -> Result<(), Gap> {
-        let unknown = Vec::from_iter(names.filter(|sub| !self.coll.knows(sub)));
+        let unknown =
+            Vec::from_iter(names.filter(|sub| self.keyspace.may_store(self.place, self.coll, sub)));
         match (unknown.is_empty(), self.is_big() || self.coll.elements.is_empty()) {
             (true, _) => Ok(()),
             (false, true) => Err(Gap::Names(unknown)),
