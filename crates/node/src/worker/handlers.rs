@@ -12,6 +12,7 @@ use crate::maintenance::Maintainer;
 use crate::membership::Membership;
 use crate::migration::Migrator;
 use crate::notify::Notifier;
+use crate::replication::catch_up::CatchUp;
 use crate::replication::proposer::Proposer;
 use crate::scheduler::Scheduler;
 use crate::stale_reads::handler::StaleReader;
@@ -278,5 +279,15 @@ pub(crate) fn signer(worker: &mut Worker) -> Signer<'_> {
         links: &worker.links,
         turn: &mut worker.turn,
         statements: &mut worker.cluster.statements,
+    }
+}
+
+pub(crate) fn catch_up(worker: &mut Worker) -> CatchUp<'_> {
+    CatchUp {
+        id: worker.id,
+        links: &worker.links,
+        turn: &mut worker.turn,
+        shards: &mut worker.shards,
+        transfers: &mut worker.cluster.catch_ups,
     }
 }

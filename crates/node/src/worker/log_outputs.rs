@@ -17,7 +17,7 @@ use crate::replication::replica::{Phase, ReplicaView};
 use crate::replication::{catch_up, pace};
 use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
-use crate::worker::{Worker, stale_reads};
+use crate::worker::{Worker, handlers, stale_reads};
 use crate::{config, journal};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
@@ -33,7 +33,7 @@ pub(crate) struct ClusterParts {
     pub(crate) residency: Residency,
     deadlines: BTreeSet<(Millis, ShardId)>,
     outputs: Outputs,
-    pub(crate) catch_ups: catch_up::CatchUps,
+    pub(crate) catch_ups: catch_up::Transfers,
     pub(crate) statements: crate::ledger::statements::Statements,
     pub(crate) gathers: crate::clients::fanout::Gathers,
     pub(crate) surveys: Surveys,
@@ -266,7 +266,7 @@ impl Worker {
             }
         }
         self.cluster.outputs = out;
-        catch_up::update_retention(self, shard);
+        handlers::catch_up(self).update_retention(shard);
         self.report_long_entry(shard);
         self.release_answers(shard);
         self.tick_transactions(shard);
@@ -328,7 +328,9 @@ impl Worker {
             self.shards.replica(shard).held.pass(*passed);
         }
         for peer in out.need_snapshot.drain(..) {
-            catch_up::on_lagging(self, shard, peer);
+            if handlers::catch_up(self).on_lagging(shard, peer) {
+                self.begin_sending(shard, peer);
+            }
         }
         let commit = self.shards.commits[shard as usize];
         let durable = self.shards.db.get(shard).map_or(0, |k| k.durable().applied);

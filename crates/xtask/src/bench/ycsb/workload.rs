@@ -43,7 +43,7 @@ impl Workload {
                 scope.spawn(move || self.send(port, keys, prng, start + time))
             };
             let clients: Vec<_> = (0..CLIENTS).map(spawn).collect();
-            clients.into_iter().map(|client| client.join()).collect()
+            clients.into_iter().map(thread::ScopedJoinHandle::join).collect()
         });
         let seconds = start.elapsed().as_secs_f64();
         let mut latencies = Vec::new();
