@@ -42,7 +42,7 @@ impl<W> JournalDriver<W> {
         let available = free_bytes.saturating_add(journal.retained_bytes() + journal.bytes());
         let by_disk = if self.store_waits { 0 } else { available.saturating_sub(SPARE_BYTES) / 2 };
         let freed_bytes = journal.limit_retained(by_disk.min(self.bounds.behind_bytes_max))?;
-        self.may_free_retained = journal.retained_bytes() > 0;
+        self.may_free_retained = journal.free_unneeded()?;
         Ok(if freed_bytes == 0 { free_bytes } else { journal.room()?.disk_free_bytes })
     }
 }
