@@ -65,13 +65,13 @@ fn a_cluster_without_faults_serves() {
 fn clusters_keep_their_promises() {
     let options = Options { faults_us: 8 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
-    for seed in (100..112).chain([116, 124]) {
+    for seed in (100..112).chain([116, 124, 140, 145]) {
         let outcome = twice(seed, &options);
         assert_sound(&outcome);
         stats.add(&outcome.stats);
     }
     assert!(stats.replies > 10_000, "{stats:?}");
-    assert_eq!(stats.faults.get("backups restored after the run"), Some(&14));
+    assert_eq!(stats.faults.get("backups restored after the run"), Some(&16));
     for name in ["partition", "power loss", "clock drift", "disk stall"] {
         assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
     }
