@@ -279,6 +279,7 @@ impl Worker {
         };
         let is_cut = std::mem::take(&mut slot.is_cut);
         self.shards.db.shard(shard).flushed(mark);
+        self.maintenance.hurry |= self.shards.db.shard(shard).has_flushed_tombs();
         self.maintenance.flushes -= 1;
         if is_cut {
             self.hand_out_table(shard);
@@ -559,6 +560,9 @@ impl Maintainer<'_> {
     /// Loads more of a non-resident shard if everything fits in memory, or the shard is tiny. Otherwise
     /// only the keys in use are worth loading.
     fn load(&mut self) {
+        if self.turn.now.mono < self.maintenance.budget.no_warming_until {
+            return;
+        }
         let count = self.shards.len();
         let headroom = (self.maintenance.budget.share(self.config.memory_bytes_max) / 10 * 9)
             .checked_sub(self.shards.memory_bytes());

@@ -66,6 +66,10 @@ const WHOLE_MAX: usize = 128;
 /// Longer strings stay out of the packed buffer, where they would be copied whenever it grows.
 const PACKED_BYTES_MAX: usize = 4 << 10;
 
+/// The tombstones that the end of a flush drops.
+/// At the bound: the others follow in the background.
+const DROPPED_TOMBS_MAX: usize = 2_000;
+
 /// Builds a flush incrementally.
 ///
 /// An entry that is still due is captured just before it changes ([`FlushBuilder::capture`]), so the
@@ -261,7 +265,9 @@ impl Keyspace {
 
     /// Whether a flush would let the table reclaim much space.
     pub fn has_deleted_much(&self) -> bool {
-        self.cleared || self.deleted_bytes >= super::MUCH_DELETED_BYTES
+        let is_emptied = self.keys == 0 && self.deleted_bytes > 0;
+        let bytes = if is_emptied { self.table.bytes() as usize } else { 0 };
+        self.cleared || self.deleted_bytes.max(bytes) >= super::MUCH_DELETED_BYTES
     }
 
     /// How much of the log the table contains.
@@ -297,6 +303,8 @@ impl Keyspace {
     /// `term` are of the last entry whose effects memory holds. Only one flush runs at a time.
     pub fn begin_flush(&mut self, applied: Index, term: Term) {
         assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
+        // They could not be told from those that this flush captures.
+        self.drop_flushed_tombs(&mut { usize::MAX });
         let mut places = std::mem::take(&mut self.dirty);
         // Sorting keeps index accesses local and the output ordered.
         places.sort_unstable();
@@ -387,22 +395,31 @@ impl Keyspace {
     /// Records that the flush is durable at this checkpoint.
     pub fn flushed(&mut self, mark: Checkpoint) {
         assert!(self.flush_builder.is_none(), "shard {} is still building its flush", self.shard);
-        let tombs = self.flushing.take().expect("a flush is in progress");
-        let dirty = self.cycle.dirty();
-        for place in tombs {
-            let gone: Vec<Vec<u8>> = self
-                .index
-                .at_place_mut(place)
-                .filter(|e| e.flags() & (TOMB | dirty) == TOMB)
-                .map(|e| e.key().to_vec())
-                .collect();
-            for key in gone {
-                self.remove_tomb(place, &key);
-            }
-        }
+        self.flushed_tombs = self.flushing.take().expect("a flush is in progress");
+        self.drop_flushed_tombs(&mut { DROPPED_TOMBS_MAX });
         self.durable = mark;
         self.table_epoch += 1;
         self.note_backlog_flushed();
+    }
+
+    /// Whether [`Keyspace::free_garbage`] has tombstones to drop.
+    pub fn has_flushed_tombs(&self) -> bool {
+        !self.flushed_tombs.is_empty()
+    }
+
+    /// Drops up to `limit` tombstones that the table has made unnecessary, and subtracts them from it.
+    pub(super) fn drop_flushed_tombs(&mut self, limit: &mut usize) {
+        let dirty = self.cycle.dirty();
+        while *limit > 0
+            && let Some(place) = self.flushed_tombs.pop()
+        {
+            *limit -= 1;
+            let tombs =
+                self.index.at_place_mut(place).filter(|it| it.flags() & (TOMB | dirty) == TOMB);
+            for key in Vec::from_iter(tombs.map(|it| Sub::from_slice(it.key()))) {
+                self.remove_tomb(place, &key);
+            }
+        }
     }
 
     pub(crate) fn damaged(&self, key: &[u8]) -> TableError {

@@ -150,8 +150,9 @@ impl Keyspace {
         entry
     }
 
-    /// Frees up to `limit` cleared keys, and subtracts them from it.
+    /// Frees up to `limit` flushed tombstones and cleared keys, and subtracts them from it.
     pub fn free_garbage(&mut self, limit: &mut usize) {
+        self.drop_flushed_tombs(limit);
         let freed = self.garbage.as_mut().map_or(0, |garbage| garbage.take(*limit).count());
         if freed < *limit {
             self.garbage = None;

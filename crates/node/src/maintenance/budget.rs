@@ -7,8 +7,8 @@
 use super::Maintainer;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::Message;
-use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
+use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use std::collections::BTreeMap;
 
@@ -35,7 +35,10 @@ const FLUSHED_STEPS_MAX: usize = 16;
 
 /// Cleared keys that one step frees.
 /// At the bound: freeing resumes after clients are served.
-const FREED_KEYS_MAX: usize = 8_000;
+const FREED_KEYS_MAX: usize = 2_000;
+
+/// Sizes on disk are estimates, so without this pause a worker could load and unload forever.
+const WARMING_PAUSE_MS: Millis = 60_000;
 
 /// A worker's view of the node's memory.
 #[derive(Debug, Default)]
@@ -49,6 +52,8 @@ pub(crate) struct Budget {
     next: ShardId,
     /// Consecutive steps that freed nothing.
     futile_steps: u32,
+    /// No shard is loaded in the background before this time.
+    pub(super) no_warming_until: Millis,
 }
 
 impl Budget {
@@ -153,11 +158,12 @@ impl Maintainer<'_> {
         }
         if freed > 0 {
             self.turn.mark(RarePath::Unloaded);
+            self.maintenance.budget.no_warming_until = self.turn.now.mono + WARMING_PAUSE_MS;
         }
         freed
     }
 
-    /// Frees some of what `FLUSHALL` and `FLUSHDB` have removed.
+    /// Frees some cleared keys and flushed tombstones.
     pub(super) fn free_garbage(&mut self) {
         let mut limit = FREED_KEYS_MAX;
         self.shards.db.iter_mut().for_each(|keyspace| keyspace.free_garbage(&mut limit));

@@ -529,3 +529,11 @@ fn the_outcome_of_a_script_on_a_full_disk_is_judged_like_its_reply() {
     let options = Options { grows: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(743_120_393_915, &options));
 }
+
+/// A shard that seemed to fit in memory was loaded and unloaded forever.
+#[test]
+#[ignore = "long"]
+fn a_shard_is_not_loaded_again_right_after_unloading() {
+    let options = Options { grows: true, faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(888_912_153_647, &options));
+}
