@@ -199,7 +199,7 @@ const HDEL: Spec = Spec::write("hdel", -3, Keys::FIRST, hdel)
 
 fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut hash = ctx.db.open(args[1], Kind::Hash)?;
-    let removed = args[2..].iter().filter(|field| hash.remove(field).is_some()).count();
+    let removed = args[2..].iter().filter(|field| hash.remove_named(field).is_some()).count();
     drop(hash);
     if removed > 0 {
         ctx.db.notify_taken(Classes::HASH, "hdel", args[1]);

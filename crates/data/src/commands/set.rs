@@ -135,7 +135,7 @@ const SREM: Spec = Spec::write("srem", -3, Keys::FIRST, srem)
 
 fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut set = ctx.db.open(args[1], Kind::Set)?;
-    let removed = args[2..].iter().filter(|member| set.remove(member).is_some()).count();
+    let removed = args[2..].iter().filter(|member| set.remove_named(member).is_some()).count();
     drop(set);
     if removed > 0 {
         ctx.db.notify_taken(Classes::SET, "srem", args[1]);

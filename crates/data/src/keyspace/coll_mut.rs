@@ -181,7 +181,13 @@ impl<'a> CollMut<'a> {
         self.keyspace.recorder.replica()
     }
 
-    /// Removes an element; returns its value. An absent element is no change.
+    /// Removes an element that a command names and has therefore loaded, if it exists. The table's
+    /// filter cannot decide that: its answer for an absent element changes with compaction.
+    pub(crate) fn remove_named(&mut self, sub: &[u8]) -> Option<Val> {
+        if self.knows(sub) { self.remove(sub) } else { None }
+    }
+
+    /// Removes an element; returns its value. An unread element is assumed to exist.
     pub fn remove(&mut self, sub: &[u8]) -> Option<Val> {
         self.capture_near(sub);
         if self.keyspace.undo.is_some() {

@@ -257,7 +257,7 @@ impl<'a> Editor<'a> {
 
     /// Removes an entry; false if there is none.
     pub(crate) fn remove(&mut self, id: Id) -> bool {
-        let existed = self.coll.remove(&entry_sub(id)).is_some();
+        let existed = self.coll.remove_named(&entry_sub(id)).is_some();
         self.header.len -= u64::from(existed);
         existed
     }

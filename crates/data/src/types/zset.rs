@@ -203,7 +203,7 @@ pub(crate) fn put(
 
 /// Removes `member`; false if it is not there.
 pub(crate) fn remove(coll: &mut CollMut<'_>, member: &[u8]) -> bool {
-    let Some(score) = coll.remove(&member_sub(member)) else { return false };
+    let Some(score) = coll.remove_named(&member_sub(member)) else { return false };
     coll.remove(&order_sub(sortable(score_of(&score)), member));
     true
 }
