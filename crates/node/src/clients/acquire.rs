@@ -105,6 +105,7 @@ impl Worker {
             self.release_shards(&job);
             return self.set_aside(job);
         }
+        self.maintenance.loading.release(job.id);
         let mut taken = match job.origin {
             Origin::Local(conn) => match self.clients.connected.remove(&conn) {
                 Some(client) => Some(client),

@@ -60,6 +60,8 @@ pub(crate) struct Loading {
     borrowers: BTreeSet<(ShardId, WorkerId)>,
     /// Waiting jobs in arrival order, each with a key that it lacks if that is known.
     jobs: BTreeMap<JobId, Option<Awaited>>,
+    /// Also those that were restarted and may still wait for their shards.
+    delayed: BTreeSet<JobId>,
     /// What the latest request lacked.
     last_awaited: Option<Awaited>,
 }
@@ -77,12 +79,18 @@ pub(crate) struct Loader<'a> {
 impl Loading {
     /// Returns the waiting jobs that arrived before `job`, the latest first.
     pub(crate) fn jobs_before(&self, job: JobId) -> impl Iterator<Item = &JobId> {
-        self.jobs.range(..job).rev().map(|(id, _)| id)
+        self.delayed.range(..job).rev()
     }
 
     /// Parks the job whose data was requested last.
     pub(crate) fn park(&mut self, job: JobId) {
         self.jobs.insert(job, self.last_awaited.take());
+        self.delayed.insert(job);
+    }
+
+    /// Stops holding later jobs behind this one, which is about to execute.
+    pub(crate) fn release(&mut self, job: JobId) {
+        self.delayed.remove(&job);
     }
 
     pub(crate) fn is_parked(&self, job: JobId) -> bool {
@@ -293,6 +301,7 @@ pub(crate) fn on_fetched_elsewhere(worker: &mut Worker, shard: ShardId) {
 
 /// Ages the pins and retries all waiters.
 pub(super) fn tick(worker: &mut Worker) {
+    worker.maintenance.loading.delayed.retain(|id| worker.jobs.by_id.contains_key(id));
     for shard in std::mem::take(&mut worker.maintenance.loading.active) {
         if worker.shards.db.get(shard).is_some() && worker.shards.db.shard(shard).age_pins() {
             worker.maintenance.loading.active.insert(shard);
