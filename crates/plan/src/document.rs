@@ -307,7 +307,7 @@ fn continued(command: &str) -> Vec<String> {
         match lines.last_mut() {
             None => lines.push(part.into()),
             Some(line) if line.len() + part.len() + 3 <= COMMAND_WIDTH => {
-                line.extend([" --", part])
+                line.extend([" --", part]);
             }
             Some(line) => {
                 line.push_str(" \\");

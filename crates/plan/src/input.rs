@@ -181,7 +181,7 @@ impl Input {
             let name = || identifier(&entry.value).map_err(|it| entry.error(entry.invalid(&it)));
             match entry.key().as_str() {
                 "region" => {
-                    node.region = self.region(&entry.value).map_err(|why| entry.error(why))?
+                    node.region = self.region(&entry.value).map_err(|why| entry.error(why))?;
                 }
                 "zone" => node.zone = name()?,
                 "name" => node.name = name()?,

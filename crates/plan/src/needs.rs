@@ -132,7 +132,7 @@ impl Needs {
             "read_within" => self.read_within_ms = limit(text, units::milliseconds)?,
             "write_within" => self.write_within_ms = limit(text, units::milliseconds)?,
             "only_in" => {
-                self.only_in = limit(text, |it| geography.parse_list(it))?.unwrap_or_default()
+                self.only_in = limit(text, |it| geography.parse_list(it))?.unwrap_or_default();
             }
             "stale" => {
                 let ms = units::milliseconds(text)?.min(STALE_MS_MAX) as u64;

@@ -53,7 +53,6 @@ pub(crate) struct Cli {
 }
 
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "only one value exists per process")]
 pub(crate) enum Command {
     /// Start a node and serve Redis clients
     Serve(ServeArgs),

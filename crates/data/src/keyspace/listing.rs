@@ -116,7 +116,7 @@ pub(super) fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing
         match record.map(decode_head) {
             None => removed += 1,
             Some(Some((kind, expiry))) => {
-                keys.push(StoredKey { place, name: name.into(), kind, expiry })
+                keys.push(StoredKey { place, name: name.into(), kind, expiry });
             }
             Some(None) => corrupt = Some(String::from_utf8_lossy(name).into_owned()),
         }

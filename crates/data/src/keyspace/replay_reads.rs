@@ -96,7 +96,7 @@ fn collect<'a>(effects: &'a [u8], is_prepared: bool, uses: &mut Uses<'a>) -> Opt
             PATCH => _ = (add(reader.bytes()?, Depth::Value), reader.varint()?, reader.bytes()?),
             EXPIRE => _ = (add(reader.bytes()?, Depth::Value), reader.u64()?),
             RENAME => {
-                _ = (add(reader.bytes()?, Depth::Elements), add(reader.bytes()?, Depth::Head))
+                _ = (add(reader.bytes()?, Depth::Elements), add(reader.bytes()?, Depth::Head));
             }
             OPEN => open = Some(add(reader.take(2).and_then(|_| reader.bytes())?, Depth::Head)),
             PUT => {
@@ -127,7 +127,7 @@ fn skip(code: u8, reader: &mut Reader<'_>) -> Option<()> {
         VERSIONS => (0..reader.varint()?)
             .try_for_each(|_| reader.bytes().and_then(|_| reader.varint()).map(drop))?,
         FORGOTTEN => {
-            (0..reader.varint()?).try_for_each(|_| prepared::read_request(reader).map(drop))?
+            (0..reader.varint()?).try_for_each(|_| prepared::read_request(reader).map(drop))?;
         }
         _ => return None,
     }

@@ -447,10 +447,10 @@ impl ReadAhead {
         match self.task {
             // The actual read reports any error.
             ReadTask::Stretch { table, from, pairs } => {
-                done.stretch = read_stretch(&*table, &from, pairs).unwrap_or_default()
+                done.stretch = read_stretch(&*table, &from, pairs).unwrap_or_default();
             }
             ReadTask::Fetches(fetches) => {
-                done.fetched = fetches.into_iter().map(Fetch::read).collect()
+                done.fetched = fetches.into_iter().map(Fetch::read).collect();
             }
         }
         done

@@ -34,7 +34,7 @@ pub(super) fn from_disk(worker: &mut Worker, conn: &mut Conn, pending: &[u8]) {
             };
             keys += positions.len().max(1);
             positions.iter().for_each(|at| {
-                worker.loader().prefetch(&database::key(conn.selected.inside, args[*at]))
+                worker.loader().prefetch(&database::key(conn.selected.inside, args[*at]));
             });
             keys < DISK_KEYS_MAX
         });

@@ -133,7 +133,7 @@ impl Trial<'_> {
             for (probe, time) in probes.iter().zip(&mut times) {
                 match self.cluster.reply(probe.conn) {
                     Some(reply) if matches!(reply.value, Value::Error(_)) => {
-                        self.cluster.send(probe.conn, &probe.command)
+                        self.cluster.send(probe.conn, &probe.command);
                     }
                     Some(reply) => *time = Some(reply.at - start),
                     None => {}

@@ -22,7 +22,7 @@ const PLANS: [&str; 13] = [
 fn prove(needs: &str, seed: u64) -> Proof {
     let sources =
         Sources { file: Some((String::new(), needs.replace(';', "\n"))), ..Sources::default() };
-    let report = quorate_plan::plan(&Input::read(&sources).unwrap());
+    let report = quorate_plan::plan(&Input::read(&sources).expect("the input is valid"));
     let proof = quorate_sim::prove(&report, seed)
         .unwrap_or_else(|why| panic!("{needs}, seed {seed}: {why}"));
     assert_eq!(proof.mismatches(), 0, "{needs}, seed {seed}: {proof:#?}");
