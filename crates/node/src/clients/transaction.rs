@@ -258,7 +258,8 @@ impl Worker {
     /// Whether `key` exists. A table that cannot be read counts as a change later, when a command
     /// reports it.
     fn is_live(&mut self, key: &[u8]) -> bool {
-        self.shards.db.entry_untouched(key).is_ok_and(|entry| entry.is_some())
+        let shard = self.shards.db.map().place(key).shard;
+        self.shards.db.shard(shard).watch_token(key).is_ok_and(|(is_live, _)| is_live)
     }
 
     /// Forgets all watched keys of a client.

@@ -53,7 +53,9 @@ fn others_resume_while_a_big_value_is_loaded() {
         assert!(!got.contains('v') && !got.contains("300"), "{line}: {got}");
     }
     let other = node.client_at(0);
-    node.check(other, &format!("PING\r\nGET {small}\r\nDEL {gone}"), "+PONG|");
+    // Inline commands are not read ahead.
+    let delete = format!("*2\r\n$3\r\nDEL\r\n${}\r\n{gone}", gone.len());
+    node.check(other, &format!("PING\r\nGET {small}\r\n{delete}"), "+PONG|");
     node.read();
     assert_eq!(node.text(other), "$1|1|:1|", "a pipeline's keys are read together");
     node.manual_reads = false;
@@ -162,6 +164,9 @@ fn who_would_wait_too_long_is_told_that_it_is_loading() {
     cluster.nodes[0].turn(0, vec![Event::Tick]);
     cluster.settle();
     assert_eq!(cluster.nodes[0].text(client).matches("-LOADING ").count(), 2);
+    // The SET needs one read of its own key.
+    cluster.nodes[0].read();
+    cluster.settle();
     assert_eq!(cluster.nodes[0].text(next), "+OK|", "nobody is before it any more");
     cluster.nodes[0].manual_reads = false;
     cluster.advance(100);

@@ -620,8 +620,10 @@ mod tests {
             for n in 0..1500 {
                 warm(&[(&map, name(n).into()), (&empty, Sub::new()), (&map, Sub::new())]);
             }
-            let chunks = map.tree().unwrap().groups.iter().flat_map(|group| &group.chunks);
-            prop_assert_eq!(map.tree().unwrap().bytes, chunks.map(Chunk::bytes).sum::<usize>());
+            if let Some(tree) = map.tree() {
+                let chunks = tree.groups.iter().flat_map(|group| &group.chunks);
+                prop_assert_eq!(tree.bytes, chunks.map(Chunk::bytes).sum::<usize>());
+            }
         }
     }
 

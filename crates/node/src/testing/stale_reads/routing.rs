@@ -192,8 +192,8 @@ fn a_follower_loads_a_large_value_while_the_leader_answers() {
         check(
             &mut cluster,
             leader,
-            &format!("RPUSH l{n}{}", " 0123456789abcdef".repeat(100)),
-            ":100|",
+            &format!("RPUSH l{n}{}", " 0123456789abcdef".repeat(200)),
+            ":200|",
         );
     }
     cluster.advance(30_000);
@@ -201,8 +201,8 @@ fn a_follower_loads_a_large_value_while_the_leader_answers() {
     for n in 0..30 {
         // The follower waits for a fast disk, but not for a slow one.
         cluster.nodes[at].manual_reads = n >= 15;
-        assert!(n > 15 || counts(&cluster, at).count(Fallback::Loading) == 0);
-        assert_eq!(cluster.wait(at, client, &format!("LLEN l{n}"), 3_000), ":100|");
+        assert!(n > 15 || counts(&cluster, at).count(Fallback::Loading) == 0, "before l{n}");
+        assert_eq!(cluster.wait(at, client, &format!("LLEN l{n}"), 3_000), ":200|");
     }
     cluster.nodes[at].manual_reads = false;
     cluster.advance(2_000);
