@@ -155,10 +155,10 @@ impl Worker {
         self.sweep(interval_over);
 
         self.maintainer().enforce_memory_budget();
-        self.maintainer().free_garbage();
+        self.maintainer().unloader().free_garbage();
         if interval_over {
             self.maintenance.looked = self.journal.last_ticket();
-            loading::tick(self);
+            crate::worker::loading::tick(self);
             self.maintainer().reclaim();
             self.maintainer().sample();
             // Background reads may have found corruption.
@@ -289,7 +289,7 @@ impl Worker {
             self.resume_after_flush(shard);
         }
         // The shard cannot unload once its next flush has begun.
-        self.maintainer().unload_flushed(shard);
+        self.maintainer().unloader().unload_flushed(shard);
         self.maintainer().flush_more();
     }
 
@@ -377,6 +377,27 @@ pub(crate) struct Maintainer<'a> {
 }
 
 impl Maintainer<'_> {
+    fn unloader(&mut self) -> budget::Unloader<'_> {
+        let Maintenance { budget, hurry, .. } = &mut *self.maintenance;
+        budget::Unloader {
+            stopping: self.stopping,
+            config: self.config,
+            topology: self.topology,
+            turn: self.turn,
+            shards: self.shards,
+            budget,
+            hurry,
+        }
+    }
+
+    fn enforce_memory_budget(&mut self) {
+        self.maintenance.loading.added_bytes = 0;
+        if let Some(shard) = self.unloader().step() {
+            self.maintenance.wanted.insert(shard);
+            self.flush_more();
+        }
+    }
+
     // --- flushing ----------------------------------------------------------------------------
 
     /// Flushes a shard if enough of it has changed, or on shutdown.

@@ -47,7 +47,7 @@ pub(crate) struct Sweep {
     from: u64,
     /// No unloaded key expires earlier.
     earliest: Millis,
-    /// The same, for the keys that this pass has left behind.
+    /// The earliest expiry among the keys that this pass has left behind.
     earliest_passed: Millis,
     is_productive: bool,
     table_epoch: u64,

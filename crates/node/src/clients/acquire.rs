@@ -15,6 +15,7 @@ use crate::shards::lending::Claim;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
+use crate::worker::loading::is_exec_loaded;
 use quorate_base::ShardId;
 use std::collections::BTreeMap;
 
@@ -217,7 +218,7 @@ impl Worker {
             }
             (Work::Exec, Origin::Local(conn)) => {
                 let Some(client) = self.clients.connected.remove(&conn) else { return true };
-                let is_loaded = self.loader().is_exec_loaded(&client.conn, &job.shards);
+                let is_loaded = is_exec_loaded(self, &client.conn, &job.shards);
                 self.put_back(client);
                 is_loaded
             }

@@ -18,6 +18,7 @@ use crate::users::rights::Access;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
+use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::ShardId;
 use quorate_data::command::{KeyUse, Keys, flag};
@@ -185,7 +186,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     }
     if !shards.iter().all(|&shard| worker.shards.is_free(shard)) {
         worker.park(conn, Work::Exec, &shards);
-    } else if worker.loader().is_exec_loaded(conn, &shards) {
+    } else if is_exec_loaded(worker, conn, &shards) {
         worker.execute_queued(conn, &shards);
     } else {
         worker.park_aside(conn, Work::Exec, &shards);

@@ -4,9 +4,12 @@
 //! more they get equal shares (max-min fairness). Above its share, a worker unloads its least recently
 //! used keys (`data/src/keyspace/unloading.rs`).
 
-use super::Maintainer;
+use crate::config::Config;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::Message;
+use crate::shards::Shards;
+use crate::topology::Topology;
+use crate::turn::Turn;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
@@ -75,11 +78,22 @@ impl Budget {
     }
 }
 
-impl Maintainer<'_> {
-    /// Takes one step towards the worker's share.
-    pub(super) fn enforce_memory_budget(&mut self) {
-        self.maintenance.loading.added_bytes = 0;
-        let (used, budget) = (self.shards.memory_bytes(), &mut self.maintenance.budget);
+/// Frees a worker's memory in steps.
+pub(super) struct Unloader<'a> {
+    pub(super) stopping: bool,
+    pub(super) config: &'a Config,
+    pub(super) topology: &'a Topology,
+    pub(super) turn: &'a mut Turn,
+    pub(super) shards: &'a mut Shards,
+    pub(super) budget: &'a mut Budget,
+    /// Set if the next step should not wait for the maintenance interval.
+    pub(super) hurry: &'a mut bool,
+}
+
+impl Unloader<'_> {
+    /// Takes one step towards the worker's share. Returns a shard that should be flushed for that.
+    pub(super) fn step(&mut self) -> Option<ShardId> {
+        let (used, budget) = (self.shards.memory_bytes(), &mut *self.budget);
         if used.abs_diff(budget.reported) > self.config.worker_memory_bytes() / SLACK_PARTS {
             budget.reported = used;
             self.topology
@@ -91,15 +105,15 @@ impl Maintainer<'_> {
         // Shutdown abandons flushes, which leaves dirty entries marked clean.
         budget.is_exceeded = !self.stopping && (used > share || budget.is_exceeded && excess > 0);
         if !budget.is_exceeded {
-            return;
+            return None;
         }
         let freed = self.unload(excess as usize);
-        let budget = &mut self.maintenance.budget;
+        let budget = &mut *self.budget;
         budget.futile_steps = if freed > 0 { 0 } else { budget.futile_steps.saturating_add(1) };
         budget.is_exceeded = freed < excess as usize;
         // The first steps may only have taken second chances away, or have met old but dirty keys.
         let is_stuck = budget.futile_steps > OLDEST_PARTS as u32;
-        self.maintenance.hurry |= budget.is_exceeded && !is_stuck;
+        *self.hurry |= budget.is_exceeded && !is_stuck;
         let dirty = self
             .shards
             .db
@@ -108,19 +122,16 @@ impl Maintainer<'_> {
             .map(|it| (it.dirty_bytes() as u64 + u64::from(it.is_cleared()), it.shard()));
         let (total, largest) =
             dirty.fold((0, (0, 0)), |(total, largest), it| (total + it.0, largest.max(it)));
-        if total > share / DIRTY_PARTS || is_stuck && total > 0 {
-            self.maintenance.wanted.insert(largest.1);
-            self.flush_more();
-        }
+        (total > share / DIRTY_PARTS || is_stuck && total > 0).then_some(largest.1)
     }
 
     /// Unloads a shard that has just been flushed, for longer if writes have outrun the usual steps.
     pub(super) fn unload_flushed(&mut self, shard: ShardId) {
-        let share = self.maintenance.budget.share(self.config.memory_bytes_max);
-        self.maintenance.budget.next = shard;
+        let share = self.budget.share(self.config.memory_bytes_max);
+        self.budget.next = shard;
         for _ in 0..FLUSHED_STEPS_MAX {
             let used = self.shards.memory_bytes();
-            self.maintenance.hurry |= used > share;
+            *self.hurry |= used > share;
             if self.stopping || used.saturating_sub(share) <= 2 * (share / SLACK_PARTS) {
                 return;
             }
@@ -131,7 +142,7 @@ impl Maintainer<'_> {
     /// Returns the freed bytes.
     fn unload(&mut self, excess: usize) -> usize {
         let (now, count, next) =
-            (self.turn.now.wall, self.shards.len() as ShardId, self.maintenance.budget.next);
+            (self.turn.now.wall, self.shards.len() as ShardId, self.budget.next);
         let may_unload = |it: &ShardId| {
             self.shards.db.get(*it).is_some_and(Keyspace::may_unload) && self.shards.is_serving(*it)
         };
@@ -142,23 +153,19 @@ impl Maintainer<'_> {
             .iter()
             .filter_map(|it| self.shards.db.get(*it))
             .flat_map(|it| it.idle_times(now));
-        let cutoff = idle_cutoff(
-            samples.collect(),
-            excess,
-            self.maintenance.budget.futile_steps as usize + 1,
-        );
+        let cutoff = idle_cutoff(samples.collect(), excess, self.budget.futile_steps as usize + 1);
         let (mut freed, mut examined) = (0, 0);
         for shard in shards {
             let done = self.shards.db.shard(shard).unload_some(now, cutoff, excess - freed);
             (freed, examined) = (freed + done.bytes, examined + done.examined);
-            self.maintenance.budget.next = shard + 1;
+            self.budget.next = shard + 1;
             if freed >= excess || examined >= EXAMINED_MAX {
                 break;
             }
         }
         if freed > 0 {
             self.turn.mark(RarePath::Unloaded);
-            self.maintenance.budget.no_warming_until = self.turn.now.mono + WARMING_PAUSE_MS;
+            self.budget.no_warming_until = self.turn.now.mono + WARMING_PAUSE_MS;
         }
         freed
     }
@@ -167,7 +174,7 @@ impl Maintainer<'_> {
     pub(super) fn free_garbage(&mut self) {
         let mut limit = FREED_KEYS_MAX;
         self.shards.db.iter_mut().for_each(|keyspace| keyspace.free_garbage(&mut limit));
-        self.maintenance.hurry |= limit == 0;
+        *self.hurry |= limit == 0;
     }
 }
 

@@ -5,19 +5,12 @@
 //! Results wake the shard's waiters, which ask again. They also retry at every maintenance interval,
 //! which renews the pins on their keys.
 
-use crate::clients::conn::Conn;
-
-use crate::cluster::SpaceKind;
 use crate::config::Config;
 use crate::home;
 use crate::protocol::event::{Effect, ReadAhead, ReadTask};
 use crate::protocol::ids::{JobId, WorkerId};
-use crate::protocol::message::Message;
-use crate::protocol::request::{Args, Origin};
 use crate::shards::Shards;
 use crate::turn::Turn;
-use crate::worker::Worker;
-use crate::worker::command::Command;
 use quorate_base::ShardId;
 use quorate_data::Keyspace;
 use quorate_data::command::Spec;
@@ -40,7 +33,7 @@ const TASK_READS_MAX: usize = 32;
 pub(crate) const LOAD_BYTES_MIN: u64 = 16 << 20;
 
 /// A shard and the place hash of a key.
-type Awaited = (ShardId, u64);
+pub(crate) type Awaited = (ShardId, u64);
 
 /// A worker's reads and those who wait for them.
 #[derive(Debug, Default)]
@@ -51,17 +44,17 @@ pub(crate) struct Loading {
     /// Shards that may have queued reads.
     queued: BTreeSet<ShardId>,
     /// Shards that may have pins or waiters.
-    active: BTreeSet<ShardId>,
+    pub(crate) active: BTreeSet<ShardId>,
     /// Shards with results that their waiters have not seen.
-    pub(super) arrived: BTreeSet<ShardId>,
+    pub(crate) arrived: BTreeSet<ShardId>,
     /// Results for shards that are lent.
     late: Vec<Fetched>,
     /// Other workers whose jobs wait for a shard of this home.
-    borrowers: BTreeSet<(ShardId, WorkerId)>,
+    pub(crate) borrowers: BTreeSet<(ShardId, WorkerId)>,
     /// Waiting jobs in arrival order, each with a key that it lacks if that is known.
-    jobs: BTreeMap<JobId, Option<Awaited>>,
+    pub(crate) jobs: BTreeMap<JobId, Option<Awaited>>,
     /// Also those that were restarted and may still wait for their shards.
-    delayed: BTreeSet<JobId>,
+    pub(crate) delayed: BTreeSet<JobId>,
     /// What the latest request lacked.
     last_awaited: Option<Awaited>,
 }
@@ -113,20 +106,6 @@ impl Loader<'_> {
     #[inline]
     pub(crate) fn is_loaded(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
         self.shards.are_resident(shards) || self.request(shards, &[(spec, args)], &[]) == Wait::No
-    }
-
-    /// Like [`Self::is_loaded`], for the queued commands of a transaction.
-    pub(crate) fn is_exec_loaded(&mut self, conn: &Conn, shards: &[ShardId]) -> bool {
-        if self.shards.are_resident(shards) {
-            return true;
-        }
-        let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-        let calls = Vec::from_iter(queued.filter_map(|(command, args)| match command {
-            Command::Data(spec) => Some((*spec, args.slices())),
-            Command::Server(_) => None,
-        }));
-        let watched = Vec::from_iter(conn.watched.iter().map(|it| &it.key[..]));
-        self.request(shards, &calls, &watched) == Wait::No
     }
 
     /// Like [`Self::is_loaded`], for `WATCH`.
@@ -261,91 +240,4 @@ impl Loader<'_> {
             self.on_fetched(fetched);
         }
     }
-}
-
-/// Returns the valid data commands among `commands`.
-pub(crate) fn data_calls<'a>(
-    worker: &Worker,
-    commands: impl Iterator<Item = &'a Args>,
-) -> Vec<(&'static Spec, Vec<&'a [u8]>)> {
-    let calls = commands.map(|args| args.slices().to_vec()).filter_map(|args| {
-        match worker.commands.get(args.first()?)? {
-            Command::Data(spec) if spec.accepts(args.len()) => Some((spec, args)),
-            _ => None,
-        }
-    });
-    calls.collect()
-}
-
-/// Retries those who wait for shards with new results.
-pub(crate) fn wake(worker: &mut Worker) {
-    let loading = &mut worker.maintenance.loading;
-    if loading.arrived.is_empty() {
-        return;
-    }
-    let arrived = std::mem::take(&mut loading.arrived);
-    for (shard, borrower) in loading.borrowers.extract_if(.., |it| arrived.contains(&it.0)) {
-        worker.turn.send(borrower, Message::Fetched(shard));
-    }
-    arrived.iter().for_each(|shard| retry_shard(worker, *shard));
-    retry_jobs(worker, |shards, (shard, place)| match shards.db.get(shard) {
-        Some(keyspace) => !keyspace.is_reading(place),
-        None => arrived.contains(&shard),
-    });
-}
-
-/// Another worker's shard has new results.
-pub(crate) fn on_fetched_elsewhere(worker: &mut Worker, shard: ShardId) {
-    worker.maintenance.loading.arrived.insert(shard);
-}
-
-/// Ages the pins and retries all waiters.
-pub(super) fn tick(worker: &mut Worker) {
-    worker.maintenance.loading.delayed.retain(|id| worker.jobs.by_id.contains_key(id));
-    for shard in std::mem::take(&mut worker.maintenance.loading.active) {
-        if worker.shards.db.get(shard).is_some() && worker.shards.db.shard(shard).age_pins() {
-            worker.maintenance.loading.active.insert(shard);
-        }
-        if worker.topology.in_cluster() && worker.shards.may_execute(shard) {
-            worker.refuse_late(shard);
-        }
-        retry_shard(worker, shard);
-    }
-    retry_jobs(worker, |_, _| true);
-}
-
-fn retry_shard(worker: &mut Worker, shard: ShardId) {
-    if !worker.topology.in_cluster() || !worker.shards.hosts(shard) || worker.check_damage(shard) {
-        return;
-    }
-    // That resumes replay and bounded reads.
-    worker.shards.mark_ready(shard);
-    let has_waiters = worker.shards.replica(shard).waiting.awaits_load();
-    if has_waiters && worker.shards.may_execute(shard) {
-        worker.admit_waiters(shard);
-    } else if has_waiters {
-        // A leadership transfer may yet fail.
-        worker.maintenance.loading.active.insert(shard);
-    }
-    let is_migrating = worker.shards.db.shard(shard).interest().tracker().is_some();
-    if is_migrating || worker.shards.kind(shard) == SpaceKind::Eventual {
-        worker.migrator().hurry(shard);
-    }
-}
-
-/// Restarts the jobs whose key may have arrived, but none ahead of an earlier one of its client.
-fn retry_jobs(worker: &mut Worker, has_arrived: impl Fn(&Shards, Awaited) -> bool) {
-    let mut stalled = BTreeSet::new();
-    let due = worker.maintenance.loading.jobs.extract_if(.., |id, awaited| {
-        let client = match worker.jobs.by_id.get(id).map(|job| job.origin) {
-            Some(Origin::Remote { worker, conn, .. }) => Some((worker, conn)),
-            _ => None,
-        };
-        let is_due = client.is_none_or(|it| !stalled.contains(&it))
-            && awaited.is_none_or(|it| has_arrived(&worker.shards, it));
-        stalled.extend(client.filter(|_| !is_due));
-        is_due
-    });
-    let due = due.map(|(id, _)| id).collect();
-    worker.start_again(due);
 }

@@ -2,21 +2,14 @@
 //! those behind it, whose data is read meanwhile.
 
 use super::Worker;
+use crate::replication::unapplied::Unapplied;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_log::Entry;
-use std::collections::VecDeque;
 
 /// The payloads of a shard's waiting entries.
 /// At the bound: the worker reads their data itself, which slows down its acknowledgements.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-
-/// Committed entries that wait for the disk.
-#[derive(Debug, Default)]
-pub(crate) struct Unapplied {
-    entries: VecDeque<Entry>,
-    bytes: usize,
-}
 
 /// Applies the waiting entries and then the `delivered` ones, as far as their data is in memory.
 pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec<Entry>) {

@@ -2,7 +2,6 @@
 
 use crate::cluster::SpaceKind;
 use crate::executor::{Mode, keys_of};
-use crate::maintenance::loading::data_calls;
 use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
 use crate::protocol::peer::message::Body;
 use crate::protocol::peer::stale::{Fallback, Needs, Served, StaleMessage};
@@ -14,6 +13,7 @@ use crate::stats::calls::Caller;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::forwarding::{caller, enqueue};
+use crate::worker::loading::data_calls;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::command::KeyPositions;

@@ -16,7 +16,7 @@ use super::waste::Waste;
 
 /// Overlapping runs at which level 0 is merged under load. Every scan searches all runs.
 pub(super) const RUNS_MERGE: usize = if cfg!(test) { 4 } else { 16 };
-/// The same for a tree that is settling.
+/// Overlapping runs at which level 0 of a settling tree is merged.
 const RUNS_MERGE_SETTLING: usize = 4;
 /// Runs at which a tier of a small tree is merged.
 const FAN_MIN: u64 = 4;
