@@ -27,7 +27,7 @@ def cluster(chromium, machines):
     expect(page.locator(".head h3")).to_have_text(["ann", "bob", MARKUP])
     expect(page.locator(".link")).to_have_text([re.compile(r"\d m?s")] * 3)
 
-    expect(page.locator(".locality:visible")).to_have_count(0)
+    expect(page.locator(".locality:visible h2")).to_have_text(["Fault tolerance"])
 
     # Writes at another node show in its column, and in the graph.
     def shows_writes():
