@@ -20,7 +20,8 @@ use quorate_base::ShardId;
 use std::collections::BTreeMap;
 
 impl Worker {
-    /// Parks a client until `work` is done with all `shards`.
+    /// Parks a client until `work` is done with all `shards`. They must not all be free: the job
+    /// would run at once, while the caller still holds its client.
     pub(crate) fn park(&mut self, conn: &mut Conn, work: Work, shards: &[ShardId]) {
         if let Some(refusal) = self.refuse_unserved(shards) {
             return self.refuse_work(conn, &work, &refusal);

@@ -95,12 +95,13 @@ fn watch_keys(worker: &mut Worker, conn: &mut Conn, keys: &[&[u8]]) {
         keys.iter().map(|key| worker.shards.db.map().place(key).shard).collect();
     shards.sort_unstable();
     shards.dedup();
-    if shards.iter().all(|&shard| worker.shards.is_free(shard))
-        && worker.shards.are_resident(&shards)
+    if !shards.iter().all(|&shard| worker.shards.is_free(shard)) {
+        worker.park(conn, Work::Watch(Args::new(keys)), &shards);
+    } else if worker.shards.are_resident(&shards) || worker.loader().are_heads_loaded(&shards, keys)
     {
         worker.watch_here(conn, keys);
     } else {
-        worker.park(conn, Work::Watch(Args::new(keys)), &shards);
+        worker.park_aside(conn, Work::Watch(Args::new(keys)), &shards);
     }
 }
 

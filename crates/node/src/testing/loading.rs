@@ -313,3 +313,12 @@ fn unloaded_keys_expire_and_nothing_is_read_before() {
     node.check(client, "DBSIZE", ":0|");
     assert!(node.tables.iter().all(|table| table.pairs().is_empty()), "the deletions are flushed");
 }
+
+#[test]
+fn watch_replies_whether_or_not_a_cold_shard_needs_a_read() {
+    let mut node = overfull(1, 400, "");
+    let client = node.client();
+    for n in 0..20 {
+        node.check(client, &format!("WATCH k{n}\r\nWATCH k{n} absent{n}"), "+OK|+OK|");
+    }
+}
