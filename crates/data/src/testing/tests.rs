@@ -6,6 +6,8 @@
 
 use super::*;
 use crate::keyspace::effects::ReplayError;
+use crate::keyspace::flush::decode_head;
+use crate::keyspace::summary::SUMMARY_PREFIX;
 use proptest::prelude::*;
 use quorate_base::Index;
 
@@ -350,9 +352,17 @@ fn run_steps(steps: &[Step]) {
     }
     let applied = leader.index - 1;
     let mut plain_disk = Disk::new(plain.tables.clone());
-    let want = plain_disk.finish(&mut plain.db, applied);
-    assert_eq!(leader_disk.finish(&mut leader.db, applied), want, "the leader's tables");
-    assert_eq!(follower_disk.finish(&mut follower, applied), want, "the follower's tables");
+    let want = check_summaries(plain_disk.finish(&mut plain.db, applied));
+    assert_eq!(
+        check_summaries(leader_disk.finish(&mut leader.db, applied)),
+        want,
+        "the leader's tables"
+    );
+    assert_eq!(
+        check_summaries(follower_disk.finish(&mut follower, applied)),
+        want,
+        "the follower's tables"
+    );
     for shard in 0..SHARDS {
         let want = dump(plain.db.shard(shard));
         assert_eq!(dump(leader.db.shard(shard)), want, "the leader's shard {shard}");
@@ -360,6 +370,40 @@ fn run_steps(steps: &[Step]) {
         let mark = leader.db.shard(shard).durable();
         assert_eq!(mark.keys, want.keys, "the keys in the leader's mark");
     }
+}
+
+type TablePairs = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Returns the tables without summaries. Those depend on when a replica flushed and what it had
+/// loaded, so each is checked against its own table's elements instead.
+fn check_summaries(mut tables: Vec<TablePairs>) -> Vec<TablePairs> {
+    for pairs in &mut tables {
+        let summaries = Vec::from_iter(pairs.extract_if(.., |it| it.0[0] == SUMMARY_PREFIX));
+        for (key, value) in summaries {
+            let (place, generation) = key[1..].split_at(8);
+            let (version, rest) = value.split_at(8);
+            let (records, elements) = ([place, &[0]].concat(), [place, &[1], generation].concat());
+            let record = &pairs
+                .iter()
+                .find(|it| it.0.starts_with(&records))
+                .expect("a summary has a record")
+                .1;
+            if record[2..10] != *version {
+                continue;
+            }
+            let names =
+                Vec::from_iter(pairs.iter().filter_map(|it| it.0.strip_prefix(&elements[..])));
+            let mut reader = quorate_base::codec::Reader::new(rest);
+            let len = reader.varint().unwrap() as usize;
+            assert!(len == 0 || len == names.len(), "a summary counts {len} of {}", names.len());
+            let skipped = decode_head(record).unwrap().0.ranked_prefix().0..reader.rest();
+            assert!(
+                !names.iter().any(|name| skipped.contains(name)),
+                "an element is below the floor"
+            );
+        }
+    }
+    tables
 }
 
 proptest! {
