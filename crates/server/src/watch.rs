@@ -52,7 +52,7 @@ const MESSAGE_BATCHES_MAX: usize = 256;
 
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 
-/// A status visits every shard, so an idle node skips one for each so many shards.
+/// A status visits every shard, so an idle node skips one status per this many shards.
 const SHARDS_PER_SKIP: usize = 500;
 
 /// Consecutive seconds that an idle node records without a status.

@@ -46,7 +46,7 @@ impl Probe<'_> {
         ))
     }
 
-    /// The length, and the first and last so many members.
+    /// The length, `first` members from the front and `last` members from the back.
     pub(super) fn ends(&self, first: usize, last: usize) -> Result<(), Gap> {
         let prefix = self.coll.kind.ranked_prefix().0;
         self.length()?;
