@@ -25,6 +25,7 @@ use quorate_client::args::{
     At, Consensus, Consistency, Durability, SplitTransactions, UnsafeCommands, regions_flag,
     seconds_flag, size_flag,
 };
+use quorate_client::import::ImportArgs;
 use quorate_node::cluster::locality::{Leaders, parse_readers, parse_stale};
 use quorate_server::{DrillArgs, ServeArgs, eviction_flag};
 use std::path::PathBuf;
@@ -431,52 +432,4 @@ fn readers_flag(text: &str) -> Result<String, &'static str> {
 
 fn stale_flag(text: &str) -> Result<String, &'static str> {
     parse_stale(text).map(|_| text.to_owned())
-}
-
-const IMPORT_HELP: &str = "\
-The whole file is validated before anything is written. Existing keys are kept. A final report \
-lists what was skipped, and why.
-
-Examples:
-  quorate import --check dump.rdb   # dry run
-  quorate import dump.rdb           # into the node or cluster at 127.0.0.1:6379
-  quorate import --at host1:6379 dump.rdb
-  ssh old cat /var/lib/redis/dump.rdb | quorate import -
-  quorate import --match 'user:*' --replace dump.rdb
-
-Exit code: 0 everything imported, 1 failure, 2 invalid options, 3 something was skipped.";
-
-/// The options of `quorate import`.
-#[derive(Debug, Args)]
-#[command(after_help = IMPORT_HELP)]
-pub(crate) struct ImportArgs {
-    #[command(flatten)]
-    pub(crate) at: At,
-    /// The RDB file, or - for standard input. A pipe cannot be checked before it is imported
-    #[arg(value_name = "FILE")]
-    pub(crate) file: PathBuf,
-    /// Overwrite existing keys
-    #[arg(long)]
-    pub(crate) replace: bool,
-    /// Keep existing keys without reporting them
-    #[arg(long, conflicts_with = "replace")]
-    pub(crate) keep: bool,
-    /// Import only these databases
-    #[arg(long, value_name = "N,...", value_delimiter = ',')]
-    pub(crate) db: Vec<u64>,
-    /// Put all keys into this database [default: their original database]
-    #[arg(long, value_name = "N")]
-    pub(crate) into: Option<u64>,
-    /// Import only keys that match a pattern, as in KEYS
-    #[arg(long = "match", value_name = "PATTERN")]
-    pub(crate) matching: Option<String>,
-    /// Report what would be imported, without writing
-    #[arg(long)]
-    pub(crate) check: bool,
-    /// Write all skipped keys, with reasons, to a file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) list: Option<PathBuf>,
-    /// Accept the base file of an append-only directory, which lacks all writes since the last rewrite
-    #[arg(long)]
-    pub(crate) allow_aof_base: bool,
 }

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 // A new feature of the node keeps its state in its own module and brings a handler.
 const WORKER_FIELDS_MAX: usize = 30;
 const WORKER_METHODS_MAX: usize = 650;
-const BINARY_LINES_MAX: usize = 9_950;
+const BINARY_LINES_MAX: usize = 9_700;
 const DATA_TOP_FILES_MAX: usize = 15;
 const TEST_BINARIES_MAX: usize = 8;
 

@@ -2,11 +2,11 @@
 
 use super::report::Report;
 use super::{Key, NO_DATABASE, Sink, parts};
+use crate::args::At;
+use crate::connection::Session;
+use crate::rdb::put_restore;
+use crate::residency::Rules;
 use quorate_base::Millis;
-use quorate_client::args::At;
-use quorate_client::connection::Session;
-use quorate_client::rdb::put_restore;
-use quorate_client::residency::Rules;
 use quorate_resp::write_request;
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -43,7 +43,8 @@ const FATAL: [&str; 7] = [
     "EVENTUAL The write was not executed",
 ];
 
-pub(crate) struct Writer<'a> {
+/// Restores keys into a node, and reports those that it refuses.
+pub struct Writer<'a> {
     session: Session,
     report: &'a mut Report,
     replace: bool,
@@ -83,7 +84,7 @@ struct Request {
 impl<'a> Writer<'a> {
     /// Connects to the first node of `at` that answers. Without `replace`, existing keys are kept,
     /// and reported unless `is_silent`.
-    pub(crate) fn open(
+    pub fn open(
         at: &At,
         (replace, is_silent): (bool, bool),
         report: &'a mut Report,
@@ -105,12 +106,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Asks for the node's residency rules. Nothing may have been written yet.
-    pub(crate) fn rules(&mut self) -> Result<Rules, String> {
+    pub fn rules(&mut self) -> Result<Rules, String> {
         Rules::ask(&mut self.session)
     }
 
     /// Waits for all answers.
-    pub(crate) fn finish(&mut self) -> Result<(), String> {
+    pub fn finish(&mut self) -> Result<(), String> {
         while !self.next.requests.is_empty() || !self.sent.is_empty() {
             self.send()?;
             while let Some(batch) = self.sent.pop_front() {
@@ -128,7 +129,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a key from its `DUMP` payload.
-    pub(crate) fn restore(
+    pub fn restore(
         &mut self,
         database: u64,
         name: &[u8],

@@ -4,6 +4,7 @@
 //! pipes can be read only once.
 //!
 //! ```text
+//! args.rs     the options
 //! source.rs   reads the input and diagnoses other formats
 //! check.rs    reading without writing
 //! writer.rs   a pipeline of RESTORE to one node
@@ -11,25 +12,26 @@
 //! report.rs   the summary and the progress text
 //! ```
 
+mod args;
 mod check;
 mod parts;
 mod report;
 mod source;
 mod writer;
 
-use crate::cli::ImportArgs;
+use crate::progress::ProgressLine;
+use crate::rdb::{MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX};
+use crate::residency::Rules;
+pub use args::ImportArgs;
 use check::{Discard, DryRun};
 use quorate_base::text::printable_lines;
-use quorate_client::progress::ProgressLine;
-use quorate_client::rdb::{MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX};
-use quorate_client::residency::Rules;
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
-pub(crate) use report::Report;
+pub use report::Report;
 use source::Source;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
-pub(crate) use writer::Writer;
+pub use writer::Writer;
 
 /// The exit code if something was left out.
 const LEFT_OUT: u8 = 3;
@@ -39,7 +41,7 @@ const NO_DATABASE: &str = "the database does not exist, or this user may not SEL
      --into 0 merges all databases)";
 
 /// `quorate import`.
-pub(crate) fn import(args: &ImportArgs) -> ExitCode {
+pub fn import(args: &ImportArgs) -> ExitCode {
     let mut report = match Report::new(args.list.as_deref()) {
         Ok(report) => report,
         Err(why) => return failed(&why),

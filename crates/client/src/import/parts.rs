@@ -1,6 +1,6 @@
 //! Writes a value that is too large for one command of a byzantine space.
 
-use quorate_client::connection::Session;
+use crate::connection::Session;
 use quorate_data::rdb::split_payload;
 use quorate_resp::{Value, write_request};
 

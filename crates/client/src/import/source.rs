@@ -1,7 +1,7 @@
 //! Reads the input of an import, and diagnoses files in other formats.
 
+use crate::rdb::EOF_MARK_BYTES;
 use quorate_base::text::shell_quote;
-use quorate_client::rdb::EOF_MARK_BYTES;
 use quorate_data::rdb::{RdbError, RdbReader};
 use std::fs::File;
 use std::io::{ErrorKind, Read};

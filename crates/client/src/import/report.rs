@@ -1,6 +1,6 @@
 //! The summary of imported and skipped keys, and the progress text.
 
-use quorate_client::terminal::{age, bytes, count, short};
+use crate::terminal::{age, bytes, count, short};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -17,7 +17,7 @@ const REASONS_MAX: usize = 100;
 
 /// The outcome of an import.
 #[derive(Default)]
-pub(crate) struct Report {
+pub struct Report {
     pub(super) taken: u64,
     pub(super) libraries: u64,
     pub(super) expired: u64,
@@ -76,7 +76,8 @@ impl Report {
         }
     }
 
-    pub(crate) fn has_left(&self) -> bool {
+    /// Whether anything was skipped.
+    pub fn has_left(&self) -> bool {
         !self.left.is_empty() || self.lasting > 0
     }
 
@@ -92,7 +93,7 @@ impl Report {
     }
 
     /// Returns the summary; `only_read` marks a dry run.
-    pub(crate) fn text(&self, only_read: bool) -> String {
+    pub fn text(&self, only_read: bool) -> String {
         let mut text = format!(
             "{}: {}",
             if only_read { "can be imported" } else { "imported" },

@@ -1,8 +1,7 @@
 //! Reads a file without writing to a node.
 
 use super::writer::reason;
-use super::{Key, NO_DATABASE, Report, Sink};
-use crate::cli::ImportArgs;
+use super::{ImportArgs, Key, NO_DATABASE, Report, Sink};
 use quorate_data::database::DATABASES;
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
