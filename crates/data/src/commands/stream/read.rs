@@ -45,10 +45,8 @@ fn options(args: &[&[u8]]) -> impl Iterator<Item = usize> {
 /// The key positions of both commands.
 pub(super) fn keys(args: &[&[u8]], out: &mut KeyPositions) -> bool {
     if let Some(at) = options(args).find(|at| parse::is_word(args[*at], "STREAMS")) {
-        let rest = args.len() - at - 1;
-        if rest.is_multiple_of(2) {
-            out.extend(at + 1..at + 1 + rest / 2);
-        }
+        // As in Redis, an unbalanced list has keys too.
+        out.extend((at + 1..).take((args.len() - at - 1) / 2));
     }
     true
 }

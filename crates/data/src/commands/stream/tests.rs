@@ -11,7 +11,7 @@ fn keys_are_between_the_word_and_the_ids() {
     for (line, want) in [
         ("XREAD COUNT 2 STREAMS a b 1 2", vec![4, 5]),
         ("XREADGROUP GROUP STREAMS c NOACK BLOCK 5 STREAMS a >", vec![8]),
-        ("XREAD STREAMS a b 1", vec![]),
+        ("XREAD STREAMS a b 1", vec![2]),
         ("XREAD NONSENSE STREAMS a 1", vec![]),
     ] {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
