@@ -467,6 +467,10 @@ impl StoreDriver {
             self.note_space(shard, false, notices);
             return Ok(None);
         }
+        if flush.clear && !durable {
+            // The old files are deleted only once the new table is persisted.
+            self.hurried.insert(shard);
+        }
         self.doing = Doing::Writing { shard, mark, durable };
         Ok(Some(flush))
     }
