@@ -10,6 +10,7 @@ mod tests;
 
 pub(super) use parts::Probe;
 
+use super::internal::remote_key;
 use super::{element_scan, stream};
 use crate::command::{Ctx, KeyPositions, Spec};
 use crate::keyspace::fetching::Wait;
@@ -19,6 +20,7 @@ use crate::place::database;
 use crate::settings::Settings;
 use crate::value::entry::{Entry, Kind};
 use crate::{Db, Error, parse};
+use quorate_base::Millis;
 
 const TOO_LARGE: Error = Error::text(
     "OOM this command needs more of a collection than fits in the node's memory; use a command \
@@ -35,6 +37,11 @@ type Check = fn(&Probe<'_>) -> Result<(), Gap>;
 enum Demand {
     /// No elements.
     Record(Depth),
+    /// The record, and everything if this says that the command discards the value at that time and
+    /// a rollback would need it.
+    Discard(Depth, fn(&[&[u8]], Millis) -> bool),
+    /// What the commands of a `keys|try` use.
+    Tried,
     /// Part of a collection of this type.
     Part(Kind, Check),
     /// Everything if it fits in memory, and otherwise a part.
@@ -50,13 +57,18 @@ impl Demand {
         use Kind::{Hash, List, Set, Stream, Zset};
         let has = |from: usize, word| args.iter().skip(from).any(|arg| parse::is_word(arg, word));
         match spec.name {
-            "get" | "mget" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => {
-                Self::Record(Depth::Value)
-            }
+            "get" | "mget" | "persist" => Self::Record(Depth::Value),
+            "expire" | "pexpire" => Self::Discard(Depth::Value, |args, _| is_due(args, 0)),
+            "expireat" => Self::Discard(Depth::Value, |args, now| is_due(args, now / 1_000)),
+            "pexpireat" => Self::Discard(Depth::Value, is_due),
             "set" if has(3, "get") => Self::Record(Depth::Value),
-            "set" | "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "del" | "unlink"
-            | "exists" | "type" | "touch" | "ttl" | "pttl" | "expiretime" | "pexpiretime"
-            | "xlen" | "keys|type" | "keys|await" => Self::Record(Depth::Head),
+            "set" if has(3, "nx") => Self::Record(Depth::Head),
+            "set" | "setex" | "psetex" | "mset" | "del" | "unlink" => {
+                Self::Discard(Depth::Head, |_, _| true)
+            }
+            "setnx" | "msetnx" | "exists" | "type" | "touch" | "ttl" | "pttl" | "expiretime"
+            | "pexpiretime" | "xlen" | "keys|type" | "keys|await" => Self::Record(Depth::Head),
+            "keys|try" if remote_key::accepts_preview(args) => Self::Tried,
             "hget" | "hmget" | "hexists" | "hstrlen" => Self::Part(Hash, parts::named),
             "hlen" | "hdel" => Self::Part(Hash, parts::named_and_length),
             "hset" | "hmset" | "hsetnx" | "hincrby" | "hincrbyfloat" => {
@@ -108,8 +120,17 @@ impl Demand {
 
     /// CRDTs merge whole values.
     fn in_eventual_shard(self) -> Self {
-        if matches!(self, Self::Record(Depth::Head)) { self } else { Self::Unbounded }
+        if matches!(self, Self::Record(Depth::Head) | Self::Discard(Depth::Head, _)) {
+            self
+        } else {
+            Self::Unbounded
+        }
     }
+}
+
+/// Whether the time of an `EXPIRE` is at most `limit`.
+fn is_due(args: &[&[u8]], limit: u64) -> bool {
+    parse::integer(args[2]).is_some_and(|time| time <= limit as i64)
 }
 
 /// One key of a command, in a shard that is not resident.
@@ -141,7 +162,13 @@ impl<'a> Use<'a> {
         let (key, keyspace) = (args[at], db.keyspace_of(args[at]));
         let fits = |gap: &Gap| !keyspace.exceeds(place, key, gap, settings.load_bytes_max);
         let gap = match self.demand {
-            Demand::Record(depth) => keyspace.gap(place, key, depth),
+            Demand::Discard(_, discards)
+                if keyspace.would_relog(place, key) && discards(args, keyspace.now()) =>
+            {
+                keyspace.gap(place, key, Depth::Elements)
+            }
+            Demand::Record(depth) | Demand::Discard(depth, _) => keyspace.gap(place, key, depth),
+            Demand::Tried => return self.tried_gap(db),
             Demand::Whole => keyspace.gap(place, key, Depth::Elements),
             Demand::Unbounded => return Ok(keyspace.gap(place, key, Depth::Elements)),
             Demand::Part(kind, check) | Demand::Most(kind, check) => {
@@ -169,6 +196,23 @@ impl<'a> Use<'a> {
         };
         if gap.iter().all(fits) { Ok(gap) } else { Err(TOO_LARGE) }
     }
+
+    /// A small value is copied whole. A big one needs a preview, and what its commands use.
+    fn tried_gap(&self, db: &Db) -> Result<Option<Gap>, Error> {
+        let key = self.args[self.at];
+        let coll = db.keyspace_of(key).index.get(self.place, key).and_then(Entry::coll);
+        let demand = match coll.and_then(|coll| coll.rest.as_ref()) {
+            None => Demand::Record(Depth::Value),
+            Some(rest) if rest.is_big => Demand::Part(Kind::List, |it| it.ends(2, 2)),
+            Some(_) => Demand::Whole,
+        };
+        Ok(Use { demand, ..*self }.gap(db)?.or_else(|| {
+            remote_key::calls(self.args).find_map(|call| {
+                let (args, demand) = (&call.args, Demand::of(call.spec, &call.args));
+                Use { args, at: call.key_at, demand, ..*self }.gap(db).ok()?
+            })
+        }))
+    }
 }
 
 /// Queues reads of what a command lacks. Also returns the position of a key that it waits for.
@@ -190,9 +234,7 @@ pub fn request(
         let wait = match used.demand {
             Demand::Whole => keyspace.request_whole(place, args[at], settings.load_bytes_max),
             Demand::Unbounded => keyspace.request_whole(place, args[at], u64::MAX),
-            Demand::Record(_) | Demand::Part(..) | Demand::Most(..) => {
-                keyspace.request(place, args[at], gap)
-            }
+            _ => keyspace.request(place, args[at], gap),
         };
         longest = longest.max((wait, Some(at)));
     }

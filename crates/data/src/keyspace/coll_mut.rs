@@ -265,6 +265,7 @@ impl<'a> CollMut<'a> {
     fn count(&mut self, added: isize) {
         if let Some(rest) = &mut self.coll().rest {
             rest.len = rest.len.and_then(|len| len.checked_add_signed(added));
+            rest.changes = rest.changes.wrapping_add(1);
         }
     }
 

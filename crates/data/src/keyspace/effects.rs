@@ -806,9 +806,20 @@ impl Keyspace {
         Ok(())
     }
 
+    /// A key that the leader found absent needs no read. Prepared effects may still find it expired.
+    fn load_for_replay(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        is_created: bool,
+    ) -> Result<(), TableError> {
+        let is_absent = is_created && self.recorder.following && !self.recorder.applying_prepared;
+        if is_absent { Ok(()) } else { self.load_head(place, key) }
+    }
+
     fn replay_rename(&mut self, from: (u64, &[u8]), to: (u64, &[u8])) -> Result<(), ApplyError> {
         self.load(from.0, from.1)?;
-        self.load_head(to.0, to.1)?;
+        self.load_for_replay(to.0, to.1, true)?;
         let is_there =
             |(place, key): (u64, &[u8])| self.index.get(place, key).is_some_and(|e| !e.is_tomb());
         if !is_there(from) || is_there(to) {
@@ -820,10 +831,10 @@ impl Keyspace {
 
     fn replay_collection(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
         let kind = Kind::from_tag(reader.u8()?).filter(|kind| *kind != Kind::String)?;
-        let _created = reader.u8()?;
+        let is_created = reader.u8()? != 0;
         let key = reader.bytes()?;
         let place = place_hash(self.index.seed(), key);
-        if let Err(error) = self.load_head(place, key) {
+        if let Err(error) = self.load_for_replay(place, key, is_created) {
             return Some(Err(error.into()));
         }
         self.purge(place, key);

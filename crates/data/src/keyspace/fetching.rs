@@ -5,8 +5,8 @@
 //! ```
 //!
 //! A result adds only what memory does not know, and what memory does not know is unchanged since
-//! the snapshot. That would be false if memory forgot a key meanwhile. So a key with a read in flight
-//! is not unloaded, and dropping its tombstone cancels the read.
+//! the snapshot. That would be false if memory forgot a key meanwhile. So unloading a key, or
+//! dropping its tombstone, cancels its read.
 
 use super::Keyspace;
 use super::index::bucket_hash;
@@ -15,7 +15,7 @@ use super::lookup::{Depth, Found, Gap, Lookup};
 use super::sweep::{Candidates, SweepRange};
 use crate::place::place_hash;
 use crate::table::{Table, TableError};
-use crate::value::entry::Entry;
+use crate::value::entry::{Coll, Entry};
 use hashbrown::HashTable;
 use quorate_base::ShardId;
 use std::collections::VecDeque;
@@ -25,6 +25,9 @@ pub(super) const PIN_TICKS: u8 = 3;
 
 /// A range of more elements takes too long for other requests to queue behind it.
 const BRIEF_ELEMENTS: usize = if cfg!(test) { 8 } else { 2_000 };
+
+/// A collection of this size is unloaded even if brief reads of it never pause.
+const CROWDING_BYTES: usize = if cfg!(test) { 500 } else { 1 << 20 };
 
 /// Longer values have allocator pages of their own.
 const COPIED_BYTES: usize = 64 << 10;
@@ -54,8 +57,14 @@ struct Pin {
     key: Box<[u8]>,
     state: State,
     ticks: u8,
-    /// Only time ends this pin, so that other users of the key cannot undo a long load.
-    is_long: bool,
+    /// Like `ticks`, for a long load, which other users of the key must not undo.
+    long_ticks: u8,
+    /// The long load is of one page, so it ends when a request is served.
+    is_page: bool,
+    /// A request was served since the key was last unloaded.
+    has_served: bool,
+    /// The last read stopped at its limit, so its request needs several.
+    is_continued: bool,
     /// The load continues by itself until the collection is whole or needs this many bytes.
     whole_up_to: Option<u64>,
 }
@@ -80,7 +89,7 @@ pub(super) enum Request {
 
 #[derive(Debug)]
 enum Response {
-    Key(u64, Box<[u8]>, Result<Found, TableError>),
+    Key { place: u64, key: Box<[u8]>, found: Result<Found, TableError>, is_full: bool },
     Listing { from: u64, limit: usize, found: Result<Listing, TableError> },
     Sweep(Result<Candidates, TableError>),
 }
@@ -114,8 +123,9 @@ impl Fetch {
         let table = &*self.table;
         let responses = self.requests.into_iter().map(|request| match request {
             Request::Key(place, key, lookup) => {
-                let found = lookup.read(table, place, &key, &mut { self.pairs });
-                Response::Key(place, key, found)
+                let mut pairs = self.pairs;
+                let found = lookup.read(table, place, &key, &mut pairs);
+                Response::Key { place, key, found, is_full: pairs == 0 }
             }
             Request::Listing { from, limit } => {
                 Response::Listing { from, limit, found: listing::read(table, from, limit) }
@@ -137,18 +147,29 @@ impl Fetching {
         self.get(place, key).is_some_and(|pin| pin.state == State::Absent)
     }
 
-    pub(crate) fn is_pinned(&self, place: u64, key: &[u8]) -> bool {
-        self.get(place, key).is_some_and(|pin| pin.ticks > 0 || pin.state.is_pending())
+    /// Whether a key that takes `bytes` must stay in memory.
+    pub(crate) fn is_pinned(&self, place: u64, key: &[u8], bytes: usize) -> bool {
+        self.get(place, key).is_some_and(|pin| {
+            let must_yield = bytes > CROWDING_BYTES && pin.has_served && !pin.is_continued;
+            pin.long_ticks > 0 || if pin.state.is_pending() { !must_yield } else { pin.ticks > 0 }
+        })
     }
 
     /// Keeps a key in memory while its request waits for other keys.
     pub(crate) fn pin(&mut self, place: u64, key: &[u8]) {
-        self.renew(place, key);
+        let pin = self.renew(place, key);
+        if pin.long_ticks > 0 && !pin.state.is_pending() {
+            (pin.long_ticks, pin.is_page) = (PIN_TICKS, false);
+        }
     }
 
+    /// Notes that a request has all that it needs.
     pub(crate) fn unpin(&mut self, place: u64, key: &[u8]) {
-        if let Some(pin) = self.get_mut(place, key).filter(|pin| !pin.is_long) {
-            pin.ticks = 0;
+        if let Some(pin) = self.get_mut(place, key) {
+            if pin.is_page && !pin.state.is_pending() {
+                pin.long_ticks = 0;
+            }
+            (pin.ticks, pin.has_served) = (pin.long_ticks, true);
         }
     }
 
@@ -156,7 +177,7 @@ impl Fetching {
     #[inline]
     pub(crate) fn forget(&mut self, place: u64, key: &[u8]) {
         if let Some(pin) = self.get_mut(place, key).filter(|pin| pin.state != State::Queued) {
-            pin.state = State::Idle;
+            (pin.state, pin.has_served, pin.whole_up_to) = (State::Idle, false, None);
         }
     }
 
@@ -170,7 +191,10 @@ impl Fetching {
             key: key.into(),
             state: State::Idle,
             ticks: 0,
-            is_long: false,
+            long_ticks: 0,
+            is_page: false,
+            has_served: false,
+            is_continued: false,
             whole_up_to: None,
         };
         let entry = self.pins.entry(
@@ -197,7 +221,7 @@ impl Keyspace {
     pub(crate) fn request(&mut self, place: u64, key: &[u8], gap: Gap) -> Wait {
         let pin = self.fetching.renew(place, key);
         let coll = self.index.get(place, key).and_then(Entry::coll);
-        pin.is_long |= match &gap {
+        let is_long = match &gap {
             Gap::Range(range, _) => {
                 range.count > BRIEF_ELEMENTS
                     && coll.and_then(|it| it.rest.as_ref()).is_some_and(|it| it.is_big)
@@ -205,7 +229,13 @@ impl Keyspace {
             Gap::Length => true,
             Gap::Record(_) | Gap::Names(_) => false,
         };
-        let wait = if pin.is_long { Wait::Long } else { Wait::Brief };
+        if is_long {
+            let is_page =
+                matches!(&gap, Gap::Range(_, elements) if *elements < coll.map_or(0, Coll::len));
+            pin.is_page = is_page && (pin.is_page || pin.long_ticks == 0);
+            pin.long_ticks = PIN_TICKS;
+        }
+        let wait = if pin.long_ticks > 0 { Wait::Long } else { Wait::Brief };
         if pin.state == State::Failed {
             return Wait::No;
         } else if !pin.state.is_pending() {
@@ -305,8 +335,11 @@ impl Keyspace {
         let awaited = State::Reading(fetched.ticket);
         for response in fetched.responses {
             match response {
-                Response::Key(place, key, found) => {
-                    if self.fetching.get(place, &key).is_some_and(|pin| pin.state == awaited) {
+                Response::Key { place, key, found, is_full } => {
+                    if let Some(pin) =
+                        self.fetching.get_mut(place, &key).filter(|it| it.state == awaited)
+                    {
+                        pin.is_continued = is_full;
                         self.apply_key(place, &key, found);
                     }
                 }
@@ -349,6 +382,8 @@ impl Keyspace {
         let pins = &mut self.fetching.pins;
         pins.retain(|pin| {
             pin.ticks = pin.ticks.saturating_sub(1);
+            // A slow disk must not end a load that continues by itself.
+            pin.long_ticks = pin.long_ticks.saturating_sub(pin.whole_up_to.is_none().into());
             pin.ticks > 0 || pin.state.is_pending()
         });
         if pins.is_empty() {

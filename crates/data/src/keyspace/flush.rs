@@ -398,6 +398,7 @@ impl Keyspace {
         self.flushed_tombs = self.flushing.take().expect("a flush is in progress");
         self.drop_flushed_tombs(&mut { DROPPED_TOMBS_MAX });
         self.durable = mark;
+        self.replay_lookups = 0;
         self.table_epoch += 1;
         self.note_backlog_flushed();
     }

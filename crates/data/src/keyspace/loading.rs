@@ -69,13 +69,25 @@ impl Keyspace {
         }
     }
 
+    /// Runs `act`, which uses no elements or values beyond those in memory.
+    pub(crate) fn with_partial_values<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
+        let before = std::mem::replace(&mut self.is_demand_loaded, true);
+        let result = act(self);
+        self.is_demand_loaded = before;
+        result
+    }
+
     /// Loads what it takes to replace or delete `key`, and to undo that.
     pub(crate) fn load_head(&mut self, place: u64, key: &[u8]) -> Result<(), TableError> {
-        if self.undo.is_some() {
-            self.load(place, key)
-        } else {
-            self.load_record(place, key, Depth::Head)
-        }
+        self.load_record(place, key, Depth::Head)?;
+        if !self.resident && self.would_relog(place, key) { self.load(place, key) } else { Ok(()) }
+    }
+
+    /// Whether undoing a deletion of `key` would write all of its value again.
+    pub(crate) fn would_relog(&self, place: u64, key: &[u8]) -> bool {
+        let is_restored = |it: &Entry| self.eventual.is_some() || it.is_live(self.expired_until());
+        self.undo.as_ref().is_some_and(|undo| !undo.exact)
+            && self.index.get(place, key).is_some_and(is_restored)
     }
 
     #[inline]
@@ -152,9 +164,10 @@ impl Keyspace {
                 elements.map_or(Ok(()), |it| self.merge_elements(place, key, it))?;
             }
             Found::Elements(elements) => self.merge_elements(place, key, elements)?,
-            Found::Length { version, len } => {
+            Found::Length { generation, changes, len } => {
                 if let Some(Entry::Coll(coll)) = self.index.get_mut(place, key)
-                    && let Some(rest) = coll.rest.as_mut().filter(|_| coll.version == version)
+                    && coll.generation == generation
+                    && let Some(rest) = coll.rest.as_mut().filter(|it| it.changes == changes)
                 {
                     rest.len = Some(len);
                     // The next flush stores the summary.

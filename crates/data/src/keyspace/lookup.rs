@@ -39,7 +39,6 @@ pub(crate) struct Lookup {
     gap: Gap,
     /// Of the collection in memory.
     generation: u64,
-    version: u64,
     /// For [`Gap::Length`]: what overrides the table.
     known: Option<Box<(Rest, Sorted)>>,
 }
@@ -51,7 +50,7 @@ pub(crate) enum Found {
     Corrupt,
     Record(Entry, Option<Elements>),
     Elements(Elements),
-    Length { version: u64, len: usize },
+    Length { generation: u64, changes: u32, len: usize },
 }
 
 /// Stored elements, and ranges that have no others.
@@ -66,11 +65,11 @@ pub(crate) struct Elements {
 
 impl Lookup {
     pub(crate) fn new(gap: Gap, coll: Option<&Coll>) -> Self {
-        let (generation, version) = coll.map_or((0, 0), |coll| (coll.generation, coll.version));
+        let generation = coll.map_or(0, |coll| coll.generation);
         let counted = coll.filter(|_| matches!(gap, Gap::Length));
         let known =
             counted.and_then(|coll| Some(Box::new((*coll.rest.clone()?, coll.elements.clone()))));
-        Self { gap, generation, version, known }
+        Self { gap, generation, known }
     }
 
     /// Reads about `limit` pairs of a range at most, and subtracts them from it.
@@ -81,7 +80,7 @@ impl Lookup {
         key: &[u8],
         limit: &mut usize,
     ) -> Result<Found, TableError> {
-        let Self { generation, version, .. } = *self;
+        let generation = self.generation;
         Ok(match &self.gap {
             Gap::Record(depth) => record(table, place, key, *depth, limit)?,
             Gap::Range(range, _) => Found::Elements(scan(table, place, generation, range, limit)?),
@@ -106,7 +105,7 @@ impl Lookup {
                     );
                     true
                 })?;
-                Found::Length { version, len }
+                Found::Length { generation, changes: rest.changes, len }
             }
         })
     }

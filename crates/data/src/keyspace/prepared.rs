@@ -276,7 +276,7 @@ impl Keyspace {
 
     fn is_there(&mut self, key: &[u8]) -> Result<bool, TableError> {
         let place = place_hash(self.index.seed(), key);
-        Ok(self.fetch(place, key)?.is_some())
+        self.with_partial_values(|it| Ok(it.fetch(place, key)?.is_some()))
     }
 
     /// Prepares a transaction: stores `effects` and locks `keys`.

@@ -1,6 +1,6 @@
 //! The undo log, which rolls back aborted scripts and trial executions.
 //!
-//! While it is active, each primitive of `keyspace.rs` and `keyspace/coll_mut.rs` saves the state
+//! While it is active, each primitive of `changes.rs` and `coll_mut.rs` saves the state
 //! that it changes. A rollback restores that state in reverse order with the same primitives, so
 //! the batch holds both the changes and their reversal, and replicas need no special handling. Keys
 //! get new versions, which WATCH sees unless [`Keyspace::restore_versions`] is called. In an
@@ -119,10 +119,7 @@ impl Keyspace {
             result?;
         } else {
             // Every changed element is loaded.
-            let before = std::mem::replace(&mut self.is_demand_loaded, true);
-            let result = self.undo_all(undo.notes);
-            self.is_demand_loaded = before;
-            result?;
+            self.with_partial_values(|it| it.undo_all(undo.notes))?;
         }
         self.noted.take_back(undo.events);
         // The enclosing undo log is unaffected.
@@ -194,6 +191,7 @@ impl Keyspace {
                     if let Some(old) = self.index.remove(place, entry.key()) {
                         self.entry_bytes -= old.bytes();
                         self.tombs.remove(&old);
+                        self.parts.remove(&old);
                         self.move_expiry(place, old.expiry(), None);
                     }
                     self.insert_lent(place, entry);

@@ -64,7 +64,8 @@ impl Keyspace {
                 continue;
             }
             let place = place_hash(seed, entry.key());
-            if !self.fetching.is_pinned(place, entry.key()) && !self.transactions.locks(entry.key())
+            if !self.fetching.is_pinned(place, entry.key(), entry.bytes())
+                && !self.transactions.locks(entry.key())
             {
                 victims.push((place, Sub::from_slice(entry.key())));
                 victim_bytes += if flags & dirty == 0 { entry.bytes() } else { 0 };
@@ -81,13 +82,12 @@ impl Keyspace {
 
     /// Drops everything that is clean and not pinned.
     pub fn unload(&mut self) {
-        let keys = Vec::from_iter(
-            self.index
-                .iter()
-                .map(|it| (place_hash(self.index.seed(), it.key()), it.key().to_vec())),
-        );
-        for (place, key) in keys {
-            if self.may_unload() && !self.fetching.is_pinned(place, &key) {
+        let keys =
+            Vec::from_iter(self.index.iter().map(|it| {
+                (place_hash(self.index.seed(), it.key()), it.key().to_vec(), it.bytes())
+            }));
+        for (place, key, bytes) in keys {
+            if self.may_unload() && !self.fetching.is_pinned(place, &key, bytes) {
                 self.unload_key(place, &key);
             }
         }
@@ -109,8 +109,8 @@ impl Keyspace {
             return 0;
         }
         self.end_residence();
+        self.fetching.forget(place, key);
         if !is_dirty {
-            self.fetching.forget(place, key);
             if let Some(at) = self.remove_clean(place, key).expiry() {
                 self.interest.unloaded(key, at);
                 self.sweep.note_expiry(at);

@@ -26,6 +26,8 @@ pub(crate) struct Rest {
     pub(crate) len: Option<usize>,
     /// Loading all elements would take several reads.
     pub(crate) is_big: bool,
+    /// Counts the changes of elements, each of which outdates a recount in flight.
+    pub(crate) changes: u32,
 }
 
 /// The exclusive end of a range of names.
@@ -203,7 +205,8 @@ impl Coll {
     /// Drops the elements that lack the `dirty` mark. The table must contain every earlier flush.
     pub(crate) fn unload_clean(&mut self, dirty: u8) {
         let len = self.known_len().filter(|_| self.kind != Kind::Stream);
-        let mut rest = Rest { len, is_big: true, ..Rest::default() };
+        let changes = self.rest.as_ref().map_or(0, |rest| rest.changes);
+        let mut rest = Rest { len, is_big: true, changes, ..Rest::default() };
         rest.add(Sub::from_slice(self.kind.ranked_prefix().0), End::before(self.floor()));
         self.removed.iter().flat_map(|all| &all.0).for_each(|sub| rest.add_name(sub));
         self.elements = self.elements.marked(dirty);

@@ -168,7 +168,8 @@ fn compare(seed: u64) {
 
 #[test]
 fn cold_shards_answer_and_log_like_resident_ones() {
-    (0..20).for_each(compare);
+    // In seeds 37 and 252, a rename and its rollback forgot that a key was absent.
+    (0..20).chain([37, 252]).for_each(compare);
 }
 
 #[test]
@@ -234,4 +235,77 @@ fn what_cannot_fit_is_refused_and_the_collection_stays_usable() {
     cold.run("SPOP s 2");
     assert!(cold.run("SCARD s").contains("1998"));
     assert!(cold.run("HSCAN h 0 COUNT 1").contains("f0"));
+}
+
+#[test]
+fn a_command_of_a_distributed_transaction_loads_only_what_it_touches() {
+    let (mut cold, mut warm) = (stored(true), stored(true));
+    assert!(warm.harness.db.shard(0).load_some(usize::MAX).unwrap());
+    for line in ["RPOP l", "LPUSH l x", "HSET h f8 w", "SREM s m7", "ZADD z 1 m9", "DEL l"] {
+        let (key, command) =
+            (words(line)[1], remote_key::encode(&words(line), quorate_resp::Proto::Resp2));
+        let [ours, theirs] = [&mut cold, &mut warm].map(|it| {
+            it.harness.db.pin(Some(0));
+            let reply = it.harness.run_args(&[b"keys|try", key, b"100", b"5", b"5", &command]);
+            let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 10;
+            let mut reader = quorate_base::codec::Reader::new(&reply[start..]);
+            reader.bytes().expect("a preview");
+            reader.rest().to_vec()
+        });
+        assert_eq!(ours, theirs, "{line}");
+    }
+    cold.harness.db.shard(0).foresee_new_sets(&words("MSETNX h 1")).unwrap();
+    assert!(cold.harness.db.shard(0).held_bytes() < 5_000);
+    let [ours, theirs] = [cold, warm].map(|mut it| dump(it.harness.db.shard(0)));
+    assert_eq!(ours, theirs);
+}
+
+#[test]
+fn a_script_cannot_delete_what_its_rollback_could_not_hold() {
+    let mut cold = stored(true);
+    cold.harness.settings.load_bytes_max = 30_000;
+    cold.harness.db.shard(0).prepare_undo();
+    for line in ["DEL h", "SET s 1", "LTRIM l 1 0", "EXPIRE z 0", "PEXPIREAT z 1"] {
+        assert!(cold.run(line).contains("OOM this command needs more"), "{line}");
+    }
+    cold.harness.check("EXPIRE z 100", ":1|");
+}
+
+#[test]
+fn a_collection_is_unloaded_although_its_reads_keep_missing() {
+    let mut cold = stored(true);
+    for n in 0..1_000 {
+        cold.run(&format!("HGET h f{n}"));
+        assert_eq!(cold.request(&words(&format!("HGET h f{}", n + 1))), Wait::Brief);
+        cold.harness.db.shard(0).unload();
+        assert!(cold.harness.db.shard(0).held_bytes() < 2_000, "after {n} fields");
+    }
+    cold.run("LRANGE l 0 500");
+    cold.harness.db.shard(0).unload();
+    assert!(cold.harness.db.shard(0).held_bytes() < 2_000, "a page was served");
+}
+
+#[test]
+fn a_new_ttl_does_not_restart_a_recount() {
+    let mut cold = stored(false);
+    for ticket in 1..5 {
+        cold.request(&words("HLEN h"));
+        let fetched = cold.harness.db.shard(0).take_fetch(ticket, 1, 10).read();
+        cold.harness.run("EXPIRE h 100");
+        cold.harness.db.shard(0).apply_fetched(fetched);
+    }
+    assert_eq!(cold.request(&words("HLEN h")), Wait::No);
+    cold.harness.check("HLEN h", ":2000|");
+}
+
+#[test]
+fn a_false_positive_of_the_filter_is_not_removed() {
+    let mut cold = stored(true);
+    cold.run("HLEN h");
+    let (place, keyspace) = cold.harness.db.at(b"h");
+    keyspace.is_demand_loaded = true;
+    let coll = keyspace.index.get(place, b"h").and_then(Entry::coll).unwrap();
+    assert!(keyspace.may_store(place, coll, b"absent"));
+    keyspace.open(place, b"h", Kind::Hash).unwrap().remove_named(b"absent");
+    cold.harness.check("HLEN h", ":2000|");
 }

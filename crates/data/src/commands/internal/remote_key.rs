@@ -19,8 +19,8 @@
 //! nor its replicas see a change. The effects are valid while the key's version is unchanged.
 
 use crate::command::{Ctx, KeyPositions, Keys, Spec, flag};
-use crate::commands::all;
 use crate::commands::internal::read_set::{MALFORMED, OF_NODES, only};
+use crate::commands::{all, demand};
 use crate::db::Db;
 use crate::db::migration::put_item;
 use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
@@ -54,9 +54,8 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let shard = only(ctx);
     let (key, max) = (args[1], number(args[2])?);
     let mut out = ctx.now.to_le_bytes().to_vec();
-    let bytes = ctx.db.entry(key)?.map_or(0, Entry::bytes);
+    let is_whole = ctx.db.entry(key)?.is_none_or(|it| it.is_whole() && it.bytes() as u64 <= max);
     let [now, seed, commands @ ..] = &args[3..] else {
-        let is_whole = bytes as u64 <= max;
         out.push(if is_whole { WHOLE } else { REMOTE });
         if is_whole {
             ctx.db.migrate_key(shard, key, &mut out)?;
@@ -107,6 +106,42 @@ pub fn is_on_one_key(spec: &Spec, args: &[&[u8]]) -> bool {
     shows_all && first.is_some() && keys.all(|key| key == first) && !spec.is(flag::NOSCRIPT)
 }
 
+/// One command of a `keys|try`.
+pub(crate) struct Call<'a> {
+    proto: Proto,
+    pub(crate) spec: &'static Spec,
+    pub(crate) args: Vec<&'a [u8]>,
+    pub(crate) key_at: usize,
+}
+
+impl<'a> Call<'a> {
+    /// Returns `None` unless the command uses only `key`.
+    fn decode(key: &[u8], command: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::new(command);
+        let proto = if reader.u8() == Some(3) { Proto::Resp3 } else { Proto::Resp2 };
+        let args: Vec<&[u8]> = std::iter::from_fn(|| reader.bytes()).collect();
+        let name = args.first()?.to_ascii_lowercase();
+        let spec = all().find(|spec| spec.name.as_bytes() == name && spec.accepts(args.len()))?;
+        let key_at = *demand::key_positions(spec, &args).first()?;
+        (args[key_at] == key && is_on_one_key(spec, &args)).then_some(Self {
+            proto,
+            spec,
+            args,
+            key_at,
+        })
+    }
+}
+
+/// Returns the valid commands of a `keys|try`.
+pub(crate) fn calls<'a>(args: &[&'a [u8]]) -> impl Iterator<Item = Call<'a>> {
+    args.iter().skip(5).filter_map(|command| Call::decode(args[1], command))
+}
+
+/// Whether the coordinator of a `keys|try` can do without the whole value.
+pub(crate) fn accepts_preview(args: &[&[u8]]) -> bool {
+    number(args[2]).is_ok_and(|max| max < READ_SET_BYTES_MAX as u64)
+}
+
 /// Executes an encoded command, which may use only `key`, and returns its reply.
 fn execute(
     db: &mut Db,
@@ -114,17 +149,7 @@ fn execute(
     key: &[u8],
     command: &[u8],
 ) -> Result<Vec<u8>, Error> {
-    let mut reader = Reader::new(command);
-    let proto = if reader.u8() == Some(3) { Proto::Resp3 } else { Proto::Resp2 };
-    let args: Vec<&[u8]> = std::iter::from_fn(|| reader.bytes()).collect();
-    let name = args.first().ok_or(MALFORMED)?.to_ascii_lowercase();
-    let spec = all().find(|spec| spec.name.as_bytes() == name).ok_or(MALFORMED)?;
-    let mut positions = KeyPositions::new();
-    spec.key_positions(&args, &mut positions);
-    let is_its = positions.first().is_some_and(|&at| args.get(at) == Some(&key));
-    if !is_its || !is_on_one_key(spec, &args) {
-        return Err(MALFORMED);
-    }
+    let Call { proto, spec, args, .. } = Call::decode(key, command).ok_or(MALFORMED)?;
     let mut reply = Vec::new();
     let mut ctx = Ctx {
         db,
@@ -136,7 +161,7 @@ fn execute(
         retried: false,
         blocked: None,
     };
-    if let Err(error) = (spec.run)(&mut ctx, &args) {
+    if let Err(error) = demand::run(&mut ctx, spec, &args) {
         reply.clear();
         Reply::new(&mut reply, proto).error(error.to_string().as_bytes());
     }
@@ -158,7 +183,11 @@ impl Db {
         let is_there = self.entry(key)?.is_some();
         let wanted_events = self.wanted_events();
         let keyspace = self.shard(shard);
-        let mut own = Keyspace::new(shard, keyspace.index.seed(), Box::new(NoTable));
+        let is_partial =
+            is_there && keyspace.index.get(place, key).is_some_and(|it| !it.is_whole());
+        let table = if is_partial { keyspace.table_snapshot() } else { Box::new(NoTable) };
+        let mut own = Keyspace::new(shard, keyspace.index.seed(), table);
+        own.resident = !is_partial;
         own.cycle = keyspace.cycle;
         own.want_events(wanted_events);
         own.begin_batch(1, now);
@@ -175,20 +204,26 @@ impl Db {
         effects.drain(..HEADER_BYTES.min(effects.len()));
         let touched = !effects.is_empty();
         own.take_events().iter().for_each(|event| event_effect(&mut effects, event));
-        let restored = own.undo_exactly();
+        let restored = own.with_partial_values(Keyspace::undo_exactly);
         if let Some(facts) = facts {
             let entry = own.index.remove(place, key).expect("what was lent was given back");
             self.shard(shard).take_back(place, entry, &facts, touched);
+        }
+        if let Some(error) = own.take_damage() {
+            return Err(self.shard(shard).table.fail(error).into());
         }
         restored?;
         Ok((effects, result?))
     }
 
-    /// Encodes both ends of a list, or no value for other types.
+    /// Encodes both ends of a list as far as they are loaded, or no value for other types.
     fn preview(&mut self, key: &[u8]) -> Result<Vec<u8>, Error> {
         let mut item = Vec::new();
-        let entry = self.entry(key)?;
-        let value = entry.and_then(Entry::coll).filter(|coll| coll.kind() == Kind::List);
+        let (place, keyspace) = self.at(key);
+        let value = keyspace
+            .peek(place, key)
+            .and_then(Entry::coll)
+            .filter(|coll| coll.kind() == Kind::List && !coll.elements().is_empty());
         let value = value.map(|list| Value::Coll {
             kind: Kind::List,
             encoding: list.encoding(),
@@ -206,7 +241,7 @@ fn ends_of(list: &Coll) -> crate::value::sorted::Sorted {
         *bytes += element.len();
         Some(fits)
     };
-    let half = PREVIEW_ELEMENTS.min(list.len().div_ceil(2));
+    let half = PREVIEW_ELEMENTS.min(list.elements().len().div_ceil(2));
     let first = list.elements().iter().take(half);
     let last = list.elements().iter().rev().take(half);
     let first = first.scan(0, |bytes, element| fits(bytes, element.1).map(|fits| (fits, element)));
@@ -236,12 +271,14 @@ impl Keyspace {
         // A flush in progress cannot see the entry while it is lent.
         self.capture_whole(place, key);
         let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
+        self.parts.remove(entry);
         std::mem::replace(entry, Entry::placeholder())
     }
 
     /// Inserts a lent entry as this keyspace's only key.
     pub(crate) fn insert_lent(&mut self, place: u64, entry: Entry) {
         self.keys = 1;
+        self.parts.add(&entry);
         self.entry_bytes += entry.bytes();
         self.move_expiry(place, None, entry.expiry());
         self.index.insert(place, entry);
@@ -258,6 +295,7 @@ impl Keyspace {
             self.dirty.push(place);
             self.dirty_bytes += size_of::<Entry>();
         }
+        self.parts.add(&entry);
         *self.index.placeholder_mut(place) = entry;
     }
 }

@@ -123,6 +123,9 @@ fn what_is_tried_leaves_no_trace_and_can_be_made_true() {
                     // What has expired goes first.
                     h.run("GET k");
                     let before = dump(h.db.shard(0));
+                    if prng.below(2) == 0 {
+                        h.db.shard(0).unload();
+                    }
                     let (effects, replies) = try_on(&mut h, &commands);
                     assert!(h.batches[0].is_empty(), "seed {seed}, step {step}");
                     assert_eq!(

@@ -1,0 +1,600 @@
+//! The primitives that change a shard. A command's method logs the effect; its `place_` counterpart
+//! changes memory, and is shared with replay.
+
+use super::coll_mut::CollMut;
+use super::loading::Parts;
+use super::lookup::Depth;
+use super::undo::Note;
+use super::{
+    CHANGE_BYTES_MAX, DELETION_CELLS, EXPIRE_BYTES_MAX, Expiry, Keyspace, MUCH_DELETED_BYTES,
+    Tombs, generation, stored_generation,
+};
+use crate::table::TableError;
+use crate::value::entry::{Coll, Entry, Kind, RAW, STORED, TOMB};
+use quorate_base::Millis;
+
+impl Keyspace {
+    /// Sets a string, whatever the key held before.
+    #[inline]
+    pub(crate) fn set_string(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        value: &[u8],
+        expiry: Expiry,
+        raw: bool,
+    ) -> Result<(), TableError> {
+        let now = self.recorder.now();
+        if let Some(entry) = self.index.get_mut(place, key)
+            && entry.is_plain_string()
+            && !matches!(expiry, Expiry::At(_))
+        {
+            // Fast path: overwriting a plain string takes one lookup.
+            if let Some(flush_builder) = &mut self.flush_builder {
+                flush_builder.capture(self.cycle, place, entry);
+            }
+            if expiry == Expiry::Keep {
+                self.recorder.keeps_expiry();
+            }
+            self.recorder.set(key, value, None, raw, false, 0);
+            let version = self.recorder.bump();
+            if !self.interest.is_empty() {
+                self.interest.changed(key);
+            }
+            let dirty = self.cycle.dirty();
+            let (flags, before) = (entry.flags(), entry.bytes());
+            if let Some(undo) = &mut self.undo {
+                let old = entry.value().expect("a plain string has a value");
+                undo.push(Note::Whole(Entry::string(key, old, 0, None, entry.is_raw(), 0)));
+            }
+            let accessed = self.uses.used(now, entry.accessed());
+            entry.replace_plain(value, version, raw, accessed, flags & STORED | dirty);
+            self.entry_bytes = self.entry_bytes + entry.bytes() - before;
+            if flags & dirty == 0 {
+                self.dirty.push(place);
+                self.dirty_bytes += entry.bytes();
+            }
+            return Ok(());
+        }
+        self.load_head(place, key)?;
+        self.purge(place, key);
+        if expiry == Expiry::Keep {
+            self.recorder.keeps_expiry();
+        }
+        let old = self.index.get(place, key);
+        let expiry = match expiry {
+            Expiry::Never => None,
+            Expiry::At(at) => Some(at),
+            Expiry::Keep => old.filter(|e| !e.is_tomb()).and_then(Entry::expiry),
+        };
+        let created = old.is_none_or(Entry::is_tomb);
+        let dead = old.map_or(0, generation);
+        let accessed = self.uses.used(now, old.map_or(0, Entry::accessed));
+        self.recorder.set(key, value, expiry, raw, created, dead);
+        self.place_string(place, key, value, expiry, raw, created, dead, accessed);
+        if created {
+            self.note_new(key);
+        }
+        Ok(())
+    }
+
+    /// The effect of a SET, with what the leader knew about the previous entry.
+    #[expect(clippy::too_many_arguments, reason = "the fields of one recorded effect")]
+    pub(crate) fn place_string(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        value: &[u8],
+        expiry: Option<Millis>,
+        raw: bool,
+        created: bool,
+        dead: u64,
+        accessed: u32,
+    ) {
+        self.capture_whole(place, key);
+        let version = self.bump(key);
+        self.keys += u64::from(created);
+        if dead != 0 {
+            self.bury_replaced(place, key, dead);
+        }
+        let maybe_stored = if self.resident { 0 } else { STORED };
+        let dirty = self.cycle.dirty();
+        let Some(entry) = self.index.get_mut(place, key) else {
+            self.note(|| Note::Absent(key.into()));
+            let mut entry = Entry::string(key, value, version, expiry, raw, accessed);
+            entry.set_flags(entry.flags() | dirty | maybe_stored);
+            self.dirty.push(place);
+            self.dirty_bytes += entry.bytes();
+            self.entry_bytes += entry.bytes();
+            if let Some(at) = expiry {
+                self.expiries.insert((at, place));
+            }
+            self.index.insert(place, entry);
+            return;
+        };
+        let flags = entry.flags();
+        let old_expiry = entry.expiry();
+        let before = entry.bytes();
+        let new = Entry::string(key, value, version, expiry, raw, accessed);
+        let old = std::mem::replace(entry, new);
+        self.parts.remove(&old);
+        entry.set_flags(entry.flags() | flags & STORED | dirty);
+        self.entry_bytes = self.entry_bytes + entry.bytes() - before;
+        self.tombs.remove(&old);
+        if flags & dirty == 0 {
+            self.dirty.push(place);
+            self.dirty_bytes += entry.bytes();
+        }
+        self.note(|| if old.is_tomb() { Note::Absent(key.into()) } else { Note::Whole(old) });
+        if old_expiry != expiry {
+            self.move_expiry(place, old_expiry, expiry);
+        }
+    }
+
+    /// Writes `data` at `offset` into the string `key`, created empty if absent and grown with
+    /// zeros. The caller has checked the type and the size.
+    pub(crate) fn patch_string(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        offset: usize,
+        data: &[u8],
+    ) -> Result<(), TableError> {
+        self.load(place, key)?;
+        self.purge(place, key);
+        if self.index.get(place, key).is_none_or(Entry::is_tomb) {
+            let mut value = vec![0; offset];
+            value.extend_from_slice(data);
+            return self.set_string(place, key, &value, Expiry::Never, true);
+        }
+        if self.recorder.replica().is_some() {
+            // Other replicas may hold a different string, so log the whole value.
+            let entry = self.index.get(place, key);
+            let mut value = entry.and_then(Entry::value).unwrap_or_default().to_vec();
+            value.resize(value.len().max(offset + data.len()), 0);
+            value[offset..offset + data.len()].copy_from_slice(data);
+            return self.set_string(place, key, &value, Expiry::Keep, true);
+        }
+        self.recorder.patch(key, offset, data);
+        self.place_patch(place, key, offset, data);
+        Ok(())
+    }
+
+    pub(crate) fn place_patch(&mut self, place: u64, key: &[u8], offset: usize, data: &[u8]) {
+        let version = self.bump_within(key);
+        if let Some(tracker) = self.interest.tracker().filter(|tracker| tracker.follows(key)) {
+            let value = self.index.get(place, key).and_then(Entry::value);
+            let end = value.map_or(0, <[u8]>::len);
+            tracker.note_bytes(key, offset.min(end), offset + data.len());
+        }
+        if let Some(undo) = &mut self.undo {
+            let entry = self.index.get(place, key).expect("the caller loaded the key");
+            undo.push(patched(entry, offset, data.len()));
+        }
+        self.change(place, key, |entry| {
+            entry.patch(offset, data);
+            entry.set_flags(entry.flags() | RAW);
+            entry.set_version(version);
+        });
+    }
+
+    /// Sets or clears the expiry of a live key.
+    pub(crate) fn set_expiry(&mut self, place: u64, key: &[u8], expiry: Option<Millis>) {
+        self.recorder.expire(key, expiry);
+        self.place_expiry(place, key, expiry);
+    }
+
+    pub(crate) fn place_expiry(&mut self, place: u64, key: &[u8], expiry: Option<Millis>) {
+        let version = self.bump_within(key);
+        let mut old = None;
+        self.change(place, key, |entry| {
+            old = entry.expiry();
+            entry.set_expiry(expiry);
+            entry.set_version(version);
+        });
+        self.note(|| Note::Expiry { key: key.into(), expiry: old });
+        self.move_expiry(place, old, expiry);
+    }
+
+    /// Deletes `key`; false if it is absent or has expired.
+    pub(crate) fn delete(&mut self, place: u64, key: &[u8]) -> Result<bool, TableError> {
+        self.load_head(place, key)?;
+        self.purge(place, key);
+        let Some(entry) = self.index.get(place, key).filter(|e| !e.is_tomb()) else {
+            return Ok(false);
+        };
+        let dead = generation(entry);
+        self.recorder.delete(key, false, dead);
+        self.place_delete(place, key, false, dead);
+        Ok(true)
+    }
+
+    /// Deletes the loaded collection `key` and returns it.
+    pub(crate) fn take_coll(&mut self, place: u64, key: &[u8]) -> Box<Coll> {
+        let coll = self.index.get(place, key).and_then(Entry::coll);
+        let coll = coll.expect("the caller loaded the collection");
+        let dead = coll.generation;
+        // The undo log keeps the original.
+        let copy = self.undo.is_some().then(|| Box::new(coll.clone()));
+        self.recorder.delete(key, false, dead);
+        match (self.place_delete(place, key, false, dead), copy) {
+            (Some(Entry::Coll(coll)), _) | (_, Some(coll)) => coll,
+            _ => unreachable!("a collection was deleted"),
+        }
+    }
+
+    /// Returns the old entry, unless the undo log took it.
+    pub(crate) fn place_delete(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        because_expired: bool,
+        dead: u64,
+    ) -> Option<Entry> {
+        self.capture_whole(place, key);
+        let version = if because_expired {
+            self.interest.expired(key);
+            self.recorder.bump()
+        } else {
+            self.bump(key)
+        };
+        self.deletions[place as usize % DELETION_CELLS] = version;
+        self.keys = self.keys.checked_sub(1).unwrap_or_else(|| {
+            // The count came from the table, so an underflow means corruption.
+            self.fail("the key count");
+            0
+        });
+        if dead != 0 {
+            self.bury_replaced(place, key, dead);
+        }
+        let Some(entry) = self.index.get_mut(place, key) else {
+            assert!(!self.resident, "shard {} deletes a key that it does not hold", self.shard);
+            self.deleted_bytes += MUCH_DELETED_BYTES;
+            self.insert_tomb(place, key, version);
+            return None;
+        };
+        let (flags, bytes, expiry) = (entry.flags(), entry.bytes(), entry.expiry());
+        self.entry_bytes -= bytes;
+        if flags & STORED != 0 {
+            self.deleted_bytes += if entry.is_whole() { bytes } else { MUCH_DELETED_BYTES };
+        }
+        self.parts.remove(entry);
+        let mut old = if flags & STORED == 0 {
+            self.index.remove(place, key)
+        } else {
+            let dirty = self.cycle.dirty();
+            let old = std::mem::replace(entry, Entry::tomb(key, version));
+            entry.set_flags(TOMB | STORED | dirty);
+            self.entry_bytes += entry.bytes();
+            self.tombs.add(entry);
+            if flags & dirty == 0 {
+                self.dirty.push(place);
+                self.dirty_bytes += bytes;
+            }
+            Some(old)
+        };
+        // In an eventual shard a rollback also restores an expired key, since other replicas may
+        // keep it.
+        let notes_expired = !because_expired || self.recorder.replica().is_some();
+        if let Some(undo) = &mut self.undo
+            && let Some(old) =
+                old.take_if(|old| notes_expired && (undo.exact || !old.is_left_empty()))
+        {
+            undo.push(Note::Whole(old));
+        }
+        self.move_expiry(place, expiry, None);
+        old
+    }
+
+    /// Drops every key.
+    pub(crate) fn clear(&mut self) {
+        if self.keys == 0 {
+            // The deletions that emptied the shard may not be committed yet.
+            self.observe_all();
+            return;
+        }
+        self.recorder.clear();
+        self.place_clear();
+    }
+
+    pub(crate) fn place_clear(&mut self) {
+        self.note_cleared();
+        self.notify_cleared();
+        if !self.ownership.is_plain() {
+            self.ownership.on_cleared();
+            self.ownership_changed = true;
+        }
+        self.capture_remaining();
+        let version = self.recorder.bump();
+        self.deletions.fill(version);
+        let expiries = std::mem::take(&mut self.expiries).into_iter().map(drop);
+        self.garbage = Some(Box::new(self.index.take_all().map(drop).chain(expiries)));
+        self.fetching.forget_all();
+        self.table_epoch += 1;
+        self.dirty.clear();
+        self.dead.clear();
+        (self.keys, self.dirty_bytes) = (0, 0);
+        (self.entry_bytes, self.tombs) = (0, Tombs::default());
+        self.parts = Parts::default();
+        self.cleared = true;
+        // Until the flush of this clear, memory alone holds what exists.
+        (self.resident, self.load_from) = (true, None);
+        if let Some(tombs) = &mut self.flushing {
+            tombs.clear();
+        }
+    }
+
+    /// Notifies the waiters and watchers of keys that are about to be cleared.
+    fn notify_cleared(&mut self) {
+        let now = self.expired_until();
+        self.interest.cleared();
+        for key in self.interest.keys() {
+            let place = crate::place::place_hash(self.index.seed(), &key);
+            // Assume that an unreadable key exists.
+            let unknown = self.load_record(place, &key, Depth::Head).is_err();
+            if unknown || self.index.get(place, &key).is_some_and(|entry| entry.is_live(now)) {
+                self.interest.changed(&key);
+            }
+        }
+    }
+
+    /// Moves the entry of `from` to `to` within this shard, replacing what `to` held.
+    pub(crate) fn rename(
+        &mut self,
+        (from_place, from): (u64, &[u8]),
+        (to_place, to): (u64, &[u8]),
+    ) -> Result<(), TableError> {
+        self.load(from_place, from)?;
+        self.delete(to_place, to)?;
+        self.recorder.rename(from, to);
+        self.place_rename((from_place, from), (to_place, to));
+        self.note_new(to);
+        Ok(())
+    }
+
+    pub(crate) fn place_rename(
+        &mut self,
+        (from_place, from): (u64, &[u8]),
+        (to_place, to): (u64, &[u8]),
+    ) {
+        self.note(|| Note::Renamed { from: from.into(), to: to.into() });
+        self.capture_whole(from_place, from);
+        self.capture_whole(to_place, to);
+        self.interest.note(from);
+        let version = self.bump(to);
+        let dirty = self.cycle.dirty();
+        let old = self.index.get_mut(from_place, from).expect("the caller loaded the key");
+        let (flags, expiry) = (old.flags(), old.expiry());
+        let dead = stored_generation(old);
+        let mut moved = std::mem::replace(old, Entry::tomb(from, version));
+        old.set_flags(TOMB | dirty | flags & STORED);
+        self.entry_bytes += old.bytes();
+        self.tombs.add(old);
+        if flags & dirty == 0 {
+            self.dirty.push(from_place);
+        }
+        if flags & STORED == 0 {
+            self.remove_tomb(from_place, from);
+        }
+        self.entry_bytes -= moved.bytes();
+        self.bury(from_place, dead);
+        self.deletions[from_place as usize % DELETION_CELLS] = version;
+        match &mut moved {
+            Entry::Coll(coll) => {
+                coll.key = to.into();
+                coll.elements.change_all(dirty);
+                coll.removed = None;
+                (coll.version, coll.generation) = (version, version);
+            }
+            Entry::Flat(_) => {
+                let value = moved.value().expect("a live entry was moved").to_vec();
+                let raw = flags & RAW != 0;
+                moved = Entry::string(to, &value, version, expiry, raw, moved.accessed());
+            }
+        }
+        self.move_expiry(from_place, expiry, None);
+        self.move_expiry(to_place, None, expiry);
+        let stored = self.remove_tomb(to_place, to);
+        moved.set_flags(moved.flags() & !STORED | stored | dirty);
+        self.dirty.push(to_place);
+        self.dirty_bytes += moved.bytes();
+        self.entry_bytes += moved.bytes();
+        self.index.insert(to_place, moved);
+    }
+
+    /// Opens a collection for changes; the guard creates it at the first change if it is absent
+    /// and deletes it if it is left empty (a stream stays). The key holds `kind` or nothing.
+    pub(crate) fn open(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        kind: Kind,
+    ) -> Result<CollMut<'_>, TableError> {
+        self.load_used(place, key)?;
+        self.purge(place, key);
+        Ok(CollMut::open(self, place, key, kind))
+    }
+
+    /// Removes up to `limit` keys that have expired; returns how many.
+    pub fn expire_due(&mut self, limit: usize) -> usize {
+        let now = self.removable_until();
+        if self.record_timestamps(limit) != Ok(true) {
+            return 0;
+        }
+        let due = self.unchecked_expiries().take_while(|(at, _)| *at <= now);
+        let due: Vec<_> = due.take(limit).collect();
+        let mut removed = 0;
+        for (at, place) in due {
+            if self.batch().len() >= EXPIRE_BYTES_MAX {
+                break;
+            }
+            let keys: Vec<Vec<u8>> = self
+                .index
+                .at_place_mut(place)
+                .filter(|e| e.expiry() == Some(at) && !e.is_tomb())
+                .map(|e| e.key().to_vec())
+                .collect();
+            let is_migrating = |key: &[u8]| self.ownership.delays_expiry(place, key, now - at);
+            if keys.iter().any(|key| self.transactions.locks(key) || is_migrating(key)) {
+                continue;
+            }
+            if keys.iter().any(|key| self.may_be_prolonged(place, key)) {
+                self.retain_expired((at, place));
+                continue;
+            }
+            removed += keys.len();
+            for key in keys {
+                self.purge(place, &key);
+            }
+            self.expiries.remove(&(at, place));
+        }
+        while let Some(key) = self.interest.take_unloaded(now) {
+            // The sweep picks up locked keys later, and commands report read errors.
+            let place = crate::place::place_hash(self.index.seed(), &key);
+            let stays = self.transactions.locks(&key) || self.may_be_prolonged(place, &key);
+            if !stays && self.drop_expired(&key).is_ok() {
+                removed += 1;
+            }
+        }
+        removed
+    }
+
+    /// Returns the next expiry of a key that is loaded or watched. An eventual replica reports it
+    /// only once the other replicas' clocks allow the removal.
+    pub fn next_expiry(&self) -> Option<Millis> {
+        self.first_expiry().filter(|at| *at <= self.agreed_time())
+    }
+
+    pub(crate) fn first_expiry(&self) -> Option<Millis> {
+        let in_memory = self.unchecked_expiries().next().map(|(at, _)| at);
+        in_memory.into_iter().chain(self.interest.next_unloaded()).min()
+    }
+
+    // --- shared by the primitives ------------------------------------------------------------
+
+    /// Assigns a version to a replacement or deletion of `key`, and notifies watchers.
+    #[inline]
+    pub(crate) fn bump(&mut self, key: &[u8]) -> u64 {
+        let version = self.recorder.bump();
+        if !self.interest.is_empty() {
+            self.interest.changed(key);
+        }
+        version
+    }
+
+    /// Like [`Keyspace::bump`], for an in-place change of the value or expiry.
+    pub(crate) fn bump_within(&mut self, key: &[u8]) -> u64 {
+        if !self.interest.is_empty() {
+            self.interest.changed_within(key);
+        }
+        self.recorder.bump()
+    }
+
+    /// Like [`Keyspace::bump`], for a change that WATCH ignores.
+    pub(crate) fn bump_quietly(&mut self, key: &[u8], wakes: bool) -> u64 {
+        self.interest.changed_quietly(key, wakes);
+        self.recorder.bump()
+    }
+
+    /// Adds an entry that is about to change to the flush being built, if it is still due. Elements
+    /// are handled separately.
+    #[inline]
+    pub(crate) fn capture(&mut self, place: u64, key: &[u8]) {
+        if let Some(flush_builder) = &mut self.flush_builder
+            && let Some(entry) = self.index.get_mut(place, key)
+        {
+            flush_builder.capture(self.cycle, place, entry);
+        }
+    }
+
+    /// Like [`Keyspace::capture`], including all elements.
+    #[inline]
+    pub(crate) fn capture_whole(&mut self, place: u64, key: &[u8]) {
+        if let Some(flush_builder) = &mut self.flush_builder
+            && let Some(entry) = self.index.get_mut(place, key)
+        {
+            flush_builder.capture_whole(self.cycle, place, entry);
+        }
+    }
+
+    /// Applies `f` to a loaded entry, marks it dirty and updates the memory accounting.
+    pub(crate) fn change(&mut self, place: u64, key: &[u8], f: impl FnOnce(&mut Entry)) {
+        self.capture(place, key);
+        let dirty = self.cycle.dirty();
+        let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
+        let (before, flags) = (entry.bytes(), entry.flags());
+        f(entry);
+        self.entry_bytes = self.entry_bytes + entry.bytes() - before;
+        entry.set_flags(entry.flags() | dirty);
+        if flags & dirty == 0 {
+            self.dirty.push(place);
+            self.dirty_bytes += entry.bytes().min(CHANGE_BYTES_MAX);
+        }
+    }
+
+    pub(crate) fn move_expiry(&mut self, place: u64, old: Option<Millis>, new: Option<Millis>) {
+        if old == new {
+            return;
+        }
+        if let Some(at) = old {
+            self.expiries.remove(&(at, place));
+        }
+        if let Some(at) = new {
+            self.expiries.insert((at, place));
+        }
+    }
+
+    pub(crate) fn insert_tomb(&mut self, place: u64, key: &[u8], version: u64) {
+        let mut tomb = Entry::tomb(key, version);
+        tomb.set_flags(TOMB | STORED | self.cycle.dirty());
+        self.entry_bytes += tomb.bytes();
+        self.dirty_bytes += tomb.bytes();
+        self.tombs.add(&tomb);
+        self.dirty.push(place);
+        self.index.insert(place, tomb);
+    }
+
+    /// Removes the tombstone of `key`, if any. Returns [`STORED`] if the table may still have a
+    /// record of the key, else 0.
+    pub(crate) fn remove_tomb(&mut self, place: u64, key: &[u8]) -> u8 {
+        let Some(tomb) = self.index.remove(place, key) else { return 0 };
+        assert!(tomb.is_tomb(), "expected a tombstone, found a live entry");
+        if tomb.flags() & STORED != 0 {
+            self.fetching.forget(place, key);
+        }
+        self.entry_bytes -= tomb.bytes();
+        self.tombs.remove(&tomb);
+        tomb.flags() & STORED
+    }
+
+    /// Buries a replaced collection if the local table may hold its elements. The log cannot know
+    /// that, because replicas flush independently.
+    fn bury_replaced(&mut self, place: u64, key: &[u8], generation: u64) {
+        let stored = match self.index.get(place, key) {
+            Some(entry) => stored_generation(entry),
+            None if self.resident => 0,
+            None => generation,
+        };
+        self.bury(place, stored);
+    }
+
+    /// Schedules the elements of a dead collection for deletion from the table.
+    pub(crate) fn bury(&mut self, place: u64, generation: u64) {
+        if generation != 0 {
+            self.dead.push((place, generation));
+        }
+    }
+}
+
+/// Returns the undo record for a patch of `len` bytes.
+fn patched(entry: &Entry, offset: usize, len: usize) -> Note {
+    let key = entry.key();
+    let value = entry.value().expect("only strings are patched");
+    match value.get(offset..offset + len) {
+        Some(bytes) => Note::Patched { key: key.into(), offset, bytes: bytes.to_vec() },
+        None => {
+            let (expiry, raw) = (entry.expiry(), entry.is_raw());
+            Note::Whole(Entry::string(key, value, 0, expiry, raw, 0))
+        }
+    }
+}
