@@ -28,7 +28,6 @@ use quorate_client::args::{
 use quorate_client::import::ImportArgs;
 use quorate_node::cluster::locality::{Leaders, parse_readers, parse_stale};
 use quorate_server::{DrillArgs, ServeArgs, eviction_flag};
-use std::path::PathBuf;
 
 const HELP: &str = "\
 Try it:

@@ -21,8 +21,9 @@ Exit code: 0 everything imported, 1 failure, 2 invalid options, 3 something was 
 #[derive(Debug, Args)]
 #[command(after_help = IMPORT_HELP)]
 pub struct ImportArgs {
+    /// The target.
     #[command(flatten)]
-    pub(super) at: At,
+    pub at: At,
     /// The RDB file, or - for standard input. A pipe cannot be checked before it is imported
     #[arg(value_name = "FILE")]
     pub(super) file: PathBuf,
