@@ -41,6 +41,8 @@ pub struct Spec<R: 'static = Run> {
     /// Whether an argument may name another database; see
     /// [`within`](crate::commands::in_database::within).
     pub names_database: bool,
+    /// Whether the command tells other clients of earlier writes, which it must not overtake.
+    pub is_signal: bool,
     /// See [`flag`].
     pub flags: u32,
     /// The positions of the key arguments.
@@ -171,6 +173,7 @@ impl<R> Spec<R> {
             name,
             arity: arity as i16,
             names_database: false,
+            is_signal: false,
             flags,
             keys: Keys::None,
             run,
@@ -222,6 +225,12 @@ impl<R> Spec<R> {
     /// Declares that an argument may name another database.
     pub const fn names_database(mut self) -> Self {
         self.names_database = true;
+        self
+    }
+
+    /// See [`Spec::is_signal`].
+    pub const fn signals(mut self) -> Self {
+        self.is_signal = true;
         self
     }
 

@@ -21,6 +21,7 @@ use crate::keyspace::watchers::Author;
 use crate::keyspace::{Expiry, Keyspace};
 use crate::place::database;
 use crate::place::{Place, SpaceMap};
+use crate::types::hash::Fields;
 use crate::value::Value;
 use crate::value::entry::{Coll, EXPIRES, Entry, Kind};
 use quorate_base::mutation::{self, Mutation};
@@ -362,6 +363,21 @@ impl Db {
                 entry.coll().filter(|c| c.kind() == kind).map(Some).ok_or(Error::WrongType)
             }
         }
+    }
+
+    /// The unexpired fields of the hash at `key`, or `WRONGTYPE`.
+    #[inline]
+    pub(crate) fn hash(&mut self, key: &[u8]) -> Result<Option<Fields<'_>>, Error> {
+        let (place, keyspace) = self.at(key);
+        let now = keyspace.expired_until();
+        let Some(entry) = keyspace.fetch(place, key)? else { return Ok(None) };
+        let coll = entry.coll().filter(|it| it.kind() == Kind::Hash).ok_or(Error::WrongType)?;
+        Ok(Some(Fields::new(coll, now)))
+    }
+
+    /// Returns the time up to which the fields of `key` count as expired.
+    pub(crate) fn expired_until(&self, key: &[u8]) -> Millis {
+        self.get(self.locate(key).shard).map_or(0, Keyspace::expired_until)
     }
 
     // --- changing ----------------------------------------------------------------------------

@@ -38,6 +38,8 @@ pub struct Settings {
     pub slowlog_max_len: usize,
     /// `tracking-table-max-keys`: keys tracked for client-side caching; 0 is unlimited
     pub tracking_table_max_keys: usize,
+    /// `timeout`: seconds after which an idle client is closed; 0 is never
+    pub idle_timeout_s: u64,
     /// Bytes of stored data that one command may log; not a Redis setting
     pub command_bytes_max: usize,
     /// The most that one command may load of a collection.
@@ -46,6 +48,8 @@ pub struct Settings {
     pub records_counts: bool,
     /// The most bytes that the compressed parts of a `RESTORE` payload may expand to.
     pub expanded_bytes_max: usize,
+    /// The error for giving a hash field a TTL, if other replicas could not handle that.
+    pub field_ttl_refusal: Option<&'static str>,
 }
 
 impl Default for Settings {
@@ -67,11 +71,13 @@ impl Default for Settings {
             latency_monitor_threshold: 0,
             slowlog_log_slower_than: 10_000,
             slowlog_max_len: 128,
+            idle_timeout_s: 0,
             tracking_table_max_keys: 1_000_000,
             load_bytes_max: u64::MAX,
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
             expanded_bytes_max: usize::MAX,
+            field_ttl_refusal: None,
         }
     }
 }

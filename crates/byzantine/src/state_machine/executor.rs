@@ -74,6 +74,7 @@ impl Executor {
             // Elements become table keys, three of which must fit in a piece of a snapshot.
             expanded_bytes_max: BATCH_BYTES_MAX,
             command_bytes_max: EFFECTS_BYTES_MAX,
+            field_ttl_refusal: Some("BYZANTINE A byzantine space has no hash field TTLs"),
             ..Settings::default()
         };
         Self { db, commands: rules::allowed(), settings, checkpoint, bytes: 0 }

@@ -19,7 +19,8 @@ const BOUNDED: &str = "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpo
     xdel xlen xrange xread xrevrange xsetid xtrim zadd zcard zcount zincrby zlexcount zmpop zmscore \
     zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore zrank zrem \
     zremrangebylex zremrangebyrank zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore \
-    zrevrank zscore expire expireat getex persist pexpire pexpireat xreadgroup xclaim";
+    zrevrank zscore expire expireat getex persist pexpire pexpireat xreadgroup xclaim delifeq \
+    hgetdel";
 
 /// Commands that may read or copy their keys in full, whatever they return.
 const LINEAR: &str = "append bitcount bitfield bitfield_ro bitop bitpos copy dump hscan keys lcs \
@@ -28,7 +29,12 @@ const LINEAR: &str = "append bitcount bitfield bitfield_ro bitop bitpos copy dum
     xpending zdiff zdiffstore zinter zintercard zinterstore zscan zunion zunionstore";
 
 /// The other data commands, with the reason for refusing them.
-pub(crate) const REFUSED: [(&str, &str); 4] = [
+pub(crate) const REFUSED: [(&str, &str); 5] = [
+    (
+        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex \
+         httl",
+        "it has no hash field TTLs",
+    ),
     (
         "geodist georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
         "its trigonometry may differ between machines",

@@ -11,7 +11,7 @@ mod tests;
 pub(super) use parts::Probe;
 
 use super::internal::remote_key;
-use super::{element_scan, stream};
+use super::{element_scan, hash, stream};
 use crate::command::{Ctx, KeyPositions, Spec};
 use crate::keyspace::fetching::Wait;
 use crate::keyspace::loading::gap_to_whole;
@@ -57,11 +57,12 @@ impl Demand {
         use Kind::{Hash, List, Set, Stream, Zset};
         let has = |from: usize, word| args.iter().skip(from).any(|arg| parse::is_word(arg, word));
         match spec.name {
-            "get" | "mget" | "persist" => Self::Record(Depth::Value),
+            "get" | "mget" | "persist" | "delifeq" | "object" => Self::Record(Depth::Value),
             "expire" | "pexpire" => Self::Discard(Depth::Value, |args, _| is_due(args, 0)),
             "expireat" => Self::Discard(Depth::Value, |args, now| is_due(args, now / 1_000)),
             "pexpireat" => Self::Discard(Depth::Value, is_due),
-            "set" if has(3, "get") => Self::Record(Depth::Value),
+            "restore" => Self::Discard(Depth::Value, |_, _| true),
+            "set" if has(3, "get") || has(3, "ifeq") => Self::Record(Depth::Value),
             "set" if has(3, "nx") => Self::Record(Depth::Head),
             "set" | "setex" | "psetex" | "mset" | "del" | "unlink" => {
                 Self::Discard(Depth::Head, |_, _| true)
@@ -69,11 +70,23 @@ impl Demand {
             "setnx" | "msetnx" | "exists" | "type" | "touch" | "ttl" | "pttl" | "expiretime"
             | "pexpiretime" | "xlen" | "keys|type" | "keys|await" => Self::Record(Depth::Head),
             "keys|try" if remote_key::accepts_preview(args) => Self::Tried,
-            "hget" | "hmget" | "hexists" | "hstrlen" => Self::Part(Hash, parts::named),
-            "hlen" | "hdel" => Self::Part(Hash, parts::named_and_length),
-            "hset" | "hmset" | "hsetnx" | "hincrby" | "hincrbyfloat" => {
-                Self::Part(Hash, parts::fields)
+            "hget" | "hmget" | "hexists" | "hstrlen" => {
+                Self::Part(Hash, |it| hash::demand::read(it, 2))
             }
+            "httl" | "hpttl" | "hexpiretime" | "hpexpiretime" => {
+                Self::Part(Hash, |it| hash::demand::read(it, 4))
+            }
+            "hlen" => Self::Part(Hash, hash::demand::counted),
+            "hdel" => Self::Part(Hash, |it| hash::demand::written(it, 2, 1)),
+            "hgetdel" | "hpersist" => Self::Part(Hash, |it| hash::demand::written(it, 4, 1)),
+            "hset" | "hmset" | "hsetnx" | "hincrby" | "hincrbyfloat" => {
+                Self::Part(Hash, |it| hash::demand::written(it, 2, 2))
+            }
+            "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => {
+                Self::Part(Hash, hash::demand::expire)
+            }
+            "hgetex" => Self::Part(Hash, hash::demand::get_ex),
+            "hsetex" => Self::Part(Hash, hash::demand::set_ex),
             "hscan" => Self::Part(Hash, parts::scanned),
             "sismember" | "smismember" => Self::Part(Set, parts::named),
             "scard" | "sadd" | "srem" | "smove" => Self::Part(Set, parts::named_and_length),

@@ -4,10 +4,10 @@
 //! type u8 │ value as in an RDB file │ RDB version u16 LE │ CRC-64 of all before, u64 LE
 //! ```
 //!
-//! RESTORE accepts payloads from Redis 2.6 or later and from Valkey, for all types of Redis 7.2, so
+//! RESTORE accepts payloads from Redis 2.6 or later and from Valkey, for all types of Redis 7.4, so
 //! migration tools and Redis' MIGRATE work. Newer types are recognized by their type byte, which is
 //! stable across versions. DUMP writes the format of Redis 7.0, which lacks only the active times
-//! of stream consumers.
+//! of stream consumers. Only a hash with field TTLs needs Redis 7.4.
 //!
 //! Payloads are untrusted, and fully validated before any change.
 
@@ -17,6 +17,8 @@ use crate::keyspace::access_stats::Usage;
 use crate::keyspace::events::Classes;
 use crate::parse;
 use crate::settings::Settings;
+use crate::types::hash::has_ttls;
+use crate::value::Value;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 mod listpack;
@@ -65,6 +67,7 @@ pub(crate) mod kind {
     pub(crate) const HASH_LISTPACK_TIMES: u8 = 25;
     pub(crate) const STREAM_LISTPACKS_4: u8 = 26;
     pub(crate) const STREAM_LISTPACKS_5: u8 = 27;
+    pub(crate) const VALKEY_HASH_TIMES: u8 = 22;
     pub(crate) const KEYDB_CRON: u8 = 64;
 }
 
@@ -73,23 +76,24 @@ const LIBRARY: u8 = 0xf5;
 
 /// The RDB version of Redis 7.0.
 const VERSION: u16 = 10;
+/// That of Redis 7.4, for a hash with field TTLs.
+const FIELD_TTL_VERSION: u16 = 12;
 pub(crate) const FOOTER_BYTES: usize = 10;
 
-/// From this version and type byte on, Valkey's numbering differs from Redis'.
+/// From this version on, Valkey's types above 21 differ from Redis'.
 const VALKEY_VERSION_MIN: u16 = 80;
-const OWN_TYPE_MIN: u8 = 22;
 
 /// Describes the value if its type is unsupported.
-pub(crate) fn foreign(kind: u8, version: u16, bytes: &[u8]) -> Option<&'static str> {
-    let is_known = match kind {
-        kind::HASH_TIMES_1..=kind::HASH_LISTPACK_TIMES => {
-            version < VALKEY_VERSION_MIN && rdb_read::is_readable(kind, bytes)
-        }
-        ..=5 | 9..OWN_TYPE_MIN => true,
-        kind::STREAM_LISTPACKS_4 | kind::STREAM_LISTPACKS_5 => version < VALKEY_VERSION_MIN,
+pub(crate) fn foreign(kind: u8, version: u16) -> Option<&'static str> {
+    (!is_known(kind, version)).then(|| name_of(kind, version))
+}
+
+fn is_known(kind: u8, version: u16) -> bool {
+    match kind {
+        ..=5 | 9..=kind::VALKEY_HASH_TIMES => true,
+        kind::HASH_LISTPACK_TIMES_1..=kind::STREAM_LISTPACKS_5 => version < VALKEY_VERSION_MIN,
         _ => false,
-    };
-    (!is_known).then(|| name_of(kind, version))
+    }
 }
 
 /// Describes an unsupported type.
@@ -97,10 +101,10 @@ fn name_of(kind: u8, version: u16) -> &'static str {
     let is_valkey = version >= VALKEY_VERSION_MIN;
     match kind {
         6 | 7 => "a value of a module",
-        22 if is_valkey => "a hash with fields that expire",
+
         23 if is_valkey => "a hash of paths",
         24 if is_valkey => "a set with members that expire",
-        22..=25 if !is_valkey => "a hash with fields that expire",
+
         kind::STREAM_LISTPACKS_4 | kind::STREAM_LISTPACKS_5 if !is_valkey => {
             "a stream with idempotent producers, or with entries that consumers gave back"
         }
@@ -121,7 +125,8 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     let mut payload = Vec::new();
     rdb_write::write(&mut payload, entry);
-    seal(&mut payload, 0, VERSION);
+    let version = if payload[0] == kind::HASH_TIMES { FIELD_TTL_VERSION } else { VERSION };
+    seal(&mut payload, 0, version);
     ctx.reply.bulk(&payload);
     Ok(())
 }
@@ -209,6 +214,7 @@ fn restores_stream(args: &[&[u8]]) -> bool {
 
 fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     const BUSY: Error = Error::text("BUSYKEY Target key name already exists.");
+    const UNMERGEABLE: &str = "EVENTUAL An eventual space cannot hold a hash with field TTLs";
     const TTL: Error = Error::text("ERR Invalid TTL value, must be >= 0");
     const CHECKSUM: Error = Error::text("ERR DUMP payload version or checksum are wrong");
     let options = Options::parse(&args[4..])?;
@@ -218,8 +224,14 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let ttl = u64::try_from(parse::int(args[2])?).map_err(|_| TTL)?;
     let (body, version) = unseal(args[3]).ok_or(CHECKSUM)?;
-    let value = is_known(body, version).then(|| rdb_read::read(body, ctx.settings)).flatten();
-    let value = value.ok_or_else(|| refusal(body, version))?;
+    let value =
+        rdb_read::read(body, version, ctx.settings).ok_or_else(|| refusal(body, version))?;
+    if matches!(&value, Value::Coll { kind, aux, .. } if has_ttls(*kind, aux))
+        && let Some(why) =
+            ctx.db.is_merged(key).then_some(UNMERGEABLE).or(ctx.settings.field_ttl_refusal)
+    {
+        return Err(Error::text(why));
+    }
     let base = if options.absolute { 0 } else { ctx.now };
     let expiry = (ttl > 0).then(|| ttl.saturating_add(base).min(i64::MAX as u64));
     if expiry.is_some_and(|at| ctx.db.is_past(at, ctx.now)) {
@@ -241,19 +253,16 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// Fails as `RESTORE` of this value would with the default settings.
 pub(crate) fn check(body: &[u8], version: u16) -> Result<(), Error> {
     let settings = Settings::default();
-    let value = is_known(body, version).then(|| rdb_read::read(body, &settings)).flatten();
+    let value = rdb_read::read(body, version, &settings);
     settings.check_logged(value.ok_or_else(|| refusal(body, version))?.logged_bytes())
-}
-
-fn is_known(body: &[u8], version: u16) -> bool {
-    version < VALKEY_VERSION_MIN || body.first().is_some_and(|kind| *kind < OWN_TYPE_MIN)
 }
 
 /// Returns the error for a payload that has a valid checksum but cannot be restored.
 fn refusal(body: &[u8], version: u16) -> Error {
     const MALFORMED: Error = Error::text("ERR Bad data format");
     match body.first() {
-        None | Some(..=5 | 9..OWN_TYPE_MIN) => MALFORMED,
+        None => MALFORMED,
+        Some(&kind) if is_known(kind, version) && kind < kind::STREAM_LISTPACKS_4 => MALFORMED,
         Some(&kind) => Error::owned(format!(
             "ERR Bad data format: {} (RDB type {kind}, version {version}) cannot be restored here",
             name_of(kind, version)

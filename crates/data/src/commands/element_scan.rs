@@ -18,6 +18,7 @@ use crate::db::cursors::Cursors;
 use crate::error::Error;
 use crate::parse;
 use crate::settings::Settings;
+use crate::types::hash::Fields;
 use crate::value::entry::{Coll, Kind};
 use crate::value::sorted::{Iter, Sub, prefix_end};
 use quorate_base::hash::hash64;
@@ -27,13 +28,14 @@ use std::ops::Bound;
 /// Elements a call looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
 
-/// The MATCH and COUNT options.
+/// The MATCH, COUNT and NOVALUES options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Options<'a> {
     /// How many elements to look at.
     pub(crate) count: usize,
     /// The glob an element's name must match.
     pub(crate) pattern: Option<&'a [u8]>,
+    pub(crate) omits_values: bool,
 }
 
 /// The arguments of SCAN.
@@ -41,7 +43,7 @@ pub struct KeyWalk<'a> {
     /// Where the scan resumes; see [`crate::db::scan`].
     pub cursor: u64,
     /// The type that keys must have.
-    pub(crate) kind: Option<&'a [u8]>,
+    pub kind: Option<&'a [u8]>,
     pub(crate) options: Options<'a>,
 }
 
@@ -57,7 +59,7 @@ impl<'a> KeyWalk<'a> {
                 _ => others.extend_from_slice(option),
             }
         }
-        Ok(Self { cursor, kind, options: options(&others)? })
+        Ok(Self { cursor, kind, options: options(&others, None)? })
     }
 
     /// The glob that keys must match.
@@ -92,28 +94,38 @@ pub(crate) fn collection(ctx: &mut Ctx<'_>, args: &[&[u8]], walk: &Walk) -> Resu
     let cursor = cursor(args[2])?;
     let seed = hash64(0, key);
     let place = position(&ctx.db.cursors, key, cursor);
+    let now = ctx.db.expired_until(key);
     let Some(coll) = ctx.db.coll(key, walk.kind)? else {
         ctx.reply.raw(b"*2\r\n$1\r\n0\r\n*0\r\n");
         return Ok(());
     };
-    let options = options(&args[3..])?;
+    let options = options(&args[3..], Some(walk.kind))?;
     let whole = (walk.is_compact)(coll, ctx.settings);
     let elements = coll.elements();
     let place = match place {
         _ if whole || cursor == 0 => None,
-        None => find(elements.prefixed(walk.prefix), seed, cursor),
+        None if coll.rest.is_none() => find(elements.prefixed(walk.prefix), seed, cursor),
         remembered => remembered,
     };
     let end = prefix_end(walk.prefix);
-    let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    // Other types pass through this unchanged.
+    let hash = Fields::new(coll, now);
+    let to = end.as_deref().or(hash.end()).map_or(Bound::Unbounded, Bound::Excluded);
     let mut iter = elements.span(Bound::Included(place.as_deref().unwrap_or(walk.prefix)), to);
     let count = if whole { usize::MAX } else { options.count };
     let (mut buffer, mut found) = (Vec::new(), 0);
     let mut replies = Reply::new(&mut buffer, ctx.reply.proto());
     for (sub, val) in iter.by_ref().take(count) {
-        let name = &sub[walk.prefix.len()..];
-        if options.pattern.is_none_or(|pattern| parse::glob(pattern, name)) {
-            (walk.emit)(&mut replies, name, val);
+        let matches =
+            |name: &[u8]| options.pattern.is_none_or(|pattern| parse::glob(pattern, name));
+        let Some(name) = hash.field(&sub[walk.prefix.len()..]).filter(|name| matches(name)) else {
+            continue;
+        };
+        if options.omits_values {
+            replies.bulk(&name);
+            found += 1;
+        } else {
+            (walk.emit)(&mut replies, &name, val);
             found += walk.width;
         }
     }
@@ -147,9 +159,9 @@ pub(crate) fn cursor(text: &[u8]) -> Result<u64, Error> {
     Ok(if negative { magnitude.wrapping_neg() } else { magnitude })
 }
 
-/// MATCH and COUNT, in any order, the last of each kind counts.
-pub(crate) fn options<'a>(mut args: &[&'a [u8]]) -> Result<Options<'a>, Error> {
-    let mut options = Options { count: COUNT_DEFAULT, pattern: None };
+/// Parses the options for a collection of this `kind`, or for SCAN. The last of each name counts.
+pub(crate) fn options<'a>(mut args: &[&'a [u8]], kind: Option<Kind>) -> Result<Options<'a>, Error> {
+    let mut options = Options { count: COUNT_DEFAULT, pattern: None, omits_values: false };
     loop {
         match args {
             [] => return Ok(options),
@@ -162,6 +174,12 @@ pub(crate) fn options<'a>(mut args: &[&'a [u8]]) -> Result<Options<'a>, Error> {
             [word, pattern, rest @ ..] if parse::is_word(word, "match") => {
                 options.pattern = Some(pattern);
                 args = rest;
+            }
+            [word, rest @ ..] if parse::is_word(word, "novalues") => {
+                if kind != Some(Kind::Hash) {
+                    return Err(Error::text("ERR NOVALUES option can only be used in HSCAN"));
+                }
+                (options.omits_values, args) = (true, rest);
             }
             _ => return Err(Error::Syntax),
         }

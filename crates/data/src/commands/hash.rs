@@ -1,20 +1,22 @@
-//! Hashes: each field is an element of the same name.
-//!
-//! The encoding number is 0 while Redis would keep a listpack, then 1 for ever.
+//! Hash commands. `types/hash.rs` has the layout.
+
+pub(super) mod demand;
+mod expiry;
+mod options;
 
 use super::sample;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::element_scan::{self, Walk};
+use crate::db::Db;
 use crate::error::Error;
 use crate::eventual::Amount;
-use crate::keyspace::coll_mut::CollMut;
 use crate::keyspace::events::Classes;
 use crate::parse;
-use crate::settings::Settings;
-use crate::value::Value;
-use crate::value::entry::{Coll, Kind};
+use crate::types::hash::{Editor, Fields, HASHTABLE};
+
+use crate::value::entry::Kind;
 use crate::value::long_double::LongDouble;
-use crate::value::sorted::{Sub, Val};
+use crate::value::sorted::Val;
 use quorate_resp::Proto;
 
 /// The family's commands.
@@ -35,10 +37,19 @@ pub(crate) const COMMANDS: &[Spec] = &[
     HINCRBYFLOAT,
     HRANDFIELD,
     HSCAN,
+    HGETDEL,
+    expiry::HEXPIRE,
+    expiry::HPEXPIRE,
+    expiry::HEXPIREAT,
+    expiry::HPEXPIREAT,
+    expiry::HTTL,
+    expiry::HPTTL,
+    expiry::HEXPIRETIME,
+    expiry::HPEXPIRETIME,
+    expiry::HPERSIST,
+    expiry::HGETEX,
+    expiry::HSETEX,
 ];
-
-const LISTPACK: u8 = 0;
-pub(super) const HASHTABLE: u8 = 1;
 
 const HSET: Spec = Spec::grow("hset", -4, Keys::FIRST, hset)
     .merges()
@@ -69,35 +80,38 @@ fn put_pairs(ctx: &mut Ctx<'_>, args: &[&[u8]], name: &str) -> Result<i64, Error
     let (pairs, []) = args[2..].as_chunks::<2>() else {
         return Err(Error::WrongArity(name.into()));
     };
-    let mut hash = ctx.db.open(args[1], Kind::Hash)?;
+    let mut hash = open(ctx.db, args[1], args[2..].iter().step_by(2))?;
     let mut created = 0;
     for [field, value] in pairs {
-        created += i64::from(put(&mut hash, field, value, ctx.settings));
+        hash.persist(field);
+        created += i64::from(hash.put(field, value, ctx.settings));
     }
     drop(hash);
     ctx.db.notify(Classes::HASH, "hset", args[1]);
     Ok(created)
 }
 
-/// A hash as a value for [`crate::Db::put_value`], from fields in order.
-pub(crate) fn value(settings: &Settings, pairs: Vec<(Sub, Val)>) -> Value {
-    let compact = pairs.len() <= settings.hash_max_listpack_entries
-        && pairs.iter().all(|(f, v)| f.len().max(v.len()) <= settings.hash_max_listpack_value);
-    let encoding = if compact { LISTPACK } else { HASHTABLE };
-    let elements = pairs.into_iter().collect();
-    Value::Coll { kind: Kind::Hash, encoding, aux: Vec::new(), elements }
-}
-
-/// Sets one field; true if it is new.
-fn put(hash: &mut CollMut<'_>, field: &[u8], value: &[u8], settings: &Settings) -> bool {
-    let created = hash.put(field, value).is_none();
-    if hash.encoding() == LISTPACK
-        && (hash.len() > settings.hash_max_listpack_entries
-            || field.len().max(value.len()) > settings.hash_max_listpack_value)
-    {
-        hash.set_encoding(HASHTABLE);
+/// Opens a hash, after removing those of `fields` that have expired.
+#[inline]
+fn open<'d, 'f>(
+    db: &'d mut Db,
+    key: &[u8],
+    fields: impl IntoIterator<Item = &'f &'f [u8]>,
+) -> Result<Editor<'d>, Error> {
+    let keyspace = db.keyspace_of(key);
+    if keyspace.has_expired_fields() {
+        let now = keyspace.expired_until();
+        let (mut hash, mut has_expired) = (Editor::new(db.open(key, Kind::Hash)?), false);
+        for field in fields {
+            has_expired |=
+                hash.expiry(field).is_some_and(|at| at <= now) && hash.remove(field).is_some();
+        }
+        drop(hash);
+        if has_expired {
+            db.notify_taken(Classes::HASH, "hexpired", key);
+        }
     }
-    created
+    db.open(key, Kind::Hash).map(Editor::new)
 }
 
 const HSETNX: Spec = Spec::grow("hsetnx", 4, Keys::FIRST, hsetnx)
@@ -107,10 +121,10 @@ const HSETNX: Spec = Spec::grow("hsetnx", 4, Keys::FIRST, hsetnx)
     .doc("key field value", "Sets a field that does not exist yet.");
 
 fn hsetnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let mut hash = ctx.db.open(args[1], Kind::Hash)?;
+    let mut hash = open(ctx.db, args[1], &args[2..3])?;
     let absent = hash.get(args[2]).is_none();
     if absent {
-        put(&mut hash, args[2], args[3], ctx.settings);
+        hash.put(args[2], args[3], ctx.settings);
         drop(hash);
         ctx.db.notify(Classes::HASH, "hset", args[1]);
     }
@@ -123,7 +137,7 @@ const HGET: Spec = Spec::read("hget", 3, Keys::FIRST, hget)
     .doc("key field", "Returns the value of a field.");
 
 fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    match ctx.db.coll(args[1], Kind::Hash)?.and_then(|hash| hash.get(args[2])) {
+    match ctx.db.hash(args[1])?.and_then(|hash| hash.get(args[2])) {
         Some(value) => ctx.reply.bulk(value),
         None => ctx.reply.null(),
     }
@@ -135,7 +149,7 @@ const HMGET: Spec = Spec::read("hmget", -3, Keys::FIRST, hmget)
     .doc("key field...", "Returns the values of several fields.");
 
 fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let hash = ctx.db.coll(args[1], Kind::Hash)?;
+    let hash = ctx.db.hash(args[1])?;
     ctx.reply.array(args.len() - 2);
     for field in &args[2..] {
         match hash.and_then(|hash| hash.get(field)) {
@@ -150,13 +164,13 @@ const HGETALL: Spec = Spec::read("hgetall", 2, Keys::FIRST, hgetall)
     .doc("key", "Returns all fields and values of a hash.");
 
 fn hgetall(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let Some(hash) = ctx.db.coll(args[1], Kind::Hash)? else {
+    let Some(hash) = ctx.db.hash(args[1])? else {
         ctx.reply.map(0);
         return Ok(());
     };
     ctx.reply.map(hash.len());
-    for (field, value) in hash.elements().iter() {
-        ctx.reply.bulk(field);
+    for (field, value) in hash.iter() {
+        ctx.reply.bulk(&field);
         ctx.reply.bulk(value);
     }
     Ok(())
@@ -181,12 +195,12 @@ fn list(
     key: &[u8],
     part: for<'a> fn(&'a [u8], &'a [u8]) -> &'a [u8],
 ) -> Result<(), Error> {
-    let Some(hash) = ctx.db.coll(key, Kind::Hash)? else {
+    let Some(hash) = ctx.db.hash(key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
     ctx.reply.array(hash.len());
-    hash.elements().iter().for_each(|(field, value)| ctx.reply.bulk(part(field, value)));
+    hash.iter().for_each(|(field, value)| ctx.reply.bulk(part(&field, value)));
     Ok(())
 }
 
@@ -198,13 +212,40 @@ const HDEL: Spec = Spec::write("hdel", -3, Keys::FIRST, hdel)
     .doc("key field...", "Deletes fields of a hash.");
 
 fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let mut hash = ctx.db.open(args[1], Kind::Hash)?;
-    let removed = args[2..].iter().filter(|field| hash.remove_named(field).is_some()).count();
+    let mut hash = open(ctx.db, args[1], &args[2..])?;
+    let removed = args[2..].iter().filter(|field| hash.remove(field).is_some()).count();
     drop(hash);
     if removed > 0 {
         ctx.db.notify_taken(Classes::HASH, "hdel", args[1]);
     }
     ctx.reply.int(removed as i64);
+    Ok(())
+}
+
+const HGETDEL: Spec = Spec::write("hgetdel", -5, Keys::FIRST, hgetdel)
+    .needs_agreement()
+    .fast()
+    .uses(KeyUse::TAKE)
+    .frees_space()
+    .doc("key FIELDS numfields field...", "Returns fields and deletes them.");
+
+fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    ctx.db.hash(args[1])?;
+    let fields = options::only_fields(args)?;
+    let (mut hash, mut has_removed) = (open(ctx.db, args[1], fields)?, false);
+    ctx.reply.array(fields.len());
+    for field in fields {
+        let value = hash.remove(field);
+        has_removed |= value.is_some();
+        match value {
+            Some(value) => ctx.reply.bulk(&value),
+            None => ctx.reply.null(),
+        }
+    }
+    drop(hash);
+    if has_removed {
+        ctx.db.notify_taken(Classes::HASH, "hdel", args[1]);
+    }
     Ok(())
 }
 
@@ -214,7 +255,7 @@ const HLEN: Spec = Spec::read("hlen", 2, Keys::FIRST, hlen)
     .doc("key", "Counts the fields of a hash.");
 
 fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let len = ctx.db.coll(args[1], Kind::Hash)?.map_or(0, Coll::len);
+    let len = ctx.db.hash(args[1])?.map_or(0, Fields::len);
     ctx.reply.int(len as i64);
     Ok(())
 }
@@ -225,7 +266,7 @@ const HSTRLEN: Spec = Spec::read("hstrlen", 3, Keys::FIRST, hstrlen)
     .doc("key field", "Returns the length of the value of a field.");
 
 fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let hash = ctx.db.coll(args[1], Kind::Hash)?;
+    let hash = ctx.db.hash(args[1])?;
     let len = hash.and_then(|hash| hash.get(args[2])).map_or(0, <[u8]>::len);
     ctx.reply.int(len as i64);
     Ok(())
@@ -237,7 +278,7 @@ const HEXISTS: Spec = Spec::read("hexists", 3, Keys::FIRST, hexists)
     .doc("key field", "Returns whether a field exists.");
 
 fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let hash = ctx.db.coll(args[1], Kind::Hash)?;
+    let hash = ctx.db.hash(args[1])?;
     let exists = hash.is_some_and(|hash| hash.get(args[2]).is_some());
     ctx.reply.int(i64::from(exists));
     Ok(())
@@ -250,7 +291,7 @@ const HINCRBY: Spec = Spec::grow("hincrby", 4, Keys::FIRST, hincrby)
 
 fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let by = parse::int(args[3])?;
-    let mut hash = ctx.db.open(args[1], Kind::Hash)?;
+    let mut hash = open(ctx.db, args[1], &args[2..3])?;
     let old = match hash.get(args[2]) {
         Some(text) => {
             parse::integer(text).ok_or(Error::text("ERR hash value is not an integer"))?
@@ -259,8 +300,8 @@ fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     let new =
         old.checked_add(by).ok_or(Error::text("ERR increment or decrement would overflow"))?;
-    hash.note_sum(args[2], || Amount::Integer(by));
-    put(&mut hash, args[2], new.to_string().as_bytes(), ctx.settings);
+    hash.coll.note_sum(args[2], || Amount::Integer(by));
+    hash.put(args[2], new.to_string().as_bytes(), ctx.settings);
     drop(hash);
     ctx.db.notify(Classes::HASH, "hincrby", args[1]);
     ctx.reply.int(new);
@@ -277,7 +318,7 @@ fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if by.is_infinite() {
         return Err(Error::text("ERR value is NaN or Infinity"));
     }
-    let mut hash = ctx.db.open(args[1], Kind::Hash)?;
+    let mut hash = open(ctx.db, args[1], &args[2..3])?;
     let old = match hash.get(args[2]) {
         Some(text) => {
             LongDouble::parse(text).ok_or(Error::text("ERR hash value is not a float"))?
@@ -286,8 +327,8 @@ fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     let new =
         old.add(by).ok_or(Error::text("ERR increment would produce NaN or Infinity"))?.to_string();
-    hash.note_sum(args[2], || Amount::Decimal(Val::from_slice(args[3])));
-    put(&mut hash, args[2], new.as_bytes(), ctx.settings);
+    hash.coll.note_sum(args[2], || Amount::Decimal(Val::from_slice(args[3])));
+    hash.put(args[2], new.as_bytes(), ctx.settings);
     drop(hash);
     ctx.db.notify(Classes::HASH, "hincrbyfloat", args[1]);
     ctx.reply.bulk(new.as_bytes());
@@ -300,9 +341,11 @@ const HRANDFIELD: Spec = Spec::read("hrandfield", -2, Keys::FIRST, hrandfield)
 
 fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let Some(count) = args.get(2) else {
-        let hash = ctx.db.coll(args[1], Kind::Hash)?;
-        match hash.and_then(|h| h.elements().nth(ctx.prng.below(h.len() as u64) as usize)) {
-            Some((field, _)) => ctx.reply.bulk(field),
+        let hash = ctx.db.hash(args[1])?;
+        match hash
+            .and_then(|it| it.at_ranks(&[ctx.prng.below(it.len().max(1) as u64) as usize]).pop())
+        {
+            Some((field, _)) => ctx.reply.bulk(&field),
             None => ctx.reply.null(),
         }
         return Ok(());
@@ -316,19 +359,18 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if with_values && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(Error::text("ERR value is out of range"));
     }
-    let Some(hash) = ctx.db.coll(args[1], Kind::Hash)? else {
+    let Some(hash) = ctx.db.hash(args[1])?.filter(|it| it.len() > 0) else {
         ctx.reply.array(0);
         return Ok(());
     };
-    let ranks = sample::ranks(ctx.prng, hash.len(), count)?;
+    let drawn = hash.at_ranks(&sample::ranks(ctx.prng, hash.len(), count)?);
     let in_pairs = with_values && ctx.reply.proto() == Proto::Resp3;
-    ctx.reply.array(ranks.len() * if with_values && !in_pairs { 2 } else { 1 });
-    for rank in ranks {
-        let (field, value) = hash.elements().nth(rank).expect("the rank is below the length");
+    ctx.reply.array(drawn.len() * if with_values && !in_pairs { 2 } else { 1 });
+    for (field, value) in drawn {
         if in_pairs {
             ctx.reply.array(2);
         }
-        ctx.reply.bulk(field);
+        ctx.reply.bulk(&field);
         if with_values {
             ctx.reply.bulk(value);
         }
@@ -337,14 +379,14 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const HSCAN: Spec = Spec::read("hscan", -3, Keys::FIRST, hscan)
-    .doc("key cursor [MATCH pattern] [COUNT count]", "Iterates over a hash.");
+    .doc("key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "Iterates over a hash.");
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let walk = Walk {
         kind: Kind::Hash,
         prefix: b"",
         width: 2,
-        is_compact: |hash, _| hash.encoding() == LISTPACK,
+        is_compact: |hash, _| hash.encoding() != HASHTABLE,
         emit: |reply, field, value| {
             reply.bulk(field);
             reply.bulk(value);

@@ -76,6 +76,7 @@ const LPUSH: Spec = Spec::grow("lpush", -3, Keys::FIRST, lpush)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
+    .signals()
     .doc("key element...", "Prepends elements to a list.");
 
 fn lpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -86,6 +87,7 @@ const RPUSH: Spec = Spec::grow("rpush", -3, Keys::FIRST, rpush)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
+    .signals()
     .doc("key element...", "Appends elements to a list.");
 
 fn rpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -96,6 +98,7 @@ const LPUSHX: Spec = Spec::grow("lpushx", -3, Keys::FIRST, lpushx)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
+    .signals()
     .doc("key element...", "Prepends elements to a list if it exists.");
 
 fn lpushx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -106,6 +109,7 @@ const RPUSHX: Spec = Spec::grow("rpushx", -3, Keys::FIRST, rpushx)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
+    .signals()
     .doc("key element...", "Appends elements to a list if it exists.");
 
 fn rpushx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

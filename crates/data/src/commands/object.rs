@@ -112,6 +112,7 @@ fn encoding(entry: &Entry) -> &'static str {
     match (coll.kind(), coll.encoding()) {
         (Kind::Stream, _) => "stream",
         (Kind::Set, 0) => "intset",
+        (Kind::Hash, crate::types::hash::LISTPACK_WITH_TTLS) => "listpackex",
         (Kind::Set, 1) | (Kind::Hash | Kind::List | Kind::Zset, 0) => "listpack",
         (Kind::Set | Kind::Hash | Kind::String, _) => "hashtable",
         (Kind::List, _) => "quicklist",

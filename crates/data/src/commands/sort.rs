@@ -6,6 +6,7 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::parse;
 use crate::place::database;
+use crate::types::hash::Fields;
 use crate::value::entry::Kind;
 use crate::value::sorted::Sub;
 use std::cmp::Ordering;
@@ -54,12 +55,14 @@ impl<'a> Pattern<'a> {
             Self::Key { database, before, after, field } => (database, before, after, field),
         };
         let key = database::key(database, &[before, element, after].concat());
+        let now = db.expired_until(&key);
         let Some(entry) = db.referred(&key)? else { return Ok(None) };
         Ok(match field {
             None => entry.value(),
-            Some(field) => {
-                entry.coll().filter(|coll| coll.kind() == Kind::Hash).and_then(|h| h.get(field))
-            }
+            Some(field) => entry
+                .coll()
+                .filter(|coll| coll.kind() == Kind::Hash)
+                .and_then(|it| Fields::new(it, now).get(field)),
         })
     }
 

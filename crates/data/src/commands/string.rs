@@ -25,6 +25,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     PSETEX,
     GETSET,
     GETDEL,
+    DELIFEQ,
     GETEX,
     MGET,
     MSET,
@@ -64,10 +65,10 @@ fn reply_value(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), Error> {
 
 const SET: Spec = Spec::grow("set", -3, Keys::FIRST, set)
     .merges_whole()
-    .needs_agreement_if(|args| has_option(args, 3, "nx"))
+    .needs_agreement_if(|args| has_option(args, 3, "nx") || has_option(args, 3, "ifeq"))
     .uses_by_options(set_use)
     .doc(
-        "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT \
+        "key value [NX|XX|IFEQ value] [GET] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT \
          unix-milliseconds|KEEPTTL]",
         "Sets a string, overwriting a value of any type.",
     );
@@ -89,9 +90,12 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if options.get {
         reply_value(ctx, key)?;
     }
-    if let Some(must_exist) = options.must_exist
-        && ctx.db.exists(key)? != must_exist
-    {
+    let is_met = match (options.must_exist, options.must_equal) {
+        (Some(must_exist), _) => ctx.db.exists(key)? == must_exist,
+        (_, Some(expected)) => ctx.db.string(key)? == Some(expected),
+        (None, None) => true,
+    };
+    if !is_met {
         if !options.get {
             ctx.reply.null();
         }
@@ -104,9 +108,9 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// SET reads the old value only with the GET option.
+/// SET reads the old value only with GET or IFEQ.
 fn set_use(args: &[&[u8]]) -> KeyUse {
-    let gets = args.iter().skip(3).any(|option| is_word(option, "get"));
+    let gets = args.iter().skip(3).any(|option| is_word(option, "get") || is_word(option, "ifeq"));
     if gets { KeyUse::CHANGE } else { KeyUse::REPLACE }
 }
 
@@ -132,6 +136,7 @@ fn set_or_expire(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: Expiry) ->
 struct SetOptions<'a> {
     /// NX: `Some(false)`, XX: `Some(true)`.
     must_exist: Option<bool>,
+    must_equal: Option<&'a [u8]>,
     get: bool,
     lifetime: Lifetime<'a>,
 }
@@ -148,19 +153,26 @@ enum Lifetime<'a> {
 
 impl<'a> SetOptions<'a> {
     fn parse(words: &[&'a [u8]]) -> Result<Self, Error> {
-        let mut options = Self { must_exist: None, get: false, lifetime: Lifetime::Unsaid };
+        let mut options =
+            Self { must_exist: None, must_equal: None, get: false, lifetime: Lifetime::Unsaid };
         let mut at = 0;
         while let Some(&word) = words.get(at) {
             if is_word(word, "NX") && options.must_exist != Some(true) {
                 options.must_exist = Some(false);
             } else if is_word(word, "XX") && options.must_exist != Some(false) {
                 options.must_exist = Some(true);
+            } else if is_word(word, "IFEQ") && options.must_equal.is_none() {
+                at += 1;
+                options.must_equal = Some(words.get(at).ok_or(Error::Syntax)?);
             } else if is_word(word, "GET") {
                 options.get = true;
             } else {
                 at += options.lifetime.take(&words[at..], "KEEPTTL")?;
             }
             at += 1;
+        }
+        if options.must_exist.is_some() && options.must_equal.is_some() {
+            return Err(Error::Syntax);
         }
         Ok(options)
     }
@@ -187,18 +199,18 @@ impl<'a> Lifetime<'a> {
 
 /// How an option gives a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct TimeUnit {
-    seconds: bool,
-    absolute: bool,
+pub(super) struct TimeUnit {
+    pub(super) seconds: bool,
+    pub(super) absolute: bool,
 }
 
 impl TimeUnit {
-    const EX: Self = Self { seconds: true, absolute: false };
-    const PX: Self = Self { seconds: false, absolute: false };
-    const EXAT: Self = Self { seconds: true, absolute: true };
-    const PXAT: Self = Self { seconds: false, absolute: true };
+    pub(super) const EX: Self = Self { seconds: true, absolute: false };
+    pub(super) const PX: Self = Self { seconds: false, absolute: false };
+    pub(super) const EXAT: Self = Self { seconds: true, absolute: true };
+    pub(super) const PXAT: Self = Self { seconds: false, absolute: true };
 
-    fn parse(word: &[u8]) -> Option<Self> {
+    pub(super) fn parse(word: &[u8]) -> Option<Self> {
         [("EX", Self::EX), ("PX", Self::PX), ("EXAT", Self::EXAT), ("PXAT", Self::PXAT)]
             .into_iter()
             .find_map(|(name, unit)| is_word(word, name).then_some(unit))
@@ -275,6 +287,22 @@ fn getset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply_value(ctx, args[1])?;
     ctx.db.set_string(args[1], args[2], Expiry::Never, false)?;
     ctx.db.notify(Classes::STRING, "set", args[1]);
+    Ok(())
+}
+
+const DELIFEQ: Spec = Spec::write("delifeq", 3, Keys::FIRST, delifeq)
+    .needs_agreement()
+    .fast()
+    .uses(KeyUse::TAKE)
+    .frees_space()
+    .doc("key value", "Deletes a string that has this value.");
+
+fn delifeq(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let is_deleted = ctx.db.string(args[1])? == Some(args[2]) && ctx.db.delete(args[1])?;
+    if is_deleted {
+        ctx.db.notify(Classes::GENERIC, "del", args[1]);
+    }
+    ctx.reply.int(is_deleted.into());
     Ok(())
 }
 

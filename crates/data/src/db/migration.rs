@@ -374,13 +374,19 @@ pub fn continued_keys(items: &[u8]) -> Vec<Vec<u8>> {
     keys
 }
 
-/// The first stream among `items`: no eventual space can take it.
-pub fn first_stream(items: &[u8]) -> Option<&[u8]> {
+/// Returns the first key among `items` that no eventual space can take, and what it is.
+pub fn first_unmergeable(items: &[u8]) -> Option<(&[u8], &'static str)> {
     let mut reader = Reader::new(items);
-    std::iter::from_fn(|| item(&mut reader)).find_map(|(key, item)| match item {
-        Item::Whole(Value::Coll { kind: Kind::Stream, .. }, _)
-        | Item::Part(ValuePart { kind: Kind::Stream, .. }) => Some(key),
-        _ => None,
+    std::iter::from_fn(|| item(&mut reader)).find_map(|(key, item)| {
+        let (kind, aux) = match &item {
+            Item::Whole(Value::Coll { kind, aux, .. }, _) => (*kind, &aux[..]),
+            Item::Part(part) => (part.kind, part.aux),
+            _ => return None,
+        };
+        match kind {
+            Kind::Stream => Some((key, "a stream")),
+            _ => crate::types::hash::has_ttls(kind, aux).then_some((key, "a hash with field TTLs")),
+        }
     })
 }
 

@@ -2,6 +2,7 @@
 //! changes memory, and is shared with replay.
 
 use super::coll_mut::CollMut;
+use super::field_expiry::first_field_expiry;
 use super::loading::Parts;
 use super::lookup::Depth;
 use super::undo::Note;
@@ -118,6 +119,7 @@ impl Keyspace {
         let new = Entry::string(key, value, version, expiry, raw, accessed);
         let old = std::mem::replace(entry, new);
         self.parts.remove(&old);
+        self.field_expiries.update(place, first_field_expiry(&old), None);
         entry.set_flags(entry.flags() | flags & STORED | dirty);
         self.entry_bytes = self.entry_bytes + entry.bytes() - before;
         self.tombs.remove(&old);
@@ -259,6 +261,7 @@ impl Keyspace {
             self.deleted_bytes += if entry.is_whole() { bytes } else { MUCH_DELETED_BYTES };
         }
         self.parts.remove(entry);
+        self.field_expiries.update(place, first_field_expiry(entry), None);
         let mut old = if flags & STORED == 0 {
             self.index.remove(place, key)
         } else {
@@ -310,6 +313,7 @@ impl Keyspace {
         let expiries = std::mem::take(&mut self.expiries).into_iter().map(drop);
         self.garbage = Some(Box::new(self.index.take_all().map(drop).chain(expiries)));
         self.fetching.forget_all();
+        self.field_expiries = Default::default();
         self.table_epoch += 1;
         self.dirty.clear();
         self.dead.clear();
@@ -394,6 +398,8 @@ impl Keyspace {
         }
         self.move_expiry(from_place, expiry, None);
         self.move_expiry(to_place, None, expiry);
+        self.field_expiries.update(from_place, first_field_expiry(&moved), None);
+        self.field_expiries.update(to_place, None, first_field_expiry(&moved));
         let stored = self.remove_tomb(to_place, to);
         moved.set_flags(moved.flags() & !STORED | stored | dirty);
         self.dirty.push(to_place);
@@ -459,10 +465,11 @@ impl Keyspace {
         removed
     }
 
-    /// Returns the next expiry of a key that is loaded or watched. An eventual replica reports it
+    /// Returns the next expiry of a loaded or watched key or field. An eventual replica reports it
     /// only once the other replicas' clocks allow the removal.
     pub fn next_expiry(&self) -> Option<Millis> {
-        self.first_expiry().filter(|at| *at <= self.agreed_time())
+        let of_keys = self.first_expiry().filter(|at| *at <= self.agreed_time());
+        of_keys.into_iter().chain(self.field_expiries.first()).min()
     }
 
     pub(crate) fn first_expiry(&self) -> Option<Millis> {

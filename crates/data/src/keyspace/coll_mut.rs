@@ -3,7 +3,7 @@
 use crate::eventual::{Amount, ReplicaId};
 use crate::keyspace::undo::{Note, Opened};
 use crate::keyspace::{Keyspace, generation, new_coll};
-use crate::types::merge;
+use crate::types::{hash, merge};
 use crate::value::entry::{Coll, Entry, Kind, STORED, USED};
 use crate::value::sorted::{Sorted, Sub, Val};
 use std::ops::Deref;
@@ -195,7 +195,7 @@ impl<'a> CollMut<'a> {
         }
         let coll = self.coll.as_deref_mut().expect(OPEN);
         let old = coll.elements.remove(sub);
-        // Only the log, or the twin element of a sorted set, names an unread element. It exists.
+        // Only the log, or an index of the collection, names an unread element. It exists.
         if old.is_none() && !self.keyspace.may_store(self.place, coll, sub) {
             return None;
         }
@@ -222,10 +222,13 @@ impl<'a> CollMut<'a> {
     pub fn set_aux(&mut self, aux: &[u8]) {
         if *self.aux != *aux {
             self.begin();
+            let old = hash::earliest(self);
             match &mut self.coll().aux {
                 own if own.len() == aux.len() => own.copy_from_slice(aux),
                 own => *own = aux.into(),
             }
+            let new = hash::earliest(self);
+            self.keyspace.field_expiries.update(self.place, old, new);
         }
     }
 

@@ -321,13 +321,33 @@ mod tests {
         in_order(all).into_iter().map(text).collect()
     }
 
+    /// Commands that Redis 7.2 lacks.
+    const NEWER_EVENTS: [(&str, &str); 10] = [
+        ("HSETEX ttls EX 9 FIELDS 2 a 1 b 2", "new hset hexpire"),
+        ("HEXPIRE ttls 9 FIELDS 1 a", "hexpire"),
+        ("HPEXPIRE ttls 9 FIELDS 1 a", "hexpire"),
+        ("HPERSIST ttls FIELDS 1 a", "hpersist"),
+        ("HEXPIREAT ttls 9000000000 FIELDS 1 a", "hexpire"),
+        ("HGETEX ttls PERSIST FIELDS 1 a", "hpersist"),
+        ("HPEXPIREAT ttls 1 FIELDS 1 a", "hdel"),
+        ("HGETDEL ttls FIELDS 1 b", "hdel del"),
+        ("SET ttls 1", "new set"),
+        ("DELIFEQ ttls 1", "del"),
+    ];
+
     /// The differential tests check these expectations against a real Redis.
     #[test]
     fn events_are_those_of_redis_and_every_command_that_writes_is_looked_at() {
         let (mut h, mut seen) = (Harness::new(16), BTreeSet::new());
         h.db.want_events(Classes::parse(b"KEAnm").unwrap().noted());
         let mut wrong = Vec::new();
-        for (words, expected) in events_of_redis() {
+        let newer = NEWER_EVENTS.iter().map(|(line, events)| {
+            (
+                Vec::from_iter(line.split(' ').map(Vec::from)),
+                Vec::from_iter(events.split(' ').map(|it| format!("{it} ttls"))),
+            )
+        });
+        for (words, expected) in events_of_redis().into_iter().chain(newer) {
             let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             h.run_args(&args);
             let told = events(&mut h);

@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 pub(super) const PIN_TICKS: u8 = 3;
 
 /// A range of more elements takes too long for other requests to queue behind it.
-const BRIEF_ELEMENTS: usize = if cfg!(test) { 8 } else { 2_000 };
+pub(crate) const BRIEF_ELEMENTS: usize = if cfg!(test) { 8 } else { 2_000 };
 
 /// A collection of this size is unloaded even if brief reads of it never pause.
 const CROWDING_BYTES: usize = if cfg!(test) { 500 } else { 1 << 20 };

@@ -4,13 +4,14 @@
 //! nothing is left to do here. Correctness never depends on that.
 
 use super::Keyspace;
+use super::field_expiry::first_field_expiry;
 use super::flush::{ELEMENT, RECORD, decode_record, element_key, record_key, split_key};
 use super::lookup::{Depth, Elements, Found, Gap, Lookup};
 
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::types::validate::{is_aux, is_element, is_sound};
-use crate::types::zset;
+use crate::types::{hash, zset};
 use crate::value::entry::{Coll, Entry, HEAD, Kind, STORED};
 use crate::value::partial::Range;
 use crate::value::sorted::Sub;
@@ -210,7 +211,9 @@ impl Keyspace {
             rest.is_big |= found.is_cut;
             if coll.is_complete() {
                 let (len, rest) = (coll.known_len(), coll.rest.take());
-                is_valid = is_sound(coll) && len.is_none_or(|len| len == coll.len());
+                // A value that migrates in pieces is inconsistent until the last one.
+                is_valid = (self.ownership.hides(place, key) || is_sound(coll))
+                    && len.is_none_or(|len| len == coll.len());
                 coll.rest = rest.filter(|_| !is_valid);
             }
         }
@@ -226,10 +229,12 @@ impl Keyspace {
 
     /// Loads an unknown element that is about to change, if its previous state matters.
     pub(crate) fn resolve(&mut self, place: u64, coll: &mut Coll, sub: &[u8]) {
+        let is_order =
+            coll.kind == Kind::Zset && !zset::is_member(sub) || hash::is_index(coll, sub);
         let Some(rest) = &mut coll.rest else { return };
         let is_replaying = self.recorder.is_replaying();
         // A command puts an order element only after it has removed the member's old one.
-        let is_new = !is_replaying && coll.kind == Kind::Zset && !zset::is_member(sub);
+        let is_new = !is_replaying && is_order;
         if self.undo.is_none() && (is_new || rest.len.is_none()) {
             return;
         }
@@ -333,6 +338,7 @@ impl Keyspace {
             self.expiries.insert((at, place));
         }
         self.parts.add(&entry);
+        self.field_expiries.update(place, None, first_field_expiry(&entry));
         self.entry_bytes += entry.bytes();
         Ok(entry)
     }

@@ -37,9 +37,11 @@ impl Sample {
     }
 
     /// Returns the mean bytes per key, if the sample is sufficient and still representative.
-    pub(crate) fn mean(&self, keys: u64) -> Option<u64> {
+    pub(crate) fn mean(&self, keys: u64, missing: u64) -> Option<u64> {
         let is_big = self.keys >= BIG_KEYS && self.bytes >= BIG_BYTES;
-        let is_enough = self.until.is_none() || self.keys >= KEYS || is_big;
+        // The whole table was not a random sample if most keys had yet to be flushed.
+        let is_enough =
+            self.until.is_none() && missing <= 2 * self.keys || self.keys >= KEYS || is_big;
         self.bytes.checked_div(self.keys).filter(|_| is_enough && self.is_like(keys))
     }
 
@@ -68,7 +70,7 @@ impl Keyspace {
         if self.data_bytes().is_some() {
             return None;
         }
-        if !self.sample.is_like(self.keys) {
+        if !self.sample.is_like(self.keys) || self.sample.until.is_none() {
             self.sample = Sample { of: self.keys, ..Sample::default() };
         }
         Some(self.sample.until.clone().unwrap_or_default())
@@ -120,6 +122,29 @@ mod tests {
         assert!((2..10).contains(&stretches), "{stretches}");
         let told = keyspace.data_bytes().unwrap();
         assert!(told * 10 > all * 8 && told * 10 < all * 12, "{told} of {all}");
+    }
+
+    #[test]
+    fn keys_that_were_flushed_after_the_sample_are_not_taken_for_as_big() {
+        let mut h = Harness::new(1);
+        let unload = |h: &mut Harness| {
+            let flush = h.db.shard(0).flush_now(h.index - 1, 1);
+            h.tables[0].apply(&flush);
+            h.db.shard(0).flushed(flush.mark);
+            h.db.shard(0).unload();
+        };
+        h.run(&format!("SET big {}", "x".repeat(100_000)));
+        unload(&mut h);
+        (0..40).for_each(|n| drop(h.run(&format!("SET small:{n} x"))));
+        for _ in 0..2 {
+            let keyspace = h.db.shard(0);
+            while let Some(from) = keyspace.samples_from() {
+                keyspace
+                    .note_sample(&read_stretch(&*keyspace.table_snapshot(), &from, 300).unwrap());
+            }
+            assert!((100_000..110_000).contains(&keyspace.data_bytes().unwrap()));
+            unload(&mut h);
+        }
     }
 
     #[test]

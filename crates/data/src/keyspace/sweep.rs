@@ -5,6 +5,7 @@
 
 use super::eviction::Eviction;
 use super::fetching::{Request, State};
+use super::field_expiry::first_field_expiry;
 use super::flush::{decode_expiry, decode_record};
 use super::listing::each_record;
 use super::loading::take_from;
@@ -12,6 +13,7 @@ use super::lookup::{Depth, Found, head_of};
 use super::{EXPIRE_BYTES_MAX, Keyspace};
 use crate::table::{Table, TableError};
 use crate::value::entry::Entry;
+use crate::value::entry::Kind;
 use quorate_base::Millis;
 
 /// A step is productive if it removes one of this many keys. That bounds both the share of expired
@@ -107,15 +109,23 @@ impl SweepRange {
             take_from(&mut self.limit, head);
             let Some(head) = head else { return true };
             let expiry = decode_expiry(head);
+            let hash =
+                (head.first() == Some(&(Kind::Hash as u8))).then(|| decode_record(name, head));
+            let due = hash
+                .flatten()
+                .and_then(|it| first_field_expiry(&it))
+                .into_iter()
+                .chain(expiry)
+                .min();
             found.keys += 1;
-            if expiry.is_some_and(|at| at <= self.now) || self.policy.may_take(expiry.is_some()) {
+            if due.is_some_and(|at| at <= self.now) || self.policy.may_take(expiry.is_some()) {
                 // Commands report a corrupt record.
                 let entry = decode_record(name, head);
                 found.heads.extend(
                     entry.map(|it| (place, if it.coll().is_some() { it } else { head_of(&it) })),
                 );
             } else {
-                found.earliest = found.earliest.min(expiry.unwrap_or(Millis::MAX));
+                found.earliest = found.earliest.min(due.unwrap_or(Millis::MAX));
             }
             true
         })?;
@@ -166,6 +176,7 @@ impl Keyspace {
         }
         let now = self.removable_until();
         self.sweep.note_expiry(found.earliest);
+        let mut hashes = 0;
         for (place, head) in found.heads {
             let (key, expiry, version) = (head.key().to_vec(), head.expiry(), head.version());
             // A loaded entry is newer, and the expiry index covers it.
@@ -178,11 +189,12 @@ impl Keyspace {
             let is_evicted = policy.may_take(expiry.is_some())
                 && self.has_more_than(bytes)
                 && !self.ownership.hides(place, &key);
-            if !(expires || is_evicted)
+            let field_expiry = first_field_expiry(&head).unwrap_or(Millis::MAX);
+            if !(expires || is_evicted || field_expiry <= now)
                 || self.transactions.locks(&key)
                 || self.batch().len() >= EXPIRE_BYTES_MAX
             {
-                self.sweep.note_expiry(expiry.unwrap_or(Millis::MAX));
+                self.sweep.note_expiry(expiry.unwrap_or(Millis::MAX).min(field_expiry));
                 continue;
             }
             if self.sweep.table_epoch == self.table_epoch {
@@ -200,8 +212,11 @@ impl Keyspace {
             } else if expires {
                 self.purge(place, &key);
                 swept.expired += 1;
-            } else {
+            } else if is_evicted {
                 swept.evicted += usize::from(self.evict_key(place, &key)?);
+            } else {
+                // Its fields expire now that it is loaded.
+                hashes += 1;
             }
         }
         let sweep = &mut self.sweep;
@@ -211,7 +226,7 @@ impl Keyspace {
         }
         let has_passed_tombstones = found.keys == 0 && found.next.is_some();
         sweep.is_productive = swept.evicted > 0
-            || swept.expired * PRODUCTIVE_ONE_IN > found.keys
+            || (swept.expired + hashes) * PRODUCTIVE_ONE_IN > found.keys
             || has_passed_tombstones;
         Ok(swept)
     }

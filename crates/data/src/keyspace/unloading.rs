@@ -5,6 +5,7 @@
 //! itself a used key gets a second chance, as in CLOCK. A big dirty collection loses only
 //! its clean elements.
 
+use super::field_expiry::first_field_expiry;
 use super::size_estimate::Sample;
 use super::sweep::Sweep;
 use super::{Keyspace, PLACE_BYTES};
@@ -146,6 +147,10 @@ impl Keyspace {
         self.entry_bytes -= entry.bytes();
         self.parts.remove(&entry);
         self.tombs.remove(&entry);
+        if let Some(at) = first_field_expiry(&entry) {
+            self.field_expiries.update(place, Some(at), None);
+            self.sweep.note_expiry(at);
+        }
         self.move_expiry(place, entry.expiry(), None);
         entry
     }

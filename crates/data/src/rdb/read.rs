@@ -82,7 +82,7 @@ impl StoredValue<'_> {
             let name = id.map_or(String::new(), |id| format!(" {}", module_name(id)));
             return Some(format!("a value of the module{name}").into());
         }
-        dump::foreign(self.kind, self.version, self.bytes).map(Cow::Borrowed)
+        dump::foreign(self.kind, self.version).map(Cow::Borrowed)
     }
 
     /// The error with which `RESTORE` would refuse it. Decodes the whole value.

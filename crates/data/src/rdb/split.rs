@@ -1,5 +1,6 @@
 //! Turns a `RESTORE` into short commands, for spaces that limit the length of a command.
 
+use crate::commands::dump::kind;
 use crate::commands::scratch::Scratch;
 use quorate_resp::Value;
 
@@ -20,6 +21,8 @@ pub fn split_payload(key: &[u8], payload: &[u8]) -> Option<Vec<Words>> {
     let (read, write, order): (_, _, &[usize]) = match &text(&ask("TYPE k"))[..] {
         b"list" => ("LRANGE k 0 -1", "RPUSH", &[0]),
         b"set" => ("SMEMBERS k", "SADD", &[0]),
+        // Such spaces have no field TTLs either.
+        b"hash" if text(&ask("DUMP k"))[0] == kind::HASH_TIMES => return None,
         b"hash" => ("HGETALL k", "HSET", &[0, 1]),
         b"zset" => ("ZRANGE k 0 -1 WITHSCORES", "ZADD", &[1, 0]),
         b"stream" => return Some(stream(key, &ask("XINFO STREAM k FULL COUNT 0"))),

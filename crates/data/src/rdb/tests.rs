@@ -133,29 +133,6 @@ fn what_cannot_be_restored_is_named_and_passed_over() {
         [&*module, b"\x02\x05\x01\x81", &[255; 8], b"\x03abcd\x04abcdefgh\x05\x01s\x00"].concat();
     let cron = [b"\x40", &*name, b"\x01s", &[0; 16], b"\x01\x01k\x00"].concat();
     for (magic, record, what) in [
-        (
-            "REDIS0012",
-            key(
-                "k",
-                &bytes(
-                    "195b3d92a7a20100001f1f0000000600816602817602f45b3d92a7a2010000098167028177020001ff0e00b9c5c5930c3b885c",
-                ),
-            ),
-            "a hash with fields that expire",
-        ),
-        (
-            "REDIS0012",
-            [b"\x18", &*name, &[1; 8], b"\x01\x01\x01f\x01v"].concat(),
-            "a hash with fields that expire",
-        ),
-        (
-            "VALKEY080",
-            key(
-                "k",
-                &bytes("160201660176703d92a7a201000001670177ffffffffffffffff50006a5e58b763c09197"),
-            ),
-            "a hash with fields that expire",
-        ),
         ("REDIS0014", key("k", &bytes("1c0100000301780e00ad568e0397628e9c")), "an array"),
         ("REDIS0009", module, "a value of the module HEUhgZpeB"),
         ("REDIS0009", cron, "a timer of KeyDB"),

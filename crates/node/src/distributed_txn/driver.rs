@@ -26,6 +26,7 @@ use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
 use crate::worker::command::Commands;
+use crate::worker::listings;
 use crate::worker::routing::{CROSS_SLOT, has_key_patterns};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
@@ -118,6 +119,8 @@ pub(crate) enum Stage {
     },
     /// A nested transaction is popping an element.
     Taking,
+    /// Waits for a command over all keys.
+    Listing,
     /// Executing without atomicity, because a shard is eventual.
     OneByOne(OneByOne),
     /// Opening a session with the coordinator to obtain a request id.
@@ -173,6 +176,10 @@ pub(crate) enum Next {
 }
 
 impl Division {
+    pub(crate) fn missing_listing(&self) -> Option<&Vec<Vec<u8>>> {
+        self.whole.as_ref()?.listings.iter().find(|(_, reply)| reply.is_none()).map(|it| it.0)
+    }
+
     pub(crate) fn coordinator(&self) -> ShardId {
         let chosen = self.whole.as_ref().and_then(|whole| whole.coordinator);
         let highest = || *self.parts.last_key_value().expect("a division has at least one part").0;
@@ -240,7 +247,9 @@ impl Transaction {
                 }
                 self.resume_seen()
             }
-            Stage::OneByOne(_) | Stage::Awaiting { .. } | Stage::Taking => Next::Wait,
+            Stage::OneByOne(_) | Stage::Awaiting { .. } | Stage::Taking | Stage::Listing => {
+                Next::Wait
+            }
             Stage::Naming => Next::Name,
             Stage::Preparing(preparing) => {
                 let reason = preparing.take(shard, reply, division);
@@ -560,6 +569,11 @@ impl Worker {
                          nodes; the command was not executed";
                     Next::Answer(transaction.what.timeout_reply(text))
                 }
+                Next::Look | Next::Name
+                    if transaction.what.division.missing_listing().is_some() =>
+                {
+                    listings::fetch(self, number, &mut transaction)
+                }
                 Next::Name | Next::Await if self.driver().runs_one_by_one(&transaction) => {
                     self.driver().begin_one_by_one(number, &mut transaction)
                 }
@@ -693,6 +707,9 @@ impl Worker {
             InternalRequest::RequestState { shard, id } => self.on_fate(shard, id, &reply),
             InternalRequest::Deliver { from, attempt } => self.on_delivered(from, attempt, &reply),
             InternalRequest::MayFound(shard) => self.membership().on_may_found(shard, &reply),
+            InternalRequest::Listed { transaction } => {
+                listings::on_listed(self, transaction, reply)
+            }
             InternalRequest::Nothing => {}
         }
     }

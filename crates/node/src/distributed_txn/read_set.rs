@@ -41,6 +41,7 @@ use crate::executor::{Call, Mode, keys_of, owned};
 use crate::gateway::REQUEST_MS;
 use crate::protocol::message::TransactionRequest;
 use crate::protocol::peer::message::Body;
+use crate::protocol::plan::Listings;
 use crate::protocol::plan::{Chance, Division, Part, Step, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::Args;
@@ -48,6 +49,7 @@ use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::routing::CROSS_SLOT;
+use crate::worker::routing::has_key_patterns;
 use quorate_base::codec::Reader;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
@@ -66,6 +68,9 @@ pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 /// The reply when a script exceeds [`WIDENED_MAX`].
 const TOO_MANY_STEPS: &str = "ERR The script follows too long a chain of undeclared keys across \
      shards; nothing was changed. Use a common {tag} to keep its keys in one shard";
+
+const TOO_MANY_PAGES: &str = "ERR The script calls SCAN or KEYS too often for a cluster; nothing was \
+    changed. Use a larger COUNT";
 
 pub(crate) const INVALID: &str = "ERR invalid answer from another node";
 
@@ -88,6 +93,11 @@ pub(crate) struct ActiveReadSet {
     keys: BTreeSet<Vec<u8>>,
     /// Further keys that scripts or SORT patterns have used.
     wanted: BTreeSet<Vec<u8>>,
+    /// See `worker/listings.rs`.
+    pub(crate) listings: Listings,
+    pub(crate) lacks_listing: bool,
+    /// The keys that existed at the start, if there are listings.
+    pub(crate) existed: std::sync::Arc<BTreeSet<Vec<u8>>>,
     /// Commands executed speculatively.
     guesses: usize,
     /// The remote keys, and those among them that must be fetched despite their size.
@@ -142,9 +152,14 @@ struct MissingInputs {
 }
 
 impl ActiveReadSet {
+    pub(crate) fn used_keys(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.keys.iter().chain(&self.wanted)
+    }
+
     /// Whether execution has become speculative.
     fn is_guess(&self) -> bool {
-        !self.wanted.is_empty()
+        self.lacks_listing
+            || !self.wanted.is_empty()
             || !self.bulky.is_empty()
             || self.remote.values().any(|remote| remote.is_guess)
     }
@@ -255,6 +270,17 @@ impl Worker {
         if division.whole.as_ref().is_some_and(|all| executed.replies.len() < all.commands.len()) {
             return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
         }
+        if division.missing_listing().is_some() {
+            // The keys come after the last listing, which locks would delay.
+            transaction.widened += 1;
+            transaction.what.until = self.turn.now.mono + REQUEST_MS;
+            let is_endless = transaction.widened > WIDENED_MAX;
+            return if is_endless {
+                end(replies::error(TOO_MANY_PAGES))
+            } else {
+                or_abort(Next::Look, AbortReason::Busy)
+            };
+        }
         if let Some(MissingInputs { wanted, remote, bulky }) = executed.lacks {
             // If the wider plan fails, a batch needs the old one to retry its scripts singly.
             let mut whole = division.whole.clone().expect("it was just seen");
@@ -328,11 +354,20 @@ impl Worker {
         copies.want_events(self.shards.db.wanted_events());
         copies.keep_expired(self.redis_sync.source().is_some());
         let keys = self.driver().keys_of_whole(whole);
+        let exists =
+            |key: &&Vec<u8>| copied.remote.contains_key(*key) || copies.loaded(key).is_some();
+        let existed = BTreeSet::from_iter(
+            keys.iter().take_while(|_| !whole.listings.is_empty()).filter(exists).cloned(),
+        )
+        .into();
         let db = std::mem::replace(&mut self.shards.db, copies);
         self.cluster.transactions.read_set = Some(ActiveReadSet {
             db,
             keys,
             wanted: BTreeSet::new(),
+            listings: whole.listings.clone(),
+            lacks_listing: false,
+            existed,
             guesses: 0,
             remote: copied.remote,
             bulky: BTreeSet::new(),
@@ -381,6 +416,7 @@ impl Worker {
         let mut read_set =
             self.cluster.transactions.read_set.take().expect("it was just put there");
         let lacks = read_set.lacks();
+        what.division.whole.as_mut()?.listings = read_set.listings;
         let copies = std::mem::replace(&mut self.shards.db, read_set.db);
         let mut effects = copies.into_effects();
         for (key, remote) in
@@ -461,6 +497,13 @@ impl Driver<'_> {
         for (key, live, token) in &whole.watched {
             let part = division.parts.entry(self.shards.db.map().place(key).shard).or_default();
             part.watched.push((key.clone(), *live, *token));
+        }
+        if whole.more.is_empty()
+            && whole.commands.iter().any(|args| has_key_patterns(self.commands, args))
+            && self.keys_of_whole(&whole).is_empty()
+        {
+            // A transaction needs a shard to coordinate it.
+            whole.more.insert(Vec::new());
         }
         let keys = self.keys_of_whole(&whole);
         let mut copies: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
@@ -618,6 +661,9 @@ impl Driver<'_> {
     fn note_referred(&mut self) {
         let referred = self.shards.db.take_referred();
         let read_set = self.transactions.read_set.as_mut().expect("a read set is active");
+        read_set
+            .bulky
+            .extend(referred.iter().filter(|key| read_set.remote.contains_key(*key)).cloned());
         read_set.wanted.extend(referred.into_iter().filter(|key| !read_set.keys.contains(key)));
     }
 

@@ -28,6 +28,7 @@ use crate::protocol::plan::Whole;
 use crate::protocol::request::Args;
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::listings::{self, needs_whole_keyspace};
 use quorate_data::Error;
 use quorate_data::command::Halves;
 use quorate_data::command::{Block, Keys, Split};
@@ -91,6 +92,9 @@ impl Worker {
         call: &Call<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
+        if needs_whole_keyspace(call.spec, call.args) {
+            return listings::run(self, call, out).map(|()| None);
+        }
         let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
         if read_set.remote.is_empty() {
             return self.run_data_call(call, out);
@@ -106,6 +110,13 @@ impl Worker {
                 None => return self.run_data_call(call, out),
             }
         } else if let Some(halves) = spec.halve.and_then(|halve| halve(args)) {
+            if spec.wait.is_some() && !call.mode.in_transaction {
+                let count = self.run_piece(call, &[halves.count, args[1]]);
+                if count == b":0\r\n" || call.mode.retried && count.starts_with(b"-WRONGTYPE") {
+                    // The command blocks.
+                    return self.run_data_call(call, out);
+                }
+            }
             let reply = self.run_halves(call, &halves);
             out.extend(reply);
         } else if let Some(step) = step_of(call) {
@@ -118,7 +129,7 @@ impl Worker {
     }
 
     /// Executes one piece of a decomposed command and returns its reply.
-    fn run_piece(&mut self, call: &Call<'_>, args: &[&[u8]]) -> Vec<u8> {
+    pub(crate) fn run_piece(&mut self, call: &Call<'_>, args: &[&[u8]]) -> Vec<u8> {
         let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
             unreachable!("commands decompose into known data commands")
         };

@@ -322,3 +322,39 @@ fn watch_replies_whether_or_not_a_cold_shard_needs_a_read() {
         node.check(client, &format!("WATCH k{n}\r\nWATCH k{n} absent{n}"), "+OK|+OK|");
     }
 }
+
+#[test]
+fn a_pipeline_does_not_overtake_a_command_that_waits_for_the_disk_at_another_worker() {
+    for (next, reply) in [("DEL KEY OWN", ":1|"), ("PUBLISH c m\r\nHLEN KEY", ":1|:301|")] {
+        let mut node = Node::new(2);
+        let (key, own, client) = (node.key_at(1, "k"), node.key_at(0, "o"), node.client());
+        node.run(client, &format!("HSET {key} {}", fields()));
+        node.flush_all();
+        node.restart();
+        node.manual_reads = true;
+        let [client, subscriber] = [0, 0].map(|worker| node.client_at(worker));
+        node.run(subscriber, "SUBSCRIBE c");
+        node.check(
+            client,
+            &format!("HSET KEY f0 w new v\r\n{next}").replace("KEY", &key).replace("OWN", &own),
+            "",
+        );
+        assert_eq!(node.text(subscriber), "");
+        node.manual_reads = false;
+        node.advance(500);
+        assert_eq!(node.text(client), format!(":1|{reply}"));
+    }
+}
+
+/// Half a sorted set is inconsistent, which must not count as corruption when it is read back.
+#[test]
+fn a_sorted_set_migrates_while_memory_is_short() {
+    let mut node = overfull(1, 0, "");
+    let client = node.client();
+    (0..1_500).for_each(|n| drop(node.run(client, &format!("ZADD z {n} {n:01000}"))));
+    let mut cluster = Cluster::grown_from(node);
+    super::layout::check(&mut cluster, 0, "QUORATE SPACE CREATE m PREFIX z", ":1|");
+    cluster.advance(20_000);
+    assert!(super::layout::is_settled(&cluster));
+    super::layout::check(&mut cluster, 0, "ZCARD z", ":1500|");
+}

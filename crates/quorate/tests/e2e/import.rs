@@ -113,10 +113,9 @@ fn skipped_keys_are_listed_with_the_reason() {
     let (code, text) = import(&node, &path, &["--list", list.to_str().expect("text")]);
     assert_eq!(code, 3, "{text}");
     for line in [
-        "imported: 2 keys; skipped as expired: 1\n",
+        "imported: 3 keys; skipped as expired: 1\n",
         "imported without member TTLs (KeyDB's EXPIREMEMBER): 1 key\n",
         "  a value of the module HEUhgZpeB: 1\n    doc\n",
-        "  a hash with fields that expire: 1\n    hash\n",
         "    other (db 99)\n",
     ] {
         assert!(text.contains(line), "{line}{text}");
@@ -124,7 +123,9 @@ fn skipped_keys_are_listed_with_the_reason() {
     let list = fs::read_to_string(list).expect("it was written");
     assert!(list.contains("doc\ta value of the module HEUhgZpeB\n"), "{list}");
     let mut client = node.client();
-    assert_eq!(client.line("DBSIZE").number(), Some(2));
+    assert_eq!(client.line("DBSIZE").number(), Some(3));
+    let expiry = client.line("HPEXPIRETIME hash FIELDS 1 f").items()[0].number();
+    assert_eq!(expiry, Some(i64::from_le_bytes([1; 8])));
     assert_eq!(client.line("HGET lasting f").bytes(), b"v");
 
     let (code, text) = import(&node, &path, &["--db", "99", "--into", "0", "--match", "o*"]);

@@ -3,14 +3,16 @@
 
 use crate::commands::element_scan;
 use crate::db::cursors::Cursors;
+use crate::keyspace::fetching::BRIEF_ELEMENTS;
 use crate::keyspace::loading::gap_to_whole;
 use crate::keyspace::lookup::Gap;
 use crate::settings::Settings;
-use crate::types::{set, zset};
+use crate::types::{hash, set, zset};
 use crate::value::entry::{Coll, Kind};
 use crate::value::partial::{End, Range};
 use crate::value::sorted::{Sub, prefix_end};
 use crate::{Keyspace, parse};
+use std::ops::Bound::{Excluded, Included};
 
 /// `SPOP` draws from at least this many members of a set that does not fit in memory.
 const DRAWN_FROM: usize = 1_000;
@@ -22,7 +24,7 @@ pub(in crate::commands) struct Probe<'a> {
     pub(in crate::commands) at: usize,
     pub(in crate::commands) settings: &'a Settings,
     pub(super) cursors: &'a Cursors,
-    pub(super) keyspace: &'a Keyspace,
+    pub(in crate::commands) keyspace: &'a Keyspace,
     pub(super) place: u64,
 }
 
@@ -44,6 +46,12 @@ impl Probe<'_> {
             left,
             self.coll.known_len().map_or(loaded, |_| range.count.min(self.members())),
         ))
+    }
+
+    /// Like [`Self::range`], for a range that has few of the elements.
+    pub(in crate::commands) fn sparse_range(&self, range: &Range) -> Result<(), Gap> {
+        let Some((left, loaded)) = self.coll.lacks(range) else { return Ok(()) };
+        Err(Gap::Range(Range { count: left.count.min(BRIEF_ELEMENTS), ..left }, loaded))
     }
 
     /// The length, `first` members from the front and `last` members from the back.
@@ -80,7 +88,7 @@ impl Probe<'_> {
         Ok(ranks.filter(|(from, to)| from < to))
     }
 
-    fn length(&self) -> Result<(), Gap> {
+    pub(in crate::commands) fn length(&self) -> Result<(), Gap> {
         match self.coll.known_len() {
             Some(_) => Ok(()),
             None if self.is_big() => Err(Gap::Length),
@@ -118,11 +126,6 @@ pub(super) fn named_and_length(it: &Probe<'_>) -> Result<(), Gap> {
     it.length().and_then(|()| named(it))
 }
 
-pub(super) fn fields(it: &Probe<'_>) -> Result<(), Gap> {
-    it.length()?;
-    it.names(it.args[2..].iter().step_by(2).map(|field| it.name(field)))
-}
-
 /// Members are the last argument and every second one before it. Taking an option for one is harmless.
 pub(super) fn scored(it: &Probe<'_>) -> Result<(), Gap> {
     it.length()?;
@@ -146,21 +149,35 @@ pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     }
 }
 
-/// One page, and the element that names the next. A forgotten cursor is searched for in everything.
+/// One page, and the element that names the next. A forgotten cursor is searched for in everything
+/// if that fits, and otherwise restarts the scan.
 pub(super) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
-    let (Ok(cursor), Ok(options)) =
-        (element_scan::cursor(it.args[2]), element_scan::options(&it.args[3..]))
-    else {
+    let (Ok(cursor), Ok(options)) = (
+        element_scan::cursor(it.args[2]),
+        element_scan::options(&it.args[3..], Some(it.coll.kind)),
+    ) else {
         return Ok(());
     };
     let (prefix, is_paged): (&[u8], _) = match it.coll.kind {
         Kind::Set => (b"", it.coll.encoding == set::HASHTABLE),
         Kind::Zset => (&[zset::MEMBER], it.coll.encoding == zset::SKIPLIST),
-        _ => (b"", it.coll.encoding == crate::commands::hash::HASHTABLE),
+        _ => (b"", it.coll.encoding == hash::HASHTABLE),
     };
     let remembered = element_scan::position(it.cursors, it.args[1], cursor);
-    let from = if cursor == 0 { Some(prefix) } else { remembered.as_deref() };
+    let is_too_big = || {
+        it.keyspace.exceeds(
+            it.place,
+            it.args[1],
+            &gap_to_whole(it.coll),
+            it.settings.load_bytes_max,
+        )
+    };
+    let from = remembered.as_deref().or_else(|| (cursor == 0 || is_too_big()).then_some(prefix));
     let from = from.filter(|_| is_paged).ok_or_else(|| gap_to_whole(it.coll))?;
-    let to = prefix_end(prefix).map_or(End::Open, |end| End::before(&end));
-    it.range(&Range { to, ..Range::first(from, options.count.saturating_add(1)) })
+    let hash = hash::Fields::new(it.coll, 0);
+    let to = prefix_end(prefix).as_deref().or(hash.end()).map_or(End::Open, End::before);
+    it.range(&Range { to, ..Range::first(from, options.count.saturating_add(1)) })?;
+    let Some(end) = hash.end() else { return Ok(()) };
+    let page = it.coll.elements.span(Included(from), Excluded(end)).take(options.count);
+    it.names(page.filter_map(|(sub, _)| hash.field(sub)).flat_map(|field| hash.names(&field)))
 }

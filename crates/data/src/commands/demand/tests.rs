@@ -12,6 +12,9 @@ use quorate_base::Prng;
 const COMMANDS: &str = "
     HSET h f# # f# #; HSET h f# # f# # f# #; HSETNX h f# #; HINCRBY h f# 1; HDEL h f# f#; HGET h f#
     HMGET h f# f#; HEXISTS h f#; HSTRLEN h f#; HLEN h; HSCAN h 0 COUNT 2; HGETALL h; HGET l f#
+    HPEXPIRE h #0 FIELDS 2 f# f#; HSETEX h PX #0 FIELDS 2 f# # f# #; HPERSIST h FIELDS 2 f# f#
+    HGETEX h PX # FIELDS 1 f#; HGETDEL h FIELDS 1 f#; HPTTL h FIELDS 2 f# f#; XREAD STREAMS x +
+    SET k # IFEQ @; DELIFEQ k @; OBJECT ENCODING h; OBJECT ENCODING l
     SADD s m# m# m#; SREM s m# m#; SISMEMBER s m#; SMISMEMBER s m# m#; SCARD s; SMOVE s t m#
     SSCAN s 0 COUNT 3; SCARD t
     RPUSH l # # # # # #; LPUSH l # # # # # #; RPUSHX l # # #; LPOP l; RPOP l; LPOP l 3; RPOP l 2; LLEN l
@@ -123,6 +126,9 @@ fn compare(seed: u64) {
         let (line, other) = (draw(prng), draw(prng));
         let (args, context) = (words(&line), format!("seed {seed}, step {step}: {line}"));
         (0..3).for_each(|_| [&mut leader, &mut follower].into_iter().for_each(|it| it.churn(prng)));
+        warm.now += 1;
+        leader.harness.now = warm.now;
+        leader.harness.db.shard(0).begin_batch(warm.index, warm.now);
         // Its reads are overtaken by the next commands.
         leader.request(&words(&other));
         if prng.below(20) == 0 {
@@ -235,6 +241,8 @@ fn what_cannot_fit_is_refused_and_the_collection_stays_usable() {
     cold.run("SPOP s 2");
     assert!(cold.run("SCARD s").contains("1998"));
     assert!(cold.run("HSCAN h 0 COUNT 1").contains("f0"));
+    assert!(cold.run("HSCAN h 12345 COUNT 1").contains("f0"), "a forgotten cursor restarts");
+    assert!(cold.run("RESTORE h 0 x REPLACE").contains("payload"));
 }
 
 #[test]

@@ -1,12 +1,14 @@
-//! Decodes the types of Redis 7.2 from any RDB encoding. The input is untrusted: malformed values
+//! Decodes the types of Redis 7.4 from any RDB encoding. The input is untrusted: malformed values
 //! are rejected, and allocation follows the actual data, never a claimed length.
 
 use super::packed::{self, Element, signed};
 use super::stream::{self, Layout};
+use super::{VALKEY_VERSION_MIN, is_known};
 use super::{kind, listpack, lzf, ziplist};
-use crate::commands::{hash, list, set};
+use crate::commands::{list, set};
 use crate::parse;
 use crate::settings::Settings;
+use crate::types::hash::{self, Field};
 use crate::types::stream::portable::PortableStream;
 use crate::types::zset;
 use crate::value::Value;
@@ -20,27 +22,27 @@ enum Content {
     String(Vec<u8>),
     List(Vec<Val>),
     Set(Vec<Sub>),
-    Hash(Vec<(Sub, Val)>),
+    Hash(Vec<Field>),
     Zset(Vec<(Sub, f64)>),
     Stream(PortableStream<'static>),
 }
 
 /// Decodes a value; `None` if it is malformed or has trailing bytes.
-pub(super) fn read(bytes: &[u8], settings: &Settings) -> Option<Value> {
+pub(super) fn read(bytes: &[u8], version: u16, settings: &Settings) -> Option<Value> {
     let mut source =
         Source { reader: Reader::new(bytes), expansion_bytes: settings.expanded_bytes_max };
     let kind = source.reader.u8()?;
-    let content = read_content(&mut source, kind, bytes.len())?;
+    let content = match kind {
+        _ if !is_known(kind, version) => return None,
+        kind::VALKEY_HASH_TIMES if version >= VALKEY_VERSION_MIN => Content::Hash(
+            source.many(|it| timed(pair(&it.string()?, &it.string()?)?, it.u64()? as i64, -1))?,
+        ),
+        _ => read_content(&mut source, kind, bytes.len())?,
+    };
     if !source.reader.is_empty() {
         return None;
     }
     into_value(content, settings)
-}
-
-/// Returns whether `bytes` decode as a supported value of type `kind`.
-pub(super) fn is_readable(kind: u8, bytes: &[u8]) -> bool {
-    let mut source = Source { reader: Reader::new(bytes), expansion_bytes: usize::MAX };
-    read_content(&mut source, kind, bytes.len()).is_some()
 }
 
 fn read_content(source: &mut Source<'_>, kind: u8, payload_bytes: usize) -> Option<Content> {
@@ -73,16 +75,16 @@ fn read_content(source: &mut Source<'_>, kind: u8, payload_bytes: usize) -> Opti
         }
         kind::HASH_ZIPLIST => Content::Hash(fields(&ziplist::elements(&source.string()?)?)?),
         kind::HASH_LISTPACK => Content::Hash(fields(&listpack::elements(&source.string()?)?)?),
-        kind::HASH_TIMES_1 => Content::Hash(source.many(lasting_field)?),
-        kind::HASH_LISTPACK_TIMES_1 => Content::Hash(lasting_fields(&source.string()?)?),
+        kind::HASH_TIMES_1 => Content::Hash(source.many(|it| timed_field(it, 0))?),
+        kind::HASH_LISTPACK_TIMES_1 => Content::Hash(timed_fields(&source.string()?)?),
         // The earliest time comes first.
         kind::HASH_TIMES => {
-            source.u64()?;
-            Content::Hash(source.many(lasting_field)?)
+            let base = source.u64()?.saturating_sub(1);
+            Content::Hash(source.many(|it| timed_field(it, base))?)
         }
         kind::HASH_LISTPACK_TIMES => {
             source.u64()?;
-            Content::Hash(lasting_fields(&source.string()?)?)
+            Content::Hash(timed_fields(&source.string()?)?)
         }
         kind::ZSET_ZIPLIST => Content::Zset(scores(&ziplist::elements(&source.string()?)?)?),
         kind::ZSET_LISTPACK => Content::Zset(scores(&listpack::elements(&source.string()?)?)?),
@@ -116,7 +118,7 @@ fn into_value(content: Content, settings: &Settings) -> Option<Value> {
             unique.then(|| set::value(settings, members))
         }
         Content::Hash(mut pairs) => {
-            let unique = sort_unique(&mut pairs, |(field, _)| field);
+            let unique = sort_unique(&mut pairs, |(field, ..)| field);
             unique.then(|| hash::value(settings, pairs))
         }
         Content::Zset(mut pairs) => {
@@ -161,26 +163,30 @@ fn texts<T: for<'t> From<&'t [u8]>>(elements: &[Element<'_>]) -> Vec<T> {
     elements.iter().map(|element| T::from(&element.text())).collect()
 }
 
-fn fields(elements: &[Element<'_>]) -> Option<Vec<(Sub, Val)>> {
+fn fields(elements: &[Element<'_>]) -> Option<Vec<Field>> {
     let (pairs, []) = elements.as_chunks::<2>() else { return None };
     pairs.iter().map(|[field, value]| pair(&field.text(), &value.text())).collect()
 }
 
-/// Reads an expiry time, a field and its value; `None` if the field has a TTL.
-fn lasting_field(source: &mut Source<'_>) -> Option<(Sub, Val)> {
-    let never = source.len()? == 0;
-    let field = pair(&source.string()?, &source.string()?);
-    field.filter(|_| never)
+/// Reads a field whose expiry is an offset from `base`, or 0 for none.
+fn timed_field(source: &mut Source<'_>, base: u64) -> Option<Field> {
+    let offset = source.len()?;
+    let at = if offset == 0 { 0 } else { base.checked_add(offset)?.try_into().ok()? };
+    timed(pair(&source.string()?, &source.string()?)?, at, 0)
 }
 
-/// Reads a listpack of fields, values and expiry times; `None` if any field has a TTL.
-fn lasting_fields(listpack: &[u8]) -> Option<Vec<(Sub, Val)>> {
+/// Reads a listpack of fields, values and expiry times.
+fn timed_fields(listpack: &[u8]) -> Option<Vec<Field>> {
     let elements = listpack::elements(listpack)?;
     let (fields, []) = elements.as_chunks::<3>() else { return None };
-    let lasting = |[field, value, time]: &[Element<'_>; 3]| {
-        (time.number() == Some(0)).then(|| pair(&field.text(), &value.text())).flatten()
-    };
-    fields.iter().map(lasting).collect()
+    fields
+        .iter()
+        .map(|[field, value, at]| timed(pair(&field.text(), &value.text())?, at.number()?, 0))
+        .collect()
+}
+
+fn timed((field, value, _): Field, at: i64, never: i64) -> Option<Field> {
+    Some((field, value, if at == never { None } else { Some(u64::try_from(at).ok()?.max(1)) }))
 }
 
 fn scores(elements: &[Element<'_>]) -> Option<Vec<(Sub, f64)>> {
@@ -192,8 +198,8 @@ fn scores(elements: &[Element<'_>]) -> Option<Vec<(Sub, f64)>> {
     pairs.iter().map(|[name, at]| Some((Sub::from_slice(&name.text()), score(at)?))).collect()
 }
 
-fn pair(field: &[u8], value: &[u8]) -> Option<(Sub, Val)> {
-    Some((Sub::from_slice(field), Val::from_slice(value)))
+fn pair(field: &[u8], value: &[u8]) -> Option<Field> {
+    Some((Sub::from_slice(field), Val::from_slice(value), None))
 }
 
 fn decimal(number: i64) -> Sub {

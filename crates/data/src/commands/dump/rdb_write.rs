@@ -6,6 +6,7 @@ use super::kind;
 use super::stream;
 use crate::commands::zset::Members;
 use crate::parse;
+use crate::types::hash::{self, Fields};
 use crate::types::stream::portable::PortableStream;
 use crate::value::entry::{Coll, Entry, Kind};
 
@@ -29,18 +30,27 @@ pub(crate) fn write(out: &mut Vec<u8>, entry: &Entry) {
             put_header(out, kind::SET, coll.len());
             coll.elements().iter().for_each(|(member, _)| put_string(out, member));
         }
-        Kind::Hash => {
-            put_header(out, kind::HASH, coll.len());
-            for (field, value) in coll.elements().iter() {
-                put_string(out, field);
-                put_string(out, value);
-            }
-        }
+        Kind::Hash => write_hash(out, coll),
         Kind::Zset => write_zset(out, coll),
         Kind::Stream => {
             out.push(kind::STREAM_LISTPACKS_2);
             stream::write(out, &PortableStream::of(coll));
         }
+    }
+}
+
+/// Field TTLs need Redis 7.4. The reader removes the fields that have expired.
+fn write_hash(out: &mut Vec<u8>, coll: &Coll) {
+    let (fields, earliest) = (Fields::new(coll, 0), hash::earliest(coll));
+    out.push(if earliest.is_some() { kind::HASH_TIMES } else { kind::HASH });
+    out.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
+    put_len(out, fields.len() as u64);
+    for (field, value) in fields.iter() {
+        if let Some(earliest) = earliest {
+            put_len(out, fields.expiry(&field).map_or(0, |at| at.saturating_sub(earliest) + 1));
+        }
+        put_string(out, &field);
+        put_string(out, value);
     }
 }
 

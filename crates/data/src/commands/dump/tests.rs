@@ -260,7 +260,7 @@ fn what_no_server_writes_is_refused() {
         (wrapped(kind::STREAM_LISTPACKS, b"x"), "a stream that ends"),
     ];
     for (body, what) in bodies {
-        assert_eq!(rdb_read::read(&body, &Default::default()), None, "{what}");
+        assert_eq!(rdb_read::read(&body, VERSION, &Default::default()), None, "{what}");
     }
 }
 
@@ -268,7 +268,7 @@ fn what_no_server_writes_is_refused() {
 fn streams_must_be_consistent() {
     let sealed = bytes(STREAM_7_2);
     let body = &sealed[..sealed.len() - FOOTER_BYTES];
-    assert!(rdb_read::read(body, &Default::default()).is_some());
+    assert!(rdb_read::read(body, VERSION, &Default::default()).is_some());
     let after_pack = body.len() - (body.len() - 2 - 17 - 2 - 0x4a);
     for (at, value, what) in [
         (18, 9, "the master's id after the last"),
@@ -279,14 +279,14 @@ fn streams_must_be_consistent() {
     ] {
         let mut bad = body.to_vec();
         bad[at] = value;
-        assert_eq!(rdb_read::read(&bad, &Default::default()), None, "{what}");
+        assert_eq!(rdb_read::read(&bad, VERSION, &Default::default()), None, "{what}");
     }
     // The id that the consumer has is not pending, and the pending one has no consumer.
     let c1 = body.windows(2).rposition(|two| two == b"c1").expect("the consumer");
     for at in [c1 + 19, c1 + 18] {
         let mut bad = body.to_vec();
         bad[at] = if at == c1 + 18 { 0 } else { 9 };
-        assert_eq!(rdb_read::read(&bad, &Default::default()), None, "byte {at}");
+        assert_eq!(rdb_read::read(&bad, VERSION, &Default::default()), None, "byte {at}");
     }
 }
 
@@ -306,7 +306,7 @@ fn a_name_in_every_entry_cannot_fill_memory() {
     rdb_write::put_string(&mut body, &pack.finish());
     rdb_write::put_len(&mut body, ENTRIES as u64);
     body.extend_from_slice(&[9, 0, 0]);
-    assert_eq!(rdb_read::read(&body, &Default::default()), None);
+    assert_eq!(rdb_read::read(&body, VERSION, &Default::default()), None);
 }
 
 /// Short strings of few letters, numbers, and long ones.
@@ -507,18 +507,31 @@ fn payloads_of_newer_servers_are_restored() {
 }
 
 #[test]
-fn what_newer_servers_have_is_refused_by_name() {
-    let mut h = Harness::with_replica(2);
-    for (payload, what) in [
+fn field_ttls_of_redis_and_valkey_are_restored_and_dumped() {
+    let mut h = Harness::with_replica(1);
+    for (payload, at) in [
         (
             "195b3d92a7a20100001f1f0000000600816602817602f45b3d92a7a2010000098167028177020001ff0e00\
              b9c5c5930c3b885c",
-            "a hash with fields that expire (RDB type 25, version 14)",
+            0x01a2_a792_3d5b_u64,
         ),
         (
             "160201660176703d92a7a201000001670177ffffffffffffffff50006a5e58b763c09197",
-            "a hash with fields that expire (RDB type 22, version 80)",
+            0x01a2_a792_3d70,
         ),
+    ] {
+        assert_eq!(reply(&mut h, &[b"RESTORE", b"k", b"0", &bytes(payload), b"REPLACE"]), "+OK|");
+        h.check("HPEXPIRETIME k FIELDS 2 f g", &format!("*2|:{at}|:-1|"));
+        assert_eq!(h.run_args(&[b"DUMP", b"k"])[5], kind::HASH_TIMES);
+        h.run("HPERSIST k FIELDS 1 f");
+        assert_eq!(h.run_args(&[b"DUMP", b"k"])[5], kind::HASH);
+    }
+}
+
+#[test]
+fn what_newer_servers_have_is_refused_by_name() {
+    let mut h = Harness::with_replica(2);
+    for (payload, what) in [
         ("1c0100000301780e00ad568e0397628e9c", "an array (RDB type 28, version 14)"),
         (
             "1b0110000001a2a6f9a6db00000000000000001d1d0000000a000101000101018166020001020100010001\

@@ -27,6 +27,7 @@ use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, event_effect};
+use crate::keyspace::field_expiry::first_field_expiry;
 use crate::place::place_hash;
 use crate::settings::Settings;
 use crate::table::NoTable;
@@ -278,6 +279,7 @@ impl Keyspace {
     /// Inserts a lent entry as this keyspace's only key.
     pub(crate) fn insert_lent(&mut self, place: u64, entry: Entry) {
         self.keys = 1;
+        self.field_expiries.update(place, None, first_field_expiry(&entry));
         self.parts.add(&entry);
         self.entry_bytes += entry.bytes();
         self.move_expiry(place, None, entry.expiry());

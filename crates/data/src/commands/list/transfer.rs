@@ -39,6 +39,10 @@ fn halves<'a>(args: &[&'a [u8]], from: End, to: End) -> Halves<'a> {
 }
 
 pub(super) const BLMOVE: Spec = Spec::grow("blmove", 6, Keys::FIRST_TWO, blmove)
+    .halved(|args| {
+        parse::timeout_seconds(args[5]).ok()?;
+        Some(halves(args, End::parse(args[3]).ok()?, End::parse(args[4]).ok()?))
+    })
     .needs_agreement()
     .uses_two(KeyUse::TAKE, KeyUse::INSERT)
     .waits(Wait::ToMove)
@@ -54,6 +58,9 @@ fn blmove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const BRPOPLPUSH: Spec = Spec::grow("brpoplpush", 4, Keys::FIRST_TWO, brpoplpush)
+    .halved(|args| {
+        parse::timeout_seconds(args[3]).ok().map(|_| halves(args, End::Right, End::Left))
+    })
     .needs_agreement()
     .uses_two(KeyUse::TAKE, KeyUse::INSERT)
     .waits(Wait::ToMove)

@@ -49,6 +49,7 @@ pub(super) const XADD: Spec = Spec::grow("xadd", -5, Keys::FIRST, xadd)
     .fast()
     .uses(KeyUse::UPDATE)
     .nondeterministic()
+    .signals()
     .doc(
         "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)...",
         "Appends a message to a stream.",

@@ -43,6 +43,9 @@ pub(in crate::commands) fn interval(it: &Probe<'_>, is_reversed: bool) -> Result
 pub(in crate::commands) fn read(it: &Probe<'_>, is_grouped: bool) -> Result<(), Gap> {
     let Ok(request) = parse_request(it.args, "", is_grouped) else { return Ok(()) };
     let Some(id) = it.args.get(it.at + request.keys.len()) else { return Ok(()) };
+    if *id == b"+" {
+        return it.range(&Range::last(it.coll.kind().ranked_prefix().0, 1));
+    }
     let (view, start) = (View::new(it.coll), Id::parse(id).ok().and_then(Id::next));
     let from = |start: Option<Id>, count| {
         start.map_or(Ok(()), |from| it.range(&entries(from, Id::MAX, count)))

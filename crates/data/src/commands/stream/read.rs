@@ -57,11 +57,15 @@ pub(crate) fn block_option(args: &[&[u8]]) -> Option<usize> {
     blocks.last().map(|at| at + 1).filter(|at| *at < args.len())
 }
 
-/// Returns whether XREAD blocks with the id `$`.
+/// Returns whether XREAD blocks with the id `$` or `+`.
 pub(crate) fn waits_from_end(args: &[&[u8]]) -> bool {
     let mut at = KeyPositions::new();
     keys(args, &mut at);
-    block_option(args).is_some() && at.iter().any(|key| args[key + at.len()] == b"$")
+    block_option(args).is_some() && at.iter().any(|key| is_relative(args[key + at.len()]))
+}
+
+fn is_relative(id: &[u8]) -> bool {
+    matches!(id, b"$" | b"+")
 }
 
 pub(super) const XREAD: Spec =
@@ -85,6 +89,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         };
         starts.push(match *id {
             b"$" => stream.map_or(Id::MIN, |stream| stream.header().last),
+            b"+" => stream.and_then(|it| it.last()?.previous()).unwrap_or(Id::MIN),
             b">" => return Err(NEW),
             id => Id::parse(id)?,
         });
@@ -105,9 +110,9 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     }
     if !served.finish(&mut ctx.reply) {
-        let rewritten = request.ids.contains(&b"$".as_slice()).then(|| {
+        let rewritten = request.ids.iter().any(|id| is_relative(id)).then(|| {
             let ids = request.ids.iter().zip(&starts).map(|(arg, id)| match *arg {
-                b"$" => id.to_string().into_bytes(),
+                b"$" | b"+" => id.to_string().into_bytes(),
                 arg => arg.to_vec(),
             });
             let before = args.len() - request.ids.len();
@@ -128,11 +133,6 @@ pub(super) const XREADGROUP: Spec = Spec::write("xreadgroup", -7, Keys::found(ke
     );
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    const END: Error = Error::text(
-        "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history \
-         of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ \
-         ID would just return an empty result set.",
-    );
     const MISSING: Error = Error::text("ERR Missing GROUP option for XREADGROUP");
     let request = parse_request(args, XREADGROUP.name, true)?;
     let (group_name, consumer_name) = request.group.ok_or(MISSING)?;
@@ -143,7 +143,10 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             return Err(no_group(key, group_name));
         }
         starts.push(match *id {
-            b"$" => return Err(END),
+            [id @ (b'$' | b'+')] => return Err(Error::owned(format!(
+"ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the \
+                     history of this consumer by specifying a proper ID, or use the > ID to get new \
+                     messages. The {0} ID would just return an empty result set.", char::from(*id)))),
             b">" => Start::New,
             id => match Id::parse(id)? {
                 // Nothing comes after it; Redis takes it for `>`.

@@ -45,6 +45,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     (SUM, "SET k 10", "DECRBY k 2", "INCR k", "GET k"),
     (SUM, "SET k 10", "INCRBYFLOAT k 0.5", "INCR k", "GET k"),
     (EACH, "HSET k f x", "HSET k f a", "HDEL k f", "HGETALL k"),
+    (EACH, "", "HSETEX k FIELDS 1 f a", "HSET k g b", "HGETALL k"),
     (EACH, "", "HMSET k f a", "HMSET k f b g c", "HGETALL k"),
     (EACH, "HSET k f x", "HDEL k f", "HSET k g b", "HGETALL k"),
     (SUM, "", "HINCRBY k f 2", "HINCRBY k f 3", "HGETALL k"),
@@ -159,9 +160,11 @@ fn table() -> String {
     };
     writeln!(
         table,
-        "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; COPY and RESTORE without \
+        "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; SET with IFEQ; HSETEX with FNX; \
+         COPY and RESTORE without \
          REPLACE. Two clients could both succeed, or get the same element.\n\n**Not possible:** \
-         {}; RESTORE of a stream. They need a total order of writes, or another space.",
+         {}; HSETEX with a TTL; RESTORE of a stream or of field TTLs. \
+         They need a total order of writes, or another space.",
         list(Merging::NeedsAgreement),
         list(Merging::Refused)
     )

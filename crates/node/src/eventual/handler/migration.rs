@@ -28,7 +28,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::db::migration::first_stream;
+use quorate_data::db::migration::first_unmergeable;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::Migration;
 
@@ -172,15 +172,15 @@ impl Replicator<'_> {
             deliveries.attempts.extend(is_at_rest.then_some((delivery.from, attempt)));
             return true;
         };
-        let Some(stream) = first_stream(items) else {
+        let Some((key, what)) = first_unmergeable(items) else {
             return deliveries.attempts.get(&delivery.from) == Some(&attempt) || is_opened;
         };
         if now >= deliveries.warns_at {
             deliveries.warns_at = now + REPEAT_MS;
             self.turn.effects.push(Effect::Notice(format!(
                 "keys cannot migrate to shard {shard}, which belongs to an eventual space: the \
-                 key \"{}\" is a stream. Delete or rename it",
-                stream[..stream.len().min(200)].escape_ascii()
+                 key \"{}\" is {what}. Delete or rename it",
+                key[..key.len().min(200)].escape_ascii()
             )));
         }
         false

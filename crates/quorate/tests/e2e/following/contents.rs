@@ -73,7 +73,16 @@ fn value(client: &mut Client, key: &str) -> Vec<Value> {
         b"string" if key.ends_with("hll") => vec![client.call(&["PFCOUNT", key])],
         b"list" => vec![client.call(&["LRANGE", key, "0", "-1"])],
         b"set" => sorted(client.call(&["SMEMBERS", key]), 1),
-        b"hash" => sorted(client.call(&["HGETALL", key]), 2),
+        b"hash" => {
+            let mut pairs = sorted(client.call(&["HGETALL", key]), 2);
+            // An older source has neither the command nor such TTLs.
+            let expiries =
+                client.call(&["HPEXPIRETIME", key, "FIELDS", "5", "0", "1", "2", "3", "4"]);
+            if !expiries.is_error() {
+                pairs.extend(expiries.items().iter().filter(|it| it.number() > Some(0)).cloned());
+            }
+            pairs
+        }
         b"zset" => {
             // Versions print the same score differently.
             let score = |it: &Value| (it.text().parse::<f64>().expect("a score") + 0.0).to_string();

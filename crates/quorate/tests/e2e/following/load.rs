@@ -25,16 +25,20 @@ const VALUES: [&str; 7] = [
 ];
 
 /// The suffix of a family's keys, the command that fills them, and its other commands.
-const FAMILIES: [(&str, &str, &str); 9] = [
+const FAMILIES: [(&str, &str, &str); 10] = [
     (
         "string",
-        "SET K V |NX|XX|GET |KEEPTTL|EX,900000|PXAT,5000000000000",
+        "SET K V |NX|XX|GET|IFEQ,V |KEEPTTL|EX,900000|PXAT,5000000000000",
         "SETNX K V; SETEX K 800000 V; PSETEX K 700000000 V; GETSET K V; GETDEL K; APPEND K V;
          GETEX K PERSIST|EX,600000; SETRANGE K N V; MSET K V K V; MSETNX K V K V; INCR K; DECR K;
          INCRBY K I; DECRBY K I; INCRBYFLOAT K 0.1; SETBIT K N 0|1; BITOP AND|OR|XOR K K K;
+         DELIFEQ K V;
          BITFIELD K SET|INCRBY u8 N I; EVAL redis.call('incr',KEYS[1])redis.call('del',KEYS[2]) 2 K K",
     ),
-    ("hll", "PFADD K V N", "PFMERGE K K K; PFCOUNT K"),
+    ("timed-hash", "HSET K V V N N", "HEXPIRE K 900000|0 |NX|GT FIELDS 2 V N; HPEXPIRE K 800000000 FIELDS 1 N; HPERSIST K FIELDS 1 N;
+         HEXPIREAT K 6000000000 FIELDS 1 V; HPEXPIREAT K 5000000000000 FIELDS 1 N; HGETDEL K FIELDS 1 N;
+         HGETEX K PERSIST|EX,700000 FIELDS 1 N; HSETEX K |FNX |KEEPTTL|EX,600000 FIELDS 1 N V;
+         HINCRBYFLOAT K N 0.1"), ("hll", "PFADD K V N", "PFMERGE K K K; PFCOUNT K"),
     ("hash", "HSET K V V N N", "HMSET K V V; HSETNX K V V; HDEL K V; HINCRBY K N I; HINCRBYFLOAT K N 0.1"),
     (
         "list",
@@ -109,8 +113,11 @@ fn draw(source: &mut Client, random: &mut Prng) -> Vec<Vec<u8>> {
         20..50 => filler,
         _ => others,
     };
-    let prefixes =
-        if family.ends_with("stream") { &PREFIXES[..STRONG_PREFIXES] } else { &PREFIXES };
+    let prefixes = if family.ends_with("stream") || family == "timed-hash" {
+        &PREFIXES[..STRONG_PREFIXES]
+    } else {
+        &PREFIXES
+    };
     let key = |random: &mut Prng| format!("{}{family}", pick(random, prefixes));
     let mut words = Vec::new();
     for part in pick(random, &Vec::from_iter(templates.split(';'))).split_whitespace() {

@@ -1,4 +1,4 @@
-//! Rewrites replicated commands that a client of Redis 7.2 could not send.
+//! Rewrites replicated commands that this server does not take from a client.
 //!
 //! A source replicates a conditional write only if it succeeded, so conditions are dropped.
 
@@ -12,12 +12,10 @@ pub(super) fn translate<'a>(name: &[u8], args: &[&'a [u8]]) -> Option<Vec<Words<
     let (&key, rest) = args.get(1..)?.split_first()?;
     let command = |name: &'static str, rest: &[&'a [u8]]| [&[name.as_bytes(), key], rest].concat();
     Some(vec![match name {
-        // Redis 8 replicates HINCRBYFLOAT like this.
-        b"hsetex" => {
-            command("HSET", counted(rest, "fields", 2, &["keepttl", "fnx", "fxx", "nx", "xx"])?)
-        }
-        b"hgetdel" => command("HDEL", counted(rest, "fields", 1, &[])?),
-        b"xdelex" => command("XDEL", counted(rest, "ids", 1, &["keepref"])?),
+        b"hsetex" => command("HSETEX", &without_conditions(rest)?),
+        b"hgetdel" => command("HDEL", counted(rest, "fields", &[])?),
+        b"delifeq" => command("DEL", &[]),
+        b"xdelex" => command("XDEL", counted(rest, "ids", &["keepref"])?),
         b"set" => {
             let is_condition = |&at: &usize| is_any(args[at], &["ifeq", "ifne", "ifdeq", "ifdne"]);
             let at = (3..args.len()).find(is_condition)?;
@@ -42,15 +40,24 @@ pub(super) fn replacing_libraries<'a>(args: &[&'a [u8]]) -> Option<Words<'a>> {
     }
 }
 
-/// The list behind `keyword count`, with `width` words an item, if all other words are in `ignored`.
+/// The arguments of `HSETEX`, whose options may precede or follow the list.
+fn without_conditions<'a>(args: &[&'a [u8]]) -> Option<Words<'a>> {
+    let at = args.iter().position(|word| is_word(word, "fields"))?;
+    let (list, after) =
+        args[at..].split_at_checked(list_len(args.get(at + 1)?, 2)?.checked_add(2)?)?;
+    let options =
+        args[..at].iter().chain(after).filter(|it| !is_any(it, &["fnx", "fxx", "nx", "xx"]));
+    Some(options.chain(list).copied().collect())
+}
+
+/// The list behind `keyword count`, if all other words are in `ignored`.
 fn counted<'a, 'b>(
     args: &'b [&'a [u8]],
     keyword: &str,
-    width: usize,
     ignored: &[&str],
 ) -> Option<&'b [&'a [u8]]> {
     let at = args.iter().position(|word| is_word(word, keyword))?;
-    let len = list_len(args.get(at + 1)?, width)?;
+    let len = list_len(args.get(at + 1)?, 1)?;
     let (list, after) = args[at + 2..].split_at_checked(len)?;
     args[..at].iter().chain(after).all(|word| is_any(word, ignored)).then_some(list)
 }
@@ -98,10 +105,9 @@ mod tests {
     #[test]
     fn commands_are_rewritten_only_if_the_effect_is_the_same() {
         for (line, want) in [
-            ("hsetex h KEEPTTL FIELDS 1 f 3", "HSET h f 3"),
-            ("hsetex h FNX FIELDS 2 PXAT 1 g 2 KEEPTTL", "HSET h PXAT 1 g 2"),
-            ("hsetex h FIELDS 1 f 3 PXAT 9", ""),
-            ("hsetex h PXAT 9 FIELDS 1 f 3", ""),
+            ("hsetex h KEEPTTL FIELDS 1 f 3", "HSETEX h KEEPTTL FIELDS 1 f 3"),
+            ("hsetex h FNX FIELDS 2 NX 1 g 2 XX", "HSETEX h FIELDS 2 NX 1 g 2"),
+            ("hsetex h FIELDS 1 f 3 PXAT 9", "HSETEX h PXAT 9 FIELDS 1 f 3"),
             ("hsetex h FIELDS 2 f 3", ""),
             ("hsetex", ""),
             ("hgetdel h FIELDS 1 f", "HDEL h f"),

@@ -25,8 +25,8 @@ enum Invariant {
 
 const INVARIANTS: &[(&str, Invariant)] = &[
     ("keys pubsub|channels pubsub|shardchannels", Invariant::Unordered),
-    ("ttl expiretime", Invariant::Time(1_000)),
-    ("pttl pexpiretime", Invariant::Time(1)),
+    ("ttl expiretime httl hexpiretime", Invariant::Time(1_000)),
+    ("pttl pexpiretime hpttl hpexpiretime", Invariant::Time(1)),
     ("spop srandmember hrandfield zrandmember randomkey time", Invariant::Shape),
     ("object|idletime object|freq", Invariant::Shape),
     ("hello", Invariant::Fields(&["id", "mode"])),
@@ -91,6 +91,15 @@ impl Comparer {
             (Some(Invariant::Success), ..) => true,
             (Some(Invariant::Time(unit_ms)), Value::Int(a), Value::Int(b)) => {
                 *a.min(b) > 0 && a.abs_diff(*b) <= self.tolerance_ms / unit_ms
+            }
+            (Some(Invariant::Time(unit_ms)), Value::Array(a), Value::Array(b)) => {
+                a.len() == b.len()
+                    && a.iter().zip(b).all(|pair| match pair {
+                        (Value::Int(a @ 1..), Value::Int(b @ 1..)) => {
+                            a.abs_diff(*b) <= self.tolerance_ms / unit_ms
+                        }
+                        (a, b) => a == b,
+                    })
             }
             (Some(invariant), ..) => normalize(invariant, actual) == normalize(invariant, expected),
         }

@@ -29,19 +29,16 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::Refusal(&["are the cluster's own"]),
     },
     Difference {
-        text: "`MULTI` cannot contain commands over all keys, `SUBSCRIBE` and the like, or `QUORATE`.",
-        kind: Kind::Refusal(&[
-            "not available in a transaction of a cluster",
-            "Command not allowed inside a transaction",
-        ]),
+        text: "`MULTI` cannot contain `SUBSCRIBE` and the like, or `QUORATE`.",
+        kind: Kind::Refusal(&["Command not allowed inside a transaction"]),
     },
     Difference {
         text: "`CLIENT TRACKING … REDIRECT` takes only a client of the same node.",
         kind: Kind::Refusal(&["both connections must go to the same node"]),
     },
     Difference {
-        text: "Commands about the server, its clients and its script cache describe the node that is \
-               asked. `PUBLISH` counts only that node's subscribers, and `WAIT` counts replicas.",
+        text: "Commands about the server, its clients and the scripts that `EVAL` has cached describe \
+               the node that is asked. By default `PUBLISH` counts only that node's subscribers, and `WAIT` counts replicas.",
         kind: Kind::Local(
             "info role lastsave latency slowlog acl|log client|id client|info client|list \
              memory|stats memory|doctor memory|malloc-stats memory|usage function|stats \
@@ -49,7 +46,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         ),
     },
     Difference {
-        text: "Scripts cannot use commands over all keys, or a database that nobody has selected yet.",
+        text: "In a script or transaction, commands over all keys cover up to 10,000 keys, and may miss \
+               those that other clients create meanwhile.",
         kind: Kind::NotDrawn,
     },
     Difference {

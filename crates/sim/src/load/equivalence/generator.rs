@@ -195,7 +195,7 @@ impl Generator {
         loop {
             let at = self.draw_entry(context.prng);
             let entry = &self.entries[at];
-            if (entry.has_keys || entry.name == "select") && is_exact(&entry.name) {
+            if (entry.has_keys || is_among(&entry.name, "select dbsize")) && is_exact(&entry.name) {
                 let call = self.fill(at, true, context);
                 if !call.writes_at_random() {
                     return call.args;
@@ -216,7 +216,7 @@ impl Generator {
                 "key" | "key1" | "key2" | "newkey" | "source" | "destination" => {
                     args.push(draw_key(context.prng, &name, &group, is_nested));
                 }
-                "numkeys" => args.extend(command![repeats]),
+                "numkeys" | "numfields" => args.extend(command![repeats]),
                 "nested" => args.extend(self.draw_nested(context)),
                 "call" => args.extend(self.draw_script_arguments(context)),
                 _ if is_placeholder(word) => args.push(self.value(&name, &group, word, context)),
@@ -231,7 +231,7 @@ impl Generator {
         let commands = [self.draw_nested(context), self.draw_nested(context)];
         let named = &commands[..one(context.prng, &[0, 1, 2, 2])];
         let mut args = command![named.len()];
-        args.extend(named.iter().map(|command| command[1].clone()));
+        args.extend(named.iter().map(|command| command.get(1).unwrap_or(&command[0]).clone()));
         args.extend(command![commands[0].len()]);
         args.extend(commands.into_iter().flatten());
         args

@@ -146,7 +146,7 @@ impl Stream {
         if call.is("scan") && !session.in_multi {
             return self.scan(client, call).await.map(|()| false);
         } else if call.is("evalsha evalsha_ro") {
-            // Each node has a script cache of its own.
+            // A restart or `SCRIPT FLUSH` may have dropped them.
             for load in script_loads() {
                 if self
                     .exchange(client, &load)

@@ -8,7 +8,10 @@ use quorate_resp::Value;
 
 /// Commands that are not sent, with the reason. A container stands for its subcommands.
 pub(super) const EXCLUDED: &[(&str, &str)] = &[
-    ("cluster asking readonly readwrite quorate", "a standalone node has no cluster to show"),
+    (
+        "cluster asking readonly readwrite quorate sentinel",
+        "a standalone node has no cluster to show",
+    ),
     ("shutdown client|pause client|kill client|unblock", "they stop a node or other clients"),
     ("client|reply monitor", "the load matches one reply with each command"),
     (

@@ -28,6 +28,7 @@ const LINES: &[&str] = &[
     "HDEL k N a",
     "HINCRBY k a 3",
     "HGETALL k",
+    "HSETEX k PX 20 FIELDS 2 a N N N",
     "SADD k N N N",
     "SREM k N N",
     "ZADD k N a N b N N",
