@@ -413,8 +413,9 @@ impl<W> MembershipDriver<W> {
             "UNKNOWN",
             BEING_FOUNDED,
             "ERR the cluster is not founded",
+            quorate_node::cluster::replaced::STILL_LINKED,
             BEING_REPAIRED,
-            // From a leader of an older release whose map was overwritten. Its successor repairs it.
+            //  From a leader of an older release whose map was overwritten. Its successor repairs it.
             "WRONGTYPE",
         ];
         let is_transient =

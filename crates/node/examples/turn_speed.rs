@@ -36,6 +36,7 @@ fn main() {
         flush_bytes: 4 << 20,
         reads: Proof::Lease,
         query_buffer_bytes_max: 1 << 30,
+        idle_timeout_s: 0,
         unread_bytes_max: 1 << 30,
         unread_bytes_total: 4 << 30,
         script_watch: None,

@@ -25,6 +25,7 @@ pub mod layout;
 pub mod ledger;
 pub mod locality;
 pub mod regions;
+pub mod replaced;
 pub mod replica_sets;
 pub mod reserved;
 pub mod residency;
@@ -158,6 +159,15 @@ pub const RESIDENCY_LEVEL: u32 = 16;
 
 /// The map reserves the prefixes of byzantine spaces.
 pub(crate) const BYZANTINE_LEVEL: u32 = 16;
+
+/// A new node may take the place of one that lost its directory.
+pub(crate) const REPLACEMENT_LEVEL: u32 = 16;
+
+/// Hash fields may have TTLs.
+pub(crate) const FIELD_TTL_LEVEL: u32 = 16;
+
+/// Gateways execute `KEYS` and the like on read sets, and nodes answer inquiries.
+pub(crate) const ONE_SERVER_LEVEL: u32 = 16;
 
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;

@@ -12,7 +12,7 @@ use std::path::Path;
 const BEGIN: &str = "<!-- commands:begin -->\n";
 const END: &str = "<!-- commands:end -->";
 
-/// The commands of Redis 7.2 by group, without those of Sentinel and those that only Redis
+/// The commands of Redis 7.4 by group, without those of Sentinel and those that only Redis
 /// servers send each other.
 const REDIS: &[(&str, &str)] = &[
     ("bitmap", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
@@ -32,7 +32,8 @@ const REDIS: &[(&str, &str)] = &[
     (
         "hash",
         "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan \
-         hset hsetnx hstrlen hvals",
+         hset hsetnx hstrlen hvals hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat \
+         hpexpiretime hpttl httl",
     ),
     ("hyperloglog", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
@@ -92,7 +93,7 @@ fn table() -> String {
     }
     let others: Vec<&str> = known.difference(&documented).copied().collect();
     if !others.is_empty() {
-        out += &format!("| not in Redis 7.2 | {} | |\n", listed(&others));
+        out += &format!("| not in Redis 7.4 | {} | |\n", listed(&others));
     }
     out
 }

@@ -29,6 +29,8 @@ pub struct Config {
     pub flush_bytes: usize,
     /// A client that sends more than this without a complete command is closed.
     pub query_buffer_bytes_max: usize,
+    /// The initial `timeout`.
+    pub idle_timeout_s: u64,
     /// A client that leaves more bytes of replies unread than this is closed.
     pub unread_bytes_max: usize,
     /// How much all clients of the node may leave unread together.
@@ -124,6 +126,8 @@ pub struct About {
     pub config_file: String,
     /// The client `ADDR:PORT` advertised to peers; empty if not advertised.
     pub client_address: String,
+    /// The path of its Unix socket, or empty.
+    pub unix_socket: String,
 }
 
 impl Cluster {

@@ -124,7 +124,7 @@ impl Worker {
                 return Some(end);
             }
         }
-        let expires = |k: &Keyspace| k.keys_with_expiry() > 0 && self.shards.is_primary(k.shard());
+        let expires = |k: &Keyspace| k.has_expiries() && self.shards.is_primary(k.shard());
         let wanted = self.maintenance.budget.is_exceeded
             || self.maintenance.reclaim_at.is_some()
             || self.maintenance.sizes.has_news()
@@ -168,7 +168,7 @@ impl Worker {
             }
         }
         self.maintainer().load();
-        let is_idle = self.shards.db.iter().all(|it| it.resident() && it.keys_with_expiry() == 0);
+        let is_idle = self.shards.db.iter().all(|it| it.resident() && !it.has_expiries());
         self.maintenance.idle_at = is_idle.then(|| self.shards.db.insertions());
     }
 
@@ -184,7 +184,7 @@ impl Worker {
             && !self.stopping
     }
 
-    /// Removes keys that have expired.
+    /// Removes the keys and hash fields that have expired.
     fn expire(&mut self) {
         if !self.may_expire() {
             return;
@@ -207,6 +207,11 @@ impl Worker {
             let before = self.shards.batch_bytes(shard);
             let removed = self.shards.db.shard(shard).expire_due(limit);
             self.metrics.stats.expired += removed as u64;
+            let keyspace = self.shards.db.shard(shard);
+            let removed = removed + keyspace.expire_fields(limit.saturating_sub(removed));
+            if keyspace.queued_reads() > 0 {
+                self.maintenance.loading.expect(shard);
+            }
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
             limit = limit.saturating_sub(removed);

@@ -16,7 +16,7 @@ mod answers;
 mod archive;
 mod catalog;
 mod client;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod connection;
 mod docs;
@@ -30,13 +30,14 @@ pub(crate) mod monitor;
 mod quorate;
 mod redis_sync;
 mod rotate_ca;
+pub(crate) mod sentinel;
 mod server;
 pub(crate) mod slowlog;
 mod spaces;
 mod tracking;
 
 /// The Redis version reported to clients.
-pub(crate) const REDIS_VERSION: &str = "7.2.5";
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// The error for `CLIENT UNBLOCK … ERROR`.
 pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -74,6 +75,7 @@ pub(crate) const FAMILIES: &[Family<Run>] = &[
     Family::new("server", "", acl::COMMANDS),
     Family::new("generic", "", server::GENERIC),
     Family::new("cluster", "", cluster::COMMANDS),
+    Family::new("sentinel", "connection", sentinel::COMMANDS),
     Family::new("server", "", quorate::COMMANDS),
     Family::new("transactions", "transaction", crate::clients::transaction::COMMANDS),
     Family::new("pubsub", "pubsub", crate::notify::pubsub::COMMANDS),

@@ -16,6 +16,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
 use crate::worker::loading::is_exec_loaded;
+use crate::worker::pipelines;
 use quorate_base::ShardId;
 use std::collections::BTreeMap;
 
@@ -28,7 +29,12 @@ impl Worker {
         }
         let job = self.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
         conn.parked = Some(Parked::Job(job.id));
-        self.start(job);
+        if pipelines::raise_barrier(self, conn) {
+            // A borrowed shard could otherwise overtake a command that waits at its home.
+            self.jobs.by_id.insert(job.id, Job { state: State::Loading, ..job });
+        } else {
+            self.start(job);
+        }
     }
 
     /// Parks a client until the values that `work` needs are loaded.
@@ -46,6 +52,7 @@ impl Worker {
         }
         job.need = by_home.into_iter().collect();
         (job.state, job.claimed) = (State::Acquiring, false);
+        self.jobs.set_delayed(&job, true);
         self.jobs.runnable.push_back(job.id);
         self.jobs.by_id.insert(job.id, job);
     }
@@ -85,6 +92,7 @@ impl Worker {
 
     /// Executes a job that holds all its shards.
     pub(crate) fn run(&mut self, mut job: Job) {
+        self.jobs.set_delayed(&job, false);
         if job.cancelled {
             self.unregister(&mut job);
             self.release_shards(&job);
@@ -245,6 +253,7 @@ impl Worker {
     pub(crate) fn set_aside(&mut self, mut job: Job) {
         job.state = State::Loading;
         self.maintenance.loading.park(job.id);
+        self.jobs.set_delayed(&job, true);
         self.jobs.by_id.insert(job.id, job);
     }
 

@@ -211,6 +211,7 @@ impl Worker {
         job.cancelled = true;
         if job.state != State::Acquiring {
             let mut job = self.jobs.by_id.remove(&id).expect("it was just here");
+            self.jobs.set_delayed(&job, false);
             self.unregister(&mut job);
         }
     }

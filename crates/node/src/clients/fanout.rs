@@ -4,13 +4,14 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::scan;
 use crate::cluster::{Change, SpaceKind};
 use crate::gateway::REQUEST_MS;
-use crate::protocol::ids::ConnId;
+
 use crate::protocol::parts::{bulks, members_of, number_of};
 use crate::protocol::peer::answer::RESTART;
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
 use crate::residency::admission::RuleCheck;
+use crate::server_commands::cluster::own_slots;
 use crate::worker::Worker;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -19,6 +20,7 @@ use quorate_data::requests::RequestId;
 use quorate_data::{Spec, database};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 /// Fan-outs in progress, by id.
 #[derive(Debug, Default)]
@@ -42,8 +44,9 @@ struct Gather {
 /// A fanned-out command and its client.
 #[derive(Clone, Debug)]
 struct Whole {
-    conn: ConnId,
-    slot: u64,
+    origin: Origin,
+    /// Only the shards that begin in these ranges of slots take part.
+    share: Option<Vec<(u16, u16)>>,
     proto: Proto,
     how: How,
     scope: Scope,
@@ -52,8 +55,8 @@ struct Whole {
     until: Millis,
     /// The map change to propose if the command succeeds and counts no keys.
     then: Option<Box<Change>>,
-    /// Empty SCAN pages skipped so far.
-    empty_pages: usize,
+    /// The earlier rounds of a SCAN.
+    scanned: scan::Progress,
     /// It deletes keys, and some shard has or may have done its part.
     has_deleted: bool,
     phase: Phase,
@@ -73,13 +76,39 @@ enum Phase {
 }
 
 impl Whole {
+    fn new(worker: &Worker, origin: Origin, how: How, scope: Scope, command: Args) -> Self {
+        let writes = worker.commands.get(command.first()).is_some_and(|it| it.is(flag::WRITE));
+        Self {
+            origin,
+            share: None,
+            proto: Proto::Resp2,
+            how,
+            scope,
+            command,
+            until: worker.turn.now.mono + REQUEST_MS,
+            then: None,
+            scanned: scan::Progress::default(),
+            has_deleted: false,
+            phase: if writes { Phase::Probe } else { Phase::Execute },
+        }
+    }
+
+    fn answer(&self, worker: &mut Worker, reply: Vec<u8>) {
+        match self.origin {
+            Origin::Slot { conn, slot } if worker.clients.connected.contains_key(&conn) => {
+                worker.on_reply(conn, slot, reply)
+            }
+            origin => worker.turn.replies.push((origin, reply)),
+        }
+    }
+
     /// Builds the request for each of `shards` shards under version `map` of the cluster map.
     fn request(&self, map: u64, shards: usize) -> Body {
         match (self.phase, self.scope) {
             // No request has this id, and nodes of every release commit the question.
             (Phase::Probe, _) => Body::Outcome(RequestId { session: 0, number: 0 }),
             (Phase::Execute, Scope::Place(_, place)) => {
-                Body::Part { map, args: scan::part(&self.command, place, shards) }
+                Body::Part { map, args: scan::part(&self.command, place, shards, &self.scanned) }
             }
             (Phase::Execute, _) => Body::Part { map, args: self.command.clone() },
             (Phase::Change, _) => Body::Change(self.then.clone().expect("this phase needs one")),
@@ -162,26 +191,10 @@ pub(crate) enum How {
 impl Worker {
     /// Executes a command that needs the whole keyspace.
     pub(crate) fn fan_out(&mut self, conn: &mut Conn, spec: &'static Spec, args: &[&[u8]]) {
-        let how = match spec.split {
-            Split::Sum => How::Sum,
-            Split::Join => How::Join,
-            Split::Any => How::Any,
-            Split::Same => How::Same,
-            Split::Walk => return self.scan(conn, args),
-            Split::Never | Split::PerKey | Split::AllOrNone => {
-                let text = format!(
-                    "ERR {} with options that read other keys is not available in a cluster",
-                    spec.name.to_uppercase()
-                );
-                return conn.error(&text);
-            }
-        };
-        let scope = match spec.keys {
-            Keys::Everywhere => Scope::All,
-            _ if how == How::Join => Scope::Matching(database::of_command(args)),
-            _ => Scope::Database(database::of_command(args)),
-        };
-        self.begin_gather(conn, how, scope, Args::new(args), None);
+        match plan(self, spec, args) {
+            Ok((how, scope, command)) => self.begin_gather(conn, how, scope, command, None),
+            Err(text) => conn.error(&text),
+        }
     }
 
     /// Sends the internal command `args` to all shards with keys of a hash slot. Array replies are
@@ -219,24 +232,21 @@ impl Worker {
     ) {
         let slot = conn.output.reserve(0);
         conn.parked = Some(Parked::Soon(slot));
-        let (conn, proto, until) = (conn.id, conn.proto, self.turn.now.mono + REQUEST_MS);
-        let writes = self.commands.get(command.first()).is_some_and(|it| it.is(flag::WRITE));
-        self.gather(Whole {
-            conn,
-            slot,
-            proto,
-            how,
-            scope,
-            command,
-            until,
-            then,
-            empty_pages: 0,
-            has_deleted: false,
-            phase: if writes { Phase::Probe } else { Phase::Execute },
-        });
+        let counts = matches!(scope, Scope::Matching(0) | Scope::Place(0, _))
+            || (scope, how) == (Scope::Database(0), How::Sum);
+        let share = (counts && self.clients.splits_answers(conn)).then(|| own_slots(self, conn));
+        let whole = Whole::new(self, Origin::Slot { conn: conn.id, slot }, how, scope, command);
+        self.gather(Whole { proto: conn.proto, share, then, ..whole });
     }
 
     fn gather(&mut self, mut whole: Whole) {
+        if let Scope::Database(database) = whole.scope
+            && !self.is_ready(database)
+        {
+            // A script has selected it.
+            self.submit_change(Change::UseDatabase(database));
+            return self.cluster.gathers.later.push(whole);
+        }
         let map = self.shards.db.map();
         let mut shards: Vec<ShardId> = match whole.scope {
             _ if whole.phase == Phase::Change => Vec::from_iter(map.meta()),
@@ -260,13 +270,22 @@ impl Worker {
         };
         if shards.is_empty() {
             let text = "ERR the space no longer exists; see `quorate space list`";
-            return self.on_reply(whole.conn, whole.slot, replies::error(text));
+            return whole.answer(self, replies::error(text));
         }
         if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
             && let Err(text) = whole.apply_rules(rules, &mut shards)
         {
-            let origin = Origin::Slot { conn: whole.conn, slot: whole.slot };
-            return self.turn.replies.push((origin, replies::error(&text)));
+            return self.turn.replies.push((whole.origin, replies::error(&text)));
+        }
+        if let Some(share) = &whole.share {
+            let is_own = |slot| share.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+            shards.retain(|shard| map.slots(*shard).is_some_and(|(first, _)| is_own(first)));
+            if shards.is_empty() {
+                return end_round(
+                    self,
+                    Gather { whole, parts: BTreeMap::new(), missing: 0, must_restart: false },
+                );
+            }
         }
         if whole.phase == Phase::Probe {
             let needs_meta = |shard: &ShardId| match self.topology.kind(*shard) {
@@ -298,8 +317,9 @@ impl Worker {
             return self.on_replica_count(number, shard, &reply);
         } else if self.cluster.tokens.has(number) {
             return self.on_seen(number, shard, &reply);
-        } else if let Some(gather) = self.cluster.gathers.running.get(&number) {
-            let client = Origin::Local(gather.whole.conn);
+        } else if let Some(gather) = self.cluster.gathers.running.get(&number)
+            && let Some(client) = gather.whole.origin.client().map(Origin::Local)
+        {
             self.driver().note_session_request(client, shard);
         }
         let gathers = &mut self.cluster.gathers;
@@ -318,36 +338,7 @@ impl Worker {
             self.turn.mark(RarePath::FanoutRestarted);
             return self.cluster.gathers.later.push(gather.whole);
         }
-        let start = self.turn.prng.below(gather.parts.len() as u64) as usize;
-        let (conn, slot, whole) = (gather.whole.conn, gather.whole.slot, gather.whole.clone());
-        let reply = gather.conclude(start);
-        if let How::Page { database, .. } = whole.how
-            && self.turn.now.mono < whole.until
-            && let Some(place) = scan::next_if_empty(&reply, &whole.command, whole.empty_pages)
-        {
-            let (scope, empty_pages) = (Scope::Place(database, place), whole.empty_pages + 1);
-            return self.gather(Whole { scope, empty_pages, ..whole });
-        }
-        match whole.phase {
-            _ if reply.first() == Some(&b'-') => self.on_reply(conn, slot, reply),
-            Phase::Probe => {
-                let until = self.turn.now.mono + REQUEST_MS;
-                self.gather(Whole { phase: Phase::Execute, until, ..whole });
-            }
-            Phase::Change => self.on_reply(conn, slot, reply),
-            Phase::Execute if whole.then.is_none() => self.on_reply(conn, slot, reply),
-            Phase::Execute if reply == b":0\r\n" || reply.first() == Some(&b'+') => {
-                self.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
-            }
-            Phase::Execute => {
-                let keys = number_of(&reply).unwrap_or(0);
-                let text = format!(
-                    "ERR the space has {keys} keys; use DROP name KEEP to move them to the \
-                     enclosing space, or DROP name DELETE to delete them"
-                );
-                self.on_reply(conn, slot, replies::error(&text));
-            }
-        }
+        end_round(self, gather);
     }
 
     /// Restarts the fan-outs that a migration interrupted. Runs periodically.
@@ -357,8 +348,76 @@ impl Worker {
                 self.gather(whole);
             } else {
                 let text = "TRYAGAIN keys are migrating between shards";
-                self.on_reply(whole.conn, whole.slot, whole.failure(replies::error(text)));
+                whole.answer(self, whole.failure(replies::error(text)));
             }
+        }
+    }
+}
+
+/// Executes a command over the whole keyspace for a transaction. The reply is in RESP2.
+pub(crate) fn fan_out_for(worker: &mut Worker, origin: Origin, spec: &Spec, args: &[&[u8]]) {
+    match plan(worker, spec, args) {
+        Ok((how, scope, command)) => worker.gather(Whole::new(worker, origin, how, scope, command)),
+        Err(text) => worker.turn.replies.push((origin, replies::error(&text))),
+    }
+}
+
+fn plan(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Args), String> {
+    let how = match spec.split {
+        Split::Sum => How::Sum,
+        Split::Join => How::Join,
+        Split::Any => How::Any,
+        Split::Same => How::Same,
+        Split::Walk => return scan::plan(worker, args),
+        Split::Never | Split::PerKey | Split::AllOrNone => {
+            let text = format!(
+                "ERR {} with options that read other keys is not available in a cluster",
+                spec.name.to_uppercase()
+            );
+            return Err(text);
+        }
+    };
+    let scope = match spec.keys {
+        Keys::Everywhere => Scope::All,
+        _ if how == How::Join => Scope::Matching(database::of_command(args)),
+        _ => Scope::Database(database::of_command(args)),
+    };
+    Ok((how, scope, Args::new(args)))
+}
+
+/// Replies, or begins the next round.
+fn end_round(worker: &mut Worker, gather: Gather) {
+    let start = worker.turn.prng.below(gather.parts.len().max(1) as u64) as usize;
+    let mut whole = gather.whole.clone();
+    let mut reply = gather.conclude(start);
+    if let How::Page { database, end, .. } = whole.how
+        && !reply.starts_with(b"-")
+    {
+        match whole.scanned.add(&reply, &whole.command, end, worker.turn.now.mono < whole.until) {
+            ControlFlow::Continue(place) => {
+                return worker.gather(Whole { scope: Scope::Place(database, place), ..whole });
+            }
+            ControlFlow::Break(page) => reply = page,
+        }
+    }
+    match whole.phase {
+        _ if reply.first() == Some(&b'-') => whole.answer(worker, reply),
+        Phase::Probe => {
+            let until = worker.turn.now.mono + REQUEST_MS;
+            worker.gather(Whole { phase: Phase::Execute, until, ..whole });
+        }
+        Phase::Change => whole.answer(worker, reply),
+        Phase::Execute if whole.then.is_none() => whole.answer(worker, reply),
+        Phase::Execute if reply == b":0\r\n" || reply.first() == Some(&b'+') => {
+            worker.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
+        }
+        Phase::Execute => {
+            let keys = number_of(&reply).unwrap_or(0);
+            let text = format!(
+                "ERR the space has {keys} keys; use DROP name KEEP to move them to the \
+                     enclosing space, or DROP name DELETE to delete them"
+            );
+            whole.answer(worker, replies::error(&text));
         }
     }
 }

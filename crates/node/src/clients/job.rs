@@ -23,6 +23,7 @@ pub(crate) struct Jobs {
     pub(crate) deadlines: BTreeSet<(Millis, JobId)>,
     /// Jobs of other workers' clients whose replies may be complete.
     pub(crate) replying: Vec<JobId>,
+    pub(crate) barriers: super::in_flight::Barriers,
     last_id: JobId,
 }
 
@@ -30,6 +31,18 @@ impl Jobs {
     fn next_id(&mut self) -> JobId {
         self.last_id += 1;
         self.last_id
+    }
+
+    /// Records whether a forwarded job has yet to execute.
+    #[inline]
+    pub(crate) fn set_delayed(&mut self, job: &Job, is_delayed: bool) {
+        match job.origin {
+            Origin::Remote { conn, .. } if is_delayed => {
+                _ = self.barriers.delayed.insert((conn, job.id))
+            }
+            Origin::Remote { conn, .. } => _ = self.barriers.delayed.remove(&(conn, job.id)),
+            _ => {}
+        }
     }
 
     /// A job that needs `shards`, not yet in the map.

@@ -4,6 +4,7 @@ use crate::byzantine;
 use crate::clients::conn::{Client, Conn, Parked};
 use crate::clients::long_input::LongInput;
 use crate::clients::memory::ClientMemory;
+use crate::clients::shared_settings::ClientSettings;
 use crate::clients::unread::Unread;
 use crate::config::Config;
 use crate::protocol::ids::{ConnId, WorkerId};
@@ -31,6 +32,11 @@ pub(crate) struct Clients {
     pub(crate) unread: Unread,
     pub(crate) memory: ClientMemory,
     pub(crate) denials: DenialLog,
+    pub(crate) settings: ClientSettings,
+    /// When to look for idle clients, and for blocked ones whose database was swapped.
+    pub(crate) sweep_at: Option<Millis>,
+    /// The address that `+switch-master` last named.
+    pub(crate) master: Option<(String, u16)>,
     pub(crate) byzantine: byzantine::spaces::Spaces,
 }
 
@@ -47,8 +53,16 @@ impl Clients {
             unread: Unread::new(config),
             memory: ClientMemory::new(worker, config),
             denials: DenialLog::default(),
+            settings: ClientSettings::new(&Default::default()),
+            sweep_at: (config.idle_timeout_s > 0).then_some(0),
+            master: None,
             byzantine: Default::default(),
         }
+    }
+
+    /// Whether `conn` is told only this node's share of keys and subscribers.
+    pub(crate) fn splits_answers(&self, conn: &Conn) -> bool {
+        conn.splits_answers.unwrap_or(self.settings.splits_answers && !conn.is_trusted)
     }
 
     /// Marks a client as having something to send.

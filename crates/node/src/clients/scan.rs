@@ -6,7 +6,8 @@
 //!
 //! Migrating keys are not missed: a page is fetched again if a migration ended during it.
 
-use crate::clients::conn::Conn;
+use std::ops::ControlFlow;
+
 use crate::clients::fanout::{How, Scope};
 use crate::cluster::WALK_LEVEL;
 use crate::protocol::parts::bulks;
@@ -25,26 +26,28 @@ const PAGE_KEYS_MAX: usize = 100_000;
 /// The minimum of the per-shard limit on COUNT.
 const PART_KEYS_MIN: usize = 10;
 
-/// Empty pages that one SCAN call skips.
-/// At the bound: the client gets an empty page.
-const EMPTY_PAGES_MAX: usize = 64;
+/// Shards that one SCAN call passes in a row.
+/// At the bound: the client gets a short or empty page.
+const ROUNDS_MAX: usize = 64;
 
-impl Worker {
-    pub(crate) fn scan(&mut self, conn: &mut Conn, args: &[&[u8]]) {
-        let cursor = match KeyWalk::parse(args) {
-            Ok(walk) => walk.cursor,
-            Err(error) => return conn.error(&error.to_string()),
-        };
-        let place = place_at(cursor);
-        if self.topology.cluster_map().is_some_and(|map| map.level >= WALK_LEVEL) {
-            let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
-            return self.begin_gather(conn, How::Same, scope, Args::new(args), None);
-        }
-        // Older nodes know only ranked cursors, so any other cursor restarts the scan.
-        let cursor = if place.is_some() { 0 } else { cursor };
-        let command = with_cursor(args, cursor, &[]);
-        self.begin_gather(conn, How::Same, Scope::Cursor(cursor), command, None);
+/// The rounds of one SCAN call.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    rounds: usize,
+    found: usize,
+    names: Vec<u8>,
+}
+
+pub(crate) fn plan(worker: &Worker, args: &[&[u8]]) -> Result<(How, Scope, Args), String> {
+    let cursor = KeyWalk::parse(args).map_err(|error| error.to_string())?.cursor;
+    let place = place_at(cursor);
+    if worker.topology.cluster_map().is_some_and(|map| map.level >= WALK_LEVEL) {
+        let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
+        return Ok((How::Same, scope, Args::new(args)));
     }
+    // Older nodes know only ranked cursors, so any other cursor restarts the scan.
+    let cursor = if place.is_some() { 0 } else { cursor };
+    Ok((How::Same, Scope::Cursor(cursor), with_cursor(args, cursor, &[])))
 }
 
 /// Returns the prefix shared by all keys that a SCAN can return.
@@ -70,9 +73,10 @@ fn with_cursor(args: &[&[u8]], cursor: u64, options: &[&[u8]]) -> Args {
 }
 
 /// Builds the command that continues from `place` in each of `shards` shards.
-pub(crate) fn part(command: &Args, place: u64, shards: usize) -> Args {
+pub(crate) fn part(command: &Args, place: u64, shards: usize, earlier: &Progress) -> Args {
     let args = command.slices();
     let count = KeyWalk::parse(&args).map_or(PART_KEYS_MIN, |walk| walk.count());
+    let count = count.min(PAGE_KEYS_MAX) - earlier.found;
     let count = count.min((PAGE_KEYS_MAX / shards).max(PART_KEYS_MIN)).to_string();
     // The last COUNT wins.
     with_cursor(&args, cursor_at(place), &[b"COUNT", count.as_bytes()])
@@ -100,18 +104,41 @@ pub(crate) fn join(
     names.into_iter().for_each(|name| reply.bulk(name));
 }
 
-/// Returns the position to continue from if `page` is empty and can be skipped. Skipped pages
-/// together examine at most [`PAGE_KEYS_MAX`] keys.
-pub(crate) fn next_if_empty(page: &[u8], command: &Args, empty_pages: usize) -> Option<u64> {
-    let (cursor, names) = page_of(page)?;
-    let count = KeyWalk::parse(&command.slices()).map_or(PART_KEYS_MIN, |walk| walk.count());
-    let looked_at = (empty_pages + 2).saturating_mul(count);
-    let goes_on = names.is_empty() && empty_pages < EMPTY_PAGES_MAX && looked_at <= PAGE_KEYS_MAX;
-    place_at(cursor).filter(|_| goes_on && cursor != 0)
+impl Progress {
+    /// Adds a round's page, whose shards reach up to `end`. Returns the place of the next round, or the reply.
+    ///
+    /// A call continues while it exhausts shards with less than COUNT keys, so that it finishes a small
+    /// database. It also skips empty pages, which together examine at most [`PAGE_KEYS_MAX`] keys.
+    pub(crate) fn add(
+        &mut self,
+        page: &[u8],
+        command: &Args,
+        end: u64,
+        has_time: bool,
+    ) -> ControlFlow<Vec<u8>, u64> {
+        let (cursor, names) = page_of(page).expect("this node has built the page");
+        (self.rounds, self.found) = (self.rounds + 1, self.found + bulks(names).len());
+        self.names.extend_from_slice(names);
+        let count = KeyWalk::parse(&command.slices())
+            .map_or(PART_KEYS_MIN, |walk| walk.count())
+            .min(PAGE_KEYS_MAX);
+        let is_short = cursor == cursor_at(group_start(end)) && self.found < count;
+        let is_empty = self.found == 0 && (self.rounds + 1) * count <= PAGE_KEYS_MAX;
+        if let Some(place) = place_at(cursor).filter(|_| cursor != 0)
+            && (is_short || is_empty)
+            && has_time
+            && self.rounds <= ROUNDS_MAX
+        {
+            return ControlFlow::Continue(place);
+        }
+        let cursor = cursor.to_string();
+        let header = format!("*2\r\n${}\r\n{cursor}\r\n*{}\r\n", cursor.len(), self.found);
+        ControlFlow::Break([header.as_bytes(), &self.names].concat())
+    }
 }
 
 /// The cursor in a shard's answer to SCAN, and the bytes of the names.
-fn page_of(mut part: &[u8]) -> Option<(u64, &[u8])> {
+pub(crate) fn page_of(mut part: &[u8]) -> Option<(u64, &[u8])> {
     let mut next = || Token::take(&mut part).ok().flatten();
     let (Token::Array(2), Token::Bulk(cursor), Token::Array(_)) = (next()?, next()?, next()?)
     else {

@@ -119,7 +119,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         conn.error("ERR EXEC without MULTI");
         return;
     }
-    let whole = !worker.topology.in_cluster() || worker.exec_is_whole(conn);
+
     let alone = !worker.topology.in_cluster();
     let multi = conn.multi.as_ref().expect("EXEC follows MULTI");
     let mut slot = None;
@@ -128,12 +128,6 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         && !queued.all(|(command, args)| is_in_slot(&mut slot, *command, &args.slices()))
     {
         Some(CROSS_SLOT.to_owned())
-    } else if !whole {
-        Some(
-            "EXECABORT A command over the whole keyspace is not available in a transaction of a \
-             cluster"
-                .to_owned(),
-        )
     } else if multi.aborted {
         Some("EXECABORT Transaction discarded because of previous errors.".to_owned())
     } else if multi.swapped {

@@ -694,7 +694,8 @@ fn admit(
     }
     // A candidate retries if the reply was lost.
     let again = map.nodes.iter().find(|(_, member)| member.directory == candidate.directory);
-    let node = match (again, map.named(&candidate.name)) {
+    let replaced = map.predecessor(candidate);
+    let node = match (again, map.named(&candidate.name).filter(|_| replaced.is_none())) {
         (Some((id, _)), other) if other.is_none_or(|other| other == *id) => *id,
         (_, Some(other)) => {
             return Err(format!(
@@ -718,6 +719,7 @@ fn admit(
         }
     };
     check_level(map, candidate)?;
+    replaced.into_iter().for_each(|old| map.mark_lost(old));
     map.nodes.insert(node, candidate.clone());
     Ok(node as i64)
 }

@@ -13,6 +13,7 @@ use crate::clients::registry::Pause;
 use crate::cluster::change::BEING_REPAIRED;
 use crate::cluster::definitions::Definitions;
 use crate::cluster::known::KnownMap;
+use crate::cluster::replaced::STILL_LINKED;
 use crate::cluster::reserved::STILL_A_MEMBER;
 use crate::cluster::residency::{POSTPONED, POSTPONED_REPLY};
 use crate::cluster::{Change, ClusterMap, MAP_KEY, definitions};
@@ -200,6 +201,9 @@ impl Worker {
         self.replan_transactions();
         if let Some(request) = signer(self).tick() {
             self.submit_change(Change::Ledger(request));
+        }
+        if let Some(change) = self.membership().remove_lost() {
+            self.submit_change(change);
         }
         if let Some(meta) = self.shards.meta_here() {
             self.found_cluster(meta);
@@ -553,6 +557,14 @@ impl Membership<'_> {
         }
     }
 
+    /// At the meta group's leader: returns the removal of a replaced member that has no replicas left.
+    fn remove_lost(&self) -> Option<Change> {
+        self.shards.meta_here().filter(|meta| self.shards.is_primary(*meta))?;
+        let map = self.topology.cluster_map()?;
+        let mut removals = map.lost().map(|old| Change::Remove { node: old.name.clone() });
+        removals.find(|change| self.check_removal(change, Some(map)).is_ok())
+    }
+
     /// Changes the cluster map, at the leader of the meta group.
     pub(crate) fn change_map(&mut self, shard: ShardId, change: &Change) -> Done {
         self.shards.touch(self.turn, shard);
@@ -622,6 +634,14 @@ impl Membership<'_> {
 
     /// Rejects removing a node that still has replicas, and forgetting a reachable node.
     fn check_removal(&self, change: &Change, map: Option<&ClusterMap>) -> Result<(), String> {
+        if let (Change::Admit { candidate, .. }, Some(map)) = (change, map)
+            && let Some(old) = map.predecessor(candidate)
+            && (old == self.links.node || self.links.is_up(old))
+        {
+            return Err(format!(
+                "{STILL_LINKED}: node {old}. Choose others with --name and --advertise"
+            ));
+        }
         if let (Change::Forget { node }, Some(map)) = (change, map) {
             let id = map.named(node).or_else(|| node.parse().ok());
             return match id {

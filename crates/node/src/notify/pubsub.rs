@@ -13,9 +13,11 @@ use crate::notify::subscribers::Shape;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{AskedSubscribers, Kind, Message, Registration};
 use crate::protocol::peer::Address;
+use crate::protocol::peer::inquiry::{RECEIVERS, SHARD_RECEIVERS};
 use crate::protocol::peer::message::PeerMessage;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::Worker;
+use crate::worker::inquiries::{self, Total};
 use quorate_data::command::{Channels, KeyUse, Keys, Spec, flag};
 use quorate_data::parse::{glob, is_word};
 use quorate_resp::Reply;
@@ -223,7 +225,13 @@ impl Worker {
         for (_, subscribers) in self.notifications.pubsub.concerned(sharded, channel) {
             workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
         }
-        conn.reply().int(self.notifications.pubsub.receivers(sharded, channel));
+        let total = Total::Count(self.notifications.pubsub.receivers(sharded, channel) as u64);
+        inquiries::reply(
+            self,
+            conn,
+            &[if sharded { SHARD_RECEIVERS } else { RECEIVERS }, channel],
+            total,
+        );
         self.notifier().publish_elsewhere(sharded, channel, payload);
         self.deliver(sharded, channel, payload, false);
         for worker in workers.into_keys() {
@@ -290,6 +298,23 @@ impl Worker {
 }
 
 impl Notifier<'_> {
+    /// Sends a message to this worker's subscribers of exactly this channel, but not of patterns.
+    pub(crate) fn send_to_channel(&mut self, channel: &[u8], payload: &[u8]) {
+        let message = Published {
+            sharded: false,
+            pattern: None,
+            channel: channel.to_vec(),
+            payload: payload.to_vec(),
+        };
+        let exact = self.notifications.pubsub.concerned(false, channel).filter(|it| it.0.is_none());
+        for id in exact.flat_map(|(_, subscribers)| &subscribers.here) {
+            if let Some(client) = self.clients.connected.get_mut(id) {
+                push_message(&mut client.conn, &message);
+                self.clients.activate(*id);
+            }
+        }
+    }
+
     fn subscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
         let new = names.iter().filter(|name| !conn.subscriptions[kind as usize].contains(**name));
         let bytes = new.map(|name| cost(self.config, name)).sum();

@@ -158,6 +158,12 @@ pub enum Message {
     DataMemory(u64),
     /// Reads have ended in a shard that the receiver had borrowed.
     Fetched(ShardId),
+    /// Asks to be told when the forwarded commands of this client have executed.
+    Barrier(ConnId),
+    /// The answer to [`Message::Barrier`].
+    BarrierPassed(ConnId),
+    /// Another node's inquiry, which every worker answers.
+    Inquiry(NodeId, Box<crate::protocol::peer::inquiry::InquiryMessage>),
     /// Reports to the meta group's home worker that databases are paused for a swap.
     SwapReady(SwapReady),
     /// See `clients/swap.rs`.
@@ -298,6 +304,7 @@ impl Message {
             self,
             Self::Request(_)
                 | Self::Reaches(_)
+                | Self::Inquiry(..)
                 | Self::SessionsLost(_)
                 | Self::PartForwarded { .. }
                 | Self::ShardUsed { .. }
@@ -465,6 +472,8 @@ pub enum Question {
     },
     /// SCRIPT LOAD of a script that was found valid.
     LoadScript(Vec<u8>),
+    /// `SCRIPT LOAD`: other scripts do not evict this one.
+    KeepScript(Vec<u8>),
     /// SCRIPT FLUSH.
     FlushScripts,
     /// Installs these definitions. The client gets `reply` once all workers have them.
@@ -556,6 +565,8 @@ pub struct ClientFilter {
     pub user: Option<Vec<u8>>,
     /// Excludes the requesting client.
     pub skip_asker: bool,
+    /// Only clients that have been connected for this many seconds.
+    pub age_s: u64,
 }
 
 /// A worker's answer to a [`Question`].

@@ -18,6 +18,7 @@ pub(crate) mod answer;
 pub(crate) mod delivery;
 pub(crate) mod eventual;
 mod gist;
+pub(crate) mod inquiry;
 pub(crate) mod message;
 pub(crate) mod placement;
 pub mod proof;

@@ -186,7 +186,13 @@ pub(crate) struct Whole {
     pub(crate) riders: Vec<Rider>,
     /// The commands must not share a transaction with those of other clients.
     pub(crate) is_alone: bool,
+    pub(crate) listings: Listings,
+    /// The keys in those.
+    pub(crate) listed: BTreeSet<Vec<u8>>,
 }
+
+/// Commands over all keys, with their replies once these are fetched.
+pub(crate) type Listings = BTreeMap<Vec<Vec<u8>>, Option<std::sync::Arc<[u8]>>>;
 
 /// The nondeterministic inputs of a script.
 #[derive(Clone, Copy, Debug)]

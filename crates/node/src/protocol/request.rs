@@ -146,6 +146,8 @@ pub(crate) enum InternalRequest {
     Deliver { from: ShardId, attempt: u64 },
     /// Asks whether this node may found a shard.
     MayFound(ShardId),
+    /// A command over all keys, for a transaction.
+    Listed { transaction: u64 },
     /// The reply is ignored.
     Nothing,
 }

@@ -118,7 +118,7 @@ impl<'a> RuleCheck<'a> {
         let mut names = self.names();
         if let Some(whole) = &division.whole {
             names.add_all(&whole.watched, &whole.commands);
-            whole.more.iter().for_each(|key| names.add_key(key));
+            whole.more.iter().chain(&whole.listed).for_each(|key| names.add_key(key));
         } else {
             division.parts.values().for_each(|part| names.add_all(&part.watched, &part.commands));
         }

@@ -1,6 +1,6 @@
 //! A worker's script cache and Lua engine.
 //!
-//! As in Redis, the cache does not survive a restart.
+//! Scripts from `SCRIPT LOAD` and from `EVAL` are bounded separately. Neither are stored on disk.
 
 use crate::protocol::request::Args;
 use crate::script::reach::Reaches;
@@ -11,11 +11,11 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Cached scripts.
+/// Cached scripts from `SCRIPT LOAD`, and as many from `EVAL`.
 /// At the bound: the least recently used is evicted (`NOSCRIPT`).
 pub(crate) const SCRIPTS_MAX: usize = 4_096;
 
-/// Total bytes of cached script source.
+/// Bytes of script source from `SCRIPT LOAD`, and as many from `EVAL`.
 /// At the bound: the least recently used is evicted (`NOSCRIPT`).
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 
@@ -50,6 +50,8 @@ struct CachedScript {
     used: u64,
     /// The script has used undeclared keys.
     wide: bool,
+    /// It came from `SCRIPT LOAD`.
+    is_loaded: bool,
 }
 
 /// Normalizes a client's SHA-1 to a cache key.
@@ -137,21 +139,47 @@ impl Scripts {
             .map_err(|text| format!("ERR Error compiling script (new function): {text}"))?;
         self.uses += 1;
         self.bytes += body.len();
-        let kept = CachedScript { body: body.into(), flags, script, used: self.uses, wide: false };
+        let kept = CachedScript {
+            body: body.into(),
+            flags,
+            script,
+            used: self.uses,
+            wide: false,
+            is_loaded: false,
+        };
         self.kept.insert(sha, kept);
-        while self.kept.len() > SCRIPTS_MAX || self.bytes > SCRIPTS_BYTES_MAX && self.kept.len() > 1
-        {
-            self.drop_oldest();
-        }
+        self.evict(false);
         Ok(())
     }
 
-    fn drop_oldest(&mut self) {
-        let oldest = self.kept.iter().min_by_key(|(_, kept)| kept.used);
-        let oldest = oldest.map(|(sha, _)| sha.clone());
-        if let Some(kept) = oldest.and_then(|sha| self.kept.remove(&sha)) {
-            self.bytes -= kept.body.len();
-            self.wide -= usize::from(kept.wide);
+    /// Protects a cached script from eviction by `EVAL`.
+    pub(crate) fn keep(&mut self, sha: &str) {
+        if let Some(script) = self.kept.get_mut(sha) {
+            self.uses += 1;
+            (script.is_loaded, script.used) = (true, self.uses);
+            self.evict(true);
+        }
+    }
+
+    /// Returns the digest and source of each script from `SCRIPT LOAD`.
+    pub(crate) fn loaded(&self) -> impl Iterator<Item = (&str, &Arc<[u8]>)> {
+        self.kept.iter().filter(|(_, it)| it.is_loaded).map(|(sha, it)| (&**sha, &it.body))
+    }
+
+    fn evict(&mut self, is_loaded: bool) {
+        let exceeds = |count, bytes| count > SCRIPTS_MAX || bytes > SCRIPTS_BYTES_MAX && count > 1;
+        while exceeds(self.kept.len(), self.bytes) {
+            let class =
+                Vec::from_iter(self.kept.iter().filter(|(_, it)| it.is_loaded == is_loaded));
+            if !exceeds(class.len(), class.iter().map(|(_, it)| it.body.len()).sum()) {
+                return;
+            }
+            let oldest =
+                class.into_iter().min_by_key(|(_, it)| it.used).map(|(sha, _)| sha.clone());
+            if let Some(kept) = oldest.and_then(|sha| self.kept.remove(&sha)) {
+                self.bytes -= kept.body.len();
+                self.wide -= usize::from(kept.wide);
+            }
         }
     }
 

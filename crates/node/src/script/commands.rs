@@ -111,7 +111,7 @@ const LOAD: ServerSpec = command("load", 3, flag::NOSCRIPT | flag::STALE, load)
 
 fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match worker.learn_script(args[2]) {
-        Ok(_) => worker.ask(conn, &Question::LoadScript(args[2].to_vec())),
+        Ok(_) => worker.ask(conn, &Question::KeepScript(args[2].to_vec())),
         Err(error) => conn.error(&error.to_string()),
     }
 }

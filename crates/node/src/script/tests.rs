@@ -377,9 +377,8 @@ mod in_a_cluster {
         let (mut cluster, clients) = cluster();
         let two = "EVAL \"return redis.call('EXISTS', unpack(KEYS))\" 5 a b c d e";
         assert_eq!(cluster.wait(0, clients[0], two, 5_000), ":0|");
-        let whole = "EVAL \"return redis.pcall('DBSIZE').err\" 1 a";
-        let text = cluster.wait(0, clients[0], whole, 5_000);
-        assert!(text.contains("which scripts cannot access in a cluster"), "{text}");
+        let whole = "EVAL \"return redis.pcall('DBSIZE')\" 1 a";
+        assert_eq!(cluster.wait(0, clients[0], whole, 5_000), ":0|");
         let no_cluster = "EVAL \"#!lua flags=no-cluster\\nreturn 1\" 0";
         let text = cluster.wait(0, clients[0], no_cluster, 5_000);
         assert_eq!(text, "-ERR Can not run script on cluster, 'no-cluster' flag is set.|");

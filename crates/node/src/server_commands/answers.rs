@@ -4,11 +4,13 @@ use crate::clients::conn::{Conn, Parked};
 use crate::membership::members::NEVER;
 use crate::protocol::ids::ConnId;
 use crate::protocol::message::{Answer, ClientFilter, InfoNumbers, Question};
+use crate::protocol::peer::inquiry::{FLUSH, KILL, LIST, LOAD};
 use crate::stats::calls::CallCounts;
 use crate::stats::spikes::Spikes;
 use crate::stats::{Gauges, Stats};
 use crate::status::{NodeStatus, RuntimeFacts};
 use crate::worker::Worker;
+use crate::worker::inquiries::{self, Total};
 use quorate_data::Keyspace;
 use quorate_script::sha1_hex;
 use serde::Serialize as _;
@@ -82,10 +84,13 @@ impl Worker {
                 // The 1-based worker number.
                 Answer::Count(if has { u64::from(self.id) + 1 } else { 0 })
             }
-            Question::LoadScript(body) => {
+            Question::LoadScript(body) | Question::KeepScript(body) => {
                 // The worker that asks has compiled it.
                 let limits = self.script_limits();
                 let _ = self.scripts.load(sha1_hex(body), body, &limits);
+                if matches!(question, Question::KeepScript(_)) {
+                    self.scripts.keep(&sha1_hex(body));
+                }
                 Answer::Count(1)
             }
             Question::FlushScripts => {
@@ -210,7 +215,7 @@ impl Worker {
                 reply.array(lines.len());
                 lines.iter().for_each(|(_, line)| reply.bulk(line.as_bytes()));
             }
-            Question::ClientList(_) => {
+            Question::ClientList(filter) => {
                 let mut lines: Vec<(ConnId, String)> = Vec::new();
                 for answer in answers {
                     if let Answer::Lines(mut some) = answer {
@@ -219,15 +224,12 @@ impl Worker {
                 }
                 lines.sort_unstable();
                 let text: String = lines.into_iter().map(|(_, line)| line + "\n").collect();
-                conn.reply().verbatim("txt", &text);
+                inquiries::reply(self, conn, &[LIST, &filter.encode()], Total::Lines(text));
             }
             Question::ClientKill(filter, old_form) => {
-                match (sum(&answers), old_form) {
-                    (0, true) => conn.error("ERR No such client"),
-                    (_, true) => conn.reply().ok(),
-                    (killed, false) => conn.reply().int(killed as i64),
-                }
-                if filter.fits(conn, true) {
+                let total = if *old_form { Total::Found } else { Total::Count };
+                inquiries::reply(self, conn, &[KILL, &filter.encode()], total(sum(&answers)));
+                if filter.fits(conn, true, self.turn.now.mono) {
                     conn.parked = Some(Parked::Closing);
                 }
             }
@@ -245,12 +247,15 @@ impl Worker {
                     conn.parked = Some(Parked::Closing);
                 }
             }
-            Question::LoadScript(body) => conn.reply().bulk(sha1_hex(body).as_bytes()),
+            Question::KeepScript(body) => {
+                inquiries::reply(self, conn, &[LOAD, body], Total::Digest(sha1_hex(body)));
+            }
+            Question::FlushScripts => inquiries::reply(self, conn, &[FLUSH], Total::Ok),
             Question::Track { options, .. } => {
                 let options = options.clone().unwrap_or_default();
                 self.conclude_tracking(conn, options, sum(&answers));
             }
-            Question::FlushScripts
+            Question::LoadScript(_)
             | Question::Pause(..)
             | Question::Unpause
             | Question::ConfigSet(_)
@@ -263,7 +268,7 @@ impl Worker {
     fn client_lines(&self, filter: &ClientFilter, asker: Option<&Conn>) -> Vec<(ConnId, String)> {
         let here = self.clients.connected.values().map(|client| (&client.conn, false));
         here.chain(asker.map(|conn| (conn, true)))
-            .filter(|(conn, asks)| filter.fits(conn, *asks))
+            .filter(|(conn, asks)| filter.fits(conn, *asks, self.turn.now.mono))
             .map(|(conn, _)| (conn.id, self.client_line(conn)))
             .collect()
     }
@@ -316,7 +321,8 @@ impl Worker {
         let heap_bytes = self.config.script_watch.map_or(0, |_| self.scripts.heap_bytes());
         now.script_bytes = (self.scripts.source_bytes() + heap_bytes) as u64;
         (now.frames_in_flight, now.bytes_in_flight) = self.journal.backlog();
-        Stats { now, ..self.metrics.stats.clone() }
+        let paused = self.clients.pause.map_or(0, |_| self.clients.paused_clients());
+        Stats { now, blocked: self.metrics.stats.blocked + paused, ..self.metrics.stats.clone() }
     }
 }
 

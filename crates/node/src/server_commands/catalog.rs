@@ -447,7 +447,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     /// Lines of categories that end in a colon, each followed by the commands with exactly those.
-    const OF_REDIS: &str = include_str!("catalog/redis-7.2.txt");
+    const OF_REDIS: &str = include_str!("catalog/redis.txt");
 
     #[test]
     fn every_command_has_the_categories_that_it_has_in_redis() {
@@ -474,6 +474,8 @@ mod tests {
             ("quorate|receipt", &["slow", "connection"]),
             ("quorate|recover", admin),
             ("quorate|residency", admin),
+            ("quorate|scope", &["slow", "connection"]),
+            ("sentinel", &["slow", "connection"]),
             ("quorate|seen", &["slow", "connection"]),
             ("quorate|shards", usual),
             ("quorate|space", admin),

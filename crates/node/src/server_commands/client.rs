@@ -193,7 +193,7 @@ fn client_id(text: &[u8]) -> Option<u64> {
 
 impl ClientFilter {
     /// Whether a client matches; `asks` is true for the requesting client.
-    pub(super) fn fits(&self, conn: &Conn, asks: bool) -> bool {
+    pub(super) fn fits(&self, conn: &Conn, asks: bool, now: quorate_base::Millis) -> bool {
         let subscriber = conn.subscription_count() > 0;
         self.ids.as_ref().is_none_or(|ids| ids.contains(&conn.id))
             && self.subscriber.is_none_or(|wanted| wanted == Some(subscriber))
@@ -201,6 +201,7 @@ impl ClientFilter {
             && self.local.as_ref().is_none_or(|local| local == conn.local.as_bytes())
             && self.user.as_ref().is_none_or(|user| *user == conn.user)
             && !(self.skip_asker && asks)
+            && now.saturating_sub(conn.created) / 1_000 >= self.age_s
     }
 }
 
@@ -313,6 +314,11 @@ fn add_kill_filter(filter: &mut ClientFilter, pair: &[&[u8]], users: &Users) -> 
             }
             filter.user = Some(value.to_vec());
         }
+        option if is_word(option, "maxage") => match integer(value) {
+            Some(age_s @ 1..) => filter.age_s = age_s as u64,
+            Some(_) => return Err("ERR maxage should be greater than 0".into()),
+            None => return Err("ERR maxage is not an integer or out of range".into()),
+        },
         option if is_word(option, "skipme") => {
             filter.skip_asker = match *value {
                 word if is_word(word, "yes") => true,
@@ -333,7 +339,7 @@ impl Worker {
             .clients
             .connected
             .values()
-            .filter(|c| filter.fits(&c.conn, false))
+            .filter(|c| filter.fits(&c.conn, false, self.turn.now.mono))
             .map(|c| c.conn.id)
             .collect();
         ids.sort_unstable();
@@ -341,7 +347,8 @@ impl Worker {
             self.turn.effects.push(Effect::Close { conn: id });
             self.on_disconnected(id);
         }
-        ids.len() as u64 + u64::from(asker.is_some_and(|conn| filter.fits(conn, true)))
+        ids.len() as u64
+            + u64::from(asker.is_some_and(|conn| filter.fits(conn, true, self.turn.now.mono)))
     }
 }
 

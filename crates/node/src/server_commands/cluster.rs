@@ -155,7 +155,7 @@ struct NodeView {
 }
 
 /// Formats a node id as 40 hexadecimal digits, as in Redis.
-fn name(node: NodeId) -> String {
+pub(super) fn name(node: NodeId) -> String {
     format!("{node:040x}")
 }
 
@@ -475,4 +475,9 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             ("SLOTS", "Show which node leads which slots of the default space."),
         ],
     );
+}
+
+/// Returns the ranges of slots that the slot map assigns to this node.
+pub(crate) fn own_slots(worker: &Worker, conn: &Conn) -> Vec<(u16, u16)> {
+    cluster_view(worker, conn).remove(&worker.links.node).map_or(Vec::new(), |own| own.slots)
 }

@@ -5,6 +5,7 @@ use super::acl::log::DENIALS_MAX;
 use super::slowlog::SLOW_COMMANDS_MAX;
 use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
+use crate::clients::shared_settings::{self, CHOICES, ClientSettings};
 use crate::cluster::definitions::{self, SharedSettings};
 use crate::cluster::layout::NewSize;
 use crate::cluster::{Change, EVENT_TAGS_LEVEL, EVENTS_LEVEL};
@@ -104,6 +105,7 @@ const SETTINGS: &[Setting] = &[
     setting!("slowlog-max-len", "", slowlog_max_len, 0, SLOW_COMMANDS_MAX as i64, false),
     setting!("stream-node-max-bytes", "", stream_node_max_bytes, 0, MAX, true),
     setting!("stream-node-max-entries", "", stream_node_max_entries, 0, MAX, false),
+    setting!("timeout", "", idle_timeout_s, 0, i32::MAX as i64, false),
     setting!("tracking-table-max-keys", "", tracking_table_max_keys, 0, MAX, false),
     setting!(
         "zset-max-listpack-entries",
@@ -159,7 +161,12 @@ impl Worker {
         if conn.in_exec {
             return conn.error(&format!("ERR {name} cannot change in a transaction"));
         }
-        if !self.topology.has_level(EVENTS_LEVEL) {
+        let is_new = CHOICES.iter().any(|it| it.0 == name);
+        if !self.topology.has_level(if is_new {
+            crate::cluster::ONE_SERVER_LEVEL
+        } else {
+            EVENTS_LEVEL
+        }) {
             return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
         }
         self.change_definitions(
@@ -170,6 +177,7 @@ impl Worker {
 
     /// Applies the cluster-wide settings.
     pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
+        self.clients.settings = ClientSettings::new(settings);
         let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
         let tags = self.topology.cluster_map().is_some_and(|map| map.level >= EVENT_TAGS_LEVEL);
         // A value that only a newer release can parse disables events here.
@@ -202,6 +210,9 @@ impl Worker {
             } else if name == APPENDFSYNC {
                 self.accepted_settings.insert(APPENDFSYNC, value.clone());
             }
+        }
+        if self.settings.idle_timeout_s > 0 {
+            self.clients.sweep_at = Some(self.turn.now.mono);
         }
         let size = new_size(values);
         if size != NewSize::default() {
@@ -276,7 +287,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
     };
     let sync = worker.accepted_settings.get(APPENDFSYNC).map_or(sync, String::as_str);
     let text = |text: &str| text.to_owned();
-    vec![
+    let mut all = vec![
         ("aclfile", String::new()),
         (APPENDFSYNC, text(sync)),
         ("bind", text("* -::*")),
@@ -301,9 +312,11 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
             worker.redis_sync.source().map_or(String::new(), |s| format!("{} {}", s.host, s.port)),
         ),
         ("requirepass", String::new()),
-        ("unixsocket", String::new()),
+        ("unixsocket", config.about.unix_socket.clone()),
         (BY_ADDRESS, text(if worker.notifications.listeners.by_address { "yes" } else { "no" })),
-    ]
+    ];
+    all.extend(shared_settings::values(&worker.functions.known.definitions.settings));
+    all
 }
 
 /// Formats `client-output-buffer-limit`.
@@ -391,11 +404,12 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         }
         return worker.ask_meta(conn, Change::SizeDefault(new_size(&values)), true);
     }
-    let is_shared = |(name, _): &(String, String)| [NOTIFY, BY_ADDRESS].contains(&&**name);
-    if values.iter().filter(|value| is_shared(value)).count() > 1 {
-        return conn.error(&format!(
-            "ERR CONFIG SET failed - set {NOTIFY} and {BY_ADDRESS} one at a time"
-        ));
+    let is_shared = |(name, _): &(String, String)| {
+        [NOTIFY, BY_ADDRESS].contains(&&**name) || CHOICES.iter().any(|it| it.0 == name)
+    };
+    if let [(one, _), (other, _), ..] = Vec::from_iter(values.iter().filter(|it| is_shared(it)))[..]
+    {
+        return conn.error(&format!("ERR CONFIG SET failed - set {one} and {other} one at a time"));
     }
     match values.iter().position(is_shared) {
         None => worker.ask(conn, &Question::ConfigSet(values)),
@@ -436,6 +450,8 @@ fn valid(worker: &Worker, pairs: &[(String, &[u8])]) -> Result<Vec<(String, Stri
             appendfsync(worker, text)
         } else if name == NOTIFY {
             notify(text)
+        } else if let Some((_, words)) = CHOICES.iter().find(|it| it.0 == name) {
+            shared_settings::parse(words, text)
         } else if name == BY_ADDRESS {
             accepted::one_of(&["yes", "no"], text).ok_or("argument must be 'yes' or 'no'".into())
         } else if [MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name) {

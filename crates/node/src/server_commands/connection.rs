@@ -212,6 +212,7 @@ fn reset(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.byzantine = Default::default();
     conn.reply_mode = ReplyMode::On;
     (conn.no_evict, conn.no_touch, conn.one_slot) = (false, false, false);
+    conn.splits_answers = None;
     conn.redirects = Redirects::Never;
     (conn.staleness.own, conn.staleness.is_readonly) = (None, false);
     worker.authenticator().log_out(conn);
@@ -229,13 +230,13 @@ mod tests {
         node.check(
             client,
             "HELLO",
-            "*14|$6|server|$5|redis|$7|version|$5|7.2.5|$5|proto|:2|$2|id|:1|$4|mode|\
+            "*14|$6|server|$5|redis|$7|version|$5|7.4.0|$5|proto|:2|$2|id|:1|$4|mode|\
              $10|standalone|$4|role|$6|master|$7|modules|*0|",
         );
         node.check(
             client,
             "HELLO 3 SETNAME me AUTH default x",
-            "%7|$6|server|$5|redis|$7|version|$5|7.2.5|$5|proto|:3|$2|id|:1|$4|mode|\
+            "%7|$6|server|$5|redis|$7|version|$5|7.4.0|$5|proto|:3|$2|id|:1|$4|mode|\
              $10|standalone|$4|role|$6|master|$7|modules|*0|",
         );
         node.check(client, "CLIENT GETNAME", "$2|me|");

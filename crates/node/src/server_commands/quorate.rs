@@ -69,6 +69,7 @@ const SUBS: &[ServerSpec] = &[
         "action [arg...]",
         "Reads the residency ledger, asks nodes for statements, or records a backup target.",
     ),
+    SCOPE,
     command("seen", 2, LATER, Worker::make_token).categories(&["connection"]).doc(
         "",
         "Returns a token for QUORATE AFTER that covers this connection's reads and \
@@ -92,6 +93,18 @@ fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     } else {
         super::membership::cluster(worker, conn, args);
     }
+}
+
+const SCOPE: ServerSpec = command("scope", 3, ANY, scope)
+    .categories(&["connection"])
+    .doc("CLUSTER|NODE", "Sets what DBSIZE, KEYS, SCAN and PUBSUB cover, for this connection.");
+
+fn scope(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    if !is_word(args[2], "cluster") && !is_word(args[2], "node") {
+        return conn.error("ERR The scope must be CLUSTER or NODE");
+    }
+    conn.splits_answers = Some(is_word(args[2], "node"));
+    conn.reply().ok();
 }
 
 const CROSSSLOT: ServerSpec =
@@ -177,6 +190,7 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             "Reject (as Redis Cluster does) or allow cross-slot commands on this connection.",
         ),
         ("NODE DRAIN|UNDRAIN|REMOVE <node>", "Drain a node, cancel a drain, or remove a node."),
+        ("SCOPE CLUSTER|NODE", "Set what DBSIZE, KEYS, SCAN and PUBSUB cover on this connection."),
         ("NODE FORGET <node>", "Remove a permanently lost node and give up its replicas."),
         ("OUTCOME <id>", "Report whether a command that returned UNKNOWN <id> was executed."),
         (

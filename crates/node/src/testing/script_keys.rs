@@ -221,20 +221,21 @@ fn a_crash_at_any_step_leaves_all_of_a_script_or_nothing() {
 }
 
 #[test]
-fn scripts_do_not_reach_the_whole_keyspace_or_the_keys_of_the_cluster() {
+fn scripts_reach_the_whole_keyspace_but_not_the_keys_of_the_cluster() {
     let mut cluster = Cluster::grown_from(Node::new(1));
     cluster.elect();
     let client = cluster.nodes[0].client();
     for keys in ["0", "1 a", "5 a b c d e"] {
         let mut run = |call: &str| {
-            let line = format!("EVAL \"return redis.pcall({call}).err\" {keys}");
+            let line = format!(
+                "EVAL \"local it = redis.pcall({call}) return type(it) == 'table' and it.err\" {keys}"
+            );
             cluster.wait(0, client, &line, 3_000)
         };
         let own = run("'GET', '\\\\0quorate:map'");
         assert!(own.contains("are the cluster's own"), "{own}");
         for call in ["'KEYS', '*'", "'DBSIZE'", "'SCAN', '0'", "'RANDOMKEY'", "'FLUSHALL'"] {
-            let whole = run(call);
-            assert!(whole.contains("needs the whole keyspace"), "{call}: {whole}");
+            assert_eq!(run(call), "$-1|", "{call}");
         }
     }
     assert_ne!(SHARDS, 1);

@@ -125,7 +125,7 @@ fn a_blocked_command_does_not_hold_a_swap_up_and_outlasts_a_failover() {
     let at = (leader + 1) % 3;
     let blocked = client_in(&mut cluster, at, 0);
     cluster.nodes[at].feed(blocked, b"BLPOP jobs 0\r\n");
-    let client = client_in(&mut cluster, at, 1);
+    let client = client_in(&mut cluster, at, 0);
     assert_eq!(cluster.wait(at, client, "SWAPDB 0 1", 500), "+OK|");
     cluster.crash(leader);
     assert_eq!(cluster.wait(at, client, "RPUSH jobs one", 6_000), ":1|");

@@ -4,6 +4,7 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::Work;
 use crate::clients::output::Output;
+use crate::cluster::FIELD_TTL_LEVEL;
 use crate::executor::{
     self, Call, Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned,
 };
@@ -188,6 +189,11 @@ impl Worker {
         if self.topology.has_eventual && !reads {
             self.check_mergeable(call.spec, call.args, call.shards)
                 .map_err(|text| Error::Text(text.into()))?;
+        }
+        if self.topology.in_cluster() {
+            let is_known = self.topology.all_know(&self.links, FIELD_TTL_LEVEL);
+            self.settings.field_ttl_refusal = (!is_known)
+                .then_some("ERR Hash fields cannot expire before all nodes are upgraded");
         }
         let before = if reads { self.shards.look_ups(call.shards) } else { LookUps::default() };
         // Fetching a read set does not count as a key miss.

@@ -37,6 +37,7 @@ pub(crate) struct ClusterParts {
     pub(crate) statements: crate::ledger::statements::Statements,
     pub(crate) gathers: crate::clients::fanout::Gathers,
     pub(crate) surveys: Surveys,
+    pub(crate) inquiries: super::inquiries::Inquiries,
     pub(crate) rollouts: Rollouts,
     pub(crate) waits: ReplicaWaits,
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
@@ -128,6 +129,7 @@ impl Worker {
             waits,
             surveys,
             self.cluster.rollouts.deadline(),
+            self.cluster.inquiries.deadline(),
             copies,
             self.cluster.tokens.deadline(),
             self.cluster.balance.next,
@@ -156,6 +158,7 @@ impl Worker {
         }
         self.time_out_transactions();
         self.end_surveys();
+        super::inquiries::tick(self);
         rollout::release_replies(self);
         self.tick_waits();
         self.tick_tokens();

@@ -1,5 +1,6 @@
 //! Dispatches messages from other nodes, and handles links going up and down.
 
+use super::inquiries;
 use crate::cluster::LEVEL;
 use crate::cluster::rollout::worker as rollout;
 use crate::links::VERY_LONG_BYTES;
@@ -10,6 +11,7 @@ use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::{self, Address, BUSY_MS};
 use crate::replication::replica::LongEntry;
 use crate::replication::snapshot::note_queue_progress;
+use crate::server_commands::sentinel;
 use crate::status::PeerAbout;
 use crate::worker::{Worker, stale_reads};
 use quorate_base::ids::NodeId;
@@ -31,6 +33,8 @@ impl Worker {
         self.track_link(node, true);
         self.notifier().announce_listeners_to(node);
         self.send_source(node);
+        inquiries::on_peer_up(self, node);
+        sentinel::announce(self);
         self.maintenance.sizes.on_peer_up();
         self.scheduler().balance_after(crate::scheduler::leader_balance::CALM_MS);
         let (own, quorum) =
@@ -77,6 +81,8 @@ impl Worker {
         }
         self.links.forget_removed();
         self.survey_without(node);
+        inquiries::on_peer_down(self, node);
+        sentinel::announce(self);
         rollout::release_replies(self);
         self.track_link(node, false);
         self.notifier().forget_listeners(node);
@@ -146,6 +152,7 @@ impl Worker {
             PeerMessage::Subscribers { ticket, worker, asked } => {
                 self.notifier().answer_survey(from, worker, ticket, &asked);
             }
+            PeerMessage::Inquiry(message) => inquiries::on_message(self, from, message),
             PeerMessage::Subscribed { ticket, found } => self.on_subscribed(from, ticket, found),
             PeerMessage::AwaitVersion { worker, version } => {
                 rollout::on_asked(self, Asker { node: from, worker, version });
@@ -249,6 +256,7 @@ impl Worker {
             | PeerMessage::Listening { .. }
             | PeerMessage::Subscribers { .. }
             | PeerMessage::Subscribed { .. }
+            | PeerMessage::Inquiry(_)
             | PeerMessage::AwaitVersion { .. }
             | PeerMessage::KnowsVersion { .. }
             | PeerMessage::Sizes { .. }

@@ -51,6 +51,7 @@ impl Worker {
 
     pub(crate) fn note_about(&mut self, node: NodeId, about: PeerAbout) {
         self.links.on_about(node, about);
+        crate::server_commands::sentinel::announce(self);
     }
 
     /// Returns the shard's leader, if reachable.

@@ -232,3 +232,38 @@ fn redis_cli_and_redis_benchmark_know_the_cluster() {
         assert!(said.contains(&format!("{name}: ")), "{said}");
     }
 }
+
+#[test]
+#[ignore = "needs redis-py, Celery, node and npm"]
+fn sentinel_clients_go_on_while_each_node_is_killed() {
+    let (_turn, place) = (alone(), Place::new());
+    let mut nodes = joined(&place, &["--workers", "1"]);
+    let addresses = Vec::from_iter(nodes.iter().map(|node| node.address));
+    let clients = [
+        ("python3", "sentinel.py", "redis-py"),
+        ("python3", "sentinel.py", "celery"),
+        ("node", "sentinel.js", "ioredis"),
+    ];
+    let mut writers = clients.map(|(program, file, name)| {
+        let mut command = Command::new(program);
+        command.env("NODE_PATH", npm_packages()).arg(script(file)).arg(name);
+        Writer::start(command, &addresses)
+    });
+    let mut go_on = || {
+        for writer in &mut writers {
+            // Progress from before the fault does not count.
+            let reported =
+                writer.lines.try_iter().filter_map(|it| it.strip_prefix("done ")?.parse().ok());
+            writer.done = reported.last().unwrap_or(writer.done);
+            assert_eq!(writer.listen(writer.done + 20), None);
+        }
+    };
+    for node in &mut nodes {
+        go_on();
+        node.kill();
+        go_on();
+        node.start_again();
+        wait_until_healthy(node);
+    }
+    writers.into_iter().for_each(Writer::finish);
+}

@@ -11,6 +11,7 @@ mod events;
 mod eviction;
 mod generate;
 mod grammar;
+mod newer;
 mod tracking;
 
 use crate::support::{Client, Node, Redis, Value, number_from_env, seed};
@@ -76,7 +77,7 @@ fn replies_are_those_of_redis() {
 /// `quorate-node` has the same facts in a table, for testing without Redis.
 #[test]
 #[ignore = "needs redis-server"]
-fn acl_categories_are_those_of_redis_7_2() {
+fn acl_categories_are_those_of_redis() {
     let redis = Redis::start();
     let categories = |mut client: Client| {
         let reply = client.call(&["COMMAND"]);
@@ -92,10 +93,16 @@ fn acl_categories_are_those_of_redis_7_2() {
     };
     let data = TempDir::new().expect("a temporary directory");
     let node = start_node(&data);
-    let theirs = categories(redis.client());
+    // The oldest server that has a command counts.
+    let mut theirs = BTreeMap::new();
+    for server in
+        [Redis::start_version("valkey-9.1.0", &[]), Redis::start_version("redis-8.8.0", &[]), redis]
+    {
+        theirs.extend(categories(server.client()));
+    }
     for (name, ours) in categories(node.client()) {
         assert!(
-            name.starts_with("quorate") || theirs.get(&name) == Some(&ours),
+            name.starts_with("quorate") || name == "sentinel" || theirs.get(&name) == Some(&ours),
             "{name}: {ours:?}"
         );
     }

@@ -103,7 +103,7 @@ fn drain(worker: &mut Worker) {
         let Some(conn) = worker.clients.connected.get(id).map(|client| &client.conn) else {
             return false;
         };
-        // A blocked command may wait for ever, and stays in the database in which it began.
+        // A blocked command may wait indefinitely. It restarts after the swap.
         let is_blocked = |slot| conn.parked == Some(Parked::Slot(slot));
         conn.output.first_owed().is_some_and(|first| first <= *last && !is_blocked(first))
     });

@@ -63,7 +63,7 @@ impl Notifier<'_> {
             self.links.supports(*node, SUBSCRIBERS_LEVEL, self.topology.cluster_map()) == Some(true)
         };
         let missing: BTreeSet<NodeId> = self.links.reachable().filter(knows).collect();
-        if missing.is_empty() || conn.in_exec {
+        if missing.is_empty() || conn.in_exec || self.clients.splits_answers(conn) {
             return write(conn.reply(), &asked, shape, &found);
         }
         let slot = conn.output.reserve(0);

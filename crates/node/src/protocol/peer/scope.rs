@@ -96,6 +96,9 @@ impl PeerMessage {
                 found.retain(|name, _| channel(name));
                 Scope::Filtered(Self::Subscribed { ticket: *ticket, found })
             }
+            Self::Inquiry(message) => message
+                .redacted(channel)
+                .map_or(Scope::Control, |it| Scope::Filtered(Self::Inquiry(it))),
             Self::Listening { worker, listening } => {
                 let mut listening = listening.clone();
                 for names in listening.subscriptions.values_mut() {

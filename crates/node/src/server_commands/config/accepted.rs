@@ -120,7 +120,6 @@ pub(super) const ACCEPTED: &[Accepted] = &[
     number("shutdown-timeout", "10", 0, INT_MAX),
     switch("stop-writes-on-bgsave-error", "yes"),
     number("tcp-keepalive", "300", 0, INT_MAX),
-    number("timeout", "0", 0, INT_MAX),
 ];
 
 impl Accepted {

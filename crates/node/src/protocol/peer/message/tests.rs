@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::Change;
 use crate::protocol::peer::delivery::{Delivery, Piece};
-use crate::protocol::peer::stale::StaleRead;
+
 use crate::protocol::plan::{Part, Plan, Step};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;

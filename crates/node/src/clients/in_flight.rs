@@ -1,0 +1,53 @@
+//! What a client has in flight, so that later commands can wait for it (`worker/pipelines.rs`).
+
+use crate::protocol::ids::{ConnId, JobId, WorkerId};
+use quorate_base::ShardId;
+use smallvec::SmallVec;
+
+/// One client's unanswered commands.
+#[derive(Debug, Default)]
+pub(crate) struct InFlight {
+    /// In a cluster: where it writes.
+    pub(crate) writes: Writes,
+    /// On a standalone node: the workers that have got commands since the last barrier.
+    pub(crate) workers: SmallVec<[WorkerId; 4]>,
+    /// The workers that have yet to pass the barrier.
+    pub(crate) awaited: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Writes {
+    #[default]
+    None,
+    Shard(ShardId),
+    Several,
+}
+
+impl InFlight {
+    /// Records a write that follows `unanswered` commands.
+    #[inline]
+    pub(crate) fn note_write(&mut self, shards: &[ShardId], unanswered: usize) {
+        let own = if let [shard] = shards { Writes::Shard(*shard) } else { Writes::Several };
+        let is_alone = unanswered == 0 || [Writes::None, own].contains(&self.writes);
+        self.writes = if is_alone { own } else { Writes::Several };
+    }
+
+    /// Records a forwarded command that follows `unanswered` ones.
+    #[inline]
+    pub(crate) fn note_forward(&mut self, worker: WorkerId, unanswered: usize) {
+        if unanswered == 0 {
+            self.workers.clear();
+        }
+        if !self.workers.contains(&worker) {
+            self.workers.push(worker);
+        }
+    }
+}
+
+/// The barriers of other workers' clients.
+#[derive(Debug, Default)]
+pub(crate) struct Barriers {
+    /// Forwarded jobs that could not execute at once.
+    pub(crate) delayed: std::collections::BTreeSet<(ConnId, JobId)>,
+    pub(crate) waiting: Vec<(WorkerId, ConnId)>,
+}

@@ -1,0 +1,43 @@
+//! A node that lost its data directory returns as a new member, with its old name and address.
+//!
+//! The old member has forgotten its votes, so it cannot be reused. It is renamed and drained, and the
+//! meta group's leader removes it once its replicas are rebuilt.
+
+use super::{ClusterMap, Member, REPLACEMENT_LEVEL};
+use quorate_base::ids::NodeId;
+
+/// Room for the suffix of a lost member's name.
+const KEPT_NAME_BYTES: usize = 200;
+
+/// The start of the error while the old member still has a link.
+pub const STILL_LINKED: &str = "ERR a running node has the name and the address";
+
+impl ClusterMap {
+    /// Returns the member whose place a candidate with another directory claims.
+    pub(crate) fn predecessor(&self, candidate: &Member) -> Option<NodeId> {
+        let is_new = self.nodes.values().all(|it| it.directory != candidate.directory);
+        let old =
+            self.named(&candidate.name).filter(|_| is_new && self.level >= REPLACEMENT_LEVEL)?;
+        (self.nodes[&old].peer_address == candidate.peer_address).then_some(old)
+    }
+
+    /// Frees the name and address of a member. Eventual writes that only it had are lost already.
+    pub(super) fn mark_lost(&mut self, node: NodeId) {
+        let old = self.nodes.get_mut(&node).expect("it is a member");
+        let kept = old.name.char_indices().take_while(|it| it.0 < KEPT_NAME_BYTES).map(|it| it.1);
+        old.name = String::from_iter(kept) + &suffix(node);
+        (old.peer_address, old.client_address, old.draining) = (String::new(), String::new(), true);
+        self.copies.values_mut().for_each(|copies| copies.forget(node));
+    }
+
+    /// Returns the members that have been replaced.
+    pub(crate) fn lost(&self) -> impl Iterator<Item = &Member> {
+        let draining =
+            self.nodes.iter().filter(|(_, it)| it.draining && it.peer_address.is_empty());
+        draining.filter(|(node, it)| it.name.ends_with(&suffix(**node))).map(|it| it.1)
+    }
+}
+
+fn suffix(node: NodeId) -> String {
+    format!("-lost-{node}")
+}

@@ -1,0 +1,160 @@
+//! The Sentinel protocol, through which plain clients find another node when theirs fails.
+//!
+//! Any node serves any key, so the *master* is only a recommendation and needs no election: the
+//! reachable node with the lowest id in the asked node's region. A node that is cut off from the
+//! majority names none, and clients then ask the next.
+
+use super::{ServerSpec, command};
+use crate::clients::conn::Conn;
+use crate::topology::Distance;
+use crate::worker::Worker;
+use quorate_base::ids::NodeId;
+use quorate_data::command::flag;
+use quorate_resp::Reply;
+
+pub(crate) const COMMANDS: &[ServerSpec] =
+    &[command("sentinel", -2, flag::NOSCRIPT | flag::LOADING | flag::STALE, sentinel)
+        .doc("subcommand [name]", "Names the nodes for clients of Redis Sentinel.")];
+
+const HELP: &[(&str, &str)] = &[
+    ("CKQUORUM <name>", "Check that this node reaches a majority."),
+    ("GET-MASTER-ADDR-BY-NAME <name>", "Return the address of the node to use."),
+    ("MASTER <name>", "Describe that node."),
+    ("MASTERS", "Return a list with that description."),
+    ("MYID", "Return this node's id."),
+    ("REPLICAS <name>", "Describe the other nodes of this region."),
+    ("SENTINELS <name>", "Describe the other nodes of this region as sentinels."),
+];
+
+const NO_QUORUM: &str = "NOQUORUM This node does not reach a majority; ask another one";
+
+/// The reachable nodes of this region, the master first.
+struct View {
+    name: String,
+    nodes: Vec<Peer>,
+    has_quorum: bool,
+}
+
+struct Peer {
+    id: NodeId,
+    host: String,
+    port: u16,
+}
+
+fn sentinel(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+    let (view, own) = (View::new(worker, conn), worker.links.node);
+    let Some(master) = view.nodes.first() else {
+        return conn.error("ERR This node has no address for clients; start it with --announce");
+    };
+    let (sub, mut reply) = (args[1].to_ascii_lowercase(), conn.reply());
+    let is_known = args.get(2) == Some(&view.name.as_bytes());
+    match (&sub[..], args.len()) {
+        (b"help", 2) => super::help(&mut reply, "SENTINEL", HELP),
+        (b"myid", 2) => reply.bulk(super::cluster::name(own).as_bytes()),
+        (b"masters", 2) => view.list(&mut reply, "master", |it| it == master.id),
+        (b"get-master-addr-by-name", 3) if !is_known || !view.has_quorum => reply.null_array(),
+        (b"get-master-addr-by-name", 3) => {
+            reply.array(2);
+            reply.bulk(master.host.as_bytes());
+            reply.bulk(master.port.to_string().as_bytes());
+        }
+        (b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum", 3) if !is_known => {
+            reply.error(b"ERR No such master with that name");
+        }
+        (b"master", 3) => view.describe(&mut reply, "master", master),
+        (b"replicas" | b"slaves", 3) => view.list(&mut reply, "slave", |it| it != master.id),
+        (b"sentinels", 3) => view.list(&mut reply, "sentinel", |it| it != own),
+        (b"ckquorum", 3) if view.has_quorum => {
+            reply.simple(&format!("OK {} usable Sentinels", view.nodes.len()))
+        }
+        (b"ckquorum", 3) => reply.error(NO_QUORUM.as_bytes()),
+        _ => reply.error(super::wrong_subcommand("SENTINEL", args[1]).as_bytes()),
+    }
+}
+
+/// Sends `+switch-master` if the master has changed.
+pub(crate) fn announce(worker: &mut Worker) {
+    // Subscribers reach other nodes in the way that they reach this one.
+    let entry = worker.topology.cluster_map().and_then(|map| map.nodes.get(&worker.links.node));
+    let own = entry
+        .map_or(&worker.config.about.client_address, |it| &it.client_address)
+        .replace("localhost", "127.0.0.1");
+    let View { name, nodes, has_quorum } = View::new(worker, &Conn::new(0, own.clone(), own, 0));
+    let Some(Peer { host, port, .. }) = nodes.into_iter().next().filter(|_| has_quorum) else {
+        return;
+    };
+    let new = (host, port);
+    if let Some(old) = worker.clients.master.replace(new.clone()).filter(|old| *old != new) {
+        let text = format!("{name} {} {} {} {}", old.0, old.1, new.0, new.1);
+        worker.notifier().send_to_channel(b"+switch-master", text.as_bytes());
+    }
+}
+
+impl View {
+    fn new(worker: &Worker, conn: &Conn) -> Self {
+        let mut reached = Vec::from_iter(worker.links.reachable().chain([worker.links.node]));
+        reached.sort_unstable();
+        let has_quorum = match worker.topology.cluster_map() {
+            None => worker.links.has_quorum(),
+            Some(map) => {
+                let holders = map.nodes.iter().filter(|(_, member)| member.weight > 0);
+                2 * holders.clone().filter(|it| reached.binary_search(it.0).is_ok()).count()
+                    > holders.count()
+                    || worker.route_to(map.meta).is_some_and(|it| it != worker.links.node)
+            }
+        };
+        let near =
+            reached.into_iter().filter(|id| worker.topology.distance(*id) != Distance::OtherRegion);
+        let nodes = near.filter_map(|id| {
+            worker.client_address(id, conn).map(|(host, port)| Peer { id, host, port })
+        });
+        Self {
+            name: worker.clients.settings.master_name.clone(),
+            nodes: nodes.collect(),
+            has_quorum,
+        }
+    }
+
+    fn list(&self, reply: &mut Reply<'_>, role: &str, includes: impl Fn(NodeId) -> bool) {
+        let nodes = self.nodes.iter().filter(|it| includes(it.id));
+        reply.array(nodes.clone().count());
+        nodes.for_each(|node| self.describe(reply, role, node));
+    }
+
+    fn describe(&self, reply: &mut Reply<'_>, role: &str, node: &Peer) {
+        let (master, others) = (&self.nodes[0], (self.nodes.len() - 1).to_string());
+        let name = if role == "master" {
+            self.name.clone()
+        } else {
+            format!("{}:{}", node.host, node.port)
+        };
+        let mut fields = vec![
+            ("name", name),
+            ("ip", node.host.clone()),
+            ("port", node.port.to_string()),
+            ("runid", super::cluster::name(node.id)),
+            ("flags", if self.has_quorum { role.into() } else { format!("s_down,{role}") }),
+        ];
+        match role {
+            "master" => fields.extend([
+                ("role-reported", role.into()),
+                ("config-epoch", "0".into()),
+                ("num-slaves", others.clone()),
+                ("num-other-sentinels", others),
+                ("quorum", (self.nodes.len() / 2 + 1).to_string()),
+            ]),
+            "slave" => fields.extend([
+                ("master-link-status", "ok".into()),
+                ("master-host", master.host.clone()),
+                ("master-port", master.port.to_string()),
+                ("slave-priority", "100".into()),
+            ]),
+            _ => {}
+        }
+        reply.map(fields.len());
+        for (name, value) in fields {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Periodic passes over the clients: closes idle ones, and moves blocked ones after `SWAPDB`.
+
+use super::Worker;
+use super::command::Command;
+use crate::clients::conn::{Blocking, Conn, Parked};
+use crate::clients::job::State;
+use crate::protocol::event::Effect;
+use crate::protocol::ids::ConnId;
+use crate::protocol::message::Question;
+use crate::protocol::request::Args;
+use quorate_base::Millis;
+use quorate_data::commands::timeout;
+
+const INTERVAL_MS: Millis = 250;
+
+pub(crate) fn tick(worker: &mut Worker) {
+    let (now, timeout_ms) = (worker.turn.now.mono, worker.settings.idle_timeout_s * 1_000);
+    if worker.clients.sweep_at.take_if(|at| *at <= now).is_none() {
+        return;
+    }
+    let (mut idle, mut swapped) = (Vec::new(), Vec::new());
+    for conn in worker.clients.connected.values_mut().map(|client| &mut client.conn) {
+        swapped.extend(is_swapped(conn).then_some(conn.id));
+        if timeout_ms == 0 || conn.is_trusted || conn.is_monitor || conn.subscription_count() > 0 {
+            continue;
+        } else if conn.parked.is_some() || !conn.output.is_empty() || conn.unsent > 0 {
+            conn.used = now;
+        } else if now > conn.used + timeout_ms + INTERVAL_MS {
+            idle.push(conn.id);
+        }
+    }
+    worker.clients.sweep_at = (timeout_ms > 0 || !swapped.is_empty()).then_some(now + INTERVAL_MS);
+    idle.sort_unstable();
+    for conn in idle {
+        worker.turn.effects.push(Effect::Close { conn });
+        worker.on_disconnected(conn);
+    }
+    // The last one resumes first.
+    swapped.sort_unstable_by_key(|id| {
+        (worker.clients.connected[id].conn.blocking.as_ref().map(|it| it.since), *id)
+    });
+    swapped.into_iter().rev().for_each(|id| interrupt(worker, id));
+}
+
+/// Remembers a command that has parked its client and may block.
+pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]], since: Millis) {
+    let (args, number, database) = (Args::new(args), conn.commands, conn.selected);
+    conn.blocking =
+        conn.held.is_none().then(|| Box::new(Blocking { args, number, since, database }));
+}
+
+/// Restarts a command that `reply` has interrupted. Returns what the client gets instead.
+#[inline]
+pub(crate) fn on_reply(conn: &mut Conn, slot: u64, reply: Vec<u8>, now: Millis) -> Vec<u8> {
+    let is_its = matches!(conn.parked, Some(Parked::Slot(at) | Parked::Soon(at)) if at == slot);
+    if !(is_its && is_swapped(conn) && reply.starts_with(b"-UNBLOCKED client")) {
+        return reply;
+    }
+    restart(conn, now);
+    Vec::new()
+}
+
+fn is_swapped(conn: &Conn) -> bool {
+    conn.parked.is_some()
+        && conn
+            .blocking
+            .as_ref()
+            .is_some_and(|it| it.number == conn.commands && it.database != conn.selected)
+}
+
+/// A command that has not blocked yet is tried again in the next pass.
+fn interrupt(worker: &mut Worker, id: ConnId) {
+    let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
+    match conn.parked {
+        Some(Parked::Job(job))
+            if worker.jobs.by_id.get(&job).is_some_and(|it| it.state == State::Blocked) =>
+        {
+            restart(conn, worker.turn.now.mono);
+            conn.parked = None;
+            worker.clients.resumed.push(id);
+            worker.cancel(job);
+        }
+        Some(Parked::Slot(_)) => {
+            let question = Question::Unblock(id, true);
+            worker.turn.broadcast_question(&worker.topology, &question);
+            worker.answer(&question, None);
+        }
+        _ => {}
+    }
+}
+
+fn restart(conn: &mut Conn, now: Millis) {
+    let (Some(blocking), Some(Command::Data(spec))) = (conn.blocking.take(), conn.last) else {
+        unreachable!("only data commands block")
+    };
+    let mut args = blocking.args.slices().to_vec();
+    let left = timeout::left(spec, &args, now.saturating_sub(blocking.since));
+    if let Some((at, left)) = &left {
+        args[*at] = left;
+    }
+    conn.held = Some(Args::new(&args));
+}

@@ -1,0 +1,228 @@
+//! Commands over all keys, inside the scripts and transactions of a cluster.
+//!
+//! These execute on a read set (`distributed_txn/read_set.rs`). The first run finds that it lacks a
+//! *listing*, which is the reply of the same command on its own. The transaction fetches that without
+//! holding locks, and runs again. The listing is then corrected for what the transaction has changed.
+//!
+//! So the writes stay atomic, but a listing is neither a snapshot nor validated: it may miss a key that
+//! another client creates meanwhile. `FLUSHDB` deletes the listed keys.
+
+use super::Worker;
+use super::command::Command;
+use super::routing::refers_to_keys;
+use crate::clients::{fanout, scan};
+use crate::distributed_txn::driver::{Next, Stage, Transaction};
+use crate::distributed_txn::read_set::ActiveReadSet;
+use crate::executor::Call;
+use crate::protocol::parts::{bulks, members_of, number_of};
+use crate::protocol::replies;
+use crate::protocol::request::{InternalRequest, Origin};
+use crate::residency::admission::RuleCheck;
+use quorate_data::command::{KeyPositions, Keys, Spec, Split};
+use quorate_data::commands::element_scan::KeyWalk;
+use quorate_data::parse::{glob, is_word};
+use quorate_data::{Error, database};
+use quorate_resp::Reply;
+use std::collections::BTreeSet;
+
+/// The keys that one script or transaction may list or flush in a cluster.
+/// At the bound: it fails without effect.
+const LISTED_KEYS_MAX: usize = if cfg!(test) { 200 } else { 10_000 };
+
+const TOO_MANY: &str = "ERR A script or transaction can list or flush at most 10,000 keys in a \
+    cluster; nothing was changed. Run SCAN or FLUSHDB outside it";
+
+/// Ends a speculative run. No client sees it.
+const UNLISTED: Error = Error::text("ERR the keys have not been listed yet");
+
+pub(crate) fn needs_whole_keyspace(spec: &Spec, args: &[&[u8]]) -> bool {
+    !spec.key_positions(args, &mut KeyPositions::new()) && !refers_to_keys(spec)
+}
+
+/// Executes such a command on the active read set.
+pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+    let (args, database) = (call.args, database::of_command(call.args));
+    let mut reply = Reply::new(out, call.proto);
+    let keys = match call.spec.split {
+        Split::Join => matching(worker, call, database, args[1])?,
+        Split::Walk => {
+            let walk = KeyWalk::parse(args)?;
+            let page = listing(worker, args)?;
+            let (cursor, _) = scan::page_of(&page).ok_or(UNLISTED)?;
+            let mut keys = keys_in(database, &page);
+            // New keys go on the last page.
+            let existed = read_set(worker).existed.clone();
+            for (key, kind) in own_keys(worker, call, database, walk.pattern().unwrap_or(b"*")) {
+                if kind.is_none_or(|kind| walk.kind.is_some_and(|wanted| !is_word(wanted, &kind))) {
+                    keys.remove(&key);
+                } else if cursor == 0 && (walk.cursor == 0 || !existed.contains(&key)) {
+                    keys.insert(key);
+                }
+            }
+            reply.array(2);
+            reply.bulk(cursor.to_string().as_bytes());
+            keys
+        }
+        Split::Sum => {
+            let mut count = number_of(&listing(worker, args)?).unwrap_or(0);
+            for (key, kind) in own_keys(worker, call, database, b"*") {
+                count +=
+                    i64::from(kind.is_some()) - i64::from(read_set(worker).existed.contains(&key));
+            }
+            reply.int(count.max(0));
+            return Ok(());
+        }
+        Split::Any => {
+            match random_key(worker, call, database)? {
+                Some(key) => reply.bulk(database::name_in(database, &key)),
+                None => reply.null(),
+            }
+            return Ok(());
+        }
+        _ => return flush(worker, call, database).map(|()| reply.ok()),
+    };
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(database::name_in(database, key)));
+    Ok(())
+}
+
+/// Makes the transaction wait for the shards of an unused database, as counting its keys does.
+/// Returns false if it has waited already.
+pub(crate) fn await_database(worker: &mut Worker, database: u8) -> bool {
+    listing(worker, &[&database::key(database, b"DBSIZE")]).is_err()
+}
+
+/// Fetches the first listing that a transaction lacks.
+pub(crate) fn fetch(worker: &mut Worker, number: u64, transaction: &mut Transaction) -> Next {
+    let words = transaction.what.division.missing_listing().expect("the caller has seen one");
+    let args = Vec::from_iter(words.iter().map(Vec::as_slice));
+    let Some(Command::Data(spec)) = worker.commands.get(args[0]) else {
+        unreachable!("it has executed")
+    };
+    let internal = InternalRequest::Listed { transaction: number };
+    fanout::fan_out_for(
+        worker,
+        Origin::InternalRequest { worker: worker.id, internal },
+        spec,
+        &args,
+    );
+    transaction.stage = Stage::Listing;
+    Next::Wait
+}
+
+pub(crate) fn on_listed(worker: &mut Worker, number: u64, reply: Vec<u8>) {
+    let Some(mut transaction) = worker.cluster.transactions.running.remove(&number) else { return };
+    let division = &mut transaction.what.division;
+    let words = division.missing_listing().expect("it waits for one").clone();
+    let whole = division.whole.as_mut().expect("it has a read set");
+    whole.listed.extend(
+        keys_in(database::split(&words[0]).0, &reply).into_iter().take(LISTED_KEYS_MAX + 1),
+    );
+    let next = if reply.starts_with(b"-") {
+        Next::Answer(reply)
+    } else if whole.listed.len() > LISTED_KEYS_MAX {
+        Next::Answer(replies::error(TOO_MANY))
+    } else {
+        whole.listings.insert(words, Some(reply.into()));
+        let rules = RuleCheck::local(&worker.topology, &worker.commands);
+        match rules.and_then(|rules| rules.check_transaction(division).err()) {
+            Some(text) => Next::Answer(replies::error(&text)),
+            None if transaction.patient => Next::Name,
+            None => Next::Look,
+        }
+    };
+    worker.continue_transaction(number, transaction, next);
+}
+
+fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error> {
+    if !matches!(call.args, [_] | [_, _])
+        || call.args[1..].iter().any(|it| !is_word(it, "sync") && !is_word(it, "async"))
+    {
+        return Err(Error::Syntax);
+    }
+    let Some(Command::Data(del)) = worker.commands.get(b"del") else { unreachable!("DEL exists") };
+    for database in 0..database::DATABASES {
+        if database != selected
+            && !(matches!(call.spec.keys, Keys::Everywhere) && worker.is_ready(database))
+        {
+            continue;
+        }
+        for key in matching(worker, call, database, b"*")? {
+            worker.driver().extend_read_set(del, &[b"del", &key]);
+            if !read_set(worker).remote.contains_key(&key) {
+                worker.shards.db.delete(&key)?;
+            } else {
+                worker.run_piece(call, &[b"del", &key]);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn random_key(
+    worker: &mut Worker,
+    call: &Call<'_>,
+    database: u8,
+) -> Result<Option<Vec<u8>>, Error> {
+    let drawn = keys_in(database, &listing(worker, call.args)?).pop_first();
+    match drawn.filter(|key| !own_keys(worker, call, database, b"*").contains(&(key.clone(), None)))
+    {
+        None => Ok(matching(worker, call, database, b"*")?.pop_first()),
+        drawn => Ok(drawn),
+    }
+}
+
+fn matching(
+    worker: &mut Worker,
+    call: &Call<'_>,
+    database: u8,
+    pattern: &[u8],
+) -> Result<BTreeSet<Vec<u8>>, Error> {
+    let mut keys =
+        keys_in(database, &listing(worker, &[&database::key(database, b"KEYS"), pattern])?);
+    for (key, kind) in own_keys(worker, call, database, pattern) {
+        _ = if kind.is_some() { keys.insert(key) } else { keys.remove(&key) };
+    }
+    Ok(keys)
+}
+
+/// Returns the matching keys that the transaction uses, each with its type if it exists now.
+fn own_keys(
+    worker: &mut Worker,
+    call: &Call<'_>,
+    database: u8,
+    pattern: &[u8],
+) -> Vec<(Vec<u8>, Option<String>)> {
+    let matches = |key: &&Vec<u8>| {
+        database::split(key).0 == database && glob(pattern, database::name_in(database, key))
+    };
+    let keys = Vec::from_iter(read_set(worker).used_keys().filter(matches).cloned());
+    let with_kind = |key: Vec<u8>| {
+        let kind = match read_set(worker).remote.contains_key(&key) {
+            true => Some(
+                String::from_utf8_lossy(worker.run_piece(call, &[b"type", &key])[1..].trim_ascii())
+                    .into(),
+            ),
+            false => worker.shards.db.loaded(&key).map(|entry| entry.kind().name().to_owned()),
+        };
+        (key, kind.filter(|kind| kind != "none"))
+    };
+    keys.into_iter().map(with_kind).collect()
+}
+
+fn listing(worker: &mut Worker, args: &[&[u8]]) -> Result<std::sync::Arc<[u8]>, Error> {
+    let (read_set, words) = (read_set(worker), args.iter().map(|arg| arg.to_vec()).collect());
+    let reply = read_set.listings.entry(words).or_default().clone();
+    read_set.lacks_listing |= reply.is_none();
+    reply.ok_or(UNLISTED)
+}
+
+/// Returns the internal names of the keys in a reply to `SCAN`, `KEYS` or `RANDOMKEY`.
+fn keys_in(database: u8, reply: &[u8]) -> BTreeSet<Vec<u8>> {
+    let names = scan::page_of(reply).map(|it| it.1).or_else(|| Some(members_of(reply)?.1));
+    bulks(names.unwrap_or(reply)).into_iter().map(|name| database::key(database, name)).collect()
+}
+
+fn read_set(worker: &mut Worker) -> &mut ActiveReadSet {
+    worker.cluster.transactions.read_set.as_mut().expect("a read set is active")
+}
