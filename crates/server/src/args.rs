@@ -56,9 +56,21 @@ For a static cluster, add:
 #[derive(Debug, Default, Args)]
 #[command(after_help = SERVE_HELP)]
 pub struct ServeArgs {
-    /// Address for clients; a bare port binds 127.0.0.1 [default: 127.0.0.1:6379]
-    #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
+    /// Addresses for clients, separated by commas; a bare port binds 127.0.0.1 and ::1 [default: 6379]
+    #[arg(long, value_name = "ADDR:PORT", value_parser = config::listening::flag)]
     pub(crate) listen: Option<String>,
+
+    /// Also listen on a Unix socket
+    #[arg(long, value_name = "PATH")]
+    pub(crate) unixsocket: Option<PathBuf>,
+
+    /// Permissions of that socket [default: 700]
+    #[arg(long, value_name = "OCTAL")]
+    pub(crate) unixsocketperm: Option<String>,
+
+    /// Close clients that are idle for this long [default: 0, never]
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) timeout: Option<String>,
 
     /// Address for the dashboard, /metrics and /health; a bare port binds 127.0.0.1 [default: off]
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
@@ -145,6 +157,18 @@ pub struct ServeArgs {
     /// machine's address]
     #[arg(long, value_name = "HOST[:PORT]", help_heading = "Cluster")]
     pub(crate) advertise: Option<String>,
+
+    /// Address that cluster-aware and Sentinel clients are told [default: --listen, or the host of --advertise]
+    #[arg(long, value_name = "HOST[:PORT]", help_heading = "Cluster")]
+    pub(crate) announce: Option<String>,
+
+    /// Form or join the cluster of these peer addresses. Every node takes the same list and secret
+    #[arg(long, value_name = "HOST[:PORT],...", help_heading = "Cluster")]
+    pub(crate) members: Option<String>,
+
+    /// File with the secret for --members; or set QUORATE_CLUSTER_SECRET
+    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
+    pub(crate) cluster_secret_file: Option<PathBuf>,
 
     /// This node's id in --peers, for a static cluster
     #[arg(long, value_name = "ID", value_parser = config::node_flag, help_heading = "Cluster")]

@@ -2,7 +2,9 @@
 
 mod client_tls;
 mod cluster;
+pub(crate) mod described;
 mod given;
+pub(crate) mod listening;
 mod member;
 mod memory;
 mod password;
@@ -55,6 +57,8 @@ const WORKERS_MAX: u16 = 1_024;
 pub struct Config {
     /// The address that clients connect to.
     pub listen: SocketAddr,
+    pub(crate) listening: listening::Listening,
+    pub(crate) description: Option<described::Description>,
     /// The address for the dashboard, metrics and health checks, if enabled.
     pub http: Option<SocketAddr>,
     pub(crate) data: PathBuf,
@@ -218,6 +222,12 @@ fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
         ("cluster.peer_cert", path(&args.peer_cert)),
         ("cluster.peer_key", path(&args.peer_key)),
         ("cluster.peer_ca", path(&args.peer_ca)),
+        ("unixsocket", path(&args.unixsocket)),
+        ("unixsocketperm", args.unixsocketperm.clone()),
+        ("timeout", args.timeout.clone()),
+        ("announce", args.announce.clone()),
+        ("cluster.members", args.members.clone()),
+        ("cluster.secret_file", path(&args.cluster_secret_file)),
         ("tls.cert", path(&args.tls.cert)),
         ("tls.key", path(&args.tls.key)),
         ("tls.ca", path(&args.tls.ca)),
@@ -229,6 +239,8 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT)),
+            listening: Default::default(),
+            description: None,
             http: None,
             data: PathBuf::from("quorate-data"),
             durability: Durability::Sync,
@@ -332,10 +344,11 @@ impl Config {
         let size = |setting, min: u64, expected| {
             values.get(setting, expected, |text| units::size_at_least(text, min))
         };
-        let config = Self {
-            listen: values
-                .get("listen", ADDRESS, |text| address::to_listen(text, here))?
-                .unwrap_or(default.listen),
+        let listening = listening::Listening::read(&values)?;
+        let mut config = Self {
+            listen: listening.addresses.first().copied().unwrap_or(default.listen),
+            listening,
+            description: None,
             http: values.get("http", ADDRESS, |text| address::to_listen(text, here))?,
             data: path("data")?.unwrap_or(default.data),
             durability: word(&values, "durability")?.unwrap_or(default.durability),
@@ -408,6 +421,8 @@ impl Config {
             file: args.config.clone(),
             warnings,
         };
+        config.description =
+            described::Description::read(&values, || Ok(config.peer_listen()?.port()))?;
         config.check()?;
         Ok(config)
     }
@@ -441,6 +456,11 @@ impl Config {
                  standalone node from a backup"
                 .into());
         }
+        if self.description.is_some() && (is_fixed || self.join.is_some()) {
+            return Err(
+                "--members cannot be used with --peers or --join; give only one of them".into()
+            );
+        }
         if is_fixed && self.join.is_some() {
             return Err(
                 "--join cannot be used with a static cluster (--peers); give only one of them"
@@ -450,7 +470,7 @@ impl Config {
         if is_fixed && self.password.is_some() {
             return Err(
                 "requirepass needs users, which a static cluster (--peers) does not support. \
-                 Form the cluster with --join, or authenticate clients by certificate with \
+                 Form the cluster with --members or --join, or authenticate clients by certificate with \
                  --tls-ca"
                     .into(),
             );

@@ -581,15 +581,16 @@ impl Shared {
                 return tracing::warn!(%error, "cannot serve a client connection");
             }
         };
+        let unix = stream.local_addr().err().and_then(|_| crate::listeners::unix_address(&stream));
         let address = |a: std::io::Result<std::net::SocketAddr>| {
-            a.map_or_else(|_| "?:0".to_owned(), |a| a.to_string())
+            a.map_or_else(|_| unix.clone().unwrap_or("?:0".into()), |a| a.to_string())
         };
         let conn = self.outlets.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
         let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
         let (reader, writer) = stream.into_split();
         let client = Rc::new(Client {
             writer,
-            transport: RefCell::new(if is_trusted {
+            transport: RefCell::new(if is_trusted || unix.is_some() {
                 Transport::Plain
             } else {
                 Transport::Undetected
@@ -605,7 +606,8 @@ impl Shared {
         self.step(Event::Connected { conn, peer, local });
         if is_trusted {
             self.step(Event::Trusted { conn });
-        } else if self.outlets.shown.as_ref().is_some_and(|shown| shown.is_only()) {
+        } else if unix.is_none() && self.outlets.shown.as_ref().is_some_and(|shown| shown.is_only())
+        {
             tokio::task::spawn_local(cut_off_unless_open(Rc::clone(&client)));
         }
         tokio::task::spawn_local(Rc::clone(self).serve_client(conn, client, reader));

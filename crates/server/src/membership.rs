@@ -16,13 +16,17 @@
 //! Invariant: cluster state is on disk before this thread sends it to a worker, so the node resumes
 //! from it after a crash.
 
+mod discovery;
 mod here;
 mod join;
+pub(crate) mod probe;
 mod region;
 mod rotation;
 
+use crate::config::described::Description;
 use here::Here;
 pub(crate) use join::join;
+use probe::Standing;
 use quorate_base::hex::{hex, unhex};
 use quorate_client::os::random;
 
@@ -50,6 +54,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 
+/// The lifetime of the token for a shared secret, after which a replaced secret is worthless.
+const SHARED_TOKEN_MS: u64 = 600_000;
+
 /// The default cluster name.
 const CLUSTER_NAME: &str = "quorate";
 
@@ -75,6 +82,8 @@ pub(crate) enum Request {
     Changed { ticket: u64, reply: Vec<u8> },
     /// An incoming call (`call.rs`).
     Call { call: Call, answer: oneshot::Sender<Answer> },
+    /// An empty node looks for its cluster.
+    Probe { probe: probe::Probe, answer: oneshot::Sender<Vec<u8>> },
     /// Another node says that this one was removed.
     Removed,
     /// Requests the current cluster map.
@@ -114,6 +123,8 @@ enum Waiting {
     /// A client, for the start of a CA rotation.
     Rotation(Client),
     Caller(oneshot::Sender<Answer>),
+    /// Nobody: an empty node probes again.
+    Prober,
     /// A joining node, for a certificate for this key.
     Newcomer(oneshot::Sender<Answer>, Vec<u8>),
 }
@@ -227,6 +238,17 @@ impl MembershipThread {
                 self.drive(|driver, now, notices| driver.on_changed(now, ticket, &reply, notices));
             }
             Request::Call { call, answer } => self.on_call(call, answer),
+            Request::Probe { probe, answer } => {
+                let (config, directory) = (Arc::clone(&self.config), self.identity.node);
+                let standing = |description: &_| self.standing(description);
+                // A caller that timed out will retry.
+                let _ = answer.send(probe::answer(
+                    config.description.as_ref(),
+                    &probe,
+                    directory,
+                    standing,
+                ));
+            }
             Request::Removed => self.leave(),
             Request::GetMap(sender) => {
                 if let State::Member(member) = &self.state {
@@ -352,13 +374,8 @@ impl MembershipThread {
 
     fn convert(&mut self, founding: Founding) -> Result<(), ServeError> {
         let Founding { name, listener, own, databases, waiting, .. } = founding;
-        let authority = Authority::new()?;
-        let (key, public_key) = tls::new_key()?;
-        let pass = NodeCredentials { certificate: authority.issue(FOUNDER, &public_key)?, key };
-        let id = random().map_err(ServeError::Thread)?;
-        let mut map = first_map(&self.started_as, id, name, own.clone(), &databases);
-        map.secrets = authority.to_secrets();
-        let belongs = ClusterMembership { node: FOUNDER, pass, map: map.clone() };
+        let belongs = first_membership(&self.started_as, name, own.clone(), &databases)?;
+        let map = belongs.map.clone();
         write_map(&belongs, &self.dir).map_err(|source| ServeError::DataDir {
             doing: "write the cluster map to",
             path: self.dir.clone(),
@@ -441,6 +458,7 @@ impl MembershipThread {
                 inboxes.send(home(map.meta, inboxes.len()), Input::Change { ticket, change });
             }
             Notice::Map(map) => inboxes.send(home(map.meta, inboxes.len()), Input::Map(map)),
+            Notice::Token(Waiting::Prober, _) => {}
             Notice::Places => drop(member.roster.send_replace(Arc::new(member.driver.places()))),
             Notice::Token(Waiting::Client(client, secret), Ok(())) => {
                 let authority = Authority::from_secrets(&map.secrets);
@@ -477,7 +495,7 @@ impl MembershipThread {
                     membership::Answer::Welcome(_) => unreachable!("only newcomers ask for that"),
                 });
             }
-            Notice::Answer(Waiting::Client(..) | Waiting::Rotation(_), _)
+            Notice::Answer(Waiting::Client(..) | Waiting::Rotation(_) | Waiting::Prober, _)
             | Notice::Token(..)
             | Notice::Rotation(..) => {
                 unreachable!("only clients ask for tokens and rotations")
@@ -510,6 +528,29 @@ impl MembershipThread {
                 Err(error) => self.refuse(client, &format!("cannot generate a token: {error}")),
             },
         }
+    }
+
+    /// Requests a join token for the shared secret, unless the cluster has one.
+    fn standing(&mut self, description: &Description) -> Standing {
+        let hash = tls::hash(&description.token_secret());
+        let until = self.around.clock.now().wall + SHARED_TOKEN_MS / 2;
+        if let State::Member(member) = &self.state
+            && let map = member.driver.map()
+            && map.tokens.iter().any(|token| token.hash == hash && token.expires > until)
+            && let Ok(authority) = Authority::from_secrets(&map.secrets)
+        {
+            return Standing::Admitting(authority.fingerprint());
+        }
+        self.drive(|driver, now, notices| {
+            driver.add_regional_token(
+                now,
+                Waiting::Prober,
+                (hash, SHARED_TOKEN_MS),
+                String::new(),
+                notices,
+            )
+        });
+        Standing::Member
     }
 
     fn find_mark(&self, client: Client, digest: String) {
@@ -600,6 +641,21 @@ impl Membership {
     fn belongs(&self, map: &ClusterMap) -> ClusterMembership {
         ClusterMembership { node: self.driver.node(), pass: self.pass.clone(), map: map.clone() }
     }
+}
+
+/// Creates a cluster of one node, with a new certificate authority.
+fn first_membership(
+    config: &quorate_node::Config,
+    name: String,
+    own: Member,
+    databases: &BTreeSet<u8>,
+) -> Result<ClusterMembership, ServeError> {
+    let authority = Authority::new()?;
+    let (key, public_key) = tls::new_key()?;
+    let pass = NodeCredentials { certificate: authority.issue(FOUNDER, &public_key)?, key };
+    let mut map = first_map(config, random().map_err(ServeError::Thread)?, name, own, databases);
+    map.secrets = authority.to_secrets();
+    Ok(ClusterMembership { node: FOUNDER, pass, map })
 }
 
 /// Persists the cluster map, retrying while the disk is full.

@@ -348,10 +348,17 @@ impl Shared {
     /// Serves an accepted connection: a link from a lower node id, or a call.
     async fn serve(self: Rc<Self>, stream: TcpStream, name: String) {
         let stranger = Stranger::new(&self.strangers);
-        let accepting = Wire::accept(stream, self.own.tls.as_ref());
+        let accepting = async {
+            let stream = match &self.own.calls {
+                Some(member) => crate::membership::probe::intercept(stream, member).await?,
+                None => stream,
+            };
+            Some(Wire::accept(stream, self.own.tls.as_ref()).await)
+        };
         let wire = match tokio::time::timeout(HANDSHAKE_PATIENCE, accepting).await {
-            Ok(Ok(wire)) => wire,
-            Ok(Err(error)) => return self.complain(&name, &Broken::Socket(error)),
+            Ok(None) => return,
+            Ok(Some(Ok(wire))) => wire,
+            Ok(Some(Err(error))) => return self.complain(&name, &Broken::Socket(error)),
             Err(_) => return self.complain(&name, &Broken::NoAnswer),
         };
         if let Some(calls) = self.own.calls.as_ref().filter(|_| wire.is_call()) {

@@ -25,6 +25,7 @@ use crate::datadir::DataDir;
 use crate::error::{Error, ServeError};
 use crate::inbox::{Inboxes, Input};
 use crate::known::Known;
+use crate::listeners::{self, Listeners};
 use crate::membership::MembershipThread;
 use crate::observed::Observed;
 use crate::rdb_file::ExportCluster;
@@ -72,10 +73,6 @@ const PARENT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Interval between warnings about rejected clients.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Idle time before TCP keepalive probes, as with Redis' `tcp-keepalive`. Without them a dead
-/// client would hold its connection forever.
-const KEEP_ALIVE: Duration = Duration::from_secs(300);
 
 /// File descriptors reserved for the store and the journal, with a margin.
 const OTHER_FILES: u64 = 1024;
@@ -127,7 +124,7 @@ pub fn serve(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), Erro
 
 fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError> {
     abort_on_panic();
-    let config = Config::load(args).map_err(ServeError::Config)?;
+    let mut config = Config::load(args).map_err(ServeError::Config)?;
     crate::logging::start(config.log_format, &config.log).map_err(ServeError::Config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if config.trust_local {
@@ -137,8 +134,7 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     let started = Instant::now();
     allow_files();
     crate::allocator::avoid_huge_pages();
-    let listener = TcpListener::bind(config.listen)
-        .map_err(|source| ServeError::Listen { address: config.listen, source })?;
+    let listener = Listeners::bind(&config)?;
     let http = config.http.map(listen_http).transpose()?;
     let shown =
         config.client_tls().map_err(ServeError::Config)?.map(ClientAcceptor::new).transpose()?;
@@ -150,7 +146,7 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     warnings.iter().flatten().for_each(|warning| tracing::warn!("{warning}"));
     let membership = match fixed {
         Some(fixed) => Membership::Fixed(fixed),
-        None => membership::join(&config, &mut dir, brought.as_ref())?
+        None => membership::join(&mut config, &mut dir, brought.as_ref())?
             .map_or(Membership::None, Membership::Joined),
     };
     if dir.identity.cluster.is_some() || dir.belongs.is_some() {
@@ -236,17 +232,6 @@ impl Fixed {
 
 fn listen_http(address: SocketAddr) -> Result<TcpListener, ServeError> {
     TcpListener::bind(address).map_err(|source| ServeError::ListenHttp { address, source })
-}
-
-/// Enables TCP keepalive to detect dead clients.
-fn keep_alive(stream: &tokio::net::TcpStream) -> rustix::io::Result<()> {
-    use rustix::net::sockopt::{
-        set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
-    };
-    set_tcp_keepidle(stream, KEEP_ALIVE)?;
-    set_tcp_keepintvl(stream, KEEP_ALIVE / 3)?;
-    set_tcp_keepcnt(stream, 3)?;
-    set_socket_keepalive(stream, true)
 }
 
 /// The running threads.
@@ -524,7 +509,7 @@ impl Node {
     }
 
     /// Accepts clients until asked to stop, then shuts down cleanly.
-    fn wait(mut self, listener: TcpListener) -> Result<(), ServeError> {
+    fn wait(mut self, listener: Listeners) -> Result<(), ServeError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -552,24 +537,21 @@ impl Node {
     }
 
     /// Distributes connections to the workers round-robin, until a signal or `SHUTDOWN`.
-    async fn accept_until_stop(&self, listener: TcpListener) -> std::io::Result<&'static str> {
-        listener.set_nonblocking(true)?;
-        let listener = tokio::net::TcpListener::from_std(listener)?;
+    async fn accept_until_stop(&self, listeners: Listeners) -> std::io::Result<&'static str> {
+        let mut acceptors = listeners.acceptors()?;
         let signal = signal(!is_hangup_ignored());
         tokio::pin!(signal);
         let (mut next, mut refused, mut told) = (0, 0, None);
         loop {
             let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
+                accepted = listeners::accept(&mut acceptors) => accepted,
                 name = &mut signal => return name,
                 () = self.stop.notified() => return Ok("SHUTDOWN"),
             };
             match accepted {
-                Ok((stream, _)) if self.connected.load(Ordering::Relaxed) >= CLIENTS_MAX => {
-                    // Best effort. A new socket is writable even though tokio does not know it yet.
-                    if let Ok(mut stream) = stream.into_std() {
-                        let _ = stream.write(b"-ERR max number of clients reached\r\n");
-                    }
+                Ok(mut stream) if self.connected.load(Ordering::Relaxed) >= CLIENTS_MAX => {
+                    // Best effort.
+                    let _ = stream.write(b"-ERR max number of clients reached\r\n");
                     refused += 1;
                     self.observed.refused_client();
                     if told.is_none_or(|told: Instant| told.elapsed() >= WARN_INTERVAL) {
@@ -577,15 +559,10 @@ impl Node {
                         (refused, told) = (0, Some(Instant::now()));
                     }
                 }
-                Ok((stream, _)) => {
-                    // Failure only costs performance.
-                    let _ = stream.set_nodelay(true);
-                    let _ = keep_alive(&stream);
-                    if let Ok(stream) = stream.into_std() {
-                        self.connected.fetch_add(1, Ordering::Relaxed);
-                        self.inboxes.send(next, Input::Connection(stream));
-                        next = (next + 1) % self.inboxes.len();
-                    }
+                Ok(stream) => {
+                    self.connected.fetch_add(1, Ordering::Relaxed);
+                    self.inboxes.send(next, Input::Connection(stream));
+                    next = (next + 1) % self.inboxes.len();
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client connection");
@@ -596,7 +573,7 @@ impl Node {
     }
 }
 
-fn node_config(
+pub(crate) fn node_config(
     config: &Config,
     memory: &Memory,
     dir: &DataDir,
@@ -658,6 +635,7 @@ fn node_config(
             Reads::Majority => Proof::Majority,
         },
         query_buffer_bytes_max: QUERY_BUFFER_BYTES_MAX,
+        idle_timeout_s: config.listening.idle_timeout_s,
         unread_bytes_max: UNREAD_BYTES_MAX.min(memory.unread_bytes()),
         unread_bytes_total: memory.unread_bytes(),
         script_watch: Some(watch_ms),
@@ -678,22 +656,21 @@ fn node_config(
             os: std::env::consts::OS.into(),
             data_dir: dir.path.display().to_string(),
             client_address: client_address(config)?,
+            unix_socket: config
+                .listening
+                .unix_socket
+                .as_ref()
+                .map_or(String::new(), |it| it.0.display().to_string()),
             config_file: config.file.as_ref().map_or(String::new(), |f| f.display().to_string()),
         },
     })
 }
 
-/// Returns the client address to advertise. A wildcard listener uses the host of its peer address.
+/// Returns the client address to advertise.
 fn client_address(config: &Config) -> Result<String, ServeError> {
     let cluster = config.cluster().map_err(ServeError::Config)?;
     let peer = cluster.as_ref().and_then(|cluster| cluster.peers.get(&cluster.node));
-    let host = peer.and_then(|peer| peer.rsplit_once(':')).map(|(host, _)| host);
-    Ok(match host {
-        Some(host) if config.listen.ip().is_unspecified() => {
-            format!("{host}:{}", config.listen.port())
-        }
-        _ => config.listen.to_string(),
-    })
+    Ok(config.client_address(Some(peer.unwrap_or(&config.advertise))))
 }
 
 /// The stack of a thread. A script may nest calls to 200 levels, and nested values in each.
@@ -744,7 +721,14 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
          {replayed}\n\n  Try it:     redis-cli -p {port} set greeting hello\n  Stop it:    Ctrl-C\n",
         version = env!("CARGO_PKG_VERSION"),
         cluster = node.cluster,
-        listen = config.listen,
+        listen = config
+            .listening
+            .addresses
+            .iter()
+            .skip(1)
+            .map(ToString::to_string)
+            .chain(config.listening.unix_socket.iter().map(|it| it.0.display().to_string()))
+            .fold(config.listen.to_string(), |all, it| all + ", " + &it),
         http = introduce_http(config),
         data = dir.path.display(),
         memory = node.memory,
@@ -760,7 +744,7 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
     );
     tracing::info!(listen = %config.listen, data = %dir.path.display(), memory = %node.memory,
         keys = node.keys, cut_bytes = node.cut_bytes, "ready");
-    if let Some(warning) = exposure(config.listen, node.is_open) {
+    for warning in config.listening.addresses.iter().filter_map(|it| exposure(*it, node.is_open)) {
         tracing::warn!("{warning}");
     }
 }

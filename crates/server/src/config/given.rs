@@ -13,7 +13,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 31] = [
+const SETTINGS: [(&str, &str, &str); 38] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
     ("data", "--data", "QUORATE_DATA"),
@@ -45,6 +45,13 @@ const SETTINGS: [(&str, &str, &str); 31] = [
     ("tls.key", "--tls-key", "QUORATE_TLS_KEY"),
     ("tls.ca", "--tls-ca", "QUORATE_TLS_CA"),
     ("tls.only", "--tls-only", "QUORATE_TLS_ONLY"),
+    ("unixsocket", "--unixsocket", "QUORATE_UNIXSOCKET"),
+    ("unixsocketperm", "--unixsocketperm", "QUORATE_UNIXSOCKETPERM"),
+    ("timeout", "--timeout", "QUORATE_IDLE_TIMEOUT"),
+    ("announce", "--announce", "QUORATE_ANNOUNCE"),
+    ("cluster.members", "--members", "QUORATE_MEMBERS"),
+    ("cluster.secret", "", "QUORATE_CLUSTER_SECRET"),
+    ("cluster.secret_file", "--cluster-secret-file", "QUORATE_CLUSTER_SECRET_FILE"),
 ];
 
 const PREFIX: &str = "QUORATE_";

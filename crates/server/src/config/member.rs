@@ -41,12 +41,7 @@ impl Config {
         let listen = self.peer_listen()?;
         let way = way.or_else(way_out);
         let peer_address = self.advertised(listen, known, way)?;
-        let host = peer_address.rsplit_once(':').map_or("", |(host, _)| host);
-        let client_address = if self.listen.ip().is_unspecified() {
-            format!("{host}:{}", self.listen.port())
-        } else {
-            self.listen.to_string()
-        };
+        let client_address = self.client_address(Some(&peer_address));
         let or_known = |text: &str, of: fn(&Member) -> &String| match known {
             Some(known) if text.is_empty() => of(known).clone(),
             _ => text.to_owned(),
@@ -67,6 +62,18 @@ impl Config {
             weight: if self.stateless { 0 } else { WEIGHT },
             ..Member::default()
         })
+    }
+
+    /// Returns the address that clients are told. A wildcard listener uses the host of its peer address.
+    pub(crate) fn client_address(&self, peer_address: Option<&str>) -> String {
+        match (&self.listening.announced, peer_address.and_then(|it| Address::parse(it).ok()?.host))
+        {
+            (Some((host, port)), _) => format!("{host}:{}", port.unwrap_or(self.listen.port())),
+            (None, Some(host)) if self.listen.ip().is_unspecified() => {
+                format!("{host}:{}", self.listen.port())
+            }
+            (None, _) => self.listen.to_string(),
+        }
     }
 
     /// Returns the `HOST:PORT` at which peers reach this node.

@@ -42,22 +42,26 @@ impl Password {
     }
 
     fn from_file(path: &Path) -> Result<Self, String> {
-        let invalid =
-            |why: &str| format!("cannot read the password from {}: {why}", path.display());
-        let mut text = String::new();
-        std::fs::File::open(path)
-            .and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX + 1).read_to_string(&mut text))
-            .map_err(|error| invalid(&error.to_string()))?;
-        let password = without_line_end(text.trim_start_matches('\u{feff}'));
-        if text.len() as u64 > PASSWORD_FILE_BYTES_MAX {
-            Err(invalid(&format!("the file has more than {PASSWORD_FILE_BYTES_MAX} bytes")))
-        } else if password.is_empty() {
-            Err(invalid("the file is empty"))
-        } else if password.contains(['\r', '\n']) {
-            Err(invalid("the file has more than one line"))
-        } else {
-            Ok(Self::new(password))
-        }
+        read_line(path, "password").map(|it| Self::new(&it))
+    }
+}
+
+/// Reads a file with one line, which holds the secret `what`.
+pub(super) fn read_line(path: &Path, what: &str) -> Result<String, String> {
+    let invalid = |why: &str| format!("cannot read the {what} from {}: {why}", path.display());
+    let mut text = String::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX + 1).read_to_string(&mut text))
+        .map_err(|error| invalid(&error.to_string()))?;
+    let password = without_line_end(text.trim_start_matches('\u{feff}'));
+    if text.len() as u64 > PASSWORD_FILE_BYTES_MAX {
+        Err(invalid(&format!("the file has more than {PASSWORD_FILE_BYTES_MAX} bytes")))
+    } else if password.is_empty() {
+        Err(invalid("the file is empty"))
+    } else if password.contains(['\r', '\n']) {
+        Err(invalid("the file has more than one line"))
+    } else {
+        Ok(password.into())
     }
 }
 

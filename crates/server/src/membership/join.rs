@@ -1,5 +1,6 @@
 //! Joins an empty node to a cluster, before its threads start.
 
+use super::discovery::{self, Step};
 use super::{SECRET_BYTES, Start, region, unhex};
 use crate::call::{self, Answer, Call};
 use crate::cluster_identity::ClusterMembership;
@@ -28,12 +29,13 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// Returns a member's startup state, from its directory or by joining. `None` if the node is
 /// standalone.
 pub(crate) fn join(
-    config: &Config,
+    config: &mut Config,
     dir: &mut DataDir,
     brought: Option<&Tls>,
 ) -> Result<Option<Start>, ServeError> {
     if dir.belongs.is_none() {
-        let Some(address) = config.join.as_deref().map(with_port) else {
+        let address = config.join.as_deref().map(with_port);
+        if address.is_none() && config.description.is_none() {
             return match (config.stateless, &config.token) {
                 (false, None) => Ok(None),
                 (true, _) => Err(ServeError::Config(
@@ -43,8 +45,12 @@ pub(crate) fn join(
                     Err(ServeError::Config("a join token needs --join HOST:PORT".into()))
                 }
             };
-        };
-        if dir.was_used() {
+        }
+        if dir.was_used() && address.is_none() {
+            return Err(ServeError::Cluster { path: dir.path.clone(), reason: "it holds the data of a standalone node, and --members founds a cluster only \
+                         of empty nodes. To keep the data, start without --members, run `quorate cluster \
+                         init`, and restart with it".into() });
+        } else if dir.was_used() {
             return Err(ServeError::Cluster {
                 path: dir.path.clone(),
                 reason: "it holds the data of a standalone node, and only a node without data can \
@@ -53,7 +59,10 @@ pub(crate) fn join(
             });
         }
         let listener = listen(config)?;
-        let belongs = ask(config, dir, brought, &address)?;
+        let belongs = match address {
+            Some(address) => ask(config, dir, brought, &address, config.token.as_deref())?,
+            None => form(config, dir, brought, &listener)?,
+        };
         belongs.write(&dir.path).map_err(|source| ServeError::DataDir {
             doing: "write the cluster map to",
             path: dir.path.clone(),
@@ -69,6 +78,11 @@ pub(crate) fn join(
         .map_err(|why| ServeError::Config(format!("{why}. {}", region::ADVICE)))?;
     let listener = listen(config)?;
     let known = belongs.map.nodes.get(&belongs.node);
+    if let (Some(known), Some(description), "") = (known, &config.description, &*config.advertise)
+        && description.members.contains(&known.peer_address)
+    {
+        config.advertise.clone_from(&known.peer_address);
+    }
     let own = config.member(dir.identity.node, known, None).map_err(ServeError::Config)?;
     if own.level < belongs.map.level {
         return Err(ServeError::Cluster {
@@ -83,6 +97,42 @@ pub(crate) fn join(
     Ok(Some(Start { belongs, listener, own }))
 }
 
+/// Founds or joins a described cluster. The node's entry in the list is its default name and address.
+fn form(
+    config: &mut Config,
+    dir: &DataDir,
+    brought: Option<&Tls>,
+    listener: &TcpListener,
+) -> Result<ClusterMembership, ServeError> {
+    let description = config.description.clone().expect("there is no --join");
+    let has_identity = !config.name.is_empty() && !config.advertise.is_empty();
+    let (step, entry) =
+        discovery::discover(&description, listener, dir.identity.node, has_identity)
+            .map_err(ServeError::Thread)?;
+    if let Some(entry) = entry {
+        if config.name.is_empty() {
+            config.name = description.name_of(&entry);
+        }
+        if config.advertise.is_empty() {
+            config.advertise = entry;
+        }
+    }
+    match step {
+        Step::Join { address, token } => {
+            ask(config, dir, brought, &address, Some(&super::hex(&token)))
+        }
+        Step::Found if config.stateless => Err(ServeError::Config(
+            "a gateway cannot found a cluster: list only data nodes in --members".into(),
+        )),
+        Step::Found => {
+            tracing::info!("all listed nodes are empty: founding the cluster");
+            let own = config.member(dir.identity.node, None, None).map_err(ServeError::Config)?;
+            let node = crate::serve::node_config(config, &config.memory(), dir)?;
+            super::first_membership(&node, super::CLUSTER_NAME.into(), own, &Default::default())
+        }
+    }
+}
+
 fn listen(config: &Config) -> Result<TcpListener, ServeError> {
     let address = config.peer_listen().map_err(ServeError::Config)?;
     TcpListener::bind(address)
@@ -95,9 +145,10 @@ fn ask(
     dir: &DataDir,
     brought: Option<&Tls>,
     address: &str,
+    token: Option<&str>,
 ) -> Result<ClusterMembership, ServeError> {
     let failed = |reason: String| ServeError::Join { address: address.to_owned(), reason };
-    let token = config.token.as_deref().ok_or_else(|| {
+    let token = token.ok_or_else(|| {
         failed("a token is missing; run `quorate cluster token` on a node of the cluster".into())
     })?;
     let token = unhex(token.trim()).filter(|t| t.len() == SECRET_BYTES + FINGERPRINT_BYTES);

@@ -55,6 +55,17 @@ const TOOLS: &[Tool] = &[
         probe: "python3 -c 'import redis.multidb.client'",
         remedy: "pip install redis pybreaker",
     },
+    Tool { name: "Celery", probe: "python3 -c 'import celery'", remedy: "pip install celery" },
+    Tool {
+        name: "kubernetes-validate",
+        probe: "kubernetes-validate --version",
+        remedy: "pip install kubernetes-validate",
+    },
+    Tool {
+        name: "Docker Compose",
+        probe: "docker-compose version",
+        remedy: "micromamba install -c conda-forge docker-compose",
+    },
     Tool {
         name: "Playwright",
         probe: "python3 -c 'import playwright'",

@@ -49,6 +49,7 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
 
 /// Scans the selected database. A user who may not do that can still set the rule.
 pub(in crate::admin) fn has_keys(session: &mut Session, prefix: &[u8]) -> Result<bool, String> {
+    call(session, &[&b"QUORATE"[..], b"SCOPE", b"CLUSTER"])?;
     let (pattern, mut cursor) = (prefix_pattern(prefix), b"0".to_vec());
     loop {
         let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"10000"];

@@ -1,0 +1,48 @@
+//! Where a node listens for clients.
+
+use crate::support::free_ports;
+use crate::support::members::{Place, token};
+use crate::support::node::quorate;
+use crate::support::{Client, PATIENCE, eventually};
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
+
+#[test]
+fn a_unix_socket_is_taken_over_after_a_crash_and_its_idle_clients_time_out() {
+    let place = Place::new();
+    let path = place.data("socket");
+    let mut node = place.start("a", &["--unixsocket", path.to_str().unwrap(), "--timeout", "1"]);
+    node.kill();
+    node.start_again();
+    let (mut socket, mut reply) = (UnixStream::connect(&path).unwrap(), String::new());
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.write_all(b"CLIENT INFO\r\n").unwrap();
+    socket.read_to_string(&mut reply).unwrap();
+    assert!(reply.contains(&format!(" addr={}:0 ", path.display())), "{reply}");
+    node.terminate();
+    assert!(!path.exists());
+}
+
+#[test]
+fn every_listed_address_serves() {
+    let (place, addresses) = (Place::new(), free_ports(2));
+    let list = format!("{},{}", addresses[0], addresses[1]);
+    let mut command = quorate();
+    command.args(["serve", "--listen", &list, "--data"]).arg(place.data("a"));
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let counts = addresses.iter().map(|it| {
+        eventually("it listens", || Client::connect(*it, PATIENCE).ok()).line("INCR n").number()
+    });
+    let counts = Vec::from_iter(counts);
+    child.kill().and_then(|()| child.wait()).unwrap();
+    assert_eq!(counts, [Some(1), Some(2)]);
+}
+
+#[test]
+fn clients_are_told_the_announced_address() {
+    let place = Place::new();
+    let node = place.start("a", &["--announce", "db.example:443"]);
+    token(&node, "");
+    assert!(node.client().line("CLUSTER NODES").text().contains(" db.example:443@"));
+}

@@ -1,0 +1,137 @@
+//! An empty node of a described cluster probes the listed nodes until it may join or found.
+//!
+//! It joins any member that answers. Only the first listed node founds, and only if every listed node
+//! says that it is empty and has the same list. So a node that lost its directory cannot found a second
+//! cluster, whichever others are down.
+
+use super::probe::{self, PROBE_BYTES, PROBE_PATIENCE, Standing};
+use crate::config::described::Description;
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const ROUND_PAUSE: Duration = Duration::from_millis(300);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Found,
+    Join { address: String, token: Vec<u8> },
+}
+
+/// Waits for the next step. Also returns this node's entry in the list, which it recognizes by probing
+/// itself. A node that `has_identity` from its settings need not find that entry to join.
+pub(super) fn discover(
+    description: &Description,
+    listener: &TcpListener,
+    directory: u64,
+    has_identity: bool,
+) -> io::Result<(Step, Option<String>)> {
+    listener.set_nonblocking(true)?;
+    let (is_done, mut last_reason) = (AtomicBool::new(false), String::new());
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                match listener.accept() {
+                    // The other node reports a failure.
+                    Ok((stream, _)) => _ = serve(stream, description, directory),
+                    Err(_) => std::thread::sleep(ACCEPT_PAUSE),
+                }
+            }
+        });
+        loop {
+            let answers = description
+                .members
+                .iter()
+                .map(|it| description.probe(it).map_err(|error| error.to_string()));
+            match decide(description, &Vec::from_iter(answers), directory, has_identity) {
+                Ok(decided) => {
+                    is_done.store(true, Ordering::Relaxed);
+                    return Ok(decided);
+                }
+                Err(reason) if reason != last_reason => {
+                    tracing::warn!(
+                        "this empty node cannot join or found its cluster yet: {reason}"
+                    );
+                    last_reason = reason;
+                }
+                Err(_) => {}
+            }
+            std::thread::sleep(ROUND_PAUSE);
+        }
+    })
+}
+
+fn serve(mut stream: TcpStream, description: &Description, directory: u64) -> io::Result<()> {
+    let mut probe = [0; PROBE_BYTES];
+    stream.set_nonblocking(false)?;
+    stream.set_read_timeout(Some(PROBE_PATIENCE))?;
+    stream.read_exact(&mut probe)?;
+    stream.write_all(&probe::answer(Some(description), &probe, directory, Description::empty))
+}
+
+/// Decides on one answer per listed node, or returns the reason to wait.
+fn decide(
+    description: &Description,
+    answers: &[Result<(u64, Standing), String>],
+    directory: u64,
+    has_identity: bool,
+) -> Result<(Step, Option<String>), String> {
+    let listed = || description.members.iter().zip(answers);
+    let own = listed()
+        .find(|(_, it)| it.as_ref().is_ok_and(|it| it.0 == directory))
+        .map(|it| it.0.clone());
+    let knows_itself = has_identity || own.is_some() || answers.iter().all(Result::is_ok);
+    let (mut obstacles, mut directories) = (Vec::new(), BTreeSet::new());
+    for (address, answer) in listed() {
+        let obstacle = match answer {
+            Ok((_, Standing::Admitting(fingerprint))) if knows_itself => {
+                let token = [&description.token_secret()[..], fingerprint].concat();
+                return Ok((Step::Join { address: address.clone(), token }, own));
+            }
+            Ok((_, Standing::Admitting(_))) => {
+                "a member; to join without being listed, give --name and --advertise"
+            }
+            Ok((_, Standing::Member)) => "a member, whose cluster needs a majority to admit nodes",
+            Ok((_, empty)) if *empty != description.empty() => "it has another list of members",
+            Ok((id, _)) if !directories.insert(id) => "it is listed under two names",
+            Ok(_) => continue,
+            Err(error) => error,
+        };
+        obstacles.push(format!("{address} ({obstacle})"));
+    }
+    match &description.members[0] {
+        _ if !obstacles.is_empty() => Err(obstacles.join(", ")),
+        first if own.as_ref() == Some(first) => Ok((Step::Found, own)),
+        first => Err(format!("{first} is about to found it")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ring::hmac;
+
+    #[test]
+    fn only_the_first_node_founds_and_only_if_all_are_empty() {
+        let members = ["a:1", "b:1", "c:1"].map(String::from).into();
+        let description = Description { members, key: hmac::Key::new(hmac::HMAC_SHA256, b"") };
+        let empty = |id| Ok((id, description.empty()));
+        let step = |own, last| {
+            decide(&description, &[empty(1), empty(2), last], own, false).ok().map(|it| it.0)
+        };
+        assert_eq!(step(1, empty(3)), Some(Step::Found));
+        assert_eq!(step(2, empty(3)), None);
+        for last in [
+            Err("down".into()),
+            empty(2),
+            Ok((3, Standing::Member)),
+            Ok((3, Standing::Empty(vec![]))),
+        ] {
+            assert_eq!(step(1, last), None);
+        }
+        assert!(matches!(step(1, Ok((3, Standing::Admitting(vec![])))), Some(Step::Join { .. })));
+    }
+}

@@ -1,0 +1,117 @@
+//! Asks a node of a described cluster whether it is empty or a member.
+//!
+//! An empty node has no certificate, so probes use the peer port without TLS. The shared secret
+//! authenticates both directions, and neither carries anything confidential.
+//!
+//! ```text
+//! probe   "P1" │ nonce 16 B │ HMAC of all before
+//! answer  directory u64 │ state u8 │ detail 16 B │ HMAC of the probe and all before
+//! ```
+//!
+//! A node with another secret, or none, answers with zeros.
+
+use super::{Request, SECRET_BYTES};
+use crate::config::described::Description;
+use crate::{call, tls};
+use ring::hmac;
+use std::io::{self, Read, Write};
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// No TLS record or link begins like this.
+const MAGIC: &[u8; 2] = b"P1";
+const DETAIL_BYTES: usize = tls::FINGERPRINT_BYTES;
+const TAG_BYTES: usize = 32;
+const ANSWER_BYTES: usize = 9 + DETAIL_BYTES + TAG_BYTES;
+
+/// How long either side of a probe waits.
+/// At the bound: the node counts as unreachable in this round.
+pub(super) const PROBE_PATIENCE: Duration = Duration::from_secs(2);
+
+pub(crate) type Probe = [u8; PROBE_BYTES];
+pub(super) const PROBE_BYTES: usize = MAGIC.len() + SECRET_BYTES + TAG_BYTES;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// With a digest of its list of members.
+    Empty(Vec<u8>),
+    /// A member whose cluster has no token for the secret yet.
+    Member,
+    /// A member that admits nodes, with the fingerprint of its authority.
+    Admitting(Vec<u8>),
+}
+
+impl Description {
+    /// Returns the directory id and the standing of the node at `address`.
+    pub(super) fn probe(&self, address: &str) -> io::Result<(u64, Standing)> {
+        let mut sent = [&MAGIC[..], &super::secret()?].concat();
+        sent.extend(hmac::sign(&self.key, &sent).as_ref());
+        let (mut stream, mut answer) = (call::connect(address)?, [0; ANSWER_BYTES]);
+        stream.set_read_timeout(Some(PROBE_PATIENCE))?;
+        stream.write_all(&sent)?;
+        stream
+            .read_exact(&mut answer)
+            .map_err(|_| io::Error::other("no answer; is that its peer port?"))?;
+        if !self.is_signed(&[&sent[..], &answer].concat()) {
+            return Err(io::Error::other("it has another cluster secret, or none"));
+        }
+        let (directory, rest) = answer.split_first_chunk().expect("its length is fixed");
+        let standing = match (rest[0], rest[1..=DETAIL_BYTES].to_vec()) {
+            (0, digest) => Standing::Empty(digest),
+            (2, fingerprint) => Standing::Admitting(fingerprint),
+            _ => Standing::Member,
+        };
+        Ok((u64::from_le_bytes(*directory), standing))
+    }
+
+    /// Returns the standing of an empty node with this description.
+    pub(super) fn empty(&self) -> Standing {
+        Standing::Empty(tls::hash(self.members.join(",").as_bytes())[..DETAIL_BYTES].to_vec())
+    }
+
+    /// Returns the secret of the join token, which is sent only over TLS.
+    pub(super) fn token_secret(&self) -> Vec<u8> {
+        hmac::sign(&self.key, b"join").as_ref()[..SECRET_BYTES].to_vec()
+    }
+
+    fn is_signed(&self, bytes: &[u8]) -> bool {
+        let (signed, tag) = bytes.split_at(bytes.len() - TAG_BYTES);
+        hmac::verify(&self.key, signed, tag).is_ok()
+    }
+}
+
+/// Encodes the answer. `standing` is called only for an authentic probe.
+pub(super) fn answer(
+    description: Option<&Description>,
+    probe: &Probe,
+    directory: u64,
+    standing: impl FnOnce(&Description) -> Standing,
+) -> Vec<u8> {
+    let Some(description) = description.filter(|it| it.is_signed(probe)) else {
+        return vec![0; ANSWER_BYTES];
+    };
+    let (state, detail) = match standing(description) {
+        Standing::Empty(digest) => (0, digest),
+        Standing::Member => (1, vec![0; DETAIL_BYTES]),
+        Standing::Admitting(fingerprint) => (2, fingerprint),
+    };
+    let mut signed = [&probe[..], &directory.to_le_bytes(), &[state], &detail].concat();
+    signed.extend(hmac::sign(&description.key, &signed).as_ref());
+    signed.split_off(PROBE_BYTES)
+}
+
+/// On a member's peer port: serves a probe, or returns a connection that begins otherwise.
+pub(crate) async fn intercept(
+    mut stream: tokio::net::TcpStream,
+    member: &Sender<Request>,
+) -> Option<tokio::net::TcpStream> {
+    let mut probe = [0; PROBE_BYTES];
+    if stream.peek(&mut probe[..1]).await.is_err() || probe[0] != MAGIC[0] {
+        return Some(stream);
+    }
+    stream.read_exact(&mut probe).await.ok()?;
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    member.send(Request::Probe { probe, answer }).ok()?;
+    stream.write_all(&answered.await.ok()?).await.ok().and(None)
+}

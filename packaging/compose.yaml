@@ -1,0 +1,40 @@
+# Three nodes; see docs/containers.md. Put CLUSTER_SECRET and PASSWORD into a file named .env here.
+name: quorate
+
+x-node: &node
+  build: ..
+  command: [serve, --listen, "0.0.0.0:6379", --http, "0.0.0.0:9121"]
+  environment:
+    QUORATE_MEMBERS: quorate-1,quorate-2,quorate-3
+    QUORATE_CLUSTER_SECRET: ${CLUSTER_SECRET:?set it to the output of openssl rand -hex 16}
+    QUORATE_REQUIREPASS: ${PASSWORD:?set the password for clients}
+    # For the health check and `docker compose exec`.
+    QUORATE_PASSWORD: ${PASSWORD}
+  init: true
+  restart: unless-stopped
+  stop_grace_period: 1m
+  mem_limit: 2g
+  healthcheck:
+    # Passes while every key has three replicas.
+    test: [CMD, quorate, status]
+    interval: 10s
+    start_period: 2m
+
+services:
+  quorate-1:
+    <<: *node
+    ports: ["127.0.0.1:6379:6379"]
+    volumes: ["data-1:/data"]
+  quorate-2:
+    <<: *node
+    ports: ["127.0.0.1:6380:6379"]
+    volumes: ["data-2:/data"]
+  quorate-3:
+    <<: *node
+    ports: ["127.0.0.1:6381:6379"]
+    volumes: ["data-3:/data"]
+
+volumes:
+  data-1:
+  data-2:
+  data-3:
