@@ -18,7 +18,7 @@
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
 //! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
-//! `backups`, `stale` and `residency`.
+//! `backups`, `stale`, `residency` and `jobs`.
 
 mod backups;
 mod blobs;
@@ -26,6 +26,7 @@ mod equivalence;
 pub(crate) mod eventual;
 mod finale;
 mod groups;
+mod jobs;
 mod keyed;
 mod kinds;
 mod mixed;
@@ -224,7 +225,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 19] = [
+pub const NAMES: [&str; 20] = [
     "registers",
     "counters",
     "lists",
@@ -244,6 +245,7 @@ pub const NAMES: [&str; 19] = [
     "equivalence",
     "stale",
     "residency",
+    "jobs",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -286,6 +288,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `expiry` | SET with and without PX, GET, PERSIST | linearizable within [`Options::tolerance_us`] |
 /// | `queues` | RPUSH, BLPOP of one or two keys | every element comes out once, in order |
 /// | `waits` | as `queues`, the keys in different shards | the same |
+/// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
 /// | `groups` | XADD; XREADGROUP, waiting or not, XAUTOCLAIM, XACK | every entry is delivered once, and pending until acknowledged |
 /// | `scans` | SET DEL, full SCANs | a scan returns every key present throughout, and none absent throughout |
 /// | `mixed` | all types, keys of its own for each client | each reply against a model |
@@ -309,6 +312,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "expiry" => keyed(kinds::ExpiryKind::new(options.tolerance_us), options),
         "queues" => play(queues::Queues::new(options, false), &options),
         "waits" => play(queues::Queues::new(options, true), &options),
+        "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),
         "blobs" => keyed(blobs::BlobKind::new(options.blob_bytes_max), options),

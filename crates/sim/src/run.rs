@@ -285,6 +285,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "equivalence",
         "stale",
         "residency",
+        "jobs",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

@@ -13,6 +13,7 @@ use crate::home;
 use crate::protocol::ids::{ConnId, JobId};
 use crate::protocol::message::Message;
 use crate::protocol::request::Args;
+use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::{Channels, flag};
 use quorate_data::database;
 
@@ -59,7 +60,7 @@ pub(crate) fn holds(
 
 fn is_signal(command: Command) -> bool {
     match command {
-        Command::Data(spec) => spec.is_signal,
+        Command::Data(spec) => spec.is_signal && !mutation::active(Mutation::SignalEarly),
         Command::Server(spec) => spec.channels == Channels::Published,
     }
 }

@@ -6,12 +6,11 @@ mod streams;
 use super::{NAMES, Options, Tally, Violation, by_name};
 use fake::{Fake, Faults, Flaw, NO_FAULTS, SOME_FAULTS};
 
-/// Returns all loads but `backups`, `equivalence` and `stale`, which need a real node and are covered by
-/// `tests/mutations.rs`.
+/// Returns all loads but those that need a real node, which are covered by `tests/mutations.rs`.
 fn served() -> impl Iterator<Item = &'static str> {
     NAMES
         .into_iter()
-        .filter(|name| !["backups", "equivalence", "stale", "residency"].contains(name))
+        .filter(|name| !["backups", "equivalence", "stale", "residency", "jobs"].contains(name))
 }
 
 fn run(name: &str, flaw: Flaw, faults: Faults, seed: u64) -> (Result<(), Violation>, Tally) {

@@ -327,6 +327,19 @@ fn commands_that_need_keys_of_several_shards_together_are_atomic_and_execute_onc
 
 #[test]
 #[ignore = "long"]
+fn a_popped_job_exists() {
+    let options = Options { load: Some("jobs"), faults_us: 10 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..8 {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.tally.keys > 100);
+}
+
+#[test]
+#[ignore = "long"]
 fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
     let options = Options { load: Some("waits"), faults_us: 15 * SECOND, ..Options::default() };
     let mut stats = Stats::default();

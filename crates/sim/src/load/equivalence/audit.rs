@@ -21,6 +21,12 @@ const EVICTION_MAX: Micros = 15 * SECOND;
 /// The reads of an audit with the cluster's replies, by database.
 type Findings = Vec<(u64, Call, Value)>;
 
+/// Such a payload contains times, so the hash is compared field by field.
+fn has_field_ttls(dump: &Value) -> bool {
+    const RDB_TYPE: u8 = 24;
+    matches!(dump, Value::Bulk(payload) if payload.starts_with(&[RDB_TYPE]))
+}
+
 impl Stream {
     /// Selects each database once, because scripts cannot use it before that.
     pub(super) async fn prepare(&mut self) -> Checked {
@@ -283,8 +289,20 @@ impl Stream {
                     on("PEXPIRETIME", key),
                 ]
             });
-            if self.read(database, reads.collect(), &mut findings).await.is_none() {
+            let Some(values) = self.read(database, reads.collect(), &mut findings).await else {
                 return Ok(None);
+            };
+            for (key, _) in keys.iter().zip(values.chunks(2)).filter(|it| has_field_ttls(&it.1[0]))
+            {
+                let reads = vec![on("HKEYS", key), on("HVALS", key)];
+                let Some(replies) = self.read(database, reads, &mut findings).await else {
+                    return Ok(None);
+                };
+                let fields = strings(&replies[0]);
+                let times = [on("HPEXPIRETIME", key), command!["FIELDS", fields.len()], fields];
+                if self.read(database, vec![times.concat()], &mut findings).await.is_none() {
+                    return Ok(None);
+                }
             }
         }
         Ok(Some(findings))
@@ -319,7 +337,10 @@ impl Stream {
             let expected = self.reference.execute(self.pairs[&AUDITOR].twin, &call.args);
             let checked = self.compare(AUDITOR, call, std::slice::from_ref(actual), &expected);
             checked.map_err(|why| format!("in database {database} {why}"))?;
-            if call.is("dump") && expected != std::slice::from_ref(actual) {
+            if call.is("dump")
+                && !has_field_ttls(actual)
+                && expected != std::slice::from_ref(actual)
+            {
                 let key = call.args[1].escape_ascii();
                 return Err(format!(
                     "{key} of database {database} is {actual:?} in the cluster and {expected:?} on a \
