@@ -64,15 +64,13 @@ impl Space {
     }
 }
 
-/// If this fails, replicas of this build would disagree with released ones and halt their space.
-/// Never update the digest: keep the old behaviour for these rules, and raise `RULES` for the new.
-#[test]
-fn the_corpus_has_the_digest_of_rules_1() {
+/// The digest of the replies and tables that `corpus` produces. Removes the commands that succeed
+/// from `unused`.
+fn digest_of(corpus: &str, unused: &mut BTreeSet<&str>) -> String {
     let mut digest = Hasher::new(Domain::State);
-    let mut unused = BTreeSet::from_iter(rules::allowed().iter().map(|it| it.spec.name));
     for proto in [Proto::Resp2, Proto::Resp3] {
         let mut space = Space { proto, ..Space::new(1 << 20) };
-        for line in include_str!("corpus.txt").lines() {
+        for line in corpus.lines() {
             if line == "restart" {
                 space.restart();
                 space
@@ -95,11 +93,23 @@ fn the_corpus_has_the_digest_of_rules_1() {
         }
         digest.add(&space.machine.state_hash());
     }
-    assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
+    hex(&digest.finish())
+}
+
+/// If this fails, replicas of this build would disagree with released ones and halt their space.
+/// Never update the digest: keep the old behaviour for these rules, and raise `RULES` for the new.
+#[test]
+fn the_corpus_has_the_digest_of_rules_1() {
+    let mut unused = BTreeSet::from_iter(rules::allowed().iter().map(|it| it.spec.name));
     assert_eq!(
-        hex(&digest.finish()),
+        digest_of(include_str!("corpus.txt"), &mut unused),
         "20361bc7a492926c90eb42639fa04bd9593a8e411a843897f542f51fa7374fcc"
     );
+    assert_eq!(
+        digest_of(include_str!("corpus-7.4.txt"), &mut unused),
+        "ded0a181dcd582160734ef1735b8d238b4eff9590f5fe97a39bd23a608201adb"
+    );
+    assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
 }
 
 #[test]

@@ -16,9 +16,13 @@ impl ClusterMap {
     /// Returns the member whose place a candidate with another directory claims.
     pub(crate) fn predecessor(&self, candidate: &Member) -> Option<NodeId> {
         let is_new = self.nodes.values().all(|it| it.directory != candidate.directory);
-        let old =
-            self.named(&candidate.name).filter(|_| is_new && self.level >= REPLACEMENT_LEVEL)?;
-        (self.nodes[&old].peer_address == candidate.peer_address).then_some(old)
+        let (name, address) = (&candidate.name, &candidate.peer_address);
+        // `--members` derives the name from the address, but the member may predate that flag.
+        let is_derived = name == address || address.split(['.', ':']).next() == Some(name);
+        let at_address = self.nodes.iter().rfind(|it| is_derived && it.1.peer_address == *address);
+        let old = self.named(name).or(at_address.map(|it| *it.0))?;
+        (is_new && self.level >= REPLACEMENT_LEVEL && self.nodes[&old].peer_address == *address)
+            .then_some(old)
     }
 
     /// Frees the name and address of a member. Eventual writes that only it had are lost already.

@@ -77,6 +77,7 @@ pub(crate) fn announce(worker: &mut Worker) {
     // Subscribers reach other nodes in the way that they reach this one.
     let entry = worker.topology.cluster_map().and_then(|map| map.nodes.get(&worker.links.node));
     let own = entry
+        .filter(|it| !it.client_address.is_empty())
         .map_or(&worker.config.about.client_address, |it| &it.client_address)
         .replace("localhost", "127.0.0.1");
     let View { name, nodes, has_quorum } = View::new(worker, &Conn::new(0, own.clone(), own, 0));

@@ -196,20 +196,30 @@ fn only_idle_clients_time_out_and_paused_ones_count_as_blocked() {
 
 #[test]
 fn a_node_that_lost_its_directory_takes_its_old_place() {
-    let mut cluster = cluster_of(3, 1);
-    run(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX k1 CONSISTENCY eventual");
-    cluster.advance(10_000);
-    (0..20).for_each(|n| check(&mut cluster, 0, &format!("SET k{n} v"), "+OK|"));
-    cluster.crash(2);
-    cluster.advance(3_000);
-    let new = cluster.join_as(0, 1, Member { directory: 7, ..Cluster::member(3) });
-    cluster.advance(30_000);
-    let map = cluster.nodes[new].map().unwrap();
-    assert_eq!((map.nodes.len(), map.named("n3")), (3, Some(4)));
-    assert!(map.copies_on(4) > 0);
-    cluster.crash(0);
-    cluster.advance(3_000);
-    check(&mut cluster, new, "DBSIZE", ":20|");
+    for name in ["n3", "host3"] {
+        let mut cluster = cluster_of(3, 1);
+        run(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX k1 CONSISTENCY eventual");
+        cluster.advance(10_000);
+        (0..20).for_each(|n| check(&mut cluster, 0, &format!("SET k{n} v"), "+OK|"));
+        cluster.crash(2);
+        cluster.advance(3_000);
+        let new =
+            cluster.join_as(0, 1, Member { directory: 7, name: name.into(), ..Cluster::member(3) });
+        cluster.advance(30_000);
+        let map = cluster.nodes[new].map().unwrap();
+        assert_eq!((map.nodes.len(), map.named(name)), (3, Some(4)));
+        assert!(map.copies_on(4) > 0);
+        cluster.crash(0);
+        cluster.advance(3_000);
+        check(&mut cluster, new, "DBSIZE", ":20|");
+    }
+}
+
+#[test]
+fn a_transaction_refuses_commands_that_an_older_leader_would_skip() {
+    let mut cluster = Cluster::grown_at(Node::new(1), crate::cluster::FIELD_TTL_LEVEL - 1);
+    let replies = run(&mut cluster, 0, "MULTI\r\nSET a 1\r\nDELIFEQ b 1\r\nEXEC");
+    assert!(replies.contains("are upgraded|-EXECABORT"), "{replies}");
 }
 
 #[test]

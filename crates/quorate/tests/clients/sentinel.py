@@ -11,6 +11,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 NAME = sys.argv[1]
+KEY = f"written:{NAME}"
 ADDRESSES = [("127.0.0.1", int(port)) for port in sys.argv[2:]]
 # Otherwise each lookup retries a dead node for seconds before it asks the next.
 SENTINEL_OPTIONS = {"retry": Retry(NoBackoff(), 0), "socket_timeout": 2}
@@ -25,7 +26,7 @@ def retried(action):
 
 
 def add(number):
-    retried(lambda: master.sadd(NAME, number))
+    retried(lambda: master.sadd(KEY, number))
 
 
 def celery_writer(stack):
@@ -45,7 +46,7 @@ def celery_writer(stack):
     def write(number):
         # As with Redis, a job is lost if its BRPOP reply dies with the connection.
         sent_at = 0
-        while not retried(lambda: master.sismember(NAME, number)):
+        while not retried(lambda: master.sismember(KEY, number)):
             if time.monotonic() > sent_at + 2:
                 sent_at = time.monotonic()
                 with contextlib.suppress(OperationalError):
@@ -62,7 +63,7 @@ with contextlib.ExitStack() as workers:
         write(done)
         done += 1
         print("done", done, file=sys.__stdout__, flush=True)
-    found = retried(lambda: master.scard(NAME))
+    found = retried(lambda: master.scard(KEY))
     print("fine:" if found == done else "lost:", found, "of", done, file=sys.__stdout__, flush=True)
     # The embedded worker may be in a reconnection pause.
     os._exit(0)

@@ -89,18 +89,21 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
         .zip(containers)
         .map(|(place, it)| format!("{} {}\n", place.peer.ip(), it.hosts.join(" ")));
     fs::write(path("hosts", 0), String::from_iter(hosts)).unwrap();
-    let start = |at: usize| {
+    let quorate_in = |at: usize| {
         let mut command = Command::new("ip");
         without_settings(&mut command)
             .args(["netns", "exec", places[at].namespace.as_ref().unwrap(), "unshare", "--mount"])
             .args(["sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
             .arg(path("hosts", 0))
             .arg(quorate().get_program())
-            .args(&containers[at].args)
             .env("QUORATE_DATA", path("volume", at))
             .envs(&containers[at].environment);
+        command
+    };
+    let start = |at: usize| {
         Running(
-            command
+            quorate_in(at)
+                .args(&containers[at].args)
                 .stdout(Stdio::null())
                 .stderr(fs::File::create(path("log", at)).unwrap())
                 .spawn()
@@ -115,11 +118,7 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
     let client = |at: usize| {
         eventually("three nodes are healthy", || {
             std::thread::sleep(std::time::Duration::from_millis(200));
-            let status = quorate()
-                .args(["status", "--at", &places[at].client.to_string()])
-                .env("QUORATE_PASSWORD", SECRET)
-                .output()
-                .unwrap();
+            let status = quorate_in(at).arg("status").output().unwrap();
             let page = String::from_utf8_lossy(&status.stdout);
             (status.status.success()
                 && containers.iter().all(|it| page.contains(&it.hosts[0]))

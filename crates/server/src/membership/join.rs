@@ -61,7 +61,17 @@ pub(crate) fn join(
         let listener = listen(config)?;
         let belongs = match address {
             Some(address) => ask(config, dir, brought, &address, config.token.as_deref())?,
-            None => form(config, dir, brought, &listener)?,
+            None => loop {
+                match form(config, dir, brought, &listener) {
+                    Err(ServeError::Join { reason, .. }) if reason.contains("NOQUORUM") => {
+                        tracing::warn!(
+                            "{reason}. If most nodes lost their data, see `quorate recover --help`"
+                        );
+                        std::thread::sleep(AGAIN);
+                    }
+                    result => break result?,
+                }
+            },
         };
         belongs.write(&dir.path).map_err(|source| ServeError::DataDir {
             doing: "write the cluster map to",
@@ -119,6 +129,7 @@ fn form(
     }
     match step {
         Step::Join { address, token } => {
+            tracing::info!("asking {address} to admit this empty node, which takes a majority");
             ask(config, dir, brought, &address, Some(&super::hex(&token)))
         }
         Step::Found if config.stateless => Err(ServeError::Config(
