@@ -93,7 +93,13 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     let what = format!("{unserved} of {} have no leader", count(all, "shard"));
     let again = format!("start {} again, or repair the network", called(away));
     let may_recover = !survey.members().is_empty();
-    found.push(if !away.is_empty() && (away.len() > 1 || !cut_off.is_empty()) {
+    let is_replaced =
+        |node| survey.members().iter().any(|it| it.name.ends_with(&format!("-lost-{node}")));
+    found.push(if away.iter().any(is_replaced) {
+        let advice =
+            "a node came back without its data; if this persists with all nodes running, recover";
+        Problem::new(Down, &[], what, advice).run("quorate recover")
+    } else if !away.is_empty() && (away.len() > 1 || !cut_off.is_empty()) {
         if may_recover {
             let advice =
                 format!("{again}; only if they are permanently lost, recover without them");

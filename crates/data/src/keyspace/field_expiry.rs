@@ -55,8 +55,8 @@ impl Keyspace {
                 self.field_expiries.update(place, Some(at), None);
                 continue;
             };
-            let is_migrating =
-                self.ownership.hides(place, &key) || self.ownership.delays_expiry(place, &key, 0);
+            let is_migrating = self.ownership.hides(place, &key)
+                || self.ownership.delays_expiry(place, &key, now - at);
             if is_live && !is_migrating && !self.transactions.locks(&key) {
                 removed += self.expire_fields_of(place, &key, limit - removed);
             }

@@ -125,6 +125,13 @@ impl<'a> RuleCheck<'a> {
         names.finish().map(drop)
     }
 
+    /// Checks that this node may list all keys of a database, or of all databases.
+    pub(crate) fn check_all_keys(self, database: Option<u8>) -> Result<(), String> {
+        let spaces = self.map.rules().map(|(space, _)| space);
+        let mut covered = spaces.filter(|space| database.is_none_or(|it| it == space.database()));
+        covered.try_for_each(|space| self.check_inside(Some(space)))
+    }
+
     /// Returns an argument that looks like a key of a strict space which this node may use.
     pub(crate) fn strict_argument(self, args: &Args) -> Option<Vec<u8>> {
         let mut keys = args.slices().into_iter().skip(1).map(|arg| database::key(0, arg));

@@ -230,3 +230,13 @@ fn fields_expire_after_a_failover() {
     cluster.advance(6_000);
     check(&mut cluster, 1, "DBSIZE", ":0|");
 }
+
+#[test]
+fn a_hash_moves_to_an_eventual_space_once_its_fields_have_expired() {
+    let mut cluster = cluster_of(3, 1);
+    check(&mut cluster, 0, "HSETEX e:h EX 8 FIELDS 1 a 1\r\nHSET e:h b 1", ":1|:1|");
+    run(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX e: CONSISTENCY eventual");
+    cluster.advance(40_000);
+    assert!(!run(&mut cluster, 0, "QUORATE SPACE LIST").contains("moving"));
+    check(&mut cluster, 1, "HKEYS e:h", "*1|$1|b|");
+}

@@ -59,6 +59,7 @@ fn an_outside_node_counts_and_flushes_but_names_no_key() {
             "SUBSCRIBE __keyspace@0__:user:1",
             "PSUBSCRIBE user:*",
             "EVAL \"return redis.call('get', 'user:1')\" 0",
+            "EVAL \"return redis.call('flushall')\" 0",
         ] {
             assert_rejected(&mut cluster, OUTSIDE, lines);
         }

@@ -140,11 +140,13 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
     {
         return Err(Error::Syntax);
     }
+    let is_all = matches!(call.spec.keys, Keys::Everywhere);
+    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+        rules.check_all_keys((!is_all).then_some(selected)).map_err(Error::owned)?;
+    }
     let Some(Command::Data(del)) = worker.commands.get(b"del") else { unreachable!("DEL exists") };
     for database in 0..database::DATABASES {
-        if database != selected
-            && !(matches!(call.spec.keys, Keys::Everywhere) && worker.is_ready(database))
-        {
+        if database != selected && !(is_all && worker.is_ready(database)) {
             continue;
         }
         for key in matching(worker, call, database, b"*")? {
