@@ -1,7 +1,6 @@
 //! What a client has in flight, so that later commands can wait for it (`worker/pipelines.rs`).
 
 use crate::protocol::ids::{ConnId, JobId, WorkerId};
-use quorate_base::ShardId;
 use smallvec::SmallVec;
 
 /// One client's unanswered commands.
@@ -19,15 +18,16 @@ pub(crate) struct InFlight {
 pub(crate) enum Writes {
     #[default]
     None,
-    Shard(ShardId),
+    /// The place hash of the only key.
+    Key(u64),
     Several,
 }
 
 impl InFlight {
     /// Records a write that follows `unanswered` commands.
     #[inline]
-    pub(crate) fn note_write(&mut self, shards: &[ShardId], unanswered: usize) {
-        let own = if let [shard] = shards { Writes::Shard(*shard) } else { Writes::Several };
+    pub(crate) fn note_write(&mut self, only_key: Option<u64>, unanswered: usize) {
+        let own = only_key.map_or(Writes::Several, Writes::Key);
         let is_alone = unanswered == 0 || [Writes::None, own].contains(&self.writes);
         self.writes = if is_alone { own } else { Writes::Several };
     }

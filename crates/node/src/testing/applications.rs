@@ -240,3 +240,15 @@ fn a_hash_moves_to_an_eventual_space_once_its_fields_have_expired() {
     assert!(!run(&mut cluster, 0, "QUORATE SPACE LIST").contains("moving"));
     check(&mut cluster, 1, "HKEYS e:h", "*1|$1|b|");
 }
+
+#[test]
+fn a_flush_in_a_transaction_invalidates_the_deleted_keys() {
+    let mut cluster = cluster_of(3, 1);
+    fill(&mut cluster, 20);
+    let reader = cluster.nodes[2].client();
+    cluster.run(2, reader, "HELLO 3\r\nCLIENT TRACKING ON");
+    (0..20).for_each(|n| _ = cluster.run(2, reader, &format!("GET k{n}")));
+    exec(&mut cluster, "FLUSHDB");
+    cluster.advance(500);
+    assert_eq!(cluster.nodes[2].text(reader).matches("|k").count(), 20);
+}

@@ -37,20 +37,22 @@ pub(crate) fn holds(
         }
         _ => return false,
     };
-    // Within one shard, a woken client's read queues behind the write.
     let map = worker.shards.db.map();
-    let shard = (!is_full && matches!(command, Command::Data(_)))
-        .then(|| map.place(&database::key(conn.selected.inside, args[1])).shard);
+    let place = (!is_full && matches!(command, Command::Data(_)))
+        .then(|| map.place(&database::key(conn.selected.inside, args[1])));
     if worker.topology.in_cluster() {
+        // One shard is not enough, since a migration can separate its keys at any time.
         let writes = conn.in_flight.writes;
-        if !is_full && (writes == Writes::None || shard.map(Writes::Shard) == Some(writes)) {
+        if !is_full
+            && (writes == Writes::None || place.map(|it| Writes::Key(it.hash)) == Some(writes))
+        {
             return false;
         }
         (conn.in_flight.writes, conn.line) = (Writes::None, None);
         return worker.waits_for_answers(conn, args);
     }
-    let follows =
-        shard.is_some_and(|it| conn.in_flight.workers[..] == [home(it, worker.config.workers)]);
+    let follows = place
+        .is_some_and(|it| conn.in_flight.workers[..] == [home(it.shard, worker.config.workers)]);
     let is_held = !follows && raise_barrier(worker, conn);
     if is_held {
         (conn.held, conn.parked) = (Some(Args::new(args)), Some(AT_BARRIER));

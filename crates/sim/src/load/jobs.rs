@@ -89,7 +89,8 @@ impl Play for Jobs {
             }
             (Answer::Executed(reply), _) => return Err(format!("unexpected reply {reply:?}")),
         }
-        Ok(())
+        let early = self.missed.intersection(&self.stored).next();
+        early.map_or(Ok(()), |job| Err(format!("{job} was popped before it existed")))
     }
 
     fn hurries(&self, client: usize) -> bool {
@@ -105,10 +106,7 @@ impl Play for Jobs {
     }
 
     fn finish(&mut self, _: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
-        match self.missed.intersection(&self.stored).next() {
-            Some(job) => Err(Violation::new(format!("{job} was popped before it existed"))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     fn tally(&self) -> Tally {

@@ -336,6 +336,10 @@ fn a_popped_job_exists() {
         stats.add(&outcome.stats);
     }
     assert!(stats.tally.keys > 100);
+    // A migration separated a job from its queue while both writes were in flight.
+    for seed in [609401424607, 609401424677] {
+        assert_sound(&run_seed(seed, &Options { grows: true, reshapes: true, ..options.clone() }));
+    }
 }
 
 #[test]

@@ -47,8 +47,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         text: "In a script or transaction, commands over all keys cover up to 10,000 keys, and may miss \
-               those that other clients create meanwhile.",
-        kind: Kind::NotDrawn,
+               those that other clients create meanwhile. A flush there invalidates the deleted keys, not all keys.",
+        kind: Kind::Special,
     },
     Difference {
         text: "A command that needs keys of several shards together fails if these hold more than 32 MiB.",

@@ -135,6 +135,10 @@ fn is_miss_of_reserved_key(message: &Value) -> bool {
     has("keymiss") && has("\0quorate:")
 }
 
+pub(super) fn invalidates_all(message: &Value) -> bool {
+    invalidations(message) == Some(vec![None])
+}
+
 /// What a message invalidates, if it is about tracking.
 fn invalidations(message: &Value) -> Option<Vec<Invalidated>> {
     let keys = match members(Some(message)) {

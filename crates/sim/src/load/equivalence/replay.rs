@@ -2,6 +2,7 @@
 //! stream ids, client ids and cursors.
 
 use super::generator::Call;
+use super::messages::invalidates_all;
 use super::reference::strings;
 use super::stream::{Checked, Stream, show};
 use super::table::members;
@@ -28,7 +29,18 @@ impl Stream {
             args[at + 1] = self.ids[&id].to_string().into();
         }
         self.check_sample(client, call, reply)?;
+        let queued = &self.pairs[&client].queued;
+        let flushes = call.is("exec") && queued.iter().any(|it| it.is("flushall flushdb"));
+        if flushes {
+            self.collect_messages();
+        }
         let mut expected = self.reference.execute(self.pairs[&client].twin, &args);
+        for pair in self.pairs.values_mut().filter(|_| flushes) {
+            // The cluster invalidates each deleted key instead.
+            let mut messages = self.reference.take_messages(pair.twin);
+            messages.retain(|message| !invalidates_all(message));
+            pair.ledger.add(self.cluster.now(), Vec::new(), messages);
+        }
         match &mut expected[..] {
             [popped] if call.is("spop") && popped != reply => {
                 let database = self.session(client).database;
