@@ -19,6 +19,11 @@ const FORGET_MS: Millis = 10_000;
 /// The interval at which a slow node retries leadership transfers.
 const RETRY_MS: Millis = 500;
 
+/// Leaderships that a slow worker transfers at once. Thousands would overload the other nodes, which
+/// would then send them back.
+/// At the bound: the next retry continues.
+const TRANSFERS_MAX: usize = 128;
+
 /// After a start or a long stall, a worker waits this long for its links before it reports that
 /// there is no majority.
 const WAKING_MS: Millis = 1_000;
@@ -84,12 +89,13 @@ impl Worker {
         }
     }
 
-    /// Transfers the leadership of every shard that has a successor. Returns false if there was
-    /// none.
+    /// Transfers the leaderships of shards that have a successor. Returns false if none has.
     pub(crate) fn transfer_leaderships(&mut self, why: RarePath) -> bool {
-        let mut found = false;
+        let mut transfers = 0;
         for shard in self.shards.ids() {
-            if !self.shards.is_primary(shard) {
+            if transfers == TRANSFERS_MAX && why == RarePath::TransferBySlowNode {
+                break;
+            } else if !self.shards.is_primary(shard) {
                 continue;
             }
             self.proposer().propose_one(shard);
@@ -103,10 +109,10 @@ impl Worker {
                     Some(to),
                 );
                 self.drain(shard);
-                found = true;
+                transfers += 1;
             }
         }
-        found
+        transfers > 0
     }
 }
 

@@ -12,8 +12,8 @@ use crate::Outcome;
 
 /// Shards of the space, besides those of the default space.
 const SHARDS: u64 = 10_000;
-/// The pause after all shards have leaders.
-const SETTLE: Duration = Duration::from_secs(20);
+/// The pause after all shards have leaders, in which nodes balance them.
+const SETTLE: Duration = Duration::from_secs(60);
 /// How long a measurement takes.
 const WATCH: Duration = Duration::from_secs(20);
 /// Both, in a smoke test.
