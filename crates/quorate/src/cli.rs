@@ -55,7 +55,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a node and serve Redis clients
-    Serve(ServeArgs),
+    Serve(Box<ServeArgs>),
     /// Try five nodes in three regions, and break them in the browser
     Demo(quorate_demo::DemoArgs),
     /// Find out whether you need a cluster, and which

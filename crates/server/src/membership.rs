@@ -548,7 +548,7 @@ impl MembershipThread {
                 (hash, SHARED_TOKEN_MS),
                 String::new(),
                 notices,
-            )
+            );
         });
         Standing::Member
     }

@@ -96,7 +96,7 @@ impl Whole {
     fn answer(&self, worker: &mut Worker, reply: Vec<u8>) {
         match self.origin {
             Origin::Slot { conn, slot } if worker.clients.connected.contains_key(&conn) => {
-                worker.on_reply(conn, slot, reply)
+                worker.on_reply(conn, slot, reply);
             }
             origin => worker.turn.replies.push((origin, reply)),
         }

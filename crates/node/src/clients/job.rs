@@ -38,7 +38,7 @@ impl Jobs {
     pub(crate) fn set_delayed(&mut self, job: &Job, is_delayed: bool) {
         match job.origin {
             Origin::Remote { conn, .. } if is_delayed => {
-                _ = self.barriers.delayed.insert((conn, job.id))
+                _ = self.barriers.delayed.insert((conn, job.id));
             }
             Origin::Remote { conn, .. } => _ = self.barriers.delayed.remove(&(conn, job.id)),
             _ => {}

@@ -708,7 +708,7 @@ impl Worker {
             InternalRequest::Deliver { from, attempt } => self.on_delivered(from, attempt, &reply),
             InternalRequest::MayFound(shard) => self.membership().on_may_found(shard, &reply),
             InternalRequest::Listed { transaction } => {
-                listings::on_listed(self, transaction, reply)
+                listings::on_listed(self, transaction, reply);
             }
             InternalRequest::Nothing => {}
         }

@@ -65,7 +65,7 @@ fn sentinel(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         (b"replicas" | b"slaves", 3) => view.list(&mut reply, "slave", |it| it != master.id),
         (b"sentinels", 3) => view.list(&mut reply, "sentinel", |it| it != own),
         (b"ckquorum", 3) if view.has_quorum => {
-            reply.simple(&format!("OK {} usable Sentinels", view.nodes.len()))
+            reply.simple(&format!("OK {} usable Sentinels", view.nodes.len()));
         }
         (b"ckquorum", 3) => reply.error(NO_QUORUM.as_bytes()),
         _ => reply.error(super::wrong_subcommand("SENTINEL", args[1]).as_bytes()),

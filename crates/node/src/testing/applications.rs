@@ -95,7 +95,7 @@ fn a_loaded_script_reaches_every_node_and_outlasts_other_scripts() {
     cluster.advance(1_000);
     for worker in &mut cluster.nodes[1].workers[..1] {
         (0..4_100).for_each(|n| {
-            worker.scripts.load(n.to_string(), b"", &worker.script_limits()).unwrap()
+            worker.scripts.load(n.to_string(), b"", &worker.script_limits()).unwrap();
         });
     }
     for at in [1, 1, 2, 2] {

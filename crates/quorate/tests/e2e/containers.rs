@@ -81,18 +81,25 @@ fn the_kubernetes_manifests_form_one_cluster() {
 }
 
 fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
-    let (_turn, network, dir) = (alone(), Network::new(), TempDir::new().unwrap());
+    let (_turn, network, dir) =
+        (alone(), Network::new(), TempDir::new().expect("a temporary directory"));
     let (places, path) =
         (network.places(), |name: &str, at: usize| dir.path().join(format!("{name}{at}")));
     let hosts = places
         .iter()
         .zip(containers)
         .map(|(place, it)| format!("{} {}\n", place.peer.ip(), it.hosts.join(" ")));
-    fs::write(path("hosts", 0), String::from_iter(hosts)).unwrap();
+    fs::write(path("hosts", 0), String::from_iter(hosts)).expect("a hosts file");
     let quorate_in = |at: usize| {
         let mut command = Command::new("ip");
         without_settings(&mut command)
-            .args(["netns", "exec", places[at].namespace.as_ref().unwrap(), "unshare", "--mount"])
+            .args([
+                "netns",
+                "exec",
+                places[at].namespace.as_ref().expect("a namespace"),
+                "unshare",
+                "--mount",
+            ])
             .args(["sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
             .arg(path("hosts", 0))
             .arg(quorate().get_program())
@@ -105,9 +112,9 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
             quorate_in(at)
                 .args(&containers[at].args)
                 .stdout(Stdio::null())
-                .stderr(fs::File::create(path("log", at)).unwrap())
+                .stderr(fs::File::create(path("log", at)).expect("a log file"))
                 .spawn()
-                .unwrap(),
+                .expect("the node starts"),
         )
     };
     let waits = |at| {
@@ -118,14 +125,14 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
     let client = |at: usize| {
         eventually("three nodes are healthy", || {
             std::thread::sleep(std::time::Duration::from_millis(200));
-            let status = quorate_in(at).arg("status").output().unwrap();
+            let status = quorate_in(at).arg("status").output().expect("the command starts");
             let page = String::from_utf8_lossy(&status.stdout);
             (status.status.success()
                 && containers.iter().all(|it| page.contains(&it.hosts[0]))
                 && !page.contains("-lost-"))
             .then_some(())
         });
-        let mut client = Client::connect(places[at].client, PATIENCE).unwrap();
+        let mut client = Client::connect(places[at].client, PATIENCE).expect("the node listens");
         assert!(client.line("GET k").text().starts_with("NOAUTH"));
         assert_eq!(
             [client.call(&["AUTH", SECRET]).text(), client.line("SELECT 1").text()],
@@ -145,7 +152,7 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
     }
 
     drop((early, last));
-    fs::remove_dir_all(path("volume", 0)).unwrap();
+    fs::remove_dir_all(path("volume", 0)).expect("the volume exists");
     let _founder = start(0);
     waits(0);
     let _others = [start(1), start(2)];
@@ -159,7 +166,7 @@ fn shell(line: &str) -> Vec<u8> {
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging"))
         .envs([("CLUSTER_SECRET", SECRET), ("PASSWORD", SECRET)])
         .output()
-        .unwrap();
+        .expect("the shell starts");
     assert!(output.status.success(), "{line}: {output:?}");
     output.stdout
 }
