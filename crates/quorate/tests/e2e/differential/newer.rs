@@ -17,7 +17,9 @@ const OF_REDIS: &str = "
     HSETEX K |FNX|FXX|FNX,FXX |KEEPTTL|PX,0|EXAT,5000000000|PXAT,6000000000001 FIELDS 2|2|N F N F N
     HSCAN K 0 MATCH a NOVALUES; SCAN 0 NOVALUES; COPY K K REPLACE; RENAME K K; DEL K; SET s N
     XADD x 1-* f N; XTRIM x MAXLEN N; XREAD STREAMS x + ; XREAD STREAMS y x + +
-    EVAL return#redis.call('KEYS',ARGV[1])+redis.call('DBSIZE') 0 *|k1";
+    EVAL return#redis.call('KEYS',ARGV[1])+redis.call('DBSIZE') 0 *|k1
+    EVAL return#redis.call('SCAN',0,'COUNT',1000)[2] 0; SCAN 0 MATCH k1 COUNT 1000
+    EVAL redis.call('SELECT',ARGV[1])return(redis.call('EXISTS','k1')) 0 N; SCRIPT LOAD return(1)";
 
 const OF_VALKEY: &str =
     "SET K N |NX|IFEQ,N|IFEQ,N|IFEQ |GET|XX|KEEPTTL; DELIFEQ K N; LPUSH s N; GET K";
