@@ -107,7 +107,7 @@ fn the_corpus_has_the_digest_of_rules_1() {
     );
     assert_eq!(
         digest_of(include_str!("corpus-7.4.txt"), &mut unused),
-        "ded0a181dcd582160734ef1735b8d238b4eff9590f5fe97a39bd23a608201adb"
+        "ed59b5fec077d33e16e0f2c9557030e1f766b2af37a32a1c9156dc64ee74ac0a"
     );
     assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
 }
