@@ -124,7 +124,6 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
     };
     let client = |at: usize| {
         eventually("three nodes are healthy", || {
-            std::thread::sleep(std::time::Duration::from_millis(200));
             let status = quorate_in(at).arg("status").output().expect("the command starts");
             let page = String::from_utf8_lossy(&status.stdout);
             (status.status.success()
