@@ -9,9 +9,10 @@
 //! | 5 | too many | remove the worst |
 //! | 6 | a replica for which there is a better node | add one there; rule 5 follows |
 //!
-//! Nodes are ranked by the shard's replicas in their region, then in their zone, then by their own
-//! replicas per unit of weight. Rule 6 moves one replica at a time in the whole cluster. Each move
-//! lowers this tuple lexicographically, so planning converges.
+//! Nodes are ranked by the shard's replicas in their zone, then in their region, then by their own
+//! replicas per unit of weight. So every region gets a replica, and then every zone: without a quorum,
+//! one more failure domain is worth more than even regions. Rule 6 moves one replica at a time in the
+//! whole cluster. Each move lowers this tuple lexicographically, so planning converges.
 //!
 //! A serving replica on an unreachable node is never removed here: it may hold writes that no other
 //! replica has. After [`Limits::repair_after_ms`] an additional replica is created.
@@ -101,7 +102,7 @@ struct Count {
     coming_bytes: u64,
 }
 
-/// A node's rank, lower being better: the shard's other replicas in its region and in its zone,
+/// A node's rank, lower being better: the shard's other replicas in its zone and in its region,
 /// then its replicas per unit of weight.
 type Crowding = (usize, usize, u64);
 
@@ -218,7 +219,7 @@ impl<'a> Planner<'a> {
         // A node without a zone is its own failure domain.
         let zone = region().filter(|other| !node.zone.is_empty() && other.zone == node.zone);
         let replicas = self.counts.get(&node.id).map_or(0, |count| count.replicas) + more;
-        (region().count(), zone.count(), (replicas << 32) / u64::from(node.weight.max(1)))
+        (zone.count(), region().count(), (replicas << 32) / u64::from(node.weight.max(1)))
     }
 
     fn nodes(&self, ids: &[NodeId]) -> impl Iterator<Item = &'a Node> {
@@ -260,6 +261,7 @@ mod tests {
     use super::*;
     use crate::LeaderPreference;
     use quorate_base::Prng;
+    use std::collections::BTreeSet;
 
     fn state(regions: &[&str], replicas: u8) -> State {
         let node = |(id, region): (NodeId, &&str)| Node {
@@ -363,8 +365,15 @@ mod tests {
         assert!(sets.iter().all(|set| set.serving == [1]));
     }
 
+    /// Counts the regions and zones of these nodes.
+    fn domains(state: &State, ids: &[NodeId]) -> [usize; 2] {
+        let nodes = || state.nodes.iter().filter(|node| ids.contains(&node.id));
+        let zones = nodes().map(|it| (&it.region, &it.zone, it.zone.is_empty().then_some(it.id)));
+        [BTreeSet::from_iter(nodes().map(|it| &it.region)).len(), BTreeSet::from_iter(zones).len()]
+    }
+
     #[test]
-    fn planning_converges_to_the_replication_factor() {
+    fn planning_converges_to_the_replication_factor_and_the_most_failure_domains() {
         for seed in 0..300 {
             let mut prng = Prng::new(seed);
             let regions = (0..2 + prng.below(7)).map(|_| ["a", "b", "c"][prng.below(3) as usize]);
@@ -387,6 +396,9 @@ mod tests {
                         "{seed}"
                     );
                     assert_eq!(plan.stuck, [], "{seed}");
+                    let all = Vec::from_iter((1..=regions.len() as NodeId).filter(is_kept));
+                    let most = domains(&state, &all).map(|count| count.min(wanted));
+                    assert_eq!(domains(&state, &set.serving), most, "{seed}");
                 }
             }
         }

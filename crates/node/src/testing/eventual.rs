@@ -3,7 +3,7 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::check;
-use crate::cluster::replica_sets::EventualState;
+use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::cluster::{Change, ClusterMap, EVENTUAL_LEVEL, SpaceKind};
 use crate::config::{Config, Durability, Space};
 use crate::protocol::ids::ConnId;
@@ -394,6 +394,47 @@ fn a_node_is_drained_while_another_is_cut_off() {
     cluster.isolate(away, false);
     settle(&mut cluster);
     everywhere(&mut cluster, "GET e:n", "$4|1111|");
+}
+
+/// Found by seed 192167977861 of `--eventual`.
+#[test]
+fn a_joining_replica_outlives_every_member_that_its_table_knows() {
+    let mut cluster = cluster_with(4, config(1), "SHARDS 1 REPLICAS 1");
+    check(&mut cluster, 0, "SET e:k 1", "+OK|");
+    let leader = cluster.leader(SHARD - 1).unwrap();
+    let [first, joiner, heir] = Vec::from_iter((0..4).filter(|at| *at != leader))[..] else {
+        panic!()
+    };
+    let change = |cluster: &mut Cluster, change| {
+        let epoch = map(cluster).copies[&SHARD].epoch;
+        cluster.change(leader, Change::ReplicaSet { shard: SHARD, epoch, change });
+    };
+    let serves = |at| move |it: &Cluster| places(it, SHARD, EventualState::Serving).contains(&at);
+    if !serves(first)(&cluster) {
+        change(&mut cluster, ReplicaSetChange::Add(first as u64 + 1));
+        while !serves(first)(&cluster) {
+            cluster.advance_one_hop();
+        }
+        change(&mut cluster, ReplicaSetChange::Leave(1));
+        settle(&mut cluster);
+    }
+    assert_eq!(places(&cluster, SHARD, EventualState::Serving), [first]);
+    cluster.delay(first, joiner, 50);
+    change(&mut cluster, ReplicaSetChange::Add(joiner as u64 + 1));
+    while cluster.nodes[joiner].workers[0].shards.local_replica(SHARD).is_none() {
+        cluster.advance(10);
+    }
+    cluster.cut(first, joiner, true);
+    cluster.cut(heir, joiner, true);
+    change(&mut cluster, ReplicaSetChange::Add(heir as u64 + 1));
+    until(&mut cluster, "serving", serves(heir));
+    cluster.crash(first);
+    let id = map(&cluster).copies[&SHARD].at(first as u64 + 1).unwrap().name.id;
+    change(&mut cluster, ReplicaSetChange::Gone(id));
+    assert_eq!(places(&cluster, SHARD, EventualState::Joining), [joiner]);
+    cluster.cut(heir, joiner, false);
+    until(&mut cluster, "joined", |it| places(it, SHARD, EventualState::Joining).is_empty());
+    check(&mut cluster, joiner, "GET e:k", "$1|1|");
 }
 
 #[test]

@@ -60,6 +60,14 @@ fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
 
 #[test]
 #[ignore = "long"]
+fn replicas_take_every_zone_before_they_even_out_the_regions() {
+    let options = Options { load: None, faults_us: 10 * SECOND, ..options() };
+    run_sound(192_167_977_861, &options);
+    run_sound(192_167_977_861, &Options { reshapes: true, ..options });
+}
+
+#[test]
+#[ignore = "long"]
 fn replicas_keep_their_guarantees() {
     let mut stats = Stats::default();
     (0..20).for_each(|seed| stats.add(&run_sound(seed, &options())));

@@ -128,6 +128,9 @@ impl Worker {
         let has_caught_up = own.streams.iter().any(|(_, peer)| peer.inflow.has_caught_up());
         if let Some(name) = self.shards[shard].log.copy().filter(|_| has_caught_up) {
             self.ask_meta_for(shard, ReplicaSetChange::Ready(name));
+        } else if self.eventual_view().is_stranded(shard) {
+            // It is still listed, so it starts again with a current table.
+            self.drop_local_replica(shard);
         }
     }
 
@@ -399,6 +402,18 @@ impl EventualView<'_> {
         self.shards.local_replica(shard).is_some()
             && self.shards.may_execute(shard)
             && self.shards.listed(shard).is_some_and(|listed| listed.state.writes())
+    }
+
+    /// Whether a joining replica can reach only members that its table does not know. It accepts no
+    /// batches from those, so it would never learn of them.
+    fn is_stranded(&self, shard: ShardId) -> bool {
+        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
+        let roster = self.shards.merged(shard).roster();
+        let sources =
+            || copies.members().filter(|it| it.state.writes() && self.links.is_up(it.node));
+        copies.epoch > roster.epoch()
+            && sources().next().is_some()
+            && sources().all(|it| !roster.has(it.name.id))
     }
 
     /// Whether another node has a serving replica.
