@@ -1,23 +1,15 @@
-//! The global allocator, and how an idle node releases memory.
+//! The global allocator, and how a node returns memory to the system.
 //!
-//! mimalloc retains freed memory for a second before returning it to the system, but purges only
-//! when a thread frees a whole region. That never happens on an idle node, which would keep the
-//! memory of its last flushes and compactions. So the last active thread frees one more region
-//! after the delay: the store thread, a reader thread, or a worker after a long reply.
+//! mimalloc purges memory that has been free for four seconds, on whichever thread next frees a page.
+//! That would stall a worker for tens of milliseconds after a mass deletion, and would never happen on
+//! an idle node. So a thread of its own purges first.
 
 use std::time::Duration;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Delay before freed memory can be released: slightly more than mimalloc's `purge_delay`.
-pub(crate) const KEPT: Duration = Duration::from_millis(1_200);
-
-/// An allocation of this size gets its own region.
-pub(crate) const REGION_BYTES: usize = 8 << 20;
-
-/// Frees needed for a full purge: each covers a quarter of the address space in use.
-const QUARTERS: usize = 4;
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Disables transparent huge pages, as Redis does, unless `MIMALLOC_ALLOW_THP` is set. They save
 /// some CPU time, but the kernel refills released holes in them, so a node would never shrink.
@@ -30,10 +22,10 @@ pub(crate) fn avoid_huge_pages() {
     }
 }
 
-/// Releases memory that has been free for [`KEPT`].
-pub(crate) fn give_back() {
-    for _ in 0..QUARTERS {
-        // Its pages are never touched, so this costs no memory.
-        drop(std::hint::black_box(Vec::<u8>::with_capacity(REGION_BYTES)));
+/// Runs the thread that returns free memory to the system.
+pub(crate) fn purge_forever() -> ! {
+    loop {
+        std::thread::sleep(PURGE_INTERVAL);
+        mimalloc::collect(true);
     }
 }

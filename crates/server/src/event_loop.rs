@@ -5,7 +5,6 @@
 //! worker, ends the turn and executes the effects. The tasks share one thread, so a `RefCell`
 //! suffices; none is borrowed across an await.
 
-use crate::allocator::{self, REGION_BYTES};
 use crate::backup_history::HistoryFile;
 use crate::client_tls::{ClientAcceptor, HANDSHAKE_PATIENCE, Next, Transport};
 use crate::clock::Clock;
@@ -117,8 +116,6 @@ struct Client {
     writer: OwnedWriteHalf,
     transport: RefCell<Transport>,
     unsent: RefCell<Unsent>,
-    /// The output grew large, so its memory should be released afterwards.
-    is_long: Cell<bool>,
     closing: Cell<bool>,
     /// The client's input has ended, but it may still read.
     ended: Cell<bool>,
@@ -439,7 +436,6 @@ impl Shared {
             }
             client.wake.notify_one();
         }
-        client.is_long.set(client.is_long.get() || unsent.len() + bytes.len() >= REGION_BYTES);
         unsent.push(bytes);
         unsent.take(sent);
         let bytes = unsent.len();
@@ -596,7 +592,6 @@ impl Shared {
                 Transport::Undetected
             }),
             unsent: RefCell::default(),
-            is_long: Cell::new(false),
             closing: Cell::new(false),
             ended: Cell::new(false),
             lent: Cell::new(None),
@@ -655,9 +650,6 @@ impl Shared {
         self.clients.borrow_mut().remove(&conn);
         self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
         self.step(Event::Disconnected { conn });
-        if client.is_long.get() {
-            tokio::task::spawn_local(give_back_later());
-        }
     }
 
     /// Keeps reading until the client's state changes, which avoids rebuilding the task's other
@@ -742,18 +734,9 @@ impl Shared {
         }
         let bytes = unsent.len();
         drop(unsent);
-        if bytes == 0 && client.is_long.take() {
-            tokio::task::spawn_local(give_back_later());
-        }
         self.step(Event::Backlog { conn, bytes });
         true
     }
-}
-
-/// Releases the memory of sent or discarded replies.
-async fn give_back_later() {
-    tokio::time::sleep(allocator::KEPT).await;
-    allocator::give_back();
 }
 
 /// Disconnects a client that does not complete its TLS handshake in time.

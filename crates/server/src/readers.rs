@@ -1,11 +1,11 @@
 //! The threads that read tables for the workers.
 
-use crate::allocator;
 use crate::inbox::{Inboxes, Input};
 use quorate_node::{ReadAhead, WorkerId};
 use quorate_storage::store::Store;
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// Each worker adds this many threads, which is its queue depth at the disk.
 const THREADS_PER_WORKER: usize = 8;
@@ -13,6 +13,9 @@ const THREADS_PER_WORKER: usize = 8;
 /// The reader threads of a node.
 /// At the bound: reads wait for a free one.
 const THREADS_MAX: usize = 64;
+
+/// The pause after which scans are taken to have ended.
+const IDLE: Duration = Duration::from_secs(1);
 
 const UNPOISONED: &str = "no holder of this lock panics";
 
@@ -66,14 +69,12 @@ impl Readers {
     fn release_memory_when_idle(&self, mut state: MutexGuard<'_, State>, store: &Store) {
         let submitted = state.submitted;
         state.is_watched = true;
-        state = self.has_work.wait_timeout(state, allocator::KEPT).expect(UNPOISONED).0;
+        state = self.has_work.wait_timeout(state, IDLE).expect(UNPOISONED).0;
         state.is_watched = false;
         if state.submitted == submitted && state.queue.is_empty() {
             state.has_scanned = false;
             drop(state);
             store.empty_cache();
-            std::thread::sleep(allocator::KEPT);
-            allocator::give_back();
         }
     }
 

@@ -286,6 +286,7 @@ impl Node {
             requests: journal_sender.clone(),
             observed: Arc::clone(&observed),
         });
+        spawn("purge".into(), || crate::allocator::purge_forever())?;
         let reader = Arc::<Readers>::default();
         for _ in 0..Readers::threads(inboxes.len()) {
             let (reader, inboxes, store) =

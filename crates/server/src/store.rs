@@ -6,7 +6,7 @@
 
 use crate::inbox::{Inboxes, Input};
 use crate::serve::Fatal;
-use crate::{allocator, journal, queue, redis_sync};
+use crate::{journal, queue, redis_sync};
 use quorate_base::ShardId;
 use quorate_drivers::Micros;
 pub(crate) use quorate_drivers::store::Request;
@@ -240,7 +240,6 @@ impl StoreThread {
     fn serve(&mut self) -> Result<(), StoreError> {
         let mut notices = Vec::new();
         // Every flush and every compaction ends with a request to this thread.
-        let mut gave_back = true;
         loop {
             let next = self.driver.next(self.now(), &*self.store, &mut notices)?;
             notices.drain(..).for_each(|notice| self.pass_on(notice));
@@ -272,20 +271,9 @@ impl StoreThread {
                     self.driver.on_persisted(done, &*self.store, &mut notices)?;
                 }
                 Next::Wait(until) => {
-                    let wait = match until {
-                        Some(until) => Duration::from_micros(until.saturating_sub(self.now())),
-                        None if gave_back => Duration::MAX,
-                        None => allocator::KEPT,
-                    };
-                    match self.requests.recv_timeout(wait) {
-                        Ok(request) => {
-                            gave_back = false;
-                            self.driver.ask(request);
-                        }
-                        Err(RecvTimeoutError::Timeout) if until.is_none() => {
-                            gave_back = true;
-                            allocator::give_back();
-                        }
+                    let left = |until: u64| Duration::from_micros(until.saturating_sub(self.now()));
+                    match self.requests.recv_timeout(until.map_or(Duration::MAX, left)) {
+                        Ok(request) => self.driver.ask(request),
                         Err(RecvTimeoutError::Timeout) => {}
                         Err(RecvTimeoutError::Disconnected) => return Ok(()),
                     }
