@@ -194,7 +194,7 @@ pub const LONG_BYTES: usize = 256 << 10;
 
 /// Table pairs loaded in one step.
 /// At the bound: loading resumes after clients are served.
-pub const LOAD_PAIRS: usize = 2_000;
+pub const LOAD_PAIRS: usize = 1_000;
 
 /// Bytes of batches that an eventual replica retains for its peers.
 /// At the bound: replicas that lack the oldest are retired. If that cannot be agreed, writes are

@@ -31,7 +31,7 @@ const INTERVAL_MS: Millis = 100;
 
 /// Keys that expire in one step.
 /// At the bound: expiry resumes after clients are served.
-const EXPIRE_KEYS_MAX: usize = 800;
+const EXPIRE_KEYS_MAX: usize = 500;
 
 /// The records that one step of a sweep reads.
 /// At the bound: the next step continues.
@@ -284,7 +284,7 @@ impl Worker {
         };
         let is_cut = std::mem::take(&mut slot.is_cut);
         self.shards.db.shard(shard).flushed(mark);
-        self.maintenance.hurry |= self.shards.db.shard(shard).has_flushed_tombs();
+        self.maintenance.hurry |= self.shards.db.shard(shard).has_garbage();
         self.maintenance.flushes -= 1;
         if is_cut {
             self.hand_out_table(shard);

@@ -127,7 +127,11 @@ impl Keyspace {
             self.dirty.push(place);
             self.dirty_bytes += entry.bytes();
         }
-        self.note(|| if old.is_tomb() { Note::Absent(key.into()) } else { Note::Whole(old) });
+        match &mut self.undo {
+            Some(undo) if old.is_tomb() => undo.push(Note::Absent(key.into())),
+            Some(undo) => undo.push(Note::Whole(old)),
+            None => self.garbage.add_entry(Some(old)),
+        }
         if old_expiry != expiry {
             self.move_expiry(place, old_expiry, expiry);
         }
@@ -207,7 +211,8 @@ impl Keyspace {
         };
         let dead = generation(entry);
         self.recorder.delete(key, false, dead);
-        self.place_delete(place, key, false, dead);
+        let old = self.place_delete(place, key, false, dead);
+        self.garbage.add_entry(old);
         Ok(true)
     }
 
@@ -307,13 +312,12 @@ impl Keyspace {
             self.ownership.on_cleared();
             self.ownership_changed = true;
         }
-        self.capture_remaining();
         let version = self.recorder.bump();
         self.deletions.fill(version);
-        let expiries = std::mem::take(&mut self.expiries).into_iter().map(drop);
-        self.garbage = Some(Box::new(self.index.take_all().map(drop).chain(expiries)));
+        self.garbage.add(std::mem::take(&mut self.expiries).into_iter());
+        self.garbage.add(std::mem::take(&mut self.field_expiries).into_places());
+        self.detach_index();
         self.fetching.forget_all();
-        self.field_expiries = Default::default();
         self.table_epoch += 1;
         self.dirty.clear();
         self.dead.clear();

@@ -696,7 +696,9 @@ impl Keyspace {
                 if self.keys == 0 || self.resident && self.index.get(place(key), key).is_none() {
                     return Some(Err(ApplyError::Unfit("deletes a missing key")));
                 }
-                self.place_delete(place(key), key, flags & FLAG_BECAUSE_EXPIRED != 0, dead);
+                let old =
+                    self.place_delete(place(key), key, flags & FLAG_BECAUSE_EXPIRED != 0, dead);
+                self.garbage.add_entry(old);
                 Some(Ok(()))
             }
             EXPIRE => {

@@ -14,6 +14,10 @@ use std::collections::BTreeSet;
 pub(crate) struct FieldExpiries(BTreeSet<(Millis, u64)>);
 
 impl FieldExpiries {
+    pub(super) fn into_places(self) -> impl Iterator<Item = u64> {
+        self.0.into_iter().map(|it| it.1)
+    }
+
     #[inline]
     pub(crate) fn update(&mut self, place: u64, old: Option<Millis>, new: Option<Millis>) {
         if old != new {

@@ -18,7 +18,8 @@
 //! Place hashes are below 2^63, so keys that start with 0x80 and more are free: 0xff is the table's
 //! own.
 
-use super::summary;
+use super::lazy_sort::LazySort;
+use super::{summary, version_index};
 use crate::eventual::Eventual;
 use crate::keyspace::index::Index as KeyIndex;
 
@@ -68,7 +69,10 @@ const PACKED_BYTES_MAX: usize = 4 << 10;
 
 /// The tombstones that the end of a flush drops.
 /// At the bound: the others follow in the background.
-const DROPPED_TOMBS_MAX: usize = 2_000;
+const DROPPED_TOMBS_MAX: usize = 500;
+
+/// Sorting this many places costs about as much as writing one entry.
+const SORTED_PER_ENTRY: usize = 64;
 
 /// Builds a flush incrementally.
 ///
@@ -77,10 +81,10 @@ const DROPPED_TOMBS_MAX: usize = 2_000;
 /// that is about to change is captured with its neighbours ([`FlushBuilder::capture_near`]).
 #[derive(Debug)]
 pub(crate) struct FlushBuilder {
-    /// Places of the entries that were dirty at the start, ascending.
-    places: Vec<u64>,
-    /// The next position in `places`.
-    next: usize,
+    /// Places of the entries that were dirty at the start. Their order keeps index accesses local.
+    places: LazySort,
+    /// The entries of the flush, if the shard has been cleared since.
+    detached: Option<KeyIndex>,
     /// Big collections with unwritten elements.
     begun: Vec<(u64, Box<[u8]>)>,
     /// Removed elements, with the table key prefix of their collection.
@@ -137,7 +141,8 @@ impl FlushBuilder {
     }
 
     fn write(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
-        let is_next = self.places.get(self.next) == Some(&place) && self.packed_until < Some(place);
+        let is_next =
+            self.places.sorted().first() == Some(&place) && self.packed_until < Some(place);
         if let Some(value) = entry.value()
             && is_next
             && entry.bytes() <= PACKED_BYTES_MAX
@@ -227,9 +232,9 @@ impl FlushBuilder {
 
     /// Writes about `limit` entries, elements and removals; true if nothing is left.
     fn write_some(&mut self, cycle: Cycle, index: &mut KeyIndex, mut limit: usize) -> bool {
+        let mut written: usize = 0;
         loop {
-            let is_all = self.next == self.places.len();
-            if is_all && self.begun.is_empty() && self.removed.is_empty() {
+            if self.places.is_empty() && self.begun.is_empty() && self.removed.is_empty() {
                 return true;
             } else if limit == 0 {
                 return false;
@@ -237,14 +242,17 @@ impl FlushBuilder {
                 self.resume_collection(cycle, index, &mut limit);
             } else if !self.removed.is_empty() {
                 self.remove_some(&mut limit);
+            } else if self.places.sorted().is_empty() {
+                limit = limit.saturating_sub(self.places.sort_some() / SORTED_PER_ENTRY);
             } else {
-                if self.next.is_multiple_of(WARM_MAX) {
-                    index
-                        .warm(&self.places[self.next..self.places.len().min(self.next + WARM_MAX)]);
+                let places = self.places.sorted();
+                if written.is_multiple_of(WARM_MAX) {
+                    index.warm(&places[..places.len().min(WARM_MAX)]);
                 }
-                let place = self.places[self.next];
+                let place = places[0];
                 index.at_place_mut(place).for_each(|entry| self.capture(cycle, place, entry));
-                self.next += 1;
+                self.places.advance();
+                written += 1;
                 limit -= 1;
             }
         }
@@ -303,12 +311,7 @@ impl Keyspace {
     /// `term` are of the last entry whose effects memory holds. Only one flush runs at a time.
     pub fn begin_flush(&mut self, applied: Index, term: Term) {
         assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
-        // They could not be told from those that this flush captures.
-        self.drop_flushed_tombs(&mut { usize::MAX });
-        let mut places = std::mem::take(&mut self.dirty);
-        // Sorting keeps index accesses local and the output ordered.
-        places.sort_unstable();
-        places.dedup();
+        let places = LazySort::new(std::mem::take(&mut self.dirty));
         let clear = self.is_emptied() | std::mem::take(&mut self.cleared);
         let mut ops = Vec::new();
         for (place, generation) in self.dead.drain(..).filter(|_| !clear) {
@@ -337,7 +340,7 @@ impl Keyspace {
         self.flush_eventual(clear, &mut ops);
         self.flush_builder = Some(FlushBuilder {
             places,
-            next: 0,
+            detached: None,
             begun: Vec::new(),
             removed: Vec::new(),
             ops,
@@ -354,16 +357,24 @@ impl Keyspace {
 
     /// Adds about `limit` entries and elements to the flush being built. Returns it once complete:
     /// the state as of [`Keyspace::begin_flush`], as one atomic change of the table.
-    pub fn build_flush(&mut self, limit: usize) -> Option<Flush> {
-        let flush_builder = self.flush_builder.as_mut()?;
-        if !flush_builder.write_some(self.cycle, &mut self.index, limit) {
+    pub fn build_flush(&mut self, mut limit: usize) -> Option<Flush> {
+        // Otherwise a shard that is flushed without a pause would pile them up.
+        self.drop_flushed_tombs(&mut limit);
+        let builder = self.flush_builder.as_mut().filter(|_| self.flushed_tombs.is_empty())?;
+        let mut detached = builder.detached.take();
+        if !builder.write_some(self.cycle, detached.as_mut().unwrap_or(&mut self.index), limit) {
+            builder.detached = detached;
             return None;
         }
-        let FlushBuilder { mut ops, packed, tombs, mark, clear, .. } = self.flush_builder.take()?;
+        let FlushBuilder { mut ops, packed, mut tombs, mark, clear, .. } =
+            self.flush_builder.take()?;
+        if let Some(index) = detached {
+            self.garbage.add_index(index);
+            tombs.clear();
+        }
         if !packed.is_empty() {
             ops.push(TableOp::Run(packed));
         }
-        // `tombs` is empty if the shard was cleared meanwhile.
         self.flushing = Some(tombs);
         Some(Flush { shard: self.shard, mark, clear, durable: false, ops })
     }
@@ -385,11 +396,13 @@ impl Keyspace {
         self.build_flush(usize::MAX).expect("a flush without a limit completes")
     }
 
-    /// Captures all remaining entries of the flush being built, before the shard is cleared.
-    pub(crate) fn capture_remaining(&mut self) {
-        let Some(flush_builder) = &mut self.flush_builder else { return };
-        flush_builder.write_some(self.cycle, &mut self.index, usize::MAX);
-        flush_builder.tombs.clear();
+    /// Empties the index. A flush that is being built goes on with the old one.
+    pub(super) fn detach_index(&mut self) {
+        match &mut self.flush_builder {
+            Some(FlushBuilder { detached: old @ None, .. }) => *old = Some(self.index.take()),
+            _ => self.garbage.add_index(self.index.take()),
+        }
+        self.flushed_tombs.clear();
     }
 
     /// Records that the flush is durable at this checkpoint.
@@ -403,20 +416,19 @@ impl Keyspace {
         self.note_backlog_flushed();
     }
 
-    /// Whether [`Keyspace::free_garbage`] has tombstones to drop.
-    pub fn has_flushed_tombs(&self) -> bool {
-        !self.flushed_tombs.is_empty()
-    }
-
     /// Drops up to `limit` tombstones that the table has made unnecessary, and subtracts them from it.
     pub(super) fn drop_flushed_tombs(&mut self, limit: &mut usize) {
-        let dirty = self.cycle.dirty();
+        let unflushed = self.cycle.dirty() | self.cycle.due();
+        // A running flush removes the mark of a newer tombstone when it captures it.
+        let newest = if self.is_flushing() { self.durable.applied } else { Index::MAX };
+        let is_flushed = |it: &&mut Entry| {
+            it.flags() & (TOMB | unflushed) == TOMB && version_index(it.version()) <= newest
+        };
         while *limit > 0
             && let Some(place) = self.flushed_tombs.pop()
         {
             *limit -= 1;
-            let tombs =
-                self.index.at_place_mut(place).filter(|it| it.flags() & (TOMB | dirty) == TOMB);
+            let tombs = self.index.at_place_mut(place).filter(is_flushed);
             for key in Vec::from_iter(tombs.map(|it| Sub::from_slice(it.key()))) {
                 self.remove_tomb(place, &key);
             }

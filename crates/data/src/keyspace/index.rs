@@ -203,9 +203,13 @@ impl Index {
         (self.segments[at].iter_mut(), self.starts.get(at + 1).copied().unwrap_or(0))
     }
 
-    /// Removes all entries, which stay allocated until they are iterated.
-    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Entry> + use<> {
-        std::mem::replace(self, Self::new(self.seed)).segments.into_iter().flatten()
+    /// Leaves an empty index with the same seed.
+    pub(crate) fn take(&mut self) -> Self {
+        std::mem::replace(self, Self::new(self.seed))
+    }
+
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = Entry> {
+        self.segments.into_iter().flatten()
     }
 
     /// An entry picked at random, each about as likely; may be a tombstone.

@@ -1,4 +1,4 @@
-//! Drops keys from memory, least recently used first, and frees cleared keys in steps.
+//! Drops keys from memory, least recently used first.
 //!
 //! The owner samples idle times over its shards and picks a cutoff. A hand then passes over each
 //! index and unloads the clean keys that are idle for longer. Stamps count seconds, so at the cutoff
@@ -19,9 +19,6 @@ const BIG_BYTES: usize = if cfg!(test) { 0 } else { 4 << 10 };
 
 /// The entries of a shard whose idle times are sampled.
 const SAMPLES: usize = 32;
-
-/// Drops one cleared key, or its expiry, per item.
-pub(super) type Garbage = Box<dyn Iterator<Item = ()> + Send>;
 
 /// The result of [`Keyspace::unload_some`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,10 +109,12 @@ impl Keyspace {
         self.end_residence();
         self.fetching.forget(place, key);
         if !is_dirty {
-            if let Some(at) = self.remove_clean(place, key).expiry() {
+            let entry = self.remove_clean(place, key);
+            if let Some(at) = entry.expiry() {
                 self.interest.unloaded(key, at);
                 self.sweep.note_expiry(at);
             }
+            self.garbage.add_entry(Some(entry));
             return before + PLACE_BYTES;
         }
         let entry = self.index.get_mut(place, key).expect("it was just found");
@@ -153,16 +152,6 @@ impl Keyspace {
         }
         self.move_expiry(place, entry.expiry(), None);
         entry
-    }
-
-    /// Frees up to `limit` flushed tombstones and cleared keys, and subtracts them from it.
-    pub fn free_garbage(&mut self, limit: &mut usize) {
-        self.drop_flushed_tombs(limit);
-        let freed = self.garbage.as_mut().map_or(0, |garbage| garbage.take(*limit).count());
-        if freed < *limit {
-            self.garbage = None;
-        }
-        *limit -= freed;
     }
 }
 

@@ -86,6 +86,15 @@ impl Sorted {
         }
     }
 
+    /// Frees one chunk of a big map per item.
+    pub(crate) fn into_garbage(self) -> impl Iterator<Item = ()> {
+        let tree = match self.0 {
+            Repr::Small(_) => None,
+            Repr::Tree(tree) => Some(*tree),
+        };
+        tree.into_iter().flat_map(Tree::into_garbage)
+    }
+
     /// The value of `sub`.
     #[inline]
     pub fn get(&self, sub: &[u8]) -> Option<&[u8]> {

@@ -36,9 +36,9 @@ const STEP_SHARDS_MAX: usize = 64;
 /// At the bound: unloading resumes after clients are served.
 const FLUSHED_STEPS_MAX: usize = 16;
 
-/// Cleared keys that one step frees.
+/// Keys and chunks of collections that one step frees.
 /// At the bound: freeing resumes after clients are served.
-const FREED_KEYS_MAX: usize = 2_000;
+const FREED_KEYS_MAX: usize = 1_000;
 
 /// Sizes on disk are estimates, so without this pause a worker could load and unload forever.
 const WARMING_PAUSE_MS: Millis = 60_000;
@@ -170,7 +170,7 @@ impl Unloader<'_> {
         freed
     }
 
-    /// Frees some cleared keys and flushed tombstones.
+    /// Frees some deleted data and flushed tombstones.
     pub(super) fn free_garbage(&mut self) {
         let mut limit = FREED_KEYS_MAX;
         self.shards.db.iter_mut().for_each(|keyspace| keyspace.free_garbage(&mut limit));

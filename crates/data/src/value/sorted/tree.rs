@@ -155,6 +155,10 @@ impl Group {
 }
 
 impl Tree {
+    pub(super) fn into_garbage(self) -> impl Iterator<Item = ()> {
+        self.groups.into_iter().flat_map(|group| group.chunks).map(drop)
+    }
+
     /// The number of elements.
     pub(super) fn len(&self) -> usize {
         self.len
