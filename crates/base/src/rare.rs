@@ -260,6 +260,8 @@ rare_paths! {
         "The least recently used keys left memory, and are served from disk.";
     ReplayWaited, "replay waited for the disk",
         "A follower applied an entry after reading the keys that it changes.";
+    ScriptMissed, "script waited for the disk",
+        "A script was rolled back because it used data that was not in memory.";
 }
 
 /// Hit counts by rare path.

@@ -17,6 +17,7 @@ use crate::eventual::Amount;
 use crate::keyspace::access_stats::Usage;
 use crate::keyspace::coll_mut::CollMut;
 use crate::keyspace::events::Classes;
+use crate::keyspace::lookup::Depth;
 use crate::keyspace::watchers::Author;
 use crate::keyspace::{Expiry, Keyspace};
 use crate::place::database;
@@ -255,6 +256,15 @@ impl Db {
         let Place { shard, hash } = self.route(key);
         let keyspace = self.shards[self.only.unwrap_or(shard) as usize].as_deref_mut()?;
         (!keyspace.resident).then_some((hash, keyspace))
+    }
+
+    /// Whether all of `key` can be read without the disk, another worker or [`Db::adopt_unescaped`].
+    pub(crate) fn is_at_hand(&self, key: &[u8]) -> bool {
+        let Place { shard, hash } = self.map.place(key);
+        database::unescape(key).len() == key.len()
+            && self
+                .get(self.only.unwrap_or(shard))
+                .is_some_and(|it| it.gap(hash, key, Depth::Elements).is_none())
     }
 
     pub(crate) fn keyspace_of(&self, key: &[u8]) -> &Keyspace {

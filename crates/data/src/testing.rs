@@ -230,7 +230,7 @@ pub fn dump(keyspace: &mut Keyspace) -> Dump {
     let stored = if keyspace.resident {
         Vec::new()
     } else {
-        keyspace.table_keys(0, usize::MAX).expect("the table can be read").0
+        keyspace.table_keys(0, usize::MAX, None).expect("the table can be read").0
     };
     for key in stored {
         keyspace.load(key.place, &key.name).expect("the table can be read");

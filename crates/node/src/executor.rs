@@ -53,6 +53,8 @@ pub(crate) struct Mode {
     pub(crate) in_transaction: bool,
     /// The command has blocked before.
     pub(crate) retried: bool,
+    /// The caller retries a script that has been rolled back for a cache miss.
+    pub(crate) may_miss: bool,
 }
 
 /// The result of executing a request.

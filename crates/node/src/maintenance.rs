@@ -4,6 +4,7 @@ pub(crate) mod budget;
 pub(crate) mod eviction;
 pub(crate) mod loading;
 pub(crate) mod read_ahead;
+pub(crate) mod script_misses;
 
 use crate::config::Config;
 use crate::disk::Disk;

@@ -18,10 +18,11 @@
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
 //! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
-//! `backups`, `stale`, `residency` and `jobs`.
+//! `backups`, `stale`, `residency`, `jobs` and `cold`.
 
 mod backups;
 mod blobs;
+mod cold;
 mod equivalence;
 pub(crate) mod eventual;
 mod finale;
@@ -225,7 +226,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 20] = [
+pub const NAMES: [&str; 21] = [
     "registers",
     "counters",
     "lists",
@@ -246,6 +247,7 @@ pub const NAMES: [&str; 20] = [
     "stale",
     "residency",
     "jobs",
+    "cold",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -289,6 +291,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `queues` | RPUSH, BLPOP of one or two keys | every element comes out once, in order |
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
+/// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole; listings are current |
 /// | `groups` | XADD; XREADGROUP, waiting or not, XAUTOCLAIM, XACK | every entry is delivered once, and pending until acknowledged |
 /// | `scans` | SET DEL, full SCANs | a scan returns every key present throughout, and none absent throughout |
 /// | `mixed` | all types, keys of its own for each client | each reply against a model |
@@ -312,6 +315,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "expiry" => keyed(kinds::ExpiryKind::new(options.tolerance_us), options),
         "queues" => play(queues::Queues::new(options, false), &options),
         "waits" => play(queues::Queues::new(options, true), &options),
+        "cold" => play(cold::Cold::default(), &options),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

@@ -194,6 +194,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "blobs" => shape.fit_big_values(seed),
         "equivalence" => shape.fit_one_stream(seed, options),
         "residency" => shape.fit_rules(),
+        "cold" => shape.knobs.memory_bytes = 12 << 10,
         _ => {}
     }
     let mut faults = schedule(seed, &shape, options.faults_us);
@@ -286,6 +287,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "stale",
         "residency",
         "jobs",
+        "cold",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

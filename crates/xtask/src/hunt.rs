@@ -41,6 +41,7 @@ const MODES: &[Mode] = &[
     Mode { name: "equivalence-reshape", flags: "--reshape --load equivalence" },
     Mode { name: "stale", flags: "--load stale" },
     Mode { name: "jobs", flags: "--load jobs --reshape" },
+    Mode { name: "cold", flags: "--load cold --reshape" },
     Mode { name: "residency", flags: "--load residency --reshape" },
     Mode { name: "byzantine", flags: "--byzantine" },
     Mode { name: "stale-reshape", flags: "--far --reshape --load stale" },

@@ -11,12 +11,13 @@ mod tests;
 pub(super) use parts::Probe;
 
 use super::internal::remote_key;
-use super::{element_scan, hash, stream};
+use super::{element_scan, generic, hash, sort, stream};
 use crate::command::{Ctx, KeyPositions, Spec};
 use crate::keyspace::fetching::Wait;
+use crate::keyspace::listing::Query;
 use crate::keyspace::loading::gap_to_whole;
 use crate::keyspace::lookup::{Depth, Gap};
-use crate::place::database;
+use crate::place::{Place, database};
 use crate::settings::Settings;
 use crate::value::entry::{Entry, Kind};
 use crate::{Db, Error, parse};
@@ -146,6 +147,15 @@ fn is_due(args: &[&[u8]], limit: u64) -> bool {
     parse::integer(args[2]).is_some_and(|time| time <= limit as i64)
 }
 
+/// Whether a command may be rolled back, which needs the values that it discards.
+#[derive(Clone, Copy, Debug)]
+pub enum Execution {
+    /// Only if an undo log is active already.
+    Final,
+    /// It will run in a script or a trial.
+    Tentative,
+}
+
 /// One key of a command, in a shard that is not resident.
 struct Use<'a> {
     args: &'a [&'a [u8]],
@@ -153,6 +163,7 @@ struct Use<'a> {
     place: u64,
     demand: Demand,
     settings: &'a Settings,
+    execution: Execution,
 }
 
 impl<'a> Use<'a> {
@@ -166,7 +177,7 @@ impl<'a> Use<'a> {
         let (place, keyspace) = db.cold(args.get(at)?)?;
         let demand =
             if keyspace.eventual().is_some() { demand.in_eventual_shard() } else { demand };
-        Some(Self { args, at, place, demand, settings })
+        Some(Self { args, at, place, demand, settings, execution: Execution::Final })
     }
 
     /// Returns the next read, or the error for a command that needs too much.
@@ -174,10 +185,12 @@ impl<'a> Use<'a> {
         let Self { args, at, place, settings, .. } = *self;
         let (key, keyspace) = (args[at], db.keyspace_of(args[at]));
         let fits = |gap: &Gap| !keyspace.exceeds(place, key, gap, settings.load_bytes_max);
+        let is_kept = || match self.execution {
+            Execution::Final => keyspace.would_relog(place, key),
+            Execution::Tentative => keyspace.would_restore(place, key),
+        };
         let gap = match self.demand {
-            Demand::Discard(_, discards)
-                if keyspace.would_relog(place, key) && discards(args, keyspace.now()) =>
-            {
+            Demand::Discard(_, discards) if is_kept() && discards(args, keyspace.now()) => {
                 keyspace.gap(place, key, Depth::Elements)
             }
             Demand::Record(depth) | Demand::Discard(depth, _) => keyspace.gap(place, key, depth),
@@ -228,20 +241,21 @@ impl<'a> Use<'a> {
     }
 }
 
-/// Queues reads of what a command lacks. Also returns the position of a key that it waits for.
+/// Queues reads of what a command lacks. Also returns the last key that it waits for, if that is known.
 pub fn request(
     db: &mut Db,
     spec: &Spec,
     args: &[&[u8]],
     settings: &Settings,
-) -> (Wait, Option<usize>) {
-    if spec.name == "scan" {
-        let Ok(scan) = element_scan::KeyWalk::parse(args) else { return (Wait::No, None) };
-        return (db.request_scan(database::split(args[0]).0, scan.cursor, scan.count()), None);
+    execution: Execution,
+) -> (Wait, Option<Place>) {
+    if let Some(wait) = request_listing(db, spec, args) {
+        return (wait, None);
     }
     let (demand, mut longest) = (Demand::of(spec, args), (Wait::No, None));
     for at in key_positions(spec, args) {
         let Some(used) = Use::new(db, demand, args, at, settings) else { continue };
+        let used = Use { execution, ..used };
         let Ok(Some(gap)) = used.gap(db) else { continue };
         let (place, keyspace) = db.at(args[at]);
         let wait = match used.demand {
@@ -251,7 +265,35 @@ pub fn request(
         };
         longest = longest.max((wait, Some(at)));
     }
-    longest
+    if longest.0 == Wait::No && matches!(spec.name, "sort" | "sort_ro") {
+        // The command reports any error.
+        let keys = sort::referred_keys(db, args).unwrap_or_default();
+        let (wait, key) = keys
+            .iter()
+            .map(|key| (request_all(db, key), &key[..]))
+            .max_by_key(|it| it.0)
+            .unwrap_or_default();
+        keys.iter().for_each(|key| set_pinned(db, key, wait != Wait::No));
+        return (wait, (wait != Wait::No).then(|| db.route(key)));
+    }
+    (longest.0, longest.1.map(|at| db.route(args[at])))
+}
+
+/// Returns `None` unless this is a valid command that lists keys.
+fn request_listing(db: &mut Db, spec: &Spec, args: &[&[u8]]) -> Option<Wait> {
+    let database = database::of_command(args);
+    Some(match spec.name {
+        "scan" => {
+            let scan = element_scan::KeyWalk::parse(args).ok()?;
+            db.request_scan(database, scan.cursor, scan.count())
+        }
+        "keys" => db.request_search(database, &Query::Matching(database, args[1].into())),
+        "cluster|countkeysinslot" | "cluster|getkeysinslot" => {
+            db.request_search(0, &Query::Slot(generic::slot(args[1]).ok()?))
+        }
+        "randomkey" => db.request_draw(database),
+        _ => return None,
+    })
 }
 
 /// Queues a read of a key's type, version and expiry, and of a short string's value.

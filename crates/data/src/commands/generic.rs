@@ -270,12 +270,9 @@ const KEYS: Spec = Spec::read("keys", 2, Keys::All, keys)
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (mut names, mut count) = (Vec::new(), 0);
     let mut replies = Reply::new(&mut names, ctx.reply.proto());
-    ctx.db.each_key(database::of_command(args), &mut |key, _| {
-        let name = database::name_in(database::of_command(args), key);
-        if parse::glob(args[1], name) {
-            replies.bulk(name);
-            count += 1;
-        }
+    ctx.db.each_key(database::of_command(args), args[1], &mut |key, _| {
+        replies.bulk(database::name_in(database::of_command(args), key));
+        count += 1;
     })?;
     ctx.reply.array(count);
     ctx.reply.raw(&names);
@@ -312,7 +309,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-fn slot(text: &[u8]) -> Result<u16, Error> {
+pub(super) fn slot(text: &[u8]) -> Result<u16, Error> {
     let slot = parse::int(text)?;
     let valid = u16::try_from(slot).ok().filter(|slot| *slot < SLOTS);
     valid.ok_or(Error::text("ERR Invalid slot"))

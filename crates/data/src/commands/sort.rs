@@ -47,14 +47,17 @@ impl<'a> Pattern<'a> {
         }
     }
 
+    /// The key that the pattern refers to for one element.
+    fn key(self, element: &[u8]) -> Option<Vec<u8>> {
+        let Self::Key { database, before, after, .. } = self else { return None };
+        Some(database::key(database, &[before, element, after].concat()))
+    }
+
     /// What the pattern refers to for one element.
     fn resolve<'d>(self, db: &'d mut Db, element: &'d [u8]) -> Result<Option<&'d [u8]>, Error> {
-        let (database, before, after, field) = match self {
-            Self::Element => return Ok(Some(element)),
-            Self::Nothing => return Ok(None),
-            Self::Key { database, before, after, field } => (database, before, after, field),
+        let (Self::Key { field, .. }, Some(key)) = (self, self.key(element)) else {
+            return Ok(matches!(self, Self::Element).then_some(element));
         };
-        let key = database::key(database, &[before, element, after].concat());
         let now = db.expired_until(&key);
         let Some(entry) = db.referred(&key)? else { return Ok(None) };
         Ok(match field {
@@ -184,7 +187,40 @@ fn sort_ro(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error> {
-    let (mut elements, kind) = elements(ctx.db, key)?;
+    let (all, kind) = elements(ctx.db, key)?;
+    let selected = select(ctx.db, all, kind, options)?;
+    match options.store {
+        Some(to) => store(ctx, to, &selected, options),
+        None => reply(ctx, &selected, options),
+    }
+}
+
+/// Returns the keys that the patterns of a SORT refer to, once its own key is loaded. With a LIMIT,
+/// those of GET follow only when those of BY are loaded too.
+pub(super) fn referred_keys(db: &mut Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Error> {
+    let options = Options::parse(args[1], &args[2..], true)?;
+    if keys(args, &mut KeyPositions::new()) || !db.is_at_hand(args[1]) {
+        return Ok(Vec::new());
+    }
+    let (mut all, kind) = elements(db, args[1])?;
+    let mut keys = Vec::from_iter(all.iter().filter_map(|it| options.by?.key(it)));
+    if options.limit.is_some() {
+        if options.gets.is_empty() || !keys.iter().all(|key| db.is_at_hand(key)) {
+            return Ok(keys);
+        }
+        all = select(db, all, kind, &options)?;
+    }
+    keys.extend(options.gets.iter().flat_map(|get| all.iter().filter_map(|it| get.key(it))));
+    Ok(keys)
+}
+
+/// Orders the elements and applies LIMIT.
+fn select(
+    db: &mut Db,
+    mut elements: Vec<Sub>,
+    kind: Kind,
+    options: &Options<'_>,
+) -> Result<Vec<Sub>, Error> {
     match options.by {
         // A stored set needs an order that is independent of its memory layout.
         Some(Pattern::Nothing) if kind == Kind::Set && options.store.is_some() => {
@@ -195,14 +231,12 @@ fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error
         }
         Some(Pattern::Nothing) if kind != Kind::Set && options.descending => elements.reverse(),
         Some(Pattern::Nothing) => {}
-        by => elements = sorted(ctx.db, elements, by.unwrap_or(Pattern::Element), options)?,
+        by => elements = sorted(db, elements, by.unwrap_or(Pattern::Element), options)?,
     }
     let window = options.window(elements.len());
-    let elements = &elements[window];
-    match options.store {
-        Some(to) => store(ctx, to, elements, options),
-        None => reply(ctx, elements, options),
-    }
+    elements.truncate(window.end);
+    elements.drain(..window.start);
+    Ok(elements)
 }
 
 /// The elements of the collection at `key` in its own order; a missing one is an empty list.

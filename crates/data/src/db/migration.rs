@@ -14,6 +14,7 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::keyspace::Expiry;
 use crate::keyspace::change_tracker::{self, ChangeTracker};
+use crate::keyspace::fetching::Wait;
 use crate::place::group;
 use crate::place::{Part, place_hash};
 use crate::value::Value;
@@ -105,13 +106,14 @@ impl Db {
         let is_copying = from.is_some() || tracker.is_unfinished();
         let changes_max = if is_copying { bytes_max / 2 } else { bytes_max };
         while items.len() < changes_max
+            && far.len() < KEYS_MAX
             && let Some(key) = later.pop_first()
         {
             let place = self.map().place(&key).hash;
             let was_copied = from.is_none_or(|from| place < from);
             if !was_copied || !part.contains(place, &key) {
                 continue;
-            } else if !self.shard(shard).want(&key, limits.loads)? {
+            } else if self.shard(shard).request_whole(place, &key, u64::MAX) != Wait::No {
                 far.push(key);
             } else if !self.migrate_changed(shard, &key, changes_max, items)? {
                 later.insert(key);
@@ -336,7 +338,7 @@ impl Db {
         let seed = self.map().seed();
         let mut names: Vec<Vec<u8>> = Vec::new();
         let (_, next) = self.migrating(shard, |db| {
-            db.shard(shard).walk_hidden(from, limit, &mut |name, _| {
+            db.shard(shard).walk_hidden(None, from, limit, &mut |name, _| {
                 if part.contains(place_hash(seed, name), name) {
                     names.push(name.to_vec());
                 }

@@ -18,8 +18,11 @@ use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::fetching::Wait;
 use crate::keyspace::index::SEGMENT_KEYS_MAX;
+use crate::keyspace::listing::Query;
+use crate::parse::glob;
+use crate::place::database::name_in;
 use crate::place::{GROUP_BITS, group, group_start};
-use crate::place::{HASH_BITS, PLACES, place_hash};
+use crate::place::{PLACES, place_hash};
 use crate::table::TableError;
 use crate::value::entry::Kind;
 use quorate_base::slot::slot_of;
@@ -35,6 +38,13 @@ const MARK: u64 = 0xff << 55;
 const STEP_KEYS: usize = SEGMENT_KEYS_MAX;
 /// How often RANDOMKEY draws before it looks for any live key.
 const DRAWS_MAX: usize = 16;
+
+/// RANDOMKEY draws from a page of about this many stored keys.
+const DRAWN_KEYS: usize = 16;
+
+/// The pages without a live key that are fetched for RANDOMKEY.
+/// At the bound: the worker reads further ones.
+const EMPTY_PAGES_MAX: usize = 16;
 
 /// Called with each live key and its type.
 pub(crate) type VisitKey<'a> = dyn FnMut(&[u8], Kind) + 'a;
@@ -61,19 +71,31 @@ impl Keyspace {
         limit: usize,
         visit: &mut VisitKey<'_>,
     ) -> Result<(usize, Option<u64>), TableError> {
+        self.walk_for(None, from, limit, visit)
+    }
+
+    /// Like [`Keyspace::walk`], but may skip the keys that `search` does not ask for.
+    fn walk_for(
+        &self,
+        search: Option<&Query>,
+        from: u64,
+        limit: usize,
+        visit: &mut VisitKey<'_>,
+    ) -> Result<(usize, Option<u64>), TableError> {
         if self.ownership.is_plain() {
-            return self.walk_hidden(from, limit, visit);
+            return self.walk_hidden(search, from, limit, visit);
         }
-        self.walk_hidden(from, limit, &mut |name, kind| {
+        self.walk_hidden(search, from, limit, &mut |name, kind| {
             if !self.ownership.hides(place_hash(self.index.seed(), name), name) {
                 visit(name, kind);
             }
         })
     }
 
-    /// Like [`Keyspace::walk`], but includes keys hidden by a migration.
+    /// Like [`Keyspace::walk_for`], but includes keys hidden by a migration.
     pub(crate) fn walk_hidden(
         &self,
+        search: Option<&Query>,
         from: u64,
         limit: usize,
         visit: &mut VisitKey<'_>,
@@ -81,7 +103,7 @@ impl Keyspace {
         let from = group(from) << GROUP_BITS;
         let now = self.expired_until();
         let (stored, stored_next) =
-            if self.resident { (Vec::new(), None) } else { self.table_keys(from, limit)? };
+            if self.resident { (Vec::new(), None) } else { self.table_keys(from, limit, search)? };
         let (mut held, mut held_next) = (Vec::new(), Some(from));
         while let Some(start) = held_next {
             let open = held.last().map_or(group(from), |&(place, _)| group(place));
@@ -127,26 +149,40 @@ impl Keyspace {
         Ok((looked, known))
     }
 
-    fn walk_all(&self, visit: &mut VisitKey<'_>) -> Result<(), TableError> {
-        let mut from = Some(0);
-        while let Some(place) = from {
-            (_, from) = self.walk(place, STEP_KEYS, visit)?;
-        }
-        Ok(())
+    /// The ranges in which the next draw looks for live keys: from a random place on, wrapping around.
+    fn draw_ranges(&self, places: &Range<u64>) -> [Range<u64>; 2] {
+        let start = places.start + self.next_draw.get() % (places.end - places.start);
+        [start..u64::MAX, places.start..start]
     }
 
-    /// Returns a live key at or after a random place in `from..to`, wrapping around.
-    fn key_near(&self, from: u64, to: u64, prng: &mut Prng) -> Result<Option<Vec<u8>>, TableError> {
-        let start = from + prng.below(to - from);
+    /// Returns a random live key of a shard that is not resident.
+    fn draw(&self, places: &Range<u64>, prng: &mut Prng) -> Result<Option<Vec<u8>>, TableError> {
         let mut keys = Vec::new();
-        for (mut place, until) in [(start, u64::MAX), (from, start)] {
-            while keys.is_empty() && place < until {
-                let (_, next) = self.walk(place, 1, &mut |name, _| keys.push(name.to_vec()))?;
-                place = next.unwrap_or(u64::MAX);
+        for mut range in self.draw_ranges(places) {
+            while keys.is_empty() && !range.is_empty() {
+                let (_, next) =
+                    self.walk(range.start, DRAWN_KEYS, &mut |name, _| keys.push(name.to_vec()))?;
+                range.start = next.unwrap_or(u64::MAX);
             }
         }
+        self.next_draw.set(prng.next_u64());
         let nth = prng.below(keys.len().max(1) as u64) as usize;
         Ok(keys.into_iter().nth(nth))
+    }
+
+    fn request_draw(&mut self, places: &Range<u64>) -> Result<(), Wait> {
+        let (mut is_found, mut pages) = (false, 0..EMPTY_PAGES_MAX);
+        for mut range in self.draw_ranges(places) {
+            while !is_found && !range.is_empty() && pages.next().is_some() {
+                self.request_page(range.start, DRAWN_KEYS)?;
+                // The command reports a read error.
+                let walked = self.walk(range.start, DRAWN_KEYS, &mut |_, _| is_found = true);
+                // This look does not count as a use of the page.
+                self.request_page(range.start, DRAWN_KEYS)?;
+                range.start = walked.ok().and_then(|it| it.1).unwrap_or(u64::MAX);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -195,8 +231,7 @@ impl Db {
             );
             for shard in shards {
                 if self.get(shard).is_some_and(|keyspace| !keyspace.resident()) {
-                    let Some(keys) = self.shard(shard).request_listing(group_start(from), count)
-                    else {
+                    let Ok(keys) = self.shard(shard).request_page(from, count) else {
                         return Wait::Brief;
                     };
                     listed += keys;
@@ -237,11 +272,46 @@ impl Db {
         keyspace
     }
 
-    /// Hands every live key of a database to `visit`, in order of shards and places.
-    pub(crate) fn each_key(&self, database: u8, visit: &mut VisitKey<'_>) -> Result<(), Error> {
+    /// Requests the stored keys for [`Db::each_key`] or [`Db::each_in_slot`].
+    pub(crate) fn request_search(&mut self, database: u8, search: &Query) -> Wait {
+        let shards = Vec::from_iter(self.seen(database).map(Keyspace::shard));
+        shards
+            .into_iter()
+            .filter_map(|it| self.shard(it).request_list(search).err())
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Requests the stored keys that [`Db::random_key`] draws from.
+    pub(crate) fn request_draw(&mut self, database: u8) -> Wait {
+        let cold = self.seen(database).filter(|it| !it.resident() && it.keys() > 0);
+        let shards = Vec::from_iter(cold.map(|it| (it.shard(), self.map().places(it.shard()))));
+        shards
+            .into_iter()
+            .filter_map(|(shard, places)| self.shard(shard).request_draw(&places).err())
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Hands the live keys of a database that match `pattern` to `visit`, in order of shards and places.
+    pub(crate) fn each_key(
+        &self,
+        database: u8,
+        pattern: &[u8],
+        visit: &mut VisitKey<'_>,
+    ) -> Result<(), Error> {
+        let search = Query::Matching(database, pattern.into());
         for keyspace in self.seen(database) {
             keyspace.observe_all();
-            keyspace.walk_all(visit)?;
+            let mut from = Some(0);
+            while let Some(place) = from {
+                (_, from) =
+                    keyspace.walk_for(Some(&search), place, STEP_KEYS, &mut |key, kind| {
+                        if glob(pattern, name_in(database, key)) {
+                            visit(key, kind);
+                        }
+                    })?;
+            }
         }
         Ok(())
     }
@@ -253,14 +323,15 @@ impl Db {
         slot: u16,
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), Error> {
-        let end = (u64::from(slot) + 1) << HASH_BITS;
+        let search = Query::Slot(slot);
+        let Range { start, end } = search.places();
         for keyspace in self.seen(0) {
             keyspace.observe_all();
             let mut flow = ControlFlow::Continue(());
-            let mut from = Some(u64::from(slot) << HASH_BITS);
+            let mut from = Some(start);
             while let Some(place) = from.filter(|place| *place < end && flow.is_continue()) {
-                (_, from) = keyspace.walk(place, STEP_KEYS, &mut |key, _| {
-                    let name = crate::place::database::name_in(0, key);
+                (_, from) = keyspace.walk_for(Some(&search), place, STEP_KEYS, &mut |key, _| {
+                    let name = name_in(0, key);
                     if flow.is_continue() && slot_of(name) == slot {
                         flow = visit(name);
                     }
@@ -291,15 +362,16 @@ impl Db {
             let key = if keyspace.resident() {
                 keyspace.random_key(prng)
             } else {
-                let places = self.map().places(keyspace.shard());
-                keyspace.key_near(places.start, places.end, prng)?
+                keyspace.draw(&self.map().places(keyspace.shard()), prng)?
             };
             if key.is_some() {
                 return Ok(key);
             }
         }
         let mut any = None;
-        self.each_key(database, &mut |name, _| any = any.take().or_else(|| Some(name.to_vec())))?;
+        self.each_key(database, b"*", &mut |name, _| {
+            any = any.take().or_else(|| Some(name.to_vec()));
+        })?;
         Ok(any)
     }
 }
@@ -391,7 +463,7 @@ mod tests {
             assert_eq!(got.into_iter().collect::<BTreeSet<_>>(), want);
         }
         let mut every = BTreeSet::new();
-        db.each_key(0, &mut |k, _| {
+        db.each_key(0, b"*", &mut |k, _| {
             every.insert(String::from_utf8(k.to_vec()).expect("text"));
         })
         .expect("no table fails");

@@ -98,6 +98,18 @@ impl Backlog {
         first.is_none_or(|entry| seen.has(entry.dot))
     }
 
+    /// Returns the table key of the first batch after `index` that is `wanted`, unless it is in memory.
+    pub fn first_stored(&self, index: Index, wanted: impl Fn(Dot) -> bool) -> Option<Vec<u8>> {
+        let rest = self.batches.range(self.position_after(index)..);
+        let first = rest.take_while(|it| it.payload.is_none()).find(|it| wanted(it.dot))?;
+        Some(key_of(first.index))
+    }
+
+    /// Returns the last index before a batch's table key, or `None` for any other key.
+    pub fn index_before(key: &[u8]) -> Option<Index> {
+        Index::from_be_bytes(key.strip_prefix(BACKLOG_PREFIX)?.try_into().ok()?).checked_sub(1)
+    }
+
     pub(super) fn unstored_bytes(&self) -> usize {
         self.unstored_bytes
     }

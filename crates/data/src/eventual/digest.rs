@@ -15,6 +15,8 @@ use super::IS_EVENTUAL;
 use super::batch::{Batch, Operation};
 use super::dot::VersionVector;
 use crate::keyspace::Keyspace;
+use crate::keyspace::fetching::Wait;
+use crate::keyspace::lookup::{Depth, Gap};
 use crate::place::group_start;
 use crate::place::{PLACES, place_hash};
 use crate::table::TableError;
@@ -92,23 +94,64 @@ impl Digests {
 impl Keyspace {
     /// Hashes about `limit` keys from the place `from`. The current batch must be empty.
     pub fn digests(&mut self, round: u64, from: u64, limit: usize) -> Result<Digests, TableError> {
-        let mut keys = Vec::new();
-        let keeps = self.keep_expired(true);
-        let walked = self.walk_hidden(from, limit, &mut |key, _| keys.push(key.to_vec()));
-        self.keep_expired(keeps);
-        let until = walked?.1.map_or(PLACES, group_start);
+        let (keys, until) = self.digested_keys(from, limit)?;
         let mut hashes = BTreeMap::new();
         for key in keys {
             let place = place_hash(self.index.seed(), &key);
-            let is_near = self.want(&key, 2 * DIGEST_ELEMENTS_MAX)?;
+            if let Some(gap) = self.digest_gap(place, &key) {
+                self.fill(place, &key, gap, &mut (2 * DIGEST_ELEMENTS_MAX))?;
+            }
+            self.fetching.unpin(place, &key);
             let is_final = !self.eventual().expect(IS_EVENTUAL).histories.is_unordered(place, &key);
-            let entry = self.index.get(place, &key).filter(|_| is_near && is_final);
+            let entry = self.index.get(place, &key).filter(|it| it.is_whole() && is_final);
             let hash = entry.map_or(UNKNOWN, |entry| hash_of(entry, round));
             // Two keys with one place are too rare to be worth comparing.
             hashes.entry(place).and_modify(|hash| *hash = UNKNOWN).or_insert(hash);
         }
         let context = self.eventual().expect(IS_EVENTUAL).seen.clone();
         Ok(Digests { context, round, from, until, hashes })
+    }
+
+    /// Requests what [`Keyspace::digests`] would read.
+    pub fn request_digests(&mut self, from: u64, limit: usize) -> Wait {
+        if self.resident {
+            return Wait::No;
+        } else if let Err(wait) = self.request_page(from, limit) {
+            return wait;
+        }
+        let mut wait = Wait::No;
+        // The table has recorded any error.
+        for key in self.digested_keys(from, limit).unwrap_or_default().0 {
+            let place = place_hash(self.index.seed(), &key);
+            self.fetching.pin(place, &key);
+            if let Some(gap) = self.digest_gap(place, &key) {
+                wait = wait.max(self.request(place, &key, gap));
+            }
+        }
+        wait
+    }
+
+    /// Requests what [`Keyspace::compare`] would read.
+    pub fn request_comparison(&mut self, other: &Digests) -> Wait {
+        self.request_digests(other.from, other.hashes.len() + 1)
+    }
+
+    /// Also returns the end of their range.
+    fn digested_keys(
+        &mut self,
+        from: u64,
+        limit: usize,
+    ) -> Result<(Vec<Vec<u8>>, u64), TableError> {
+        let (mut keys, keeps) = (Vec::new(), self.keep_expired(true));
+        let walked = self.walk_hidden(None, from, limit, &mut |key, _| keys.push(key.to_vec()));
+        self.keep_expired(keeps);
+        Ok((keys, walked?.1.map_or(PLACES, group_start)))
+    }
+
+    /// A collection that takes more than one read is not loaded for a digest.
+    fn digest_gap(&self, place: u64, key: &[u8]) -> Option<Gap> {
+        let rest = self.index.get(place, key).and_then(|it| it.coll()?.rest.as_ref());
+        self.gap(place, key, Depth::Elements).filter(|_| rest.is_none_or(|it| !it.is_big))
     }
 
     /// Compares the local keys with another replica's digests. The current batch must be empty.
@@ -119,8 +162,10 @@ impl Keyspace {
         let Some(changed) = self.changed_since(&other.context)? else {
             return Ok(Comparison::Missed);
         };
-        // Any further key would be one that the other replica lacks.
-        let own = self.digests(other.round, other.from, other.hashes.len() + changed.len() + 1)?;
+        // Any further key would be one that the other replica lacks. A fetched page cannot grow, so new
+        // keys may leave its end to the next round.
+        let added = if self.resident { changed.len() } else { 0 };
+        let own = self.digests(other.round, other.from, other.hashes.len() + added + 1)?;
         let places = own.hashes.keys().chain(other.hashes.keys());
         let both = places.filter(|place| **place < own.until.min(other.until));
         let differs = both.filter(|place| !changed.contains(place)).any(|place| {

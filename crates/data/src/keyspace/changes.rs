@@ -318,7 +318,7 @@ impl Keyspace {
         self.garbage.add(std::mem::take(&mut self.field_expiries).into_places());
         self.detach_index();
         self.fetching.forget_all();
-        self.table_epoch += 1;
+        self.listings = Default::default();
         self.dirty.clear();
         self.dead.clear();
         (self.keys, self.dirty_bytes) = (0, 0);
@@ -572,6 +572,7 @@ impl Keyspace {
         assert!(tomb.is_tomb(), "expected a tombstone, found a live entry");
         if tomb.flags() & STORED != 0 {
             self.fetching.forget(place, key);
+            self.note_departure(place, &tomb);
         }
         self.entry_bytes -= tomb.bytes();
         self.tombs.remove(&tomb);

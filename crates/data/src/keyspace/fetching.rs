@@ -10,7 +10,7 @@
 
 use super::Keyspace;
 use super::index::bucket_hash;
-use super::listing::{self, Listing};
+use super::listing::{Listing, Query};
 use super::lookup::{Depth, Found, Gap, Lookup};
 use super::sweep::{Candidates, SweepRange};
 use crate::place::place_hash;
@@ -83,14 +83,15 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) enum Request {
     Key(u64, Box<[u8]>, Lookup),
-    Listing { from: u64, limit: usize },
+    /// With the place at which to go on.
+    Listing(Query, u64),
     Sweep(SweepRange),
 }
 
 #[derive(Debug)]
 enum Response {
     Key { place: u64, key: Box<[u8]>, found: Result<Found, TableError>, is_full: bool },
-    Listing { from: u64, limit: usize, found: Result<Listing, TableError> },
+    Listing(Query, Result<Listing, TableError>),
     Sweep(Result<Candidates, TableError>),
 }
 
@@ -127,8 +128,9 @@ impl Fetch {
                 let found = lookup.read(table, place, &key, &mut pairs);
                 Response::Key { place, key, found, is_full: pairs == 0 }
             }
-            Request::Listing { from, limit } => {
-                Response::Listing { from, limit, found: listing::read(table, from, limit) }
+            Request::Listing(query, from) => {
+                let found = query.read(table, from);
+                Response::Listing(query, found)
             }
             Request::Sweep(range) => Response::Sweep(range.read(table)),
         });
@@ -183,6 +185,7 @@ impl Fetching {
 
     pub(crate) fn forget_all(&mut self) {
         self.pins.clear();
+        self.queue.retain(|request| !matches!(request, Request::Listing(..)));
     }
 
     fn renew(&mut self, place: u64, key: &[u8]) -> &mut Pin {
@@ -270,6 +273,12 @@ impl Keyspace {
         })
     }
 
+    /// Tells the scans of the table that an entry has left the index.
+    pub(super) fn note_departure(&mut self, place: u64, entry: &Entry) {
+        self.listings.on_departure(place, entry);
+        self.sweep.on_departure(place);
+    }
+
     /// Loads a key whose first `limit` pairs were read ahead. Returns false if it has requested more.
     pub fn want(&mut self, key: &[u8], limit: usize) -> Result<bool, TableError> {
         let place = place_hash(self.index.seed(), key);
@@ -320,9 +329,7 @@ impl Keyspace {
                 Request::Key(place, key, _) => {
                     self.fetching.get_mut(*place, key).map(|pin| &mut pin.state)
                 }
-                Request::Listing { from, limit } => {
-                    self.listings.get_mut(*from, *limit).map(|it| &mut it.state)
-                }
+                Request::Listing(query, _) => self.listings.get_mut(query).map(|it| &mut it.state),
                 Request::Sweep(_) => Some(&mut self.sweep.state),
             };
             state.into_iter().for_each(|state| *state = State::Reading(ticket));
@@ -343,13 +350,7 @@ impl Keyspace {
                         self.apply_key(place, &key, found);
                     }
                 }
-                Response::Listing { from, limit, found } => {
-                    if let Some(page) =
-                        self.listings.get_mut(from, limit).filter(|it| it.state == awaited)
-                    {
-                        (page.state, page.found, page.ticks) = (State::Idle, found.ok(), PIN_TICKS);
-                    }
-                }
+                Response::Listing(query, found) => self.apply_listing(query, awaited, found.ok()),
                 Response::Sweep(found) if self.sweep.state == awaited => {
                     self.sweep.on_read(found.map_err(|error| self.table.fail(error)).ok());
                 }

@@ -412,7 +412,6 @@ impl Keyspace {
         self.drop_flushed_tombs(&mut { DROPPED_TOMBS_MAX });
         self.durable = mark;
         self.replay_lookups = 0;
-        self.table_epoch += 1;
         self.note_backlog_flushed();
     }
 

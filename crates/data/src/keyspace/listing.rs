@@ -1,12 +1,20 @@
-//! Lists stored keys without their values, and holds the pages that were fetched for `SCAN`.
+//! Lists stored keys without their values: a *page* for `SCAN`, or a *search* of the whole table for `KEYS`.
+//!
+//! Another thread reads the list, a search in many steps, while the shard changes. A key can change
+//! only in memory, which overrides the table. So a list stays exact if it also records the last state
+//! of each key that leaves memory.
 
 use super::Keyspace;
-use super::fetching::{PIN_TICKS, Request, State};
+use super::fetching::{PIN_TICKS, Request, State, Wait};
 use super::flush::{RECORD, decode_head, split_key};
-use crate::place::group;
+use crate::parse::glob;
+use crate::place::{HASH_BITS, PLACES, database, group, group_start};
 use crate::table::{Table, TableError};
-use crate::value::entry::Kind;
+use crate::value::entry::{Entry, Kind};
 use quorate_base::Millis;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Tombstones that one listing skips.
 /// At the bound: it ends, and the next one goes on.
@@ -16,9 +24,19 @@ const REMOVED_MAX: usize = 2_000;
 /// At the bound: it seeks past the collection, which costs a read in every sorted run.
 const PASSED_ELEMENTS_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
-/// The fetched pages of a shard.
-/// At the bound: the oldest complete one is dropped.
-const PAGES_MAX: usize = 32;
+/// The pages and searches of a shard.
+/// At the bound: a used one is dropped. If all are complete and unused, the worker reads the table.
+const LISTS_MAX: usize = 32;
+
+/// Keys that have left memory since a list was requested.
+/// At the bound: the list is dropped once it has been used.
+const DEPARTED_MAX: usize = 10_000;
+
+/// A search outlasts its requester for long enough that a distant gateway can ask again.
+const SEARCH_TICKS: u8 = 20;
+
+/// The keys that one step of a search examines.
+const SEARCH_STEP_KEYS: usize = if cfg!(test) { 3 } else { 256 };
 
 /// A key that only a table holds.
 #[derive(Clone, Debug)]
@@ -35,76 +53,202 @@ pub(crate) type Listing = (Vec<StoredKey>, Option<u64>);
 /// Receives a place, a key and the head of its record, if that is no tombstone.
 type VisitRecord<'a> = dyn FnMut(u64, &[u8], Option<&[u8]>) -> bool + 'a;
 
+/// Which stored keys to list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Query {
+    /// About `limit` keys, in whole groups (see `db/scan.rs`).
+    Page {
+        from: u64,
+        limit: usize,
+    },
+    /// Those whose name in a database matches a pattern.
+    Matching(u8, Box<[u8]>),
+    Slot(u16),
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct Listings(Vec<Page>);
+pub(crate) struct Listings(Vec<List>);
 
 #[derive(Debug)]
-pub(super) struct Page {
-    from: u64,
-    limit: usize,
-    table_epoch: u64,
+pub(super) struct List {
+    query: Query,
     pub(super) state: State,
-    pub(super) ticks: u8,
-    pub(super) found: Option<Listing>,
+    ticks: u8,
+    /// It has been used since it was last requested.
+    is_used: Cell<bool>,
+    /// In place order.
+    keys: Vec<StoredKey>,
+    /// Where the table goes on after a page.
+    next: Option<u64>,
+    /// The last state of the keys that have left memory; `None` for a deleted one.
+    departed: BTreeMap<(u64, Vec<u8>), Option<Head>>,
+}
+
+/// A key's type and expiry.
+type Head = (Kind, Option<Millis>);
+
+impl Query {
+    pub(crate) fn places(&self) -> Range<u64> {
+        match *self {
+            Self::Page { from, .. } => from..PLACES,
+            Self::Matching(..) => 0..PLACES,
+            Self::Slot(slot) => u64::from(slot) << HASH_BITS..(u64::from(slot) + 1) << HASH_BITS,
+        }
+    }
+
+    fn is_search(&self) -> bool {
+        !matches!(self, Self::Page { .. })
+    }
+
+    fn accepts(&self, place: u64, key: &[u8]) -> bool {
+        match self {
+            Self::Matching(database, pattern) => glob(pattern, database::name_in(*database, key)),
+            Self::Page { .. } | Self::Slot(_) => self.places().contains(&place),
+        }
+    }
+
+    /// Reads a page, or one step of a search.
+    pub(super) fn read(&self, table: &dyn Table, from: u64) -> Result<Listing, TableError> {
+        let limit = if let Self::Page { limit, .. } = *self { limit } else { SEARCH_STEP_KEYS };
+        let (mut keys, next) = read(table, from, limit)?;
+        keys.retain(|key| self.accepts(key.place, &key.name));
+        Ok((keys, next.filter(|next| self.places().contains(next))))
+    }
+}
+
+impl List {
+    /// Returns about `limit` keys from a place on, in no order.
+    fn some_from(&self, from: u64, limit: usize) -> Listing {
+        self.is_used.set(true);
+        let rest = &self.keys[self.keys.partition_point(|it| it.place < from)..];
+        let last = rest.get(limit).map_or(u64::MAX, |it| group(it.place));
+        let (some, later) = rest.split_at(rest.partition_point(|it| group(it.place) <= last));
+        let next = later.first().map(|it| it.place).or(self.next);
+        let is_current = |it: &&StoredKey| {
+            self.departed.is_empty() || !self.departed.contains_key(&(it.place, it.name.clone()))
+        };
+        let places = (from, Vec::new())..(next.unwrap_or(PLACES), Vec::new());
+        let departed = self.departed.range(places).filter_map(|((place, name), head)| {
+            head.map(|(kind, expiry)| StoredKey { place: *place, name: name.clone(), kind, expiry })
+        });
+        (some.iter().filter(is_current).cloned().chain(departed).collect(), next)
+    }
 }
 
 impl Listings {
-    pub(super) fn get_mut(&mut self, from: u64, limit: usize) -> Option<&mut Page> {
-        self.0.iter_mut().find(|page| (page.from, page.limit) == (from, limit))
+    pub(super) fn get_mut(&mut self, query: &Query) -> Option<&mut List> {
+        self.0.iter_mut().find(|list| list.query == *query)
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns whether any page remains.
+    /// Records an entry that leaves memory.
+    pub(super) fn on_departure(&mut self, place: u64, entry: &Entry) {
+        for list in &mut self.0 {
+            if list.next.is_none_or(|next| place < next) && list.query.accepts(place, entry.key()) {
+                let head = (!entry.is_tomb()).then(|| (entry.kind(), entry.expiry()));
+                list.departed.insert((place, entry.key().to_vec()), head);
+            }
+        }
+    }
+
+    /// Returns whether any list remains.
     pub(super) fn age(&mut self) -> bool {
-        self.0.retain_mut(|page| {
-            page.ticks = page.ticks.saturating_sub(1);
-            page.ticks > 0 || page.state.is_pending()
+        self.0.retain_mut(|list| {
+            list.ticks = list.ticks.saturating_sub(1);
+            let is_outdated = list.is_used.get() && list.departed.len() > DEPARTED_MAX;
+            list.ticks > 0 && !is_outdated || list.state.is_pending()
         });
         !self.0.is_empty()
     }
 }
 
 impl Keyspace {
-    /// Returns about `limit` table keys from the place `from`, in whole groups (see `db/scan.rs`).
-    pub(crate) fn table_keys(&self, from: u64, limit: usize) -> Result<Listing, TableError> {
-        // A page from before a flush has at least warmed the cache.
-        let current = self.listings.0.iter().filter(|it| {
-            it.from == from && it.limit >= limit && it.table_epoch == self.table_epoch
-        });
-        match { current }.find_map(|page| page.found.clone()) {
-            Some(found) => Ok(found),
+    /// Returns about `limit` table keys from the place `from`, in whole groups. It may leave out those
+    /// that `search` does not ask for.
+    pub(crate) fn table_keys(
+        &self,
+        from: u64,
+        limit: usize,
+        search: Option<&Query>,
+    ) -> Result<Listing, TableError> {
+        let serves = |list: &&List| match list.query {
+            _ if list.state != State::Idle => false,
+            Query::Page { from: start, limit: most } => start == from && most >= limit,
+            _ => Some(&list.query) == search,
+        };
+        match self.listings.0.iter().find(serves) {
+            Some(list) => Ok(list.some_from(from, limit)),
             None => self.table.read(|table| read(table, from, limit)),
         }
     }
 
-    /// Requests a page. Once it is there, returns the number of its keys.
-    pub(crate) fn request_listing(&mut self, from: u64, limit: usize) -> Option<usize> {
-        if let Some(page) = self.listings.get_mut(from, limit) {
-            page.ticks = PIN_TICKS;
-            return (!page.state.is_pending())
-                .then(|| page.found.as_ref().map_or(limit, |it| it.0.len()));
+    /// Requests the page that [`Keyspace::walk`] uses.
+    pub(crate) fn request_page(&mut self, from: u64, limit: usize) -> Result<usize, Wait> {
+        self.request_list(&Query::Page { from: group_start(from), limit })
+    }
+
+    /// Requests a list. Once it is there, returns the number of its keys.
+    pub(crate) fn request_list(&mut self, query: &Query) -> Result<usize, Wait> {
+        let (wait, ticks) =
+            if query.is_search() { (Wait::Long, SEARCH_TICKS) } else { (Wait::Brief, PIN_TICKS) };
+        if self.resident {
+            return Ok(0);
+        } else if let Some(list) = self.listings.get_mut(query) {
+            (list.ticks, list.is_used) = (ticks, false.into());
+            return if list.state.is_pending() { Err(wait) } else { Ok(list.keys.len()) };
         }
-        let pages = &mut self.listings.0;
-        if pages.len() == PAGES_MAX {
-            pages.remove(pages.iter().position(|page| !page.state.is_pending())?);
+        let lists = &mut self.listings.0;
+        if lists.len() == LISTS_MAX {
+            match lists.iter().position(|list| list.is_used.get()) {
+                Some(used) => drop(lists.remove(used)),
+                None if lists.iter().any(|list| list.state.is_pending()) => return Err(wait),
+                // One transaction may need them all.
+                None => return Ok(0),
+            }
         }
-        pages.push(Page {
-            from,
-            limit,
-            table_epoch: self.table_epoch,
+        lists.push(List {
+            query: query.clone(),
             state: State::Queued,
-            ticks: PIN_TICKS,
-            found: None,
+            ticks,
+            is_used: false.into(),
+            keys: Vec::new(),
+            next: None,
+            departed: BTreeMap::new(),
         });
-        self.fetching.queue.push_back(Request::Listing { from, limit });
-        None
+        self.fetching.queue.push_back(Request::Listing(query.clone(), query.places().start));
+        Err(wait)
+    }
+
+    /// Adds a result to the list that is in the state `awaited`, and continues a search.
+    pub(super) fn apply_listing(&mut self, query: Query, awaited: State, found: Option<Listing>) {
+        let Some(list) = self.listings.get_mut(&query).filter(|it| it.state == awaited) else {
+            return;
+        };
+        let Some((keys, next)) = found else { return list.state = State::Failed };
+        list.keys.extend(keys);
+        match next.filter(|_| query.is_search()) {
+            Some(_) if list.ticks == 0 => self.listings.0.retain(|it| it.query != query),
+            Some(next) => {
+                list.state = State::Queued;
+                self.fetching.queue.push_back(Request::Listing(query, next));
+            }
+            None => {
+                (list.state, list.next, list.ticks) =
+                    (State::Idle, next, list.ticks.max(PIN_TICKS));
+            }
+        }
+    }
+
+    /// Whether a search of the table is under way.
+    pub fn is_searching(&self) -> bool {
+        self.listings.0.iter().any(|list| list.query.is_search() && list.state.is_pending())
     }
 }
 
-pub(super) fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing, TableError> {
+fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing, TableError> {
     let (mut keys, mut removed, mut last, mut next, mut corrupt) =
         (Vec::new(), 0, None, None, None);
     each_record(table, from, &mut |place, name, record| {

@@ -9,16 +9,21 @@ use super::field_expiry::first_field_expiry;
 use super::flush::{decode_expiry, decode_record};
 use super::listing::each_record;
 use super::loading::take_from;
-use super::lookup::{Depth, Found, head_of};
+use super::lookup::{Found, head_of};
 use super::{EXPIRE_BYTES_MAX, Keyspace};
 use crate::table::{Table, TableError};
 use crate::value::entry::Entry;
 use crate::value::entry::Kind;
 use quorate_base::Millis;
+use std::collections::BTreeSet;
 
 /// A step is productive if it removes one of this many keys. That bounds both the share of expired
 /// keys in a table and the keys that are scanned for each.
 const PRODUCTIVE_ONE_IN: usize = 16;
+
+/// Keys that leave memory during one step.
+/// At the bound: the step is repeated.
+const DEPARTED_MAX: usize = 100_000;
 
 /// What [`Keyspace::finish_sweep`] removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,7 +57,8 @@ pub(crate) struct Sweep {
     /// The earliest expiry among the keys that this pass has left behind.
     earliest_passed: Millis,
     is_productive: bool,
-    table_epoch: u64,
+    /// The places of the keys that have left memory during this step, which may have read older records.
+    departed: BTreeSet<u64>,
     found: Option<Candidates>,
 }
 
@@ -81,7 +87,7 @@ impl Sweep {
             earliest: if is_resident { Millis::MAX } else { 0 },
             earliest_passed: Millis::MAX,
             is_productive: false,
-            table_epoch: 0,
+            departed: BTreeSet::new(),
             found: None,
         }
     }
@@ -90,6 +96,14 @@ impl Sweep {
     pub(super) fn note_expiry(&mut self, at: Millis) {
         (self.earliest, self.earliest_passed) =
             (self.earliest.min(at), self.earliest_passed.min(at));
+    }
+
+    pub(super) fn on_departure(&mut self, place: u64) {
+        if self.departed.len() == DEPARTED_MAX {
+            (self.state, self.found, self.departed) = (State::Idle, None, BTreeSet::new());
+        } else if matches!(self.state, State::Reading(_)) || self.found.is_some() {
+            self.departed.insert(place);
+        }
     }
 
     pub(super) fn on_read(&mut self, found: Option<Candidates>) {
@@ -156,7 +170,7 @@ impl Keyspace {
         let is_due = !self.resident && (self.sweep.earliest <= now || policy != Eviction::Never);
         self.sweep.is_productive = false;
         if is_due {
-            (self.sweep.state, self.sweep.table_epoch) = (State::Queued, self.table_epoch);
+            (self.sweep.state, self.sweep.departed) = (State::Queued, BTreeSet::new());
             self.fetching.queue.push_back(Request::Sweep(SweepRange {
                 from: self.sweep.from,
                 limit,
@@ -178,7 +192,7 @@ impl Keyspace {
         self.sweep.note_expiry(found.earliest);
         let mut hashes = 0;
         for (place, head) in found.heads {
-            let (key, expiry, version) = (head.key().to_vec(), head.expiry(), head.version());
+            let (key, expiry) = (head.key().to_vec(), head.expiry());
             // A loaded entry is newer, and the expiry index covers it.
             if self.index.get(place, &key).is_some() {
                 continue;
@@ -191,25 +205,15 @@ impl Keyspace {
                 && !self.ownership.hides(place, &key);
             let field_expiry = first_field_expiry(&head).unwrap_or(Millis::MAX);
             if !(expires || is_evicted || field_expiry <= now)
+                || self.sweep.departed.contains(&place)
                 || self.transactions.locks(&key)
                 || self.batch().len() >= EXPIRE_BYTES_MAX
             {
                 self.sweep.note_expiry(expiry.unwrap_or(Millis::MAX).min(field_expiry));
                 continue;
             }
-            if self.sweep.table_epoch == self.table_epoch {
-                self.merge_found(place, &key, Found::Record(head, None))?;
-            } else {
-                // A flush may have changed the key. The step has warmed the cache.
-                self.load_record(place, &key, Depth::Head)?;
-            }
-            if self
-                .index
-                .get(place, &key)
-                .is_none_or(|it| (it.version(), it.expiry()) != (version, expiry))
-            {
-                continue;
-            } else if expires {
+            self.merge_found(place, &key, Found::Record(head, None))?;
+            if expires {
                 self.purge(place, &key);
                 swept.expired += 1;
             } else if is_evicted {

@@ -143,6 +143,7 @@ impl Keyspace {
 
     pub(super) fn remove_clean(&mut self, place: u64, key: &[u8]) -> Entry {
         let entry = self.index.remove(place, key).expect("the caller found the key");
+        self.note_departure(place, &entry);
         self.entry_bytes -= entry.bytes();
         self.parts.remove(&entry);
         self.tombs.remove(&entry);

@@ -226,7 +226,8 @@ impl Disk {
             }
             Below::Want(limit) => {
                 let keyspace = db.shard(shard);
-                let (keys, _) = keyspace.table_keys(0, usize::MAX).expect("the table can be read");
+                let (keys, _) =
+                    keyspace.table_keys(0, usize::MAX, None).expect("the table can be read");
                 for key in keys {
                     keyspace.want(&key.name, limit).expect("the table can be read");
                 }

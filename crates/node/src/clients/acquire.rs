@@ -130,7 +130,7 @@ impl Worker {
         match (&job.work, taken.as_deref_mut()) {
             (Work::Command { command: Command::Data(spec), args }, client) => {
                 let (spec, args) = (*spec, args.slices());
-                let mode = Mode { in_transaction: false, retried: job.retried };
+                let mode = Mode { in_transaction: false, retried: job.retried, may_miss: true };
                 let output = match (client, &mut job.output) {
                     (Some(client), _) => &mut client.conn.output,
                     (None, Some(output)) => output,
@@ -146,12 +146,15 @@ impl Worker {
             }
             (work, _) => unreachable!("{work:?} needs no shards"),
         }
-        if std::mem::take(&mut self.scripts.wants_all) {
+        let wants_data = std::mem::take(&mut self.scripts.wants_data);
+        if wants_data || std::mem::take(&mut self.scripts.wants_all) {
             if let Some(client) = taken {
                 self.put_back(client);
             }
             self.release_shards(&job);
-            if let Work::Command { args, .. } = &job.work {
+            if wants_data {
+                return self.set_aside(job);
+            } else if let Work::Command { args, .. } = &job.work {
                 job.shards = self.shards_wanted(&args.slices());
             }
             return self.start(job);

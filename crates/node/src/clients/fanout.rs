@@ -39,6 +39,8 @@ struct Gather {
     missing: usize,
     /// Keys migrated meanwhile, so the round must be repeated.
     must_restart: bool,
+    /// What each shard was asked, if any was.
+    request: Option<Body>,
 }
 
 /// A fanned-out command and its client.
@@ -283,7 +285,13 @@ impl Worker {
             if shards.is_empty() {
                 return end_round(
                     self,
-                    Gather { whole, parts: BTreeMap::new(), missing: 0, must_restart: false },
+                    Gather {
+                        whole,
+                        parts: BTreeMap::new(),
+                        missing: 0,
+                        must_restart: false,
+                        request: None,
+                    },
                 );
             }
         }
@@ -304,7 +312,10 @@ impl Worker {
         gathers.last += 1;
         let (gather, proto) = (gathers.last, whole.proto);
         let (parts, missing, must_restart) = (BTreeMap::new(), shards.len(), false);
-        gathers.running.insert(gather, Gather { whole, parts, missing, must_restart });
+        gathers.running.insert(
+            gather,
+            Gather { whole, parts, missing, must_restart, request: Some(body.clone()) },
+        );
         for shard in shards {
             let origin = Origin::Gather { worker: self.id, gather, shard };
             self.request(shard, origin, proto, body.clone());
@@ -324,6 +335,15 @@ impl Worker {
         }
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };
+        if reply.starts_with(b"-LOADING")
+            && let Some(body) = gather.request.clone()
+        {
+            // The shard is still searching its table, which may take longer than a request may wait.
+            gather.whole.until = self.turn.now.mono + 2 * REQUEST_MS;
+            let (origin, proto) =
+                (Origin::Gather { worker: self.id, gather: number, shard }, gather.whole.proto);
+            return self.request(shard, origin, proto, body);
+        }
         gather.must_restart |= reply.first() == Some(&RESTART);
         // Only FLUSHDB and FLUSHALL are answered like this.
         gather.whole.has_deleted |= gather.whole.phase == Phase::Execute

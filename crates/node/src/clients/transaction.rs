@@ -225,7 +225,7 @@ impl Worker {
                     // Since EXEC waited for its shards another client may have shown that a script
                     // needs more.
                     list.retain(|shard| shards.contains(shard));
-                    let mode = Mode { in_transaction: true, retried: false };
+                    let mode = Mode { in_transaction: true, ..Mode::default() };
                     let proto = conn.proto;
                     self.execute(&mut conn.output, proto, spec, &args, &list, mode);
                 }

@@ -382,7 +382,11 @@ impl Worker {
         let local_bytes_max =
             std::mem::replace(&mut self.settings.command_bytes_max, COMMAND_BYTES_MAX);
         let shards: Vec<ShardId> = copied.items.keys().copied().collect();
-        let mode = Mode { in_transaction: whole.exec, retried: what.timeout_reply.is_some() };
+        let mode = Mode {
+            in_transaction: whole.exec,
+            retried: what.timeout_reply.is_some(),
+            may_miss: false,
+        };
         let protos = whole.riders.iter().map(|rider| rider.proto);
         let protos = protos.chain(std::iter::repeat(what.proto));
         let stopwatch =

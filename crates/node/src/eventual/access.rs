@@ -28,7 +28,7 @@ impl Shards {
     }
 
     /// Returns the local replica, if there is one with data.
-    pub(super) fn local_replica(&self, shard: ShardId) -> Option<&LocalReplica> {
+    pub(crate) fn local_replica(&self, shard: ShardId) -> Option<&LocalReplica> {
         self.eventual(shard)?.own.as_ref()
     }
 

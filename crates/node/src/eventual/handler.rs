@@ -70,6 +70,7 @@ impl Worker {
             self.compact_changes(shard);
             self.watch_peers(shard);
             self.scrub(shard);
+            self.compare(shard);
             self.replicator().tick_cache(shard);
         }
         self.replicator().give_up_deliveries(shard);

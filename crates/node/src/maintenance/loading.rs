@@ -5,6 +5,7 @@
 //! Results wake the shard's waiters, which ask again. They also retry at every maintenance interval,
 //! which renews the pins on their keys.
 
+use super::script_misses::ScriptMisses;
 use crate::config::Config;
 use crate::home;
 use crate::protocol::event::{Effect, ReadAhead, ReadTask};
@@ -13,8 +14,8 @@ use crate::shards::Shards;
 use crate::turn::Turn;
 use quorate_base::ShardId;
 use quorate_data::Keyspace;
-use quorate_data::command::Spec;
-use quorate_data::commands::demand;
+use quorate_data::command::{Spec, flag};
+use quorate_data::commands::demand::{self, Execution};
 use quorate_data::keyspace::fetching::{Fetched, Wait};
 use quorate_data::settings::Settings;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,7 @@ pub(crate) struct Loading {
     pub(crate) delayed: BTreeSet<JobId>,
     /// What the latest request lacked.
     last_awaited: Option<Awaited>,
+    pub(crate) scripts: ScriptMisses,
 }
 
 /// Requests stored data.
@@ -97,7 +99,7 @@ impl Loading {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.active.is_empty()
+        self.jobs.is_empty() && self.active.is_empty() && self.scripts.is_empty()
     }
 }
 
@@ -105,7 +107,8 @@ impl Loader<'_> {
     /// Returns whether a command has its data in memory, and otherwise requests it.
     #[inline]
     pub(crate) fn is_loaded(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
-        self.shards.are_resident(shards) || self.request(shards, &[(spec, args)], &[]) == Wait::No
+        self.shards.are_resident(shards) && self.loading.scripts.is_empty()
+            || self.request(shards, &[(spec, args)], &[]) == Wait::No
     }
 
     /// Like [`Self::is_loaded`], for `WATCH`.
@@ -120,14 +123,48 @@ impl Loader<'_> {
         calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
         watched: &[&[u8]],
     ) -> Wait {
+        match calls {
+            [(spec, args)]
+                if spec.is(flag::SCRIPT)
+                    && let Some(misses) = self.loading.scripts.take(args.as_ref()) =>
+            {
+                let missed = misses.calls.iter().map(|(spec, args)| (*spec, args.slices()));
+                let calls = Vec::from_iter(missed.chain([(*spec, args.as_ref().into())]));
+                let wait = self.request_as(Execution::Tentative, shards, &calls, watched);
+                drop(calls);
+                self.loading.scripts.put(args.as_ref(), misses);
+                self.expect_anywhere();
+                // Later commands of its pipeline may use the undeclared keys, so they must queue.
+                wait.min(Wait::Brief)
+            }
+            _ => self.request_as(Execution::Final, shards, calls, watched),
+        }
+    }
+
+    /// Notes the reads for a script of a standalone node, whose undeclared keys may be in any shard.
+    fn expect_anywhere(&mut self) {
+        if self.config.cluster.is_none() {
+            let fetching = self.shards.db.iter().filter(|it| it.is_fetching());
+            fetching.for_each(|it| self.loading.expect(it.shard()));
+        }
+    }
+
+    /// Like [`Self::request`], for commands that may be rolled back.
+    pub(crate) fn request_as<'k>(
+        &mut self,
+        execution: Execution,
+        shards: &[ShardId],
+        calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
+        watched: &[&[u8]],
+    ) -> Wait {
         let db = &mut self.shards.db;
         let mut wait =
             watched.iter().map(|key| demand::request_head(db, key)).max().unwrap_or_default();
         self.loading.last_awaited = None;
         for (spec, args) in calls {
-            let (own, at) = demand::request(db, spec, args.as_ref(), self.settings);
+            let (own, place) = demand::request(db, spec, args.as_ref(), self.settings, execution);
             wait = wait.max(own);
-            if let Some(place) = at.map(|at| db.route(args.as_ref()[at])) {
+            if let Some(place) = place {
                 self.loading.last_awaited = Some((place.shard, place.hash));
             }
         }
@@ -151,6 +188,19 @@ impl Loader<'_> {
     ) -> Wait {
         let pinned = self.shards.db.pin(Some(shard));
         let wait = self.request(&[shard], calls, watched);
+        self.shards.db.pin(pinned);
+        wait
+    }
+
+    /// Like [`Self::request_in`], for a part of a distributed transaction that is executed on trial.
+    pub(crate) fn request_trial(
+        &mut self,
+        shard: ShardId,
+        calls: &[(&Spec, Vec<&[u8]>)],
+        watched: &[&[u8]],
+    ) -> Wait {
+        let pinned = self.shards.db.pin(Some(shard));
+        let wait = self.request_as(Execution::Tentative, &[shard], calls, watched);
         self.shards.db.pin(pinned);
         wait
     }

@@ -47,6 +47,8 @@ pub(crate) enum Reader {
     Snapshot(NodeId),
     /// Sends the table to this archiver.
     Archive(u64),
+    /// Sends flushed batches to the eventual replica on this node.
+    Backlog(NodeId),
 }
 
 /// The key range that is prefetched for a reader and not yet scanned.
@@ -138,7 +140,7 @@ impl Worker {
             Reader::Load => self.maintenance.hurry(),
             // An archiver polls.
             Reader::Archive(_) => {}
-            Reader::Migration => self.migrator().hurry(shard),
+            Reader::Migration | Reader::Backlog(_) => self.migrator().hurry(shard),
             Reader::Snapshot(peer) => {
                 let now = self.turn.now.mono;
                 let sending = self.shards.replica(shard).sending.get_mut(&peer);
@@ -179,7 +181,9 @@ impl Maintainer<'_> {
                 }
 
                 Reader::Sample => (None, LOAD_PAIRS),
-                Reader::Load | Reader::Migration => (None, self.config.load_pairs),
+                Reader::Load | Reader::Migration | Reader::Backlog(_) => {
+                    (None, self.config.load_pairs)
+                }
             };
             let table = table.unwrap_or_else(|| self.shards.db.shard(shard).table_snapshot());
             self.turn.effects.push(Effect::ReadAhead(ReadAhead {

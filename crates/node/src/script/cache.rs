@@ -2,6 +2,7 @@
 //!
 //! Scripts from `SCRIPT LOAD` and from `EVAL` are bounded separately. Neither are stored on disk.
 
+use crate::maintenance::script_misses::Misses;
 use crate::protocol::request::Args;
 use crate::script::reach::Reaches;
 use quorate_base::ShardId;
@@ -29,6 +30,10 @@ pub(crate) struct Scripts {
     pub(crate) widened: Vec<(ShardId, usize)>,
     /// The last script must be retried holding all shards of its database.
     pub(crate) wants_all: bool,
+    /// The last script must be retried once its data is loaded (`maintenance/script_misses.rs`).
+    pub(crate) wants_data: bool,
+    /// Of the running script, if its caller can retry it.
+    pub(super) misses: Option<Misses>,
     /// In a cluster: keys of other shards with which the last script must be retried. `None` if the
     /// caller cannot retry.
     pub(crate) wanted: Option<BTreeSet<Vec<u8>>>,
@@ -64,7 +69,9 @@ pub(super) fn lowercase(sha: &[u8]) -> Option<Cow<'_, str>> {
 impl Scripts {
     /// Whether the last script was rolled back for a retry.
     pub(crate) fn is_taken_back(&self) -> bool {
-        self.wants_all || self.wanted.as_ref().is_some_and(|wanted| !wanted.is_empty())
+        self.wants_all
+            || self.wants_data
+            || self.wanted.as_ref().is_some_and(|wanted| !wanted.is_empty())
     }
 
     /// Takes the additional keys that the retry needs.

@@ -1,7 +1,7 @@
 //! Big values that are only in a table: commands that need them wait while others proceed.
 
-use super::Node;
 use super::cluster::Cluster;
+use super::{Node, eventual};
 use crate::config::{Config, Durability};
 use crate::protocol::event::Event;
 use quorate_base::ShardId;
@@ -268,6 +268,86 @@ fn workers_read_no_tables_for_commands() {
         "+OK|+OK|+QUEUED|+QUEUED|*2|:1000|:1|",
     );
     assert_eq!(table_reads(&node), before);
+}
+
+fn script_misses(node: &Node) -> u64 {
+    node.workers.iter().map(|it| it.reached().count(RarePath::ScriptMissed)).sum()
+}
+
+#[test]
+fn workers_read_no_tables_for_keys_that_commands_do_not_name() {
+    let mut node = overfull(2, 400, "");
+    let (client, before) = (node.client(), table_reads(&node));
+    let ids = String::from_iter((0..400).map(|n| format!(" {n}")));
+    node.check(client, &format!("SADD ids{ids}"), ":400|");
+    let each = "for _, k in ipairs(redis.call('KEYS', 'k3*')) do redis.call('DEL', k) end";
+    for (line, part, count) in [
+        ("KEYS k1*", "|k", 111),
+        ("RANDOMKEY", "$", 1),
+        ("SORT ids BY k* ALPHA LIMIT 0 7 GET k*", "$1000", 7),
+        (&format!("EVAL \"redis.call('INCR', 'runs') {each}\" 0\r\nGET runs"), "$-1|$1|1|", 1),
+        ("KEYS k*", "|k", 289),
+    ] {
+        node.advance(3_000);
+        assert_eq!(node.run(client, line).matches(part).count(), count, "{line}");
+        assert_eq!(table_reads(&node), before, "{line}");
+    }
+    assert_eq!(script_misses(&node), 2, "one for the listing and one for all its keys");
+}
+
+#[test]
+fn a_script_that_keeps_missing_completes_and_publishes_once() {
+    let mut node = overfull(1, 400, "");
+    let (client, listener, watcher) = (node.client(), node.client(), node.client());
+    node.run(listener, "SUBSCRIBE news");
+    node.run(watcher, "WATCH never");
+    let script = "redis.call('PUBLISH', 'news', 1) for n = 0, 399 do \
+        if redis.call('APPEND', 'k' .. n, 'y') ~= 1001 then return redis.call('SET', 'never', 1) end \
+        end return 7";
+    node.check(client, &format!("EVAL \"{script}\" 0"), ":7|");
+    assert_eq!(script_misses(&node), 32);
+    assert_eq!(node.text(listener).matches("news").count(), 1);
+    node.check(watcher, "MULTI\r\nEXISTS never\r\nEXEC", "+OK|+QUEUED|*1|:0|");
+}
+
+#[test]
+fn a_slow_listing_outlasts_the_request_timeout_and_blocks_nobody() {
+    let config = Config { memory_bytes_max: 100, ..Node::config(1, 1, Durability::Sync) };
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    let leader = cluster.leader(0).unwrap();
+    let at = (leader + 1) % 3;
+    let [client, other] = [0, 1].map(|_| cluster.nodes[at].client());
+    cluster.wait(at, client, "MSET old 1 other 2", 1_000);
+    cluster.advance(3_000);
+    cluster.nodes[leader].manual_reads = true;
+    assert_eq!(cluster.run(at, client, "KEYS ol*"), "");
+    cluster.advance(20_000);
+    assert_eq!(cluster.wait(at, other, "DBSIZE", 100), ":2|");
+    cluster.nodes[leader].manual_reads = false;
+    cluster.advance(300);
+    assert_eq!(cluster.nodes[at].text(client), "*1|$3|old|");
+}
+
+#[test]
+fn eventual_replicas_are_compared_without_reads_on_their_workers() {
+    let config = Config { memory_bytes_max: 40_000, ..eventual::config(1) };
+    let mut cluster = eventual::cluster_with(3, config, "SHARDS 1");
+    for n in 0..300 {
+        eventual::at_once(&mut cluster, 0, &format!("HSET e:{n} f {n:0500}"), ":1|");
+        cluster.advance(20);
+    }
+    eventual::settle(&mut cluster);
+    let counts = |node: &Node| {
+        let scrub = &node.workers[0].shards.local_replica(eventual::SHARD).unwrap().scrub;
+        (scrub.compared, scrub.differed, node.tables[eventual::SHARD as usize].reads())
+    };
+    let before = Vec::from_iter(cluster.nodes.iter().map(counts));
+    cluster.advance(30_000);
+    for ((compared, differed, reads), before) in cluster.nodes.iter().map(counts).zip(before) {
+        assert!(compared > before.0 + 3);
+        assert_eq!((differed, reads), (0, before.2));
+    }
 }
 
 #[test]

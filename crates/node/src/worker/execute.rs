@@ -37,7 +37,12 @@ impl Worker {
         shards: &ShardList,
     ) {
         let proto = conn.proto;
-        let outcome = self.execute(&mut conn.output, proto, spec, args, shards, Mode::default());
+        let mode = Mode { may_miss: true, ..Mode::default() };
+        let outcome = self.execute(&mut conn.output, proto, spec, args, shards, mode);
+        if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut self.scripts.wants_data) {
+            let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
+            return self.park_aside(conn, work, shards);
+        }
         if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut self.scripts.wants_all) {
             let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
             let all = self.shards_wanted(args);

@@ -332,10 +332,15 @@ impl Worker {
         if spec.flags & flag::SCRIPT != 0 {
             self.expect_wanted(&asked, std::iter::once(args[0]));
         }
-        let (done, block) =
-            self.execute_in(asked.shard, proto, spec, &args, Mode::default(), caller);
+        let mode = Mode { may_miss: true, ..Mode::default() };
+        let (done, block) = self.execute_in(asked.shard, proto, spec, &args, mode, caller);
         if let Some(wanted) = self.scripts.take_wanted() {
             return self.give_script_back(asked, &wanted);
+        } else if std::mem::take(&mut self.scripts.wants_data) {
+            if let Some(body) = self.pass_locks(asked, proto, Body::Command(kept.clone())) {
+                self.serve_body(asked, proto, body);
+            }
+            return self.wake_waiters(asked.shard);
         }
         let Some(block) = block else { return self.finish(asked, done) };
         if done.changed {
@@ -362,7 +367,7 @@ impl Worker {
         };
         let (spec, args) = (*spec, args.clone());
         let args = args.slices();
-        let mode = Mode { in_transaction: false, retried: true };
+        let mode = Mode { retried: true, ..Mode::default() };
         let caller = self.caller_of(&asked);
         let before = self.shards.db.change_for(asked.author);
         let (done, block) = self.execute_in(asked.shard, job.proto, spec, &args, mode, caller);
@@ -471,7 +476,7 @@ impl Worker {
                     if spec.flags & flag::WRITES == 0
                         || self.turn.changed_bytes - start < TRANSACTION_BYTES_MAX =>
                 {
-                    let mode = Mode { in_transaction: true, retried: false };
+                    let mode = Mode { in_transaction: true, ..Mode::default() };
                     let (done, _) = self.execute_in(shard, proto, spec, &args, mode, None);
                     replies.push(done.reply);
                     all.changed |= done.changed;

@@ -327,6 +327,19 @@ fn commands_that_need_keys_of_several_shards_together_are_atomic_and_execute_onc
 
 #[test]
 #[ignore = "long"]
+fn scripts_and_listings_stay_correct_while_they_wait_for_the_disk() {
+    let options = Options { load: Some("cold"), faults_us: 10 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..6 {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.reached.count(RarePath::ScriptMissed) > 100, "{stats:?}");
+}
+
+#[test]
+#[ignore = "long"]
 fn a_popped_job_exists() {
     let options = Options { load: Some("jobs"), faults_us: 10 * SECOND, ..Options::default() };
     let mut stats = Stats::default();

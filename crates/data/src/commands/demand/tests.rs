@@ -92,7 +92,7 @@ impl Cold {
 
     fn request(&mut self, args: &[&[u8]]) -> Wait {
         let Harness { db, settings, .. } = &mut self.harness;
-        let wait = request(db, spec(args), args, settings).0;
+        let wait = request(db, spec(args), args, settings, Execution::Final).0;
         key_positions(spec(args), args)
             .iter()
             .for_each(|at| set_pinned(db, args[*at], wait != Wait::No));
@@ -136,7 +136,7 @@ fn compare(seed: u64) {
                 .into_iter()
                 .for_each(|it| it.run_and_undo(&[&args, &words(&other)]));
         } else {
-            let is_prefetched = prng.below(4) > 0 && !line.starts_with("SCAN");
+            let is_prefetched = prng.below(4) > 0;
             while is_prefetched && leader.request(&args) != Wait::No {
                 leader.churn(prng);
             }
@@ -182,6 +182,43 @@ fn cold_shards_answer_and_log_like_resident_ones() {
 #[ignore = "long"]
 fn cold_shards_do_so_for_many_seeds() {
     (20..300).for_each(compare);
+}
+
+#[test]
+fn listings_stay_exact_while_their_keys_change_and_leave_memory() {
+    let lines = [
+        "KEYS n1*",
+        "KEYS *",
+        "SCAN 0 COUNT 100",
+        "SORT l BY n* LIMIT 1 3 GET n1*",
+        "SORT l GET n*",
+    ];
+    let (prng, mut warm, mut cold) = (&mut Prng::new(1), harness(), Cold::new(true));
+    [&mut warm, &mut cold.harness]
+        .into_iter()
+        .for_each(|it| it.check("RPUSH l 1 2 3 4 5 6", ":6|"));
+    for line in lines.into_iter().chain(["RANDOMKEY"]).cycle().take(600) {
+        for is_first in std::iter::once(true).chain(std::iter::repeat(false)) {
+            if !is_first && cold.request(&words(line)) == Wait::No {
+                break;
+            }
+            let change =
+                ["SET n# #", "SET n# # PX 9", "DEL n#", "RENAME n# n1#"][prng.below(4) as usize];
+            let change = change.replace('#', &prng.below(20).to_string());
+            warm.now += 1;
+            cold.harness.now = warm.now;
+            assert_eq!(cold.harness.run(&change), warm.run(&change));
+            (0..3).for_each(|_| cold.churn(prng));
+        }
+        let (reads, reply) = (cold.harness.tables[0].reads(), cold.harness.run(line));
+        assert_eq!(cold.harness.tables[0].reads(), reads, "{line} read the table");
+        match line {
+            "RANDOMKEY" => {
+                warm.check(&format!("EXISTS {}", reply.split('|').nth(1).unwrap()), ":1|")
+            }
+            _ => assert_eq!(reply, warm.run(line), "{line}"),
+        }
+    }
 }
 
 /// Collections of 2,000 elements and a long string, all only in the table.

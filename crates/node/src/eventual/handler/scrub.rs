@@ -7,6 +7,7 @@ use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_data::eventual::Comparison;
+use quorate_data::keyspace::fetching::Wait;
 
 impl Worker {
     /// At the primary: acts on the last check, and begins the next one.
@@ -35,6 +36,8 @@ impl Worker {
         }
         if ids.is_empty() || !is_due(self) {
             return;
+        } else if self.shards.db.shard(shard).request_digests(from, CHECK_KEYS) != Wait::No {
+            return self.maintenance.loading.expect(shard);
         }
         self.proposer().propose_one(shard);
         let Ok(digests) = self.shards.db.shard(shard).digests(round, from, CHECK_KEYS) else {
@@ -61,7 +64,14 @@ impl Worker {
             return;
         };
         self.proposer().propose_one(shard);
-        let comparison = self.shards.db.shard(shard).compare(&digests);
+        let keyspace = self.shards.db.shard(shard);
+        let comparison = match keyspace.request_comparison(&digests) {
+            Wait::No => keyspace.compare(&digests),
+            Wait::Brief | Wait::Long => {
+                self.maintenance.loading.expect(shard);
+                Ok(Comparison::Later)
+            }
+        };
         self.check_damage(shard);
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let same = match comparison {

@@ -3,13 +3,14 @@
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
+use crate::maintenance::read_ahead::Reader;
 use crate::protocol::peer::eventual::Batch;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, Duty, ReplicaId};
+use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId};
 
 /// Bytes of batches that a shard merges at a time.
 /// At the bound: the rest waits until clients are served.
@@ -34,15 +35,28 @@ impl Worker {
         let log = &self.shards[shard].log;
         let is_hasty = active(Mutation::Eventual(EventualBug::SendBeforeSync));
         let commit = if is_hasty { log.last_index() } else { log.commit() };
+        let mut waiting = Vec::new();
         while let Some(own) = self.shards.local_replica(shard) {
-            let next =
-                own.streams.iter().find_map(|(id, it)| Some((id, it, it.wants_after(commit)?)));
+            let mut peers = own.streams.iter().filter(|(id, _)| !waiting.contains(id));
+            let next = peers.find_map(|(id, it)| Some((id, it, it.wants_after(commit)?)));
+            drop(peers);
             let Some((id, peer, after)) = next else { return };
             let (me, node) = (own.id, peer.node);
+            let wants = |peer: &Peer, dot: Dot| dot.replica != id && peer.wants(dot);
+            let stored =
+                self.shards.merged(shard).backlog().first_stored(after, |dot| wants(peer, dot));
+            let read = stored
+                .map(|from| self.maintainer().read_until(shard, Reader::Backlog(node), &from));
+            let Some(until) = read.unwrap_or(Some(None)) else {
+                waiting.push(id);
+                continue;
+            };
+            let upto =
+                until.and_then(|key| Backlog::index_before(&key)).unwrap_or(commit).min(commit);
+            let peer = self.shards.local_replica(shard).and_then(|own| own.streams.get(id));
+            let wanted = |dot, _| peer.is_some_and(|peer| wants(peer, dot));
             let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-            let wanted = |dot: quorate_data::eventual::Dot, _| dot.replica != id && peer.wants(dot);
-            let Ok(stretch) = keyspace.backlog_between((after, commit), BATCHES_BYTES, wanted)
-            else {
+            let Ok(stretch) = keyspace.backlog_between((after, upto), BATCHES_BYTES, wanted) else {
                 return self.lose_backlog(shard);
             };
             let peer = self.shards.peer_mut(shard, node, id).expect("it was just found");
