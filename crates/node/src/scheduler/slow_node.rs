@@ -151,3 +151,22 @@ impl Scheduler<'_> {
         self.slowness.next.get_or_insert(now);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::cluster::Cluster;
+
+    #[test]
+    fn a_slow_node_hands_over_its_leaderships_in_portions() {
+        let mut cluster = Cluster::new(3, 1, 600);
+        cluster.elect();
+        let led = |it: &Cluster| (0..600).filter(|shard| it.leader(*shard) == Some(0)).count();
+        let before = led(&cluster);
+        cluster.nodes[0].workers[0].scheduler().lead_nothing();
+        cluster.advance(RETRY_MS / 2);
+        assert_eq!(led(&cluster), before - TRANSFERS_MAX);
+        cluster.advance(2 * RETRY_MS);
+        assert_eq!(led(&cluster), 0);
+    }
+}
