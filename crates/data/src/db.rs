@@ -503,8 +503,9 @@ impl Db {
         }
         self.delete(to)?;
         // No table read may follow: a failure would lose the only copy of the collection.
-        let Coll { kind, encoding, aux, elements, flags, expiry, .. } =
-            *self.shard(source.shard).take_coll(source.hash, from);
+        let taken = self.shard(source.shard).take_coll(source.hash, from);
+        let aux = taken.aux().to_vec();
+        let Coll { kind, encoding, elements, flags, expiry, .. } = *taken;
         let keyspace = self.shard(target.shard);
         let mut coll = CollMut::open(keyspace, target.hash, to, kind);
         coll.fill(elements);

@@ -237,6 +237,15 @@ impl Run {
         Self { prefix_len: prefix.len(), first: prefix, count: 0, packed: Vec::new() }
     }
 
+    /// A run without a prefix that has room for this many bytes.
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        Self { packed: Vec::with_capacity(bytes), ..Self::new(Vec::new()) }
+    }
+
+    pub(crate) fn packed_bytes(&self) -> usize {
+        self.packed.len()
+    }
+
     /// The first key.
     pub fn first(&self) -> &[u8] {
         &self.first

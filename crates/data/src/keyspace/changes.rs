@@ -391,7 +391,7 @@ impl Keyspace {
             Entry::Coll(coll) => {
                 coll.key = to.into();
                 coll.elements.change_all(dirty);
-                coll.removed = None;
+                coll.take_removed();
                 (coll.version, coll.generation) = (version, version);
             }
             Entry::Flat(_) => {

@@ -207,7 +207,7 @@ impl<'a> CollMut<'a> {
         self.keyspace.note(|| Note::Element { sub: Sub::from_slice(sub), val: old.clone() });
         if self.flags & STORED != 0 {
             self.keyspace.deleted_bytes += sub.len() + old.as_ref().map_or(0, Val::len);
-            self.coll().removed.get_or_insert_default().0.push(Sub::from_slice(sub));
+            self.coll().note_removed(sub);
         }
         old
     }
@@ -220,13 +220,10 @@ impl<'a> CollMut<'a> {
 
     /// Replaces the type-specific data stored with the elements.
     pub fn set_aux(&mut self, aux: &[u8]) {
-        if *self.aux != *aux {
+        if self.aux() != aux {
             self.begin();
             let old = hash::earliest(self);
-            match &mut self.coll().aux {
-                own if own.len() == aux.len() => own.copy_from_slice(aux),
-                own => *own = aux.into(),
-            }
+            self.coll().place_aux(aux);
             let new = hash::earliest(self);
             self.keyspace.field_expiries.update(self.place, old, new);
         }
@@ -301,7 +298,7 @@ impl<'a> CollMut<'a> {
                 key: coll.key.clone(),
                 kind: coll.kind,
                 encoding: coll.encoding,
-                aux: coll.aux.to_vec(),
+                aux: coll.aux().to_vec(),
                 expiry: (coll.expiry != 0).then_some(coll.expiry),
             })),
         });
@@ -338,7 +335,7 @@ impl<'a> CollMut<'a> {
             coll.rest = None;
         }
         let doomed = doomed && coll.kind != Kind::Stream;
-        self.keyspace.recorder.close(doomed, coll.encoding, &coll.aux);
+        self.keyspace.recorder.close(doomed, coll.encoding, coll.aux());
         let now = self.keyspace.recorder.now();
         coll.accessed = self.keyspace.uses.changed(now, coll.accessed);
         if !self.existed {

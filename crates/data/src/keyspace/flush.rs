@@ -67,6 +67,9 @@ const WHOLE_MAX: usize = 128;
 /// Longer strings stay out of the packed buffer, where they would be copied whenever it grows.
 const PACKED_BYTES_MAX: usize = 4 << 10;
 
+/// The packed buffer is handed on at this size, since growing it further would copy more.
+const RUN_BYTES: usize = if cfg!(test) { 100 } else { 56 << 10 };
+
 /// The tombstones that the end of a flush drops.
 /// At the bound: the others follow in the background.
 const DROPPED_TOMBS_MAX: usize = 500;
@@ -90,7 +93,7 @@ pub(crate) struct FlushBuilder {
     /// Removed elements, with the table key prefix of their collection.
     removed: Vec<(Vec<u8>, Vec<Sub>)>,
     ops: Vec<TableOp>,
-    /// Records of short strings in place order, and the last place among them.
+    /// Tombstones and records of short strings in place order, and the last place among them.
     packed: Run,
     packed_until: Option<u64>,
     /// Scratch buffer.
@@ -112,7 +115,9 @@ impl FlushBuilder {
         }
         entry.set_flags(flags & !cycle.due() | STORED);
         if flags & TOMB != 0 {
-            if !self.clear {
+            if !self.clear && self.may_pack(place) {
+                self.pack(place, entry);
+            } else if !self.clear {
                 self.ops.push(TableOp::Delete(record_key(place, entry.key())));
             }
             self.tombs.push(place);
@@ -141,13 +146,8 @@ impl FlushBuilder {
     }
 
     fn write(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
-        let is_next =
-            self.places.sorted().first() == Some(&place) && self.packed_until < Some(place);
-        if let Some(value) = entry.value()
-            && is_next
-            && entry.bytes() <= PACKED_BYTES_MAX
-        {
-            return self.pack(place, entry, value);
+        if entry.coll().is_none() && entry.bytes() <= PACKED_BYTES_MAX && self.may_pack(place) {
+            return self.pack(place, entry);
         }
         let key = record_key(place, entry.key());
         let mut value = Vec::new();
@@ -157,8 +157,8 @@ impl FlushBuilder {
             Entry::Coll(coll) => {
                 value.push(coll.encoding);
                 value.extend_from_slice(&coll.generation.to_le_bytes());
-                value.extend_from_slice(&coll.aux);
-                let removed = coll.removed.take().map_or(Vec::new(), |all| all.0);
+                value.extend_from_slice(coll.aux());
+                let removed = coll.take_removed();
                 if self.has_summaries {
                     self.ops.extend(summary::write(place, coll, removed.len()));
                 }
@@ -175,16 +175,28 @@ impl FlushBuilder {
         self.ops.push(TableOp::Put(key, value));
     }
 
-    /// Writes a string without an allocation of its own, which another thread would have to free.
-    fn pack(&mut self, place: u64, entry: &Entry, value: &[u8]) {
+    fn may_pack(&self, place: u64) -> bool {
+        self.places.sorted().first() == Some(&place) && self.packed_until < Some(place)
+    }
+
+    /// Writes a string or tombstone without an allocation of its own, which another thread would have to
+    /// free.
+    fn pack(&mut self, place: u64, entry: &Entry) {
+        if self.packed.packed_bytes() >= RUN_BYTES {
+            let next = Run::with_capacity(RUN_BYTES + 2 * PACKED_BYTES_MAX);
+            self.ops.push(TableOp::Run(std::mem::replace(&mut self.packed, next)));
+        }
+        self.packed_until = Some(place);
         self.record.clear();
         put_record_key(&mut self.record, place, entry.key());
+        if entry.is_tomb() {
+            return self.packed.delete(&self.record);
+        }
         let key_len = self.record.len();
         put_head(&mut self.record, entry);
-        self.record.extend_from_slice(value);
+        self.record.extend_from_slice(entry.value().expect("a dirty string is loaded"));
         let (key, value) = self.record.split_at(key_len);
         self.packed.put(key, value);
-        self.packed_until = Some(place);
     }
 
     /// Writes about `limit` due elements and subtracts them from `limit`. Returns true if none
@@ -499,7 +511,7 @@ pub(crate) fn decode_record(key: &[u8], record: &[u8]) -> Option<Entry> {
         return Some(Entry::string(key, reader.rest(), version, expiry, flags & RAW != 0, 0));
     }
     let (encoding, generation) = (reader.u8()?, reader.u64()?);
-    Some(Entry::Coll(Box::new(Coll {
+    let mut coll = Box::new(Coll {
         key: key.into(),
         kind,
         flags: flags & EXPIRES,
@@ -508,11 +520,12 @@ pub(crate) fn decode_record(key: &[u8], record: &[u8]) -> Option<Entry> {
         version,
         generation,
         expiry: expiry.unwrap_or(0),
-        aux: reader.rest().into(),
         elements: Sorted::default(),
-        removed: None,
+        extra: None,
         rest: Some(Box::default()),
-    })))
+    });
+    coll.place_aux(reader.rest());
+    Some(Entry::Coll(coll))
 }
 
 #[cfg(test)]

@@ -333,7 +333,7 @@ impl Keyspace {
     fn admit(&mut self, place: u64, key: &[u8], entry: Option<Entry>) -> Result<Entry, TableError> {
         let is_sound = |entry: &Entry| {
             place == place_hash(self.index.seed(), key)
-                && entry.coll().is_none_or(|coll| is_aux(coll.kind, &coll.aux))
+                && entry.coll().is_none_or(|coll| is_aux(coll.kind, coll.aux()))
         };
         let mut entry = entry.filter(is_sound).ok_or_else(|| self.damaged(key))?;
         entry.set_flags(entry.flags() | STORED);

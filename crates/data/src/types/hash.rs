@@ -74,12 +74,12 @@ pub(crate) fn has_ttls(kind: Kind, aux: &[u8]) -> bool {
 /// Returns when the first field expires, if `coll` is a hash.
 #[inline]
 pub(crate) fn earliest(coll: &Coll) -> Option<Millis> {
-    if coll.kind == Kind::Hash { Reader::new(&coll.aux).u64() } else { None }
+    if coll.kind == Kind::Hash { Reader::new(coll.aux()).u64() } else { None }
 }
 
 /// Whether `sub` belongs to the expiry index of a hash.
 pub(crate) fn is_index(coll: &Coll, sub: &[u8]) -> bool {
-    has_ttls(coll.kind, &coll.aux) && sub.starts_with(&INDEX)
+    has_ttls(coll.kind, coll.aux()) && sub.starts_with(&INDEX)
 }
 
 /// The fields of a hash that have not expired by some time.
@@ -249,7 +249,7 @@ impl<'a> Editor<'a> {
 
     /// Sets the expiry of an existing field.
     pub(crate) fn expire(&mut self, field: &[u8], at: Millis) {
-        if self.coll.aux.is_empty() {
+        if self.coll.aux().is_empty() {
             self.rename_marked(escape);
             self.coll.set_aux(&encode_aux(at, 1));
         }
@@ -307,7 +307,7 @@ fn encode_aux(earliest: Millis, ttls: usize) -> Vec<u8> {
 
 #[inline]
 fn ttl_count(coll: &Coll) -> usize {
-    coll.aux
+    coll.aux()
         .last_chunk()
         .map_or(0, |count| u64::from_le_bytes(*count).min(u32::MAX.into()) as usize)
 }

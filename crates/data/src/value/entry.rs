@@ -10,7 +10,7 @@
 //! *tombstone* until the next flush has completed.
 
 use super::partial::Rest;
-use crate::value::sorted::{Sorted, Sub};
+use crate::value::sorted::{Sorted, Sub, Val};
 use quorate_base::Millis;
 use quorate_base::codec::put_varint;
 
@@ -123,17 +123,19 @@ pub struct Coll {
     /// Distinguishes this collection's elements on disk from those of earlier ones of the same key.
     pub(crate) generation: u64,
     pub(crate) expiry: Millis,
-    pub(crate) aux: Box<[u8]>,
     pub(crate) elements: Sorted,
-    /// Elements removed since the last flush.
-    pub(crate) removed: Option<Box<Removed>>,
+    pub(crate) extra: Option<Box<Extra>>,
     /// `None` if all elements are in memory.
     pub(crate) rest: Option<Box<Rest>>,
 }
 
-/// Boxed, because few collections have any.
+/// What most hashes, sets and sorted sets do not need.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Removed(pub(crate) Vec<Sub>);
+pub(crate) struct Extra {
+    aux: Val,
+    /// Elements removed since the last flush.
+    removed: Vec<Sub>,
+}
 
 impl Coll {
     /// The loaded elements in order.
@@ -158,7 +160,30 @@ impl Coll {
 
     /// Returns the type-specific data stored with the elements; initially empty.
     pub fn aux(&self) -> &[u8] {
-        &self.aux
+        self.extra.as_ref().map_or(&[], |extra| &extra.aux)
+    }
+
+    pub(crate) fn place_aux(&mut self, aux: &[u8]) {
+        if self.aux() != aux {
+            let own = &mut self.extra.get_or_insert_default().aux;
+            own.clear();
+            own.extend_from_slice(aux);
+        }
+    }
+
+    /// The elements removed since the last flush.
+    pub(crate) fn removed(&self) -> &[Sub] {
+        self.extra.as_ref().map_or(&[], |extra| &extra.removed)
+    }
+
+    pub(crate) fn note_removed(&mut self, sub: &[u8]) {
+        self.extra.get_or_insert_default().removed.push(Sub::from_slice(sub));
+    }
+
+    pub(crate) fn take_removed(&mut self) -> Vec<Sub> {
+        let removed = self.extra.as_mut().map(|extra| std::mem::take(&mut extra.removed));
+        self.extra.take_if(|extra| extra.aux.is_empty());
+        removed.unwrap_or_default()
     }
 
     /// Returns the type-specific number of the encoding that Redis would report; initially 0.
@@ -174,7 +199,8 @@ impl Coll {
     /// About how many bytes of memory the collection takes.
     pub(crate) fn bytes(&self) -> usize {
         let rest = self.rest.as_ref().map_or(0, |rest| rest.bytes());
-        size_of::<Self>() + self.key.len() + self.aux.len() + self.elements.bytes() + rest
+        let aux = if self.aux().is_empty() { 0 } else { size_of::<Extra>() + self.aux().len() };
+        size_of::<Self>() + self.key.len() + aux + self.elements.bytes() + rest
     }
 }
 

@@ -208,7 +208,7 @@ impl Coll {
         let changes = self.rest.as_ref().map_or(0, |rest| rest.changes);
         let mut rest = Rest { len, is_big: true, changes, ..Rest::default() };
         rest.add(Sub::from_slice(self.kind.ranked_prefix().0), End::before(self.floor()));
-        self.removed.iter().flat_map(|all| &all.0).for_each(|sub| rest.add_name(sub));
+        self.removed().iter().for_each(|sub| rest.add_name(sub));
         self.elements = self.elements.marked(dirty);
         self.rest = Some(Box::new(rest));
     }

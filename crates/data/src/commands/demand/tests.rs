@@ -214,7 +214,7 @@ fn listings_stay_exact_while_their_keys_change_and_leave_memory() {
         assert_eq!(cold.harness.tables[0].reads(), reads, "{line} read the table");
         match line {
             "RANDOMKEY" => {
-                warm.check(&format!("EXISTS {}", reply.split('|').nth(1).unwrap()), ":1|")
+                warm.check(&format!("EXISTS {}", reply.split('|').nth(1).unwrap()), ":1|");
             }
             _ => assert_eq!(reply, warm.run(line), "{line}"),
         }
