@@ -16,11 +16,13 @@ use super::batch::{Batch, Operation};
 use super::dot::VersionVector;
 use crate::keyspace::Keyspace;
 use crate::keyspace::fetching::Wait;
+use crate::keyspace::loading::gap_to_whole;
 use crate::keyspace::lookup::{Depth, Gap};
 use crate::place::group_start;
 use crate::place::{PLACES, place_hash};
 use crate::table::TableError;
 use crate::value::entry::Entry;
+use crate::value::partial::Range;
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::hash::hash64;
@@ -33,6 +35,9 @@ const DIGEST_ELEMENTS_MAX: usize = 512;
 /// Bytes of batches by which a replica may be ahead in a digest comparison.
 /// At the bound: the keys are compared in the next round.
 const DIGEST_LEAD_BYTES_MAX: usize = 1 << 20;
+
+/// An unloaded big value is read in one of this many rounds, which bounds the memory of a check.
+const BIG_VALUE_ROUNDS: u64 = 16;
 
 /// In place of the hash of a value that would take long to load, or whose increments are unordered.
 const UNKNOWN: u64 = 0;
@@ -98,9 +103,9 @@ impl Keyspace {
         let mut hashes = BTreeMap::new();
         for key in keys {
             let place = place_hash(self.index.seed(), &key);
-            if let Some(gap) = self.digest_gap(place, &key) {
-                self.fill(place, &key, gap, &mut (2 * DIGEST_ELEMENTS_MAX))?;
-            }
+            while let Some(gap) = self.digest_gap(round, place, &key)
+                && self.fill(place, &key, gap, &mut (2 * DIGEST_ELEMENTS_MAX))?
+            {}
             self.fetching.unpin(place, &key);
             let is_final = !self.eventual().expect(IS_EVENTUAL).histories.is_unordered(place, &key);
             let entry = self.index.get(place, &key).filter(|it| it.is_whole() && is_final);
@@ -113,7 +118,7 @@ impl Keyspace {
     }
 
     /// Requests what [`Keyspace::digests`] would read.
-    pub fn request_digests(&mut self, from: u64, limit: usize) -> Wait {
+    pub fn request_digests(&mut self, round: u64, from: u64, limit: usize) -> Wait {
         if self.resident {
             return Wait::No;
         } else if let Err(wait) = self.request_page(from, limit) {
@@ -124,7 +129,7 @@ impl Keyspace {
         for key in self.digested_keys(from, limit).unwrap_or_default().0 {
             let place = place_hash(self.index.seed(), &key);
             self.fetching.pin(place, &key);
-            if let Some(gap) = self.digest_gap(place, &key) {
+            if let Some(gap) = self.digest_gap(round, place, &key) {
                 wait = wait.max(self.request(place, &key, gap));
             }
         }
@@ -133,7 +138,10 @@ impl Keyspace {
 
     /// Requests what [`Keyspace::compare`] would read.
     pub fn request_comparison(&mut self, other: &Digests) -> Wait {
-        self.request_digests(other.from, other.hashes.len() + 1)
+        if !self.eventual().expect(IS_EVENTUAL).seen.covers(&other.context) {
+            return Wait::No;
+        }
+        self.request_digests(other.round, other.from, other.hashes.len() + 1)
     }
 
     /// Also returns the end of their range.
@@ -149,9 +157,19 @@ impl Keyspace {
     }
 
     /// A collection that takes more than one read is not loaded for a digest.
-    fn digest_gap(&self, place: u64, key: &[u8]) -> Option<Gap> {
-        let rest = self.index.get(place, key).and_then(|it| it.coll()?.rest.as_ref());
-        self.gap(place, key, Depth::Elements).filter(|_| rest.is_none_or(|it| !it.is_big))
+    fn digest_gap(&self, round: u64, place: u64, key: &[u8]) -> Option<Gap> {
+        let is_its_turn = place.wrapping_add(round).is_multiple_of(BIG_VALUE_ROUNDS);
+        let Some(coll) = self.index.get(place, key).and_then(Entry::coll) else {
+            return self.gap(place, key, if is_its_turn { Depth::Elements } else { Depth::Head });
+        };
+        coll.rest.as_ref().filter(|rest| !rest.is_big)?;
+        match gap_to_whole(coll) {
+            // This reads as much as a small collection has.
+            Gap::Range(range, len) if !is_its_turn => {
+                Some(Gap::Range(Range { count: 1, ..range }, len))
+            }
+            gap => Some(gap),
+        }
     }
 
     /// Compares the local keys with another replica's digests. The current batch must be empty.

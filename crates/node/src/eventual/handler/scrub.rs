@@ -36,7 +36,7 @@ impl Worker {
         }
         if ids.is_empty() || !is_due(self) {
             return;
-        } else if self.shards.db.shard(shard).request_digests(from, CHECK_KEYS) != Wait::No {
+        } else if self.shards.db.shard(shard).request_digests(round, from, CHECK_KEYS) != Wait::No {
             return self.maintenance.loading.expect(shard);
         }
         self.proposer().propose_one(shard);
