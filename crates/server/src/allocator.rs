@@ -11,13 +11,19 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The smallest unit that mimalloc can purge.
+const PURGED_KIB_MIN: std::ffi::c_long = 64;
+
 /// Disables transparent huge pages, as Redis does, unless `MIMALLOC_ALLOW_THP` is set. They save
 /// some CPU time, but the kernel refills released holes in them, so a node would never shrink.
 pub(crate) fn avoid_huge_pages() {
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_some() {
+        return;
+    }
+    // mimalloc saw huge pages when it started, and would purge only whole ones.
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_min_size, PURGED_KIB_MIN);
     #[cfg(target_os = "linux")]
-    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none()
-        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
-    {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(%error, "cannot disable transparent huge pages");
     }
 }

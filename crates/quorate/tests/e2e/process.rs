@@ -513,3 +513,28 @@ fn a_directory_with_other_databases_says_so_and_has_their_keys_after_a_crash() {
     assert_eq!(client.line("SELECT 0").bytes(), b"OK");
     assert_eq!(client.line("DBSIZE").number(), Some(1));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "long"]
+fn an_idle_node_returns_the_memory_of_flushed_keys() {
+    let data = directory();
+    let node = Node::start(data.path(), &["--memory", "16mb", "--workers", "1"]);
+    let (mut client, value) = (node.client(), "x".repeat(2_000));
+    for batch in 1..=120 {
+        (0..1_000).for_each(|n| client.queue(&["SET", &format!("{batch}:{n}"), &value]));
+        client.flush().unwrap();
+        (0..1_000).for_each(|_| assert!(!client.read().unwrap().is_error()));
+        if batch % 40 == 0 {
+            assert!(!client.line("FLUSHALL ASYNC").is_error());
+        }
+    }
+    let number = |text: &str, name: &str| -> Option<u64> {
+        text.split_once(name)?.1.split_whitespace().next()?.parse().ok()
+    };
+    let pid = number(&client.line("INFO server").text(), "process_id:").unwrap();
+    eventually("the process has shrunk", || {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        number(&status, "RssAnon:").filter(|kib| *kib < 64 << 10)
+    });
+}
