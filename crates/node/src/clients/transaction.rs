@@ -21,6 +21,7 @@ use crate::worker::dispatch::ShardList;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::ShardId;
+use quorate_data::Spec;
 use quorate_data::command::{KeyUse, Keys, flag};
 use quorate_data::database;
 
@@ -169,7 +170,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     for (command, args) in &multi.queued {
         if let Command::Data(spec) = command {
             some.clear();
-            worker.shards_of(spec, &args.slices(), &mut some);
+            shards_in_exec(worker, spec, &args.slices(), &mut some);
             shards.extend_from_slice(&some);
         }
     }
@@ -185,6 +186,16 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         worker.execute_queued(conn, &shards);
     } else {
         worker.park_aside(conn, Work::Exec, &shards);
+    }
+}
+
+/// A standalone node cannot rerun a transaction whose script turns out to need another worker's shard.
+/// So the script gets its whole database.
+fn shards_in_exec(worker: &mut Worker, spec: &Spec, args: &[&[u8]], out: &mut ShardList) {
+    if spec.is(flag::SCRIPT) && worker.config.workers > 1 && !worker.topology.in_cluster() {
+        out.extend(worker.shards.db.map().shards_of(database::of_command(args)));
+    } else {
+        worker.shards_of(spec, args, out);
     }
 }
 
@@ -221,7 +232,7 @@ impl Worker {
             match command {
                 Command::Data(spec) => {
                     let mut list = ShardList::new();
-                    self.shards_of(spec, &args, &mut list);
+                    shards_in_exec(self, spec, &args, &mut list);
                     // Since EXEC waited for its shards another client may have shown that a script
                     // needs more.
                     list.retain(|shard| shards.contains(shard));

@@ -486,3 +486,11 @@ mod in_a_cluster {
         panic!("the node that was away still knows the functions");
     }
 }
+
+#[test]
+fn a_script_in_a_transaction_uses_undeclared_keys_of_other_workers() {
+    let mut node = Node::new(2);
+    let (here, there, client) = (node.key_at(0, "a"), node.key_at(1, "b"), node.client_at(0));
+    let script = format!("EVAL \"return redis.call('INCR', '{there}')\" 1 {here}");
+    node.check(client, &format!("MULTI\r\n{script}\r\nEXEC"), "+OK|+QUEUED|*1|:1|");
+}
