@@ -329,17 +329,6 @@ impl SpaceMap {
         shards.into_iter()
     }
 
-    /// The shards that hold keys of `slot` in database 0, in ascending order.
-    pub fn shards_of_slot(&self, slot: u16) -> Vec<ShardId> {
-        let mut shards: Vec<_> = self.spaces.iter().map(|space| space.shard_at(slot)).collect();
-        let here =
-            |h: &&Migration| h.part.database() == 0 && (h.part.first..=h.part.last).contains(&slot);
-        shards.extend(self.moving.iter().filter(here).flat_map(|h| [h.from, h.to]));
-        shards.sort_unstable();
-        shards.dedup();
-        shards
-    }
-
     /// The space that `key` belongs to.
     #[inline]
     pub fn space_of(&self, key: &[u8]) -> &SpaceShards {

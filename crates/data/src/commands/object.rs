@@ -4,6 +4,7 @@ use crate::command::{Ctx, KeyUse, Keys, Run, Spec, flag};
 use crate::error::Error;
 use crate::keyspace::access_stats::Usage;
 use crate::parse;
+use crate::types::string::EMBEDDED_BYTES_MAX;
 use crate::value::entry::{Entry, Kind};
 
 /// The commands in Redis' `generic` group.
@@ -98,8 +99,6 @@ const OBJECT_HELP: &[&str] = &[
 
 /// The encoding that Redis 7.2 would have for the value.
 fn encoding(entry: &Entry) -> &'static str {
-    /// The longest string that Redis embeds in its object, bytes.
-    const EMBEDDED_BYTES_MAX: usize = 44;
     let Some(coll) = entry.coll() else {
         let value = entry.value().unwrap_or_default();
         return match () {
@@ -188,6 +187,8 @@ mod tests {
         h.check("SET a 12", "+OK|");
         h.check("OBJECT ENCODING a", "$3|int|");
         h.check("SET a 012", "+OK|");
+        h.check("object encoding a", "$6|embstr|");
+        h.run_and_undo(&[&[b"setbit", b"a", b"0", b"1"]]);
         h.check("object encoding a", "$6|embstr|");
         h.now += 5000;
         h.check("OBJECT IDLETIME a", ":5|");

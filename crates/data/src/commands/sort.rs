@@ -199,7 +199,10 @@ fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error
 /// those of GET follow only when those of BY are loaded too.
 pub(super) fn referred_keys(db: &mut Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Error> {
     let options = Options::parse(args[1], &args[2..], true)?;
-    if keys(args, &mut KeyPositions::new()) || !db.is_at_hand(args[1]) {
+    if keys(args, &mut KeyPositions::new())
+        || !db.is_at_hand(args[1])
+        || db.loaded(args[1]).is_none()
+    {
         return Ok(Vec::new());
     }
     let (mut all, kind) = elements(db, args[1])?;

@@ -43,7 +43,7 @@ const DRAWS_MAX: usize = 16;
 const DRAWN_KEYS: usize = 16;
 
 /// The pages without a live key that are fetched for RANDOMKEY.
-/// At the bound: the worker reads further ones.
+/// At the bound: the whole table is searched.
 const EMPTY_PAGES_MAX: usize = 16;
 
 /// Called with each live key and its type.
@@ -155,25 +155,37 @@ impl Keyspace {
         [start..u64::MAX, places.start..start]
     }
 
-    /// Returns a random live key of a shard that is not resident.
-    fn draw(&self, places: &Range<u64>, prng: &mut Prng) -> Result<Option<Vec<u8>>, TableError> {
-        let mut keys = Vec::new();
+    /// Returns a random live key, if there is any. `all` is the search for all keys.
+    fn draw(
+        &self,
+        all: &Query,
+        places: &Range<u64>,
+        prng: &mut Prng,
+    ) -> Result<Option<Vec<u8>>, TableError> {
+        let (mut keys, mut pages) = (Vec::new(), 0..EMPTY_PAGES_MAX);
         for mut range in self.draw_ranges(places) {
             while keys.is_empty() && !range.is_empty() {
-                let (_, next) =
-                    self.walk(range.start, DRAWN_KEYS, &mut |name, _| keys.push(name.to_vec()))?;
+                let limit = pages.next().map_or(STEP_KEYS, |_| DRAWN_KEYS);
+                let (_, next) = self.walk_for(Some(all), range.start, limit, &mut |name, _| {
+                    keys.push(name.to_vec());
+                })?;
                 range.start = next.unwrap_or(u64::MAX);
             }
         }
+        if keys.is_empty() {
+            return Ok(None);
+        }
         self.next_draw.set(prng.next_u64());
-        let nth = prng.below(keys.len().max(1) as u64) as usize;
-        Ok(keys.into_iter().nth(nth))
+        Ok(Some(keys.swap_remove(prng.below(keys.len() as u64) as usize)))
     }
 
-    fn request_draw(&mut self, places: &Range<u64>) -> Result<(), Wait> {
+    fn request_draw(&mut self, all: &Query, places: &Range<u64>) -> Result<(), Wait> {
         let (mut is_found, mut pages) = (false, 0..EMPTY_PAGES_MAX);
         for mut range in self.draw_ranges(places) {
-            while !is_found && !range.is_empty() && pages.next().is_some() {
+            while !is_found && !range.is_empty() {
+                if pages.next().is_none() || self.has_list(all) {
+                    return self.request_list(all).map(drop);
+                }
                 self.request_page(range.start, DRAWN_KEYS)?;
                 // The command reports a read error.
                 let walked = self.walk(range.start, DRAWN_KEYS, &mut |_, _| is_found = true);
@@ -231,10 +243,10 @@ impl Db {
             );
             for shard in shards {
                 if self.get(shard).is_some_and(|keyspace| !keyspace.resident()) {
-                    let Ok(keys) = self.shard(shard).request_page(from, count) else {
-                        return Wait::Brief;
-                    };
-                    listed += keys;
+                    match self.shard(shard).request_page(from, count) {
+                        Ok(keys) => listed += keys,
+                        Err(wait) => return wait,
+                    }
                 }
             }
             from = end;
@@ -288,7 +300,9 @@ impl Db {
         let shards = Vec::from_iter(cold.map(|it| (it.shard(), self.map().places(it.shard()))));
         shards
             .into_iter()
-            .filter_map(|(shard, places)| self.shard(shard).request_draw(&places).err())
+            .filter_map(|(shard, places)| {
+                self.shard(shard).request_draw(&Query::all(database), &places).err()
+            })
             .max()
             .unwrap_or_default()
     }
@@ -351,6 +365,15 @@ impl Db {
         if total == 0 {
             return Ok(None);
         }
+        let (all, mut exhausted) = (Query::all(database), Vec::new());
+        let mut draw = |keyspace: &Keyspace, prng: &mut Prng| {
+            // A draw fails only after it has seen the whole shard.
+            if exhausted.contains(&keyspace.shard()) {
+                return Ok(None);
+            }
+            exhausted.push(keyspace.shard());
+            keyspace.draw(&all, &self.map().places(keyspace.shard()), prng)
+        };
         for _ in 0..DRAWS_MAX {
             let mut nth = prng.below(total);
             let drawn = self.seen(database).find(|k| {
@@ -359,20 +382,14 @@ impl Db {
                 here
             });
             let keyspace = drawn.expect("the shards hold the total together");
-            let key = if keyspace.resident() {
-                keyspace.random_key(prng)
-            } else {
-                keyspace.draw(&self.map().places(keyspace.shard()), prng)?
-            };
+            let key =
+                if keyspace.resident() { keyspace.random_key(prng) } else { draw(keyspace, prng)? };
             if key.is_some() {
                 return Ok(key);
             }
         }
-        let mut any = None;
-        self.each_key(database, b"*", &mut |name, _| {
-            any = any.take().or_else(|| Some(name.to_vec()));
-        })?;
-        Ok(any)
+        let mut others = self.seen(database).filter(|it| it.keys() > 0);
+        Ok(others.find_map(|it| draw(it, prng).transpose()).transpose()?)
     }
 }
 

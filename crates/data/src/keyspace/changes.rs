@@ -11,6 +11,7 @@ use super::{
     Tombs, generation, stored_generation,
 };
 use crate::table::TableError;
+use crate::types::string::EMBEDDED_BYTES_MAX;
 use crate::value::entry::{Coll, Entry, Kind, RAW, STORED, TOMB};
 use quorate_base::Millis;
 
@@ -602,7 +603,9 @@ impl Keyspace {
 fn patched(entry: &Entry, offset: usize, len: usize) -> Note {
     let key = entry.key();
     let value = entry.value().expect("only strings are patched");
-    match value.get(offset..offset + len) {
+    // Undoing a patch would leave a short string with the encoding `raw`.
+    let keeps_encoding = entry.is_raw() || value.len() > EMBEDDED_BYTES_MAX;
+    match value.get(offset..offset + len).filter(|_| keeps_encoding) {
         Some(bytes) => Note::Patched { key: key.into(), offset, bytes: bytes.to_vec() },
         None => {
             let (expiry, raw) = (entry.expiry(), entry.is_raw());

@@ -110,7 +110,7 @@ impl<'a> CollMut<'a> {
     pub fn put(&mut self, sub: &[u8], val: &[u8]) -> Option<Val> {
         self.begin();
         self.capture_near(sub);
-        self.resolve(sub);
+        self.resolve(sub, true);
         self.follow(sub);
         self.keyspace.recorder.put(sub, val);
         let mark = self.keyspace.cycle.dirty();
@@ -136,7 +136,7 @@ impl<'a> CollMut<'a> {
     /// Adds an element that is absent; false, and no change, if it is there.
     pub fn insert(&mut self, sub: &[u8], val: &[u8]) -> bool {
         self.capture_near(sub);
-        self.resolve(sub);
+        self.resolve(sub, true);
         let mark = self.keyspace.cycle.dirty();
         let inserted = self.coll().elements.insert_new(sub, val, mark);
         if inserted {
@@ -187,11 +187,21 @@ impl<'a> CollMut<'a> {
         if self.knows(sub) { self.remove(sub) } else { None }
     }
 
+    /// Removes an element that another one implies, so that the undo log need not read its value.
+    #[inline]
+    pub(crate) fn remove_implied(&mut self, sub: &[u8], val: &[u8]) {
+        if self.keyspace.undo.is_some() && !self.knows(sub) {
+            self.capture_near(sub);
+            self.coll().elements.insert_new(sub, val, 0);
+        }
+        self.remove(sub);
+    }
+
     /// Removes an element; returns its value. An unread element is assumed to exist.
     pub fn remove(&mut self, sub: &[u8]) -> Option<Val> {
         self.capture_near(sub);
         if self.keyspace.undo.is_some() {
-            self.resolve(sub);
+            self.resolve(sub, false);
         }
         let coll = self.coll.as_deref_mut().expect(OPEN);
         let old = coll.elements.remove(sub);
@@ -255,9 +265,9 @@ impl<'a> CollMut<'a> {
 
     /// Makes `sub` known, if its previous state matters.
     #[inline]
-    fn resolve(&mut self, sub: &[u8]) {
+    fn resolve(&mut self, sub: &[u8], is_put: bool) {
         if !self.knows(sub) {
-            self.keyspace.resolve(self.place, self.coll.as_deref_mut().expect(OPEN), sub);
+            self.keyspace.resolve(self.place, self.coll.as_deref_mut().expect(OPEN), sub, is_put);
         }
     }
 

@@ -35,6 +35,9 @@ const DEPARTED_MAX: usize = 10_000;
 /// A search outlasts its requester for long enough that a distant gateway can ask again.
 const SEARCH_TICKS: u8 = 20;
 
+/// Other requests may overtake the read of a longer page.
+const BRIEF_KEYS: usize = 256;
+
 /// The keys that one step of a search examines.
 const SEARCH_STEP_KEYS: usize = if cfg!(test) { 3 } else { 256 };
 
@@ -88,6 +91,15 @@ pub(super) struct List {
 type Head = (Kind, Option<Millis>);
 
 impl Query {
+    pub(crate) fn all(database: u8) -> Self {
+        Self::Matching(database, Box::new(*b"*"))
+    }
+
+    /// Whether it takes too long for other requests to queue behind it.
+    fn is_long(&self) -> bool {
+        !matches!(*self, Self::Page { limit, .. } if limit <= BRIEF_KEYS)
+    }
+
     pub(crate) fn places(&self) -> Range<u64> {
         match *self {
             Self::Page { from, .. } => from..PLACES,
@@ -193,7 +205,7 @@ impl Keyspace {
     /// Requests a list. Once it is there, returns the number of its keys.
     pub(crate) fn request_list(&mut self, query: &Query) -> Result<usize, Wait> {
         let (wait, ticks) =
-            if query.is_search() { (Wait::Long, SEARCH_TICKS) } else { (Wait::Brief, PIN_TICKS) };
+            if query.is_long() { (Wait::Long, SEARCH_TICKS) } else { (Wait::Brief, PIN_TICKS) };
         if self.resident {
             return Ok(0);
         } else if let Some(list) = self.listings.get_mut(query) {
@@ -242,9 +254,13 @@ impl Keyspace {
         }
     }
 
-    /// Whether a search of the table is under way.
+    pub(crate) fn has_list(&self, query: &Query) -> bool {
+        self.listings.0.iter().any(|list| list.query == *query)
+    }
+
+    /// Whether a search or a long page is being read.
     pub fn is_searching(&self) -> bool {
-        self.listings.0.iter().any(|list| list.query.is_search() && list.state.is_pending())
+        self.listings.0.iter().any(|list| list.query.is_long() && list.state.is_pending())
     }
 }
 

@@ -232,14 +232,14 @@ impl Keyspace {
     }
 
     /// Loads an unknown element that is about to change, if its previous state matters.
-    pub(crate) fn resolve(&mut self, place: u64, coll: &mut Coll, sub: &[u8]) {
+    pub(crate) fn resolve(&mut self, place: u64, coll: &mut Coll, sub: &[u8], is_put: bool) {
         let is_order =
             coll.kind == Kind::Zset && !zset::is_member(sub) || hash::is_index(coll, sub);
         let Some(rest) = &mut coll.rest else { return };
         let is_replaying = self.recorder.is_replaying();
         // A command puts an order element only after it has removed the member's old one.
-        let is_new = !is_replaying && is_order;
-        if self.undo.is_none() && (is_new || rest.len.is_none()) {
+        let is_new = is_put && !is_replaying && is_order;
+        if is_new || self.undo.is_none() && rest.len.is_none() {
             return;
         }
         let name = element_key(place, coll.generation, sub);

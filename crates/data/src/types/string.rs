@@ -18,3 +18,6 @@ pub(crate) fn decimal(value: i64, buffer: &mut [u8; 20]) -> &[u8] {
     }
     &buffer[at..]
 }
+
+/// The longest string that Redis embeds in its object.
+pub(crate) const EMBEDDED_BYTES_MAX: usize = 44;

@@ -188,9 +188,7 @@ pub(crate) fn put(
 ) {
     let member = &member_sub[1..];
     match old {
-        Some(old) => {
-            coll.remove(&order_sub(sortable(old), member));
-        }
+        Some(old) => coll.remove_implied(&order_sub(sortable(old), member), order_val(old)),
         None if coll.encoding() == LISTPACK && !fits(settings, coll.len() / 2 + 1, member) => {
             coll.set_encoding(SKIPLIST);
         }
@@ -204,7 +202,8 @@ pub(crate) fn put(
 /// Removes `member`; false if it is not there.
 pub(crate) fn remove(coll: &mut CollMut<'_>, member: &[u8]) -> bool {
     let Some(score) = coll.remove_named(&member_sub(member)) else { return false };
-    coll.remove(&order_sub(sortable(score_of(&score)), member));
+    let score = score_of(&score);
+    coll.remove_implied(&order_sub(sortable(score), member), order_val(score));
     true
 }
 
@@ -242,8 +241,9 @@ pub(crate) fn remove_ranks(coll: &mut CollMut<'_>, from: usize, to: usize) {
     let doomed = coll.iter_ranks(order + from, order + to);
     let doomed: Vec<Sub> = doomed.map(|(sub, _)| Sub::from_slice(sub)).collect();
     for sub in &doomed {
-        coll.remove(sub);
-        coll.remove(&member_sub(&sub[ORDER_BYTES..]));
+        let val = coll.remove(sub).unwrap_or_default();
+        let (member, score) = ordered((sub, &val));
+        coll.remove_implied(&member_sub(member), &score.to_le_bytes());
     }
 }
 

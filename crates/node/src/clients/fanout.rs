@@ -16,6 +16,7 @@ use crate::worker::Worker;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::command::{Keys, Split, flag};
+use quorate_data::place::HASH_BITS;
 use quorate_data::requests::RequestId;
 use quorate_data::{Spec, database};
 use quorate_resp::{Proto, Reply};
@@ -253,6 +254,10 @@ impl Worker {
         let mut shards: Vec<ShardId> = match whole.scope {
             _ if whole.phase == Phase::Change => Vec::from_iter(map.meta()),
             Scope::All => map.user_shards().collect(),
+            // A read leaves out the targets of migrations, which may have no replica yet.
+            Scope::Database(database) if whole.how == How::Any => {
+                map.shards_with_prefix(database, b"")
+            }
             Scope::Database(database) => map.shards_of(database).collect(),
             Scope::Matching(database) => {
                 map.shards_with_prefix(database, &scan::literal_prefix(whole.command.slices()[1]))
@@ -264,7 +269,7 @@ impl Worker {
                 whole.how = How::Page { database, end, seed: map.seed() };
                 shards.to_vec()
             }
-            Scope::Slot(slot) => map.shards_of_slot(slot),
+            Scope::Slot(slot) => map.holders(0, u64::from(slot) << HASH_BITS).0.to_vec(),
             Scope::Space(id) => {
                 let space = map.spaces().iter().find(|space| space.id == id);
                 space.map_or(Vec::new(), |space| space.shards().collect())

@@ -31,6 +31,9 @@ const LOADING_MS: Millis = 3_000;
 
 const LOADING: &str = "LOADING A large value is being read from disk: try again shortly";
 
+/// A request with no more keys is cheap to retry after every read.
+const FEW_KEYS: usize = 32;
+
 /// Waiting requests in arrival order.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
@@ -59,6 +62,8 @@ struct Waiter {
     /// Waits for a lock, directly or behind another waiter, rather than for a load.
     is_locked: bool,
     load: Wait,
+    /// The place hash of the last key that it has requested.
+    awaited: Option<u64>,
 }
 
 /// A key reserved for a woken client.
@@ -85,6 +90,15 @@ struct Reach {
 impl Waiting {
     pub(crate) fn awaits_load(&self) -> bool {
         self.loading > 0
+    }
+
+    /// Whether the first request holds up all others and still lacks a key. Retrying it after each read
+    /// would take time quadratic in its keys.
+    pub(crate) fn is_held_up(&self, keyspace: &Keyspace) -> bool {
+        let first = self.requests.front().filter(|it| {
+            it.load == Wait::Brief && (it.reach.whole || it.reach.keys.len() > FEW_KEYS)
+        });
+        first.and_then(|it| it.awaited).is_some_and(|place| keyspace.is_reading(place))
     }
 
     /// Returns `Some(true)` if a request must wait for a lock, `Some(false)` if it must queue

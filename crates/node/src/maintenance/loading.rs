@@ -57,7 +57,7 @@ pub(crate) struct Loading {
     /// Also those that were restarted and may still wait for their shards.
     pub(crate) delayed: BTreeSet<JobId>,
     /// What the latest request lacked.
-    last_awaited: Option<Awaited>,
+    pub(crate) last_awaited: Option<Awaited>,
     pub(crate) scripts: ScriptMisses,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A script that misses is rolled back, waits for the disk like any request, and runs again. Before the
 //! rollback it *scouts*: it goes on against an empty database, which uncovers the keys that do not
-//! depend on the missing value. So a loop over many keys needs two attempts, not one for each key.
+//! depend on the missing value. So a loop over many keys needs a few attempts, not one for each key.
 
 use crate::protocol::request::Args;
 use quorate_base::Prng;

@@ -292,7 +292,7 @@ fn workers_read_no_tables_for_keys_that_commands_do_not_name() {
         assert_eq!(node.run(client, line).matches(part).count(), count, "{line}");
         assert_eq!(table_reads(&node), before, "{line}");
     }
-    assert_eq!(script_misses(&node), 2, "one for the listing and one for all its keys");
+    assert_eq!(script_misses(&node), 3, "one for the listing and two for its 111 keys");
 }
 
 #[test]
@@ -308,6 +308,36 @@ fn a_script_that_keeps_missing_completes_and_publishes_once() {
     assert_eq!(script_misses(&node), 32);
     assert_eq!(node.text(listener).matches("news").count(), 1);
     node.check(watcher, "MULTI\r\nEXISTS never\r\nEXEC", "+OK|+QUEUED|*1|:0|");
+}
+
+#[test]
+fn a_script_that_stops_at_its_first_key_loads_few_others() {
+    let mut node = overfull(1, 400, "");
+    node.restart();
+    let client = node.client();
+    let script = "for n = 0, 399 do if redis.call('GET', 'k' .. n) then return n end end";
+    node.check(client, &format!("EVAL \"{script}\" 0"), ":0|");
+    assert!(script_misses(&node) == 1 && memory_bytes(&node) < 30_000);
+}
+
+#[test]
+fn a_function_sees_only_real_data_because_its_library_may_keep_it() {
+    let mut node = overfull(1, 400, "");
+    let client = node.client();
+    let library = "#!lua name=l\\nlocal sum = 0 redis.register_function('add', function() \
+        for n = 0, 399 do sum = sum + 1 + redis.call('STRLEN', 'k' .. n) end return sum end)";
+    node.check(client, &format!("FUNCTION LOAD \"{library}\""), "$1|l|");
+    node.check(client, "FCALL add 0", ":400400|");
+}
+
+#[test]
+fn sort_reports_a_missing_key_once() {
+    let mut node = overfull(1, 400, "");
+    let (client, listener) = (node.client(), node.client());
+    node.check(client, "CONFIG SET notify-keyspace-events Em", "+OK|");
+    node.run(listener, "SUBSCRIBE __keyevent@0__:keymiss");
+    node.check(client, "SORT absent BY k*", "*0|");
+    assert_eq!(node.text(listener).matches("absent").count(), 1);
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub(crate) fn wake(worker: &mut Worker) {
     for (shard, borrower) in loading.borrowers.extract_if(.., |it| arrived.contains(&it.0)) {
         worker.turn.send(borrower, Message::Fetched(shard));
     }
-    arrived.iter().for_each(|shard| retry_shard(worker, *shard));
+    arrived.iter().for_each(|shard| retry_shard(worker, *shard, false));
     retry_jobs(worker, |shards, (shard, place)| match shards.db.get(shard) {
         Some(keyspace) => !keyspace.is_reading(place),
         None => arrived.contains(&shard),
@@ -74,12 +74,12 @@ pub(crate) fn tick(worker: &mut Worker) {
         if worker.topology.in_cluster() && worker.shards.may_execute(shard) {
             worker.refuse_late(shard);
         }
-        retry_shard(worker, shard);
+        retry_shard(worker, shard, true);
     }
     retry_jobs(worker, |_, _| true);
 }
 
-fn retry_shard(worker: &mut Worker, shard: ShardId) {
+fn retry_shard(worker: &mut Worker, shard: ShardId, renews_pins: bool) {
     if !worker.topology.in_cluster() || !worker.shards.hosts(shard) || worker.check_damage(shard) {
         return;
     }
@@ -87,7 +87,10 @@ fn retry_shard(worker: &mut Worker, shard: ShardId) {
     worker.shards.mark_ready(shard);
     let has_waiters = worker.shards.replica(shard).waiting.awaits_load();
     if has_waiters && worker.shards.may_execute(shard) {
-        worker.admit_waiters(shard);
+        let replica = worker.shards[shard].replica.as_ref().zip(worker.shards.db.get(shard));
+        if renews_pins || !replica.is_some_and(|(it, keyspace)| it.waiting.is_held_up(keyspace)) {
+            worker.admit_waiters(shard);
+        }
     } else if has_waiters {
         // A leadership transfer may yet fail.
         worker.maintenance.loading.active.insert(shard);

@@ -221,6 +221,20 @@ fn listings_stay_exact_while_their_keys_change_and_leave_memory() {
     }
 }
 
+#[test]
+fn randomkey_finds_the_one_live_key_among_expired_ones_without_reading() {
+    let mut cold = Cold::new(true);
+    (0..2_000).for_each(|n| cold.harness.check(&format!("SET {n} 1 PX 5"), "+OK|"));
+    cold.harness.now += 9;
+    cold.harness.check("SET live 1", "+OK|");
+    cold.flush();
+    cold.harness.db.shard(0).unload();
+    let reads = cold.harness.tables[0].reads();
+    (0..5).for_each(|_| assert_eq!(cold.run("RANDOMKEY"), "$4|live|"));
+    assert_eq!([cold.run("DEL live"), cold.run("RANDOMKEY")], [":1|", "$-1|"]);
+    assert_eq!(cold.harness.tables[0].reads(), reads);
+}
+
 /// Collections of 2,000 elements and a long string, all only in the table.
 fn stored(has_summaries: bool) -> Cold {
     let mut cold = Cold::new(has_summaries);
@@ -303,6 +317,21 @@ fn a_command_of_a_distributed_transaction_loads_only_what_it_touches() {
     assert!(cold.harness.db.shard(0).held_bytes() < 5_000);
     let [ours, theirs] = [cold, warm].map(|mut it| dump(it.harness.db.shard(0)));
     assert_eq!(ours, theirs);
+}
+
+#[test]
+fn the_undo_log_reads_nothing_more_of_a_sorted_set() {
+    let mut cold = stored(true);
+    for line in ["ZPOPMAX z 3", "ZREM z m700", "ZINCRBY z 1 m900"] {
+        while cold.request(&words(line)) != Wait::No {
+            fetch(cold.harness.db.shard(0), 100);
+        }
+        let reads = cold.harness.tables[0].reads();
+        cold.harness.run_and_undo(&[&words(line)]);
+        assert_eq!(cold.harness.tables[0].reads(), reads, "{line}");
+    }
+    assert_eq!(cold.run("ZMSCORE z m1999 m700 m900"), "*3|$4|1999|$3|700|$3|900|");
+    assert_eq!(cold.run("ZRANK z m1999"), ":1999|");
 }
 
 #[test]
