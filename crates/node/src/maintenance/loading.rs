@@ -123,6 +123,14 @@ impl Loader<'_> {
         calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
         watched: &[&[u8]],
     ) -> Wait {
+        if calls.iter().any(|(spec, _)| spec.name == "randomkey") {
+            // It reads on until it finds a live key, so the shards must know the time.
+            for &shard in shards {
+                if self.config.cluster.is_none() || self.shards.may_execute(shard) {
+                    self.shards.touch(self.turn, shard);
+                }
+            }
+        }
         match calls {
             [(spec, args)]
                 if spec.is(flag::SCRIPT)

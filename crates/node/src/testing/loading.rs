@@ -296,6 +296,18 @@ fn workers_read_no_tables_for_keys_that_commands_do_not_name() {
 }
 
 #[test]
+fn randomkey_knows_which_stored_keys_have_expired_since_the_last_command() {
+    let mut node = overfull(1, 400, "EX 60");
+    let client = node.client();
+    // The pause keeps the sweep from removing them.
+    node.check(client, "CLIENT PAUSE 100000 WRITE", "+OK|");
+    node.advance(61_000);
+    let before = table_reads(&node);
+    node.check(client, "RANDOMKEY", "$-1|");
+    assert_eq!(table_reads(&node), before);
+}
+
+#[test]
 fn a_script_that_keeps_missing_completes_and_publishes_once() {
     let mut node = overfull(1, 400, "");
     let (client, listener, watcher) = (node.client(), node.client(), node.client());

@@ -75,6 +75,9 @@ fn clusters_keep_their_promises() {
     for name in ["partition", "power loss", "clock drift", "disk stall"] {
         assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
     }
+    let cold = run_seed(0, &Options { load: Some("cold"), ..options });
+    assert_sound(&cold);
+    stats.add(&cold.stats);
     let seldom = [
         "log truncated",
         "journal write under way replaced",
