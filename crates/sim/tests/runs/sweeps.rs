@@ -430,8 +430,8 @@ fn seeds_that_found_bugs_stay_sound() {
     }
     let five = Options { nodes: Some(5), faults_us: 15 * SECOND, ..untargeted };
     assert_sound(&run_seed(40090, &five));
-    // None of those seeds draws the load of bounded reads, or has a snapshot that is replaced.
-    for (load, seed) in (0..6).map(|seed| ("stale", seed)).chain([("blobs", 7)]) {
+    // None of those seeds draws the loads `stale` or `cold`, or has a snapshot that is replaced.
+    for (load, seed) in (0..6).map(|seed| ("stale", seed)).chain([("blobs", 19), ("cold", 0)]) {
         let options = Options { load: Some(load), faults_us: 10 * SECOND, ..Options::default() };
         let outcome = run_seed(seed, &options);
         assert_sound(&outcome);
