@@ -1,6 +1,8 @@
 //! The command families: one file each, parse and execute side by side.
 //! The element layouts that they work on are in `types.rs`.
 
+pub use stream::by_stream::ByStream;
+
 use crate::command::{Family, Spec};
 
 mod bitmap;

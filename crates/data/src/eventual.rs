@@ -11,7 +11,7 @@
 //! | `batch.rs`, `amount.rs` | the batch format |
 //! | `cell.rs`, `lifetime.rs`, `history.rs`, `histories.rs` | the CRDT state of a value, a TTL, a key and all keys |
 //! | `compaction.rs`, `expiry.rs` | when that state is dropped, and when expired keys are |
-//! | `merge.rs` | applying a remote operation to the keyspace |
+//! | `merge.rs`, `demand.rs` | applying a remote operation to the keyspace, and what that reads |
 //! | `roster.rs` | membership and causal stability |
 //! | `backlog.rs` | batches that some replica may lack |
 //! | `adopt.rs`, `rebase.rs`, `timestamps.rs` | how the writes of a retired replica are adopted |
@@ -86,10 +86,11 @@ mod adopt;
 mod amount;
 mod backlog;
 mod backup;
-pub(crate) mod batch;
+mod batch;
 mod cell;
 mod compaction;
 mod conflicts;
+mod demand;
 mod digest;
 mod dot;
 mod expiry;

@@ -210,9 +210,7 @@ impl Worker {
             self.metrics.stats.expired += removed as u64;
             let keyspace = self.shards.db.shard(shard);
             let removed = removed + keyspace.expire_fields(limit.saturating_sub(removed));
-            if keyspace.queued_reads() > 0 {
-                self.maintenance.loading.expect(shard);
-            }
+            self.loader().note_reads(shard);
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
             limit = limit.saturating_sub(removed);

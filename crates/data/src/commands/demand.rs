@@ -12,10 +12,10 @@ pub(super) use parts::Probe;
 
 use super::internal::remote_key;
 use super::{element_scan, generic, hash, sort, stream};
-use crate::command::{Ctx, KeyPositions, Spec};
+use crate::command::{Ctx, KeyPositions, Spec, flag};
 use crate::keyspace::fetching::Wait;
 use crate::keyspace::listing::Query;
-use crate::keyspace::loading::gap_to_whole;
+use crate::keyspace::loading::{STEP_PAIRS, gap_to_whole};
 use crate::keyspace::lookup::{Depth, Gap};
 use crate::place::{Place, database};
 use crate::settings::Settings;
@@ -27,9 +27,6 @@ const TOO_LARGE: Error = Error::text(
     "OOM this command needs more of a collection than fits in the node's memory; use a command \
      for fewer elements, or raise the memory setting",
 );
-
-/// The pairs of one read on the worker.
-const STEP_PAIRS: usize = if cfg!(test) { 7 } else { 2_000 };
 
 /// Returns the first thing that a command lacks of a partly loaded collection.
 type Check = fn(&Probe<'_>) -> Result<(), Gap>;
@@ -47,10 +44,10 @@ enum Demand {
     Part(Kind, Check),
     /// Everything if it fits in memory, and otherwise a part.
     Most(Kind, Check),
+    /// Everything of a string or small collection, and the record of a big one.
+    Small,
     /// Everything. It is refused if that does not fit.
     Whole,
-    /// Everything, whatever it takes.
-    Unbounded,
 }
 
 impl Demand {
@@ -131,15 +128,6 @@ impl Demand {
             _ => Self::Whole,
         }
     }
-
-    /// CRDTs merge whole values.
-    fn in_eventual_shard(self) -> Self {
-        if matches!(self, Self::Record(Depth::Head) | Self::Discard(Depth::Head, _)) {
-            self
-        } else {
-            Self::Unbounded
-        }
-    }
 }
 
 /// Whether the time of an `EXPIRE` is at most `limit`.
@@ -147,13 +135,18 @@ fn is_due(args: &[&[u8]], limit: u64) -> bool {
     parse::integer(args[2]).is_some_and(|time| time <= limit as i64)
 }
 
-/// Whether a command may be rolled back, which needs the values that it discards.
-#[derive(Clone, Copy, Debug)]
+/// How a command will run. A rollback needs the values that it discards. A script that can be repeated
+/// after a miss needs no big collections in advance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
-    /// Only if an undo log is active already.
+    /// It is rolled back only if an undo log is active already.
     Final,
-    /// It will run in a script or a trial.
+    /// Like `Final`, outside a transaction, where a script can be repeated.
+    Alone,
+    /// In a script or a trial.
     Tentative,
+    /// Like `Tentative`, in or as a script that can be repeated.
+    Repeated,
 }
 
 /// One key of a command, in a shard that is not resident.
@@ -174,9 +167,7 @@ impl<'a> Use<'a> {
         at: usize,
         settings: &'a Settings,
     ) -> Option<Self> {
-        let (place, keyspace) = db.cold(args.get(at)?)?;
-        let demand =
-            if keyspace.eventual().is_some() { demand.in_eventual_shard() } else { demand };
+        let (place, _) = db.cold(args.get(at)?)?;
         Some(Self { args, at, place, demand, settings, execution: Execution::Final })
     }
 
@@ -186,17 +177,20 @@ impl<'a> Use<'a> {
         let (key, keyspace) = (args[at], db.keyspace_of(args[at]));
         let fits = |gap: &Gap| !keyspace.exceeds(place, key, gap, settings.load_bytes_max);
         let is_kept = || match self.execution {
-            Execution::Final => keyspace.would_relog(place, key),
-            Execution::Tentative => keyspace.would_restore(place, key),
+            Execution::Final | Execution::Alone => keyspace.would_relog(place, key),
+            Execution::Tentative | Execution::Repeated => keyspace.would_restore(place, key),
         };
         let gap = match self.demand {
             Demand::Discard(_, discards) if is_kept() && discards(args, keyspace.now()) => {
                 keyspace.gap(place, key, Depth::Elements)
             }
             Demand::Record(depth) | Demand::Discard(depth, _) => keyspace.gap(place, key, depth),
+            Demand::Small if self.is_partial(db, false) => {
+                keyspace.gap(place, key, Depth::Elements)
+            }
+            Demand::Small => keyspace.gap(place, key, Depth::Value),
             Demand::Tried => return self.tried_gap(db),
             Demand::Whole => keyspace.gap(place, key, Depth::Elements),
-            Demand::Unbounded => return Ok(keyspace.gap(place, key, Depth::Elements)),
             Demand::Part(kind, check) | Demand::Most(kind, check) => {
                 match keyspace.index.get(place, key) {
                     None => keyspace.gap(place, key, Depth::Head),
@@ -223,15 +217,17 @@ impl<'a> Use<'a> {
         if gap.iter().all(fits) { Ok(gap) } else { Err(TOO_LARGE) }
     }
 
-    /// A small value is copied whole. A big one needs a preview, and what its commands use.
-    fn tried_gap(&self, db: &Db) -> Result<Option<Gap>, Error> {
+    /// Whether the key is a partly loaded collection, a big or a small one.
+    fn is_partial(&self, db: &Db, is_big: bool) -> bool {
         let key = self.args[self.at];
         let coll = db.keyspace_of(key).index.get(self.place, key).and_then(Entry::coll);
-        let demand = match coll.and_then(|coll| coll.rest.as_ref()) {
-            None => Demand::Record(Depth::Value),
-            Some(rest) if rest.is_big => Demand::Part(Kind::List, |it| it.ends(2, 2)),
-            Some(_) => Demand::Whole,
-        };
+        coll.and_then(|coll| coll.rest.as_ref()).is_some_and(|rest| rest.is_big == is_big)
+    }
+
+    /// A small value is copied whole. A big one needs a preview, and what its commands use.
+    fn tried_gap(&self, db: &Db) -> Result<Option<Gap>, Error> {
+        let preview = Demand::Part(Kind::List, |it| it.ends(2, 2));
+        let demand = if self.is_partial(db, true) { preview } else { Demand::Small };
         Ok(Use { demand, ..*self }.gap(db)?.or_else(|| {
             remote_key::calls(self.args).find_map(|call| {
                 let (args, demand) = (&call.args, Demand::of(call.spec, &call.args));
@@ -252,7 +248,11 @@ pub fn request(
     if let Some(wait) = request_listing(db, spec, args) {
         return (wait, None);
     }
-    let (demand, mut longest) = (Demand::of(spec, args), (Wait::No, None));
+    let may_repeat = spec.is(flag::SCRIPT)
+        && !spec.is(flag::FUNCTION)
+        && matches!(execution, Execution::Alone | Execution::Repeated);
+    let demand = if may_repeat { Demand::Small } else { Demand::of(spec, args) };
+    let mut longest = (Wait::No, None);
     for at in key_positions(spec, args) {
         let Some(used) = Use::new(db, demand, args, at, settings) else { continue };
         let used = Use { execution, ..used };
@@ -260,7 +260,6 @@ pub fn request(
         let (place, keyspace) = db.at(args[at]);
         let wait = match used.demand {
             Demand::Whole => keyspace.request_whole(place, args[at], settings.load_bytes_max),
-            Demand::Unbounded => keyspace.request_whole(place, args[at], u64::MAX),
             _ => keyspace.request(place, args[at], gap),
         };
         longest = longest.max((wait, Some(at)));
@@ -309,10 +308,8 @@ pub fn request_all(db: &mut Db, key: &[u8]) -> Wait {
 
 /// Sets whether a key must stay in memory because a request that uses it is waiting.
 pub fn set_pinned(db: &mut Db, key: &[u8], is_pinned: bool) {
-    match db.cold(key) {
-        Some((place, keyspace)) if is_pinned => keyspace.fetching.pin(place, key),
-        Some((place, keyspace)) => keyspace.fetching.unpin(place, key),
-        None => {}
+    if let Some((place, keyspace)) = db.cold(key) {
+        keyspace.fetching.set_pinned(place, key, is_pinned);
     }
 }
 
@@ -327,7 +324,7 @@ pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> 
                 break;
             }
         }
-        partial.extend((!matches!(used.demand, Demand::Whole | Demand::Unbounded)).then_some(at));
+        partial.extend((!matches!(used.demand, Demand::Whole)).then_some(at));
     }
     partial.iter().for_each(|at| ctx.db.at(args[*at]).1.is_demand_loaded = true);
     let result = (spec.run)(ctx, args);

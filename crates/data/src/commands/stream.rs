@@ -9,6 +9,7 @@ use crate::types::stream::{View, reply_entry};
 pub(crate) use read::{block_option, waits_from_end};
 
 mod add;
+pub(super) mod by_stream;
 pub(super) mod demand;
 mod group;
 mod info;

@@ -230,11 +230,6 @@ pub(super) enum Operation<'a> {
     Local(&'a [u8]),
 }
 
-/// Yields the keys of a batch; none if it is malformed.
-pub(crate) fn keys(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
-    Batch::parse(payload).into_iter().flat_map(|batch| batch.operations()).filter_map(|it| it.key())
-}
-
 impl<'a> Operation<'a> {
     pub(super) fn key(&self) -> Option<&'a [u8]> {
         match self {

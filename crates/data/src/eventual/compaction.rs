@@ -1,8 +1,10 @@
 //! Background work that drops the CRDT state which no future operation needs.
 
 use super::Eventual;
+use super::demand::Demand;
 use super::dot::VersionVector;
-use crate::keyspace::{Expiry, Keyspace};
+use crate::keyspace::fetching::Wait;
+use crate::keyspace::{Expiry, Keyspace, version};
 use crate::table::TableError;
 use crate::types::merge;
 use crate::value::entry::Kind;
@@ -59,7 +61,18 @@ impl Keyspace {
         while *debt < limit
             && let Some((place, key)) = eventual.histories.unordered.pop_front()
         {
-            let Some(history) = eventual.histories.for_reorder(place, &key) else { continue };
+            let Some(demand) = eventual.histories.get(place, &key).map(Demand::of_reorder) else {
+                continue;
+            };
+            if demand
+                .gap(self, place, &key)
+                .is_some_and(|gap| self.request(place, &key, gap) != Wait::No)
+            {
+                eventual.histories.unordered.push_front((place, key));
+                break;
+            }
+            demand.load(self, place, &key)?;
+            let history = eventual.histories.for_reorder(place, &key).expect("it was just found");
             *debt += history.len();
             let sums = history.reorder();
             // The corrected values follow from the log so far, and need no entry of their own.
@@ -75,7 +88,6 @@ impl Keyspace {
         key: &[u8],
         sums: &[(Kind, Sub, Val)],
     ) -> Result<(), TableError> {
-        self.load(place, key)?;
         for (kind, sub, sum) in sums {
             match self.value_of(place, key, *kind, sub) {
                 Some(shown) if shown != *sum && *kind == Kind::String => {
@@ -84,8 +96,10 @@ impl Keyspace {
                 Some(shown) if shown != *sum => {
                     merge::place(&mut self.open(place, key, *kind)?, sub, Some(sum));
                 }
-                _ => {}
+                _ => continue,
             }
+            // A summary of the collection may have any other version of this index.
+            self.set_version(place, key, version(self.recorder.index(), u32::MAX));
         }
         Ok(())
     }

@@ -162,7 +162,8 @@ impl Keyspace {
         let Some(coll) = self.index.get(place, key).and_then(Entry::coll) else {
             return self.gap(place, key, if is_its_turn { Depth::Elements } else { Depth::Head });
         };
-        coll.rest.as_ref().filter(|rest| !rest.is_big)?;
+        let is_short = coll.known_len().is_some_and(|len| len <= 2 * DIGEST_ELEMENTS_MAX);
+        coll.rest.as_ref().filter(|rest| !rest.is_big || is_short && is_its_turn)?;
         match gap_to_whole(coll) {
             // This reads as much as a small collection has.
             Gap::Range(range, len) if !is_its_turn => {

@@ -96,10 +96,13 @@ impl Histories {
         Some(&mut known.history)
     }
 
+    pub(super) fn get(&self, place: u64, key: &[u8]) -> Option<&History> {
+        self.keys.find(bucket_hash(place), |known| *known.key == *key).map(|known| &known.history)
+    }
+
     /// Whether the sums of a key may still change by reordering.
     pub(super) fn is_unordered(&self, place: u64, key: &[u8]) -> bool {
-        let known = self.keys.find(bucket_hash(place), |known| *known.key == *key);
-        known.is_some_and(|known| known.history.is_unordered)
+        self.get(place, key).is_some_and(|history| history.is_unordered)
     }
 
     /// Removes all histories. A clear filters them and reinserts the survivors.

@@ -3,6 +3,7 @@
 use super::Eventual;
 use super::batch::{Batch, Change, Changes, Format, Operation, Sum};
 use super::conflicts::{Conflict, Conflicts};
+use super::demand::Demand;
 use super::dot::{Dot, VersionVector};
 use super::histories::Histories;
 use super::history::History;
@@ -40,7 +41,10 @@ impl Keyspace {
                 _ => {
                     let key = operation.key().expect("all others have a key");
                     let place = place_hash(self.index.seed(), key);
-                    self.load(place, key)?;
+                    if !self.resident {
+                        Demand::of(&operation, batch, histories.get(place, key))
+                            .load(self, place, key)?;
+                    }
                     histories.change(place, key, batch.dot, |history| {
                         let mut merging =
                             Merging { keyspace: self, place, key, history, conflicts, batch };
@@ -55,10 +59,11 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Runs `change` with nothing recorded, and with expired keys visible.
-    pub(super) fn unrecorded<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+    /// Runs `change` with nothing recorded, and with expired keys visible. It must load the elements
+    /// that it uses.
+    pub(crate) fn unrecorded<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
         let (silent, keeps) = (self.recorder.silence(true), self.keep_expired(true));
-        let result = change(self);
+        let result = self.with_partial_values(change);
         self.recorder.silence(silent);
         self.keep_expired(keeps);
         result
@@ -85,7 +90,10 @@ impl Keyspace {
         let mut left = Vec::new();
         for (key, mut history) in histories.take_all() {
             let place = place_hash(self.index.seed(), &key);
-            self.load(place, &key)?;
+            let demand = Demand::of(&Operation::Clear, batch, Some(&history));
+            if !demand.is_empty() {
+                demand.load(self, place, &key)?;
+            }
             history.begin(&Operation::Clear, batch);
             Merging { keyspace: self, place, key: &key, history: &mut history, conflicts, batch }
                 .hold();

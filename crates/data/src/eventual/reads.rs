@@ -1,8 +1,8 @@
 //! Reads that the replicas of an eventual cache report to each other, so that eviction counts them all.
 
 use crate::keyspace::Keyspace;
+use crate::keyspace::lookup::Depth;
 use crate::place::place_hash;
-use crate::table::TableError;
 use std::collections::BTreeMap;
 
 /// Bytes of key names in one report of a replica's reads.
@@ -42,21 +42,22 @@ impl Keyspace {
         log.into_iter().flat_map(|log| log.by_place.into_values()).collect()
     }
 
-    /// Counts the reads of another replica as uses of the keys here.
-    pub fn apply_reads(&mut self, reads: &Reads) -> Result<(), TableError> {
+    /// Counts the reads of another replica as uses of the keys here, and requests the unloaded ones.
+    pub fn apply_reads(&mut self, reads: &Reads) {
         let (now, mut loads) = (self.recorder.now(), 0);
         for (key, count) in reads {
             let place = place_hash(self.index.seed(), key);
             // Keys that only the table has are evicted first.
-            if loads < READS_LOADS_MAX && self.index.get(place, key).is_none() {
+            if loads < READS_LOADS_MAX
+                && let Some(gap) = self.gap(place, key, Depth::Head)
+            {
                 loads += 1;
-                self.load_head(place, key)?;
+                self.request(place, key, gap);
             }
             if let Some(entry) = self.index.get_mut(place, key).filter(|it| !it.is_tomb()) {
                 let used = (0..*count).fold(entry.accessed(), |used, _| self.uses.used(now, used));
                 entry.set_accessed(used);
             }
         }
-        Ok(())
     }
 }

@@ -13,11 +13,14 @@
 
 use super::batch::{Batch, Change, Changes, Operation, Sum};
 use super::conflicts::Conflict;
+use super::demand::Demand;
 use super::dot::Dot;
 use super::timestamps::{Record, WriteKind};
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{CONFLICT, Recorder};
+use crate::keyspace::loading::STEP_PAIRS;
+use crate::keyspace::lookup::Depth;
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::types::merge::is_derived;
@@ -27,6 +30,9 @@ use quorate_base::Millis;
 /// The size up to which an adopted batch grows by conflicts and by the elements that a `DEL` removes.
 /// At the bound: a `DEL` of a collection with newer elements loses as a whole, and further conflicts are not listed.
 const ADOPTED_BYTES_MAX: usize = 64 << 20;
+/// The size of a collection with newer elements that is loaded to adopt its `DEL`.
+/// At the bound: the `DEL` loses as a whole, and is listed as a conflict.
+const ADOPTED_LOAD_BYTES_MAX: u64 = 256 << 20;
 
 /// Returns `head` followed by the operations that stand for one of the batch `old`. The new batch has
 /// `bytes` so far.
@@ -39,7 +45,16 @@ pub(super) fn rebase(
 ) -> Result<Vec<u8>, TableError> {
     let key = operation.key().expect("only operations on keys are adopted");
     let place = place_hash(keyspace.index.seed(), key);
-    keyspace.load(place, key)?;
+    Demand::named_by(operation).load(keyspace, place, key)?;
+    let unseen = unseen(eventual.timestamps.of_key(&keyspace.table, place, key)?, eventual, old);
+    if matches!(operation, Operation::Delete { .. })
+        && unseen.latest(&[WriteKind::Element]).is_some()
+    {
+        while let Some(gap) = keyspace.gap(place, key, Depth::Elements)
+            && !keyspace.exceeds(place, key, &gap, ADOPTED_LOAD_BYTES_MAX)
+            && keyspace.fill(place, key, gap, &mut { STEP_PAIRS })?
+        {}
+    }
     let mut out = Recorder::default();
     out.set_eventual_header(eventual.me.expect(IS_EVENTUAL), |header| {
         header.extend_from_slice(head);
@@ -53,7 +68,7 @@ pub(super) fn rebase(
         place,
         key,
         entry,
-        unseen: unseen(eventual.timestamps.of_key(&keyspace.table, place, key)?, eventual, old),
+        unseen,
         out,
         expiry: entry.map(Entry::expiry),
         conflicts: Vec::new(),
@@ -232,7 +247,9 @@ impl Rebase<'_> {
     fn remove_seen_elements(&mut self, coll: &Coll, rival: Dot) -> Result<(), TableError> {
         let kind = coll.kind();
         let elements = || coll.elements().iter().filter(|(sub, _)| !is_derived(kind, sub));
-        if elements().map(|(sub, _)| sub.len() + 2).sum::<usize>() > self.bytes_left {
+        if coll.rest.is_some()
+            || elements().map(|(sub, _)| sub.len() + 2).sum::<usize>() > self.bytes_left
+        {
             self.list_conflict(b"", (kind, b""), [self.old.origin, rival]);
             return Ok(());
         }

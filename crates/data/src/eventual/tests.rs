@@ -10,6 +10,7 @@ mod members;
 mod model;
 mod replicas;
 mod rules;
+mod unloaded;
 
 use super::Arrival;
 use crate::keyspace::effects::HEADER_BYTES;

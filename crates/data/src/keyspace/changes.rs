@@ -2,7 +2,9 @@
 //! changes memory, and is shared with replay.
 
 use super::coll_mut::CollMut;
+use super::fetching::Wait;
 use super::field_expiry::first_field_expiry;
+use super::flush::record_key;
 use super::loading::Parts;
 use super::lookup::Depth;
 use super::undo::Note;
@@ -268,7 +270,10 @@ impl Keyspace {
         }
         self.parts.remove(entry);
         self.field_expiries.update(place, first_field_expiry(entry), None);
-        let mut old = if flags & STORED == 0 {
+        // A tombstone also spares the next command a read, if the table's filter has a false positive.
+        let is_absent = flags & STORED == 0
+            && (self.resident || !self.table.may_contain(&record_key(place, key)));
+        let mut old = if is_absent {
             self.index.remove(place, key)
         } else {
             let dirty = self.cycle.dirty();
@@ -463,7 +468,12 @@ impl Keyspace {
             // The sweep picks up locked keys later, and commands report read errors.
             let place = crate::place::place_hash(self.index.seed(), &key);
             let stays = self.transactions.locks(&key) || self.may_be_prolonged(place, &key);
-            if !stays && self.drop_expired(&key).is_ok() {
+            // Once it is loaded, the expiry index covers it.
+            let waits = !stays
+                && self
+                    .gap(place, &key, Depth::Head)
+                    .is_some_and(|gap| self.request(place, &key, gap) != Wait::No);
+            if !stays && !waits && self.drop_expired(&key).is_ok() {
                 removed += 1;
             }
         }

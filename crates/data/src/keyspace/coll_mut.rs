@@ -111,6 +111,19 @@ impl<'a> CollMut<'a> {
         self.begin();
         self.capture_near(sub);
         self.resolve(sub, true);
+        self.place(sub, val)
+    }
+
+    /// Sets or removes an element that the caller has loaded, if it exists. Returns its previous value.
+    pub(crate) fn replace_named(&mut self, sub: &[u8], val: Option<&[u8]>) -> Option<Val> {
+        let Some(val) = val else { return self.remove_named(sub) };
+        self.begin();
+        self.capture_near(sub);
+        self.place(sub, val)
+    }
+
+    #[inline]
+    fn place(&mut self, sub: &[u8], val: &[u8]) -> Option<Val> {
         self.follow(sub);
         self.keyspace.recorder.put(sub, val);
         let mark = self.keyspace.cycle.dirty();

@@ -16,6 +16,7 @@ use super::sweep::{Candidates, SweepRange};
 use crate::place::place_hash;
 use crate::table::{Table, TableError};
 use crate::value::entry::{Coll, Entry};
+use crate::value::sorted::Sub;
 use hashbrown::HashTable;
 use quorate_base::ShardId;
 use std::collections::VecDeque;
@@ -29,6 +30,9 @@ pub(crate) const BRIEF_ELEMENTS: usize = if cfg!(test) { 8 } else { 2_000 };
 /// A collection of this size is unloaded even if brief reads of it never pause.
 const CROWDING_BYTES: usize = if cfg!(test) { 500 } else { 1 << 20 };
 
+/// The elements that join another request's read of the same collection.
+/// At the bound: they wait for the next read.
+const JOINING_NAMES_MAX: usize = 256;
 /// Longer values have allocator pages of their own.
 const COPIED_BYTES: usize = 64 << 10;
 
@@ -67,6 +71,8 @@ struct Pin {
     is_continued: bool,
     /// The load continues by itself until the collection is whole or needs this many bytes.
     whole_up_to: Option<u64>,
+    /// Elements for other requests, which join a queued read of named elements.
+    joining: Vec<Sub>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,6 +181,10 @@ impl Fetching {
         }
     }
 
+    pub(crate) fn set_pinned(&mut self, place: u64, key: &[u8], is_pinned: bool) {
+        if is_pinned { self.pin(place, key) } else { self.unpin(place, key) }
+    }
+
     /// Cancels the read of a key that leaves the index, and what an earlier one found.
     #[inline]
     pub(crate) fn forget(&mut self, place: u64, key: &[u8]) {
@@ -199,6 +209,7 @@ impl Fetching {
             has_served: false,
             is_continued: false,
             whole_up_to: None,
+            joining: Vec::new(),
         };
         let entry = self.pins.entry(
             bucket_hash(place),
@@ -244,6 +255,8 @@ impl Keyspace {
         } else if !pin.state.is_pending() {
             pin.state = State::Queued;
             self.fetching.queue.push_back(Request::Key(place, key.into(), Lookup::new(gap, coll)));
+        } else if let (State::Queued, Gap::Names(names)) = (pin.state, gap) {
+            pin.joining.extend(names.into_iter().take(JOINING_NAMES_MAX - pin.joining.len()));
         }
         wait
     }
@@ -322,13 +335,14 @@ impl Keyspace {
     /// Takes up to `reads` queued reads of about `pairs` pairs each. No other fetch of this shard,
     /// even by an earlier keyspace, may have the same `ticket`.
     pub fn take_fetch(&mut self, ticket: u64, reads: usize, pairs: usize) -> Fetch {
-        let requests =
+        let mut requests =
             Vec::from_iter(self.fetching.queue.drain(..reads.min(self.fetching.queue.len())));
-        for request in &requests {
+        for request in &mut requests {
             let state = match request {
-                Request::Key(place, key, _) => {
-                    self.fetching.get_mut(*place, key).map(|pin| &mut pin.state)
-                }
+                Request::Key(place, key, lookup) => self.fetching.get_mut(*place, key).map(|pin| {
+                    lookup.add_names(std::mem::take(&mut pin.joining));
+                    &mut pin.state
+                }),
                 Request::Listing(query, _) => self.listings.get_mut(query).map(|it| &mut it.state),
                 Request::Sweep(_) => Some(&mut self.sweep.state),
             };

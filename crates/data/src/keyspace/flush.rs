@@ -362,8 +362,7 @@ impl Keyspace {
             tombs: Vec::new(),
             mark,
             clear,
-            // CRDTs load whole values, and their compaction changes elements without a new version.
-            has_summaries: self.has_summaries && self.eventual.is_none(),
+            has_summaries: self.has_summaries,
         });
     }
 

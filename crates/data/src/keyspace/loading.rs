@@ -16,6 +16,8 @@ use crate::value::entry::{Coll, Entry, HEAD, Kind, STORED};
 use crate::value::partial::Range;
 use crate::value::sorted::Sub;
 
+/// The pairs of one read on the worker.
+pub(crate) const STEP_PAIRS: usize = if cfg!(test) { 7 } else { 2_000 };
 /// The cost of starting a table scan, in pairs.
 const SCAN_PAIRS: usize = 20;
 
@@ -353,6 +355,12 @@ pub(crate) fn gap_to_whole(coll: &Coll) -> Gap {
     let all = Range::first(b"", usize::MAX);
     // A corrupt collection lacks nothing. Reading it again repeats the error.
     Gap::Range(coll.lacks(&all).map_or(all, |it| it.0), coll.len())
+}
+
+/// Returns the next read towards the length of a collection. A small one has no summary, and is loaded.
+pub(crate) fn gap_to_length(coll: &Coll) -> Option<Gap> {
+    let rest = coll.rest.as_ref().filter(|rest| rest.len.is_none())?;
+    Some(if rest.is_big { Gap::Length } else { gap_to_whole(coll) })
 }
 
 /// Subtracts the cost of loading a pair from `limit`.

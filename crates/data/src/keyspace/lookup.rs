@@ -72,6 +72,15 @@ impl Lookup {
         Self { gap, generation, known }
     }
 
+    /// Extends a read of named elements.
+    pub(crate) fn add_names(&mut self, more: Vec<Sub>) {
+        if let Gap::Names(names) = &mut self.gap {
+            names.extend(more);
+            names.sort_unstable();
+            names.dedup();
+        }
+    }
+
     /// Reads about `limit` pairs of a range at most, and subtracts them from it.
     pub(crate) fn read(
         &self,

@@ -11,7 +11,6 @@ use super::fetching::Wait;
 use super::lookup::{Depth, Gap};
 use super::prepared;
 use super::requests::read_outcome;
-use crate::eventual::batch;
 use crate::place::place_hash;
 use crate::value::entry::Entry;
 use crate::value::sorted::Sub;
@@ -31,7 +30,7 @@ impl Keyspace {
         match payload.split_first_chunk::<9>() {
             // Replay reports a malformed entry.
             Some(([FORMAT, ..], effects)) => _ = collect(effects, false, &mut uses),
-            _ => uses.extend(batch::keys(payload).map(|key| (key, (Depth::Elements, Vec::new())))),
+            _ => return self.request_for_merge(payload),
         }
         let seed = self.index.seed();
         let waits = uses
@@ -39,10 +38,7 @@ impl Keyspace {
             .map(|(key, (depth, puts))| self.request_use(place_hash(seed, key), key, *depth, puts));
         let wait = waits.max().unwrap_or_default();
         for key in uses.keys() {
-            match wait {
-                Wait::No => self.fetching.unpin(place_hash(seed, key), key),
-                Wait::Brief | Wait::Long => self.fetching.pin(place_hash(seed, key), key),
-            }
+            self.fetching.set_pinned(place_hash(seed, key), key, wait != Wait::No);
         }
         wait
     }

@@ -111,10 +111,7 @@ impl Keyspace {
         let Some(undo) = self.undo.take() else { return Ok(true) };
         if self.recorder.replica().is_some() && !undo.cleared {
             // A logged rollback would be an ordinary write and could win over a concurrent one.
-            let (silent, keeps) = (self.recorder.silence(true), self.keep_expired(true));
-            let result = self.undo_all(undo.notes);
-            self.recorder.silence(silent);
-            self.keep_expired(keeps);
+            let result = self.unrecorded(|it| it.undo_all(undo.notes));
             self.recorder.truncate(undo.recorded);
             result?;
         } else {

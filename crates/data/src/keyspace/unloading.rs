@@ -99,11 +99,11 @@ impl Keyspace {
         let is_followed = self.interest.tracker().is_some_and(|tracker| tracker.follows(key));
         let Some(entry) = self.index.get(place, key).filter(|_| !is_followed) else { return 0 };
         let (before, is_dirty) = (entry.bytes(), entry.flags() & dirty != 0);
-        // Merges need whole values, and only a stored record makes the background load return here.
+        // Only a stored record makes the background load return here.
         let has_stored_elements = entry
             .coll()
             .is_some_and(|it| super::version_index(it.generation) <= self.durable.applied);
-        if is_dirty && !(is_big(entry) && has_stored_elements && self.eventual.is_none()) {
+        if is_dirty && !(is_big(entry) && has_stored_elements) {
             return 0;
         }
         self.end_residence();

@@ -304,6 +304,8 @@ mod tests {
         keyspace.unload();
         assert_eq!((keyspace.keys_with_expiry(), keyspace.next_expiry()), (0, Some(end)));
         keyspace.begin_batch(last + 1, end);
+        assert_eq!(keyspace.expire_due(10), 0, "another thread reads the key first");
+        crate::testing::fetch(keyspace, 1);
         assert_eq!(keyspace.expire_due(10), 1);
         assert_eq!(keyspace.interest().take_ready(), [b"k".to_vec()]);
         assert_eq!((keyspace.keys(), keyspace.next_expiry()), (1, None));

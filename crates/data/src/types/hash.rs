@@ -257,7 +257,7 @@ impl<'a> Editor<'a> {
             self.coll.set_encoding(LISTPACK_WITH_TTLS);
         }
         match self.expiry(field) {
-            Some(old) => drop(self.coll.remove(&index_name(old, field))),
+            Some(old) => self.coll.remove_implied(&index_name(old, field), b""),
             None => self.ttls += 1,
         }
         self.coll.put(&ttl_name(field), &at.to_be_bytes());
@@ -267,7 +267,7 @@ impl<'a> Editor<'a> {
 
     fn remove_ttl(&mut self, at: Millis, field: &[u8]) {
         self.coll.remove(&ttl_name(field));
-        self.coll.remove(&index_name(at, field));
+        self.coll.remove_implied(&index_name(at, field), b"");
         (self.ttls, self.has_changed_ttls) = (self.ttls.saturating_sub(1), true);
     }
 

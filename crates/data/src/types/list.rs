@@ -25,10 +25,7 @@ pub(crate) fn own(elements: &Sorted, replica: ReplicaId) -> Sorted {
 
 /// Sets or removes the element at position `sub`.
 pub(crate) fn place(list: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
-    let old = match val {
-        Some(val) => list.put(sub, val),
-        None => list.remove(sub),
-    };
+    let old = list.replace_named(sub, val);
     let [added, removed] = [val, old.as_deref()].map(|element| element.map_or(0, packed_len));
     let bytes = packed_bytes(list) + added - removed;
     set_packed_bytes(list, bytes);

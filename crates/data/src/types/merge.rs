@@ -12,16 +12,13 @@ pub(crate) fn is_derived(kind: Kind, sub: &[u8]) -> bool {
     kind == Kind::Zset && !zset::is_member(sub)
 }
 
-/// Sets or removes an element and updates the derived state.
+/// Sets or removes an element, which is loaded if it exists, and updates the derived state.
 pub(crate) fn place(coll: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
     match coll.kind() {
         Kind::Zset => zset::place(coll, sub, val),
         Kind::List => list::place(coll, sub, val),
         kind => {
-            match val {
-                Some(val) => coll.put(sub, val),
-                None => coll.remove(sub),
-            };
+            coll.replace_named(sub, val);
             if kind == Kind::Set && val.is_some() {
                 set::note_member(coll, sub);
             }

@@ -210,15 +210,11 @@ pub(crate) fn remove(coll: &mut CollMut<'_>, member: &[u8]) -> bool {
 /// Gives a member the score in `val`, or removes it.
 pub(crate) fn place(coll: &mut CollMut<'_>, member_sub: &[u8], val: Option<&[u8]>) {
     let member = &member_sub[1..];
-    let old = match val {
-        Some(val) => coll.put(member_sub, val),
-        None => coll.remove(member_sub),
-    };
-    if let Some(old) = old {
+    if let Some(old) = coll.replace_named(member_sub, val) {
         coll.remove(&order_sub(sortable(score_of(&old)), member));
     }
     if let Some(score) = val.map(score_of) {
-        coll.put(&order_sub(sortable(score), member), order_val(score));
+        coll.replace_named(&order_sub(sortable(score), member), Some(order_val(score)));
     }
 }
 

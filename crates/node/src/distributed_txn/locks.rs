@@ -48,8 +48,8 @@ pub(crate) struct Waiting {
     /// queue behind the latter, so that a cache miss does not reorder a pipeline.
     loading: u32,
     brief: u32,
-    /// Blocked jobs that were woken while their key was locked.
-    jobs: Vec<JobId>,
+    /// Blocked jobs that were woken while their key was locked or unloaded, with their waits for the disk.
+    jobs: Vec<(JobId, Wait)>,
 }
 
 #[derive(Debug)]
@@ -123,10 +123,19 @@ impl Waiting {
         is_behind.then_some(false)
     }
 
+    fn count(&mut self, load: Wait) {
+        self.loading += u32::from(load != Wait::No);
+        self.brief += u32::from(load == Wait::Brief);
+    }
+
+    fn push_job(&mut self, id: JobId, load: Wait) {
+        self.count(load);
+        self.jobs.push((id, load));
+    }
+
     fn push(&mut self, waiter: Waiter) {
         let reach = &waiter.reach;
-        self.loading += u32::from(waiter.load != Wait::No);
-        self.brief += u32::from(waiter.load == Wait::Brief);
+        self.count(waiter.load);
         self.locked += u32::from(waiter.is_locked);
         self.whole += u32::from(reach.changes_whole || reach.whole && waiter.is_locked);
         for key in &waiter.reach.keys {
@@ -141,7 +150,7 @@ impl Waiting {
             return Vec::new();
         }
         let all = std::mem::take(self);
-        self.jobs = all.jobs;
+        all.jobs.into_iter().for_each(|(id, load)| self.push_job(id, load));
         let mut gone = Vec::new();
         for waiter in all.requests {
             if which(&waiter) {

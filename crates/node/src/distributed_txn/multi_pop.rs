@@ -55,7 +55,7 @@ impl Transaction {
 }
 
 /// Rewrites a command to use only the key at `chosen`.
-fn with_key(spec: &Spec, args: &[&[u8]], keys: &[usize], chosen: usize) -> Args {
+pub(super) fn with_key(spec: &Spec, args: &[&[u8]], keys: &[usize], chosen: usize) -> Args {
     let count = match spec.keys {
         Keys::Counted { at, .. } => Some(at),
         _ => None,

@@ -19,10 +19,11 @@
 //! An aborted script has no effects: its commands are removed from the shard's list, and later
 //! rounds reuse its reply without running it.
 //!
-//! A multi-key command on a remote key is decomposed into single-key commands if its `Spec` allows.
+//! A multi-key command on a remote key is decomposed into single-key commands if possible.
 //! Otherwise the key is fetched after all, up to the size limit of a read set.
 
-use crate::executor::{self, Call, keys_of};
+use super::multi_pop::with_key;
+use crate::executor::{self, Call, Mode, keys_of};
 use crate::protocol::parts::{bulks, members_of, number_of};
 use crate::protocol::plan::Whole;
 use crate::protocol::request::Args;
@@ -30,8 +31,8 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::listings::{self, needs_whole_keyspace};
 use quorate_data::Error;
-use quorate_data::command::Halves;
-use quorate_data::command::{Block, Keys, Split};
+use quorate_data::command::{Block, Halves, Keys, Split, Wait};
+use quorate_data::commands::{ByStream, demand::key_positions};
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_resp::Reply;
@@ -121,6 +122,20 @@ impl Worker {
             out.extend(reply);
         } else if let Some(step) = step_of(call) {
             self.run_pieces(call, step, out);
+        } else if spec.wait == Some(Wait::ToRead) {
+            let piece = Call { mode: Mode { in_transaction: true, ..call.mode }, ..*call };
+            let run = &mut |args: &[&[u8]]| self.run_piece(&piece, args);
+            let (may_block, retried) = (!call.mode.in_transaction, call.mode.retried);
+            return ByStream { run, proto: call.proto, may_block, retried }.read(spec, args, out);
+        } else if pops_first(call) {
+            let keys = key_positions(spec, args);
+            let mut replies = keys
+                .iter()
+                .map(|at| self.run_piece(call, &with_key(spec, args, &keys, *at).slices()));
+            match replies.find(|reply| !matches!(&reply[..], b"*-1\r\n" | b"_\r\n")) {
+                Some(reply) => out.extend(reply),
+                None => Reply::new(out, call.proto).null_array(),
+            }
         } else {
             read_set.bulky.extend(big);
             return self.run_data_call(call, out);
@@ -182,6 +197,13 @@ impl Worker {
             _ => out.extend_from_slice(&replies[0]),
         }
     }
+}
+
+/// Whether a command pops from the first non-empty one of several keys, and cannot block.
+fn pops_first(call: &Call<'_>) -> bool {
+    let pops = matches!(call.spec.name, "lmpop" | "zmpop")
+        || matches!(call.spec.wait, Some(Wait::ToTake(..))) && call.mode.in_transaction;
+    pops && key_positions(call.spec, call.args).len() > 1
 }
 
 /// How many arguments belong to each key of a command that can be executed key by key.

@@ -43,9 +43,10 @@ pub(crate) type Again = (Args, Block);
 impl Transaction {
     /// Switches to blocking after a consistent read has found nothing.
     pub(crate) fn begin_to_wait(&mut self, (args, block): Again) {
-        (self.looks, self.patient, self.outcome) = (0, false, None);
+        (self.looks, self.widened, self.patient, self.outcome) = (0, 0, false, None);
         if let Some(whole) = &mut self.what.division.whole {
-            whole.commands = vec![args];
+            // The next attempt runs at its own time, which XREADGROUP stores.
+            (whole.commands, whole.chance) = (vec![args], None);
         }
         if self.what.timeout_reply.is_none() {
             let mut reply = Vec::new();

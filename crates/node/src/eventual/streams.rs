@@ -242,6 +242,15 @@ impl Inflow {
         self.waiting.front().cloned()
     }
 
+    /// Returns the batches that follow the next one, as far as they fit in `bytes`.
+    pub(crate) fn following(&self, bytes: usize) -> Vec<Batch> {
+        let fitting = self.waiting.iter().skip(1).scan(bytes, |left, batch| {
+            *left = left.checked_sub(batch.len())?;
+            Some(batch.clone())
+        });
+        fitting.collect()
+    }
+
     /// Records that the next batch is waiting for its dependencies.
     pub(crate) fn note_early(&mut self, now: Millis) {
         self.early_since.get_or_insert(now);

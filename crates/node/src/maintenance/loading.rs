@@ -108,22 +108,25 @@ impl Loader<'_> {
     #[inline]
     pub(crate) fn is_loaded(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
         self.shards.are_resident(shards) && self.loading.scripts.is_empty()
-            || self.request(shards, &[(spec, args)], &[]) == Wait::No
+            || self.request(Execution::Alone, shards, &[(spec, args)], &[]) == Wait::No
     }
 
     /// Like [`Self::is_loaded`], for `WATCH`.
     pub(crate) fn are_heads_loaded(&mut self, shards: &[ShardId], keys: &[&[u8]]) -> bool {
-        self.request(shards, &[] as &[(_, [_; 0])], keys) == Wait::No
+        self.request(Execution::Final, shards, &[] as &[(_, [_; 0])], keys) == Wait::No
     }
 
     /// Requests the data of commands that execute together, and the heads of `watched` keys.
     pub(crate) fn request<'k>(
         &mut self,
+        execution: Execution,
         shards: &[ShardId],
         calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
         watched: &[&[u8]],
     ) -> Wait {
-        if calls.iter().any(|(spec, _)| spec.name == "randomkey") {
+        if execution != Execution::Tentative
+            && calls.iter().any(|(spec, _)| spec.name == "randomkey")
+        {
             // It reads on until it finds a live key, so the shards must know the time.
             for &shard in shards {
                 if self.config.cluster.is_none() || self.shards.may_execute(shard) {
@@ -133,19 +136,21 @@ impl Loader<'_> {
         }
         match calls {
             [(spec, args)]
-                if spec.is(flag::SCRIPT)
+                if execution == Execution::Alone
+                    && spec.is(flag::SCRIPT)
                     && let Some(misses) = self.loading.scripts.take(args.as_ref()) =>
             {
                 let missed = misses.calls.iter().map(|(spec, args)| (*spec, args.slices()));
                 let calls = Vec::from_iter(missed.chain([(*spec, args.as_ref().into())]));
-                let wait = self.request_as(Execution::Tentative, shards, &calls, watched);
+                let wait = self.request_calls(misses.execution(), shards, &calls, watched);
                 drop(calls);
+                // Later commands of its pipeline may use the undeclared keys, so they must queue.
+                let wait = if misses.has_undeclared { wait.min(Wait::Brief) } else { wait };
                 self.loading.scripts.put(args.as_ref(), misses);
                 self.expect_anywhere();
-                // Later commands of its pipeline may use the undeclared keys, so they must queue.
-                wait.min(Wait::Brief)
+                wait
             }
-            _ => self.request_as(Execution::Final, shards, calls, watched),
+            _ => self.request_calls(execution, shards, calls, watched),
         }
     }
 
@@ -157,8 +162,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Like [`Self::request`], for commands that may be rolled back.
-    pub(crate) fn request_as<'k>(
+    fn request_calls<'k>(
         &mut self,
         execution: Execution,
         shards: &[ShardId],
@@ -190,25 +194,13 @@ impl Loader<'_> {
     /// Like [`Self::request`], for keys that are all in `shard`, whatever the map says.
     pub(crate) fn request_in<'k>(
         &mut self,
+        execution: Execution,
         shard: ShardId,
         calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
         watched: &[&[u8]],
     ) -> Wait {
         let pinned = self.shards.db.pin(Some(shard));
-        let wait = self.request(&[shard], calls, watched);
-        self.shards.db.pin(pinned);
-        wait
-    }
-
-    /// Like [`Self::request_in`], for a part of a distributed transaction that is executed on trial.
-    pub(crate) fn request_trial(
-        &mut self,
-        shard: ShardId,
-        calls: &[(&Spec, Vec<&[u8]>)],
-        watched: &[&[u8]],
-    ) -> Wait {
-        let pinned = self.shards.db.pin(Some(shard));
-        let wait = self.request_as(Execution::Tentative, &[shard], calls, watched);
+        let wait = self.request(execution, &[shard], calls, watched);
         self.shards.db.pin(pinned);
         wait
     }
@@ -232,6 +224,13 @@ impl Loader<'_> {
             self.loading.expect(shard);
         }
         is_ready
+    }
+
+    /// Picks up any reads that background work has queued.
+    pub(crate) fn note_reads(&mut self, shard: ShardId) {
+        if self.shards.db.shard(shard).queued_reads() > 0 {
+            self.loading.expect(shard);
+        }
     }
 
     /// Requests a key that a later command of a pipeline names.

@@ -8,6 +8,7 @@ use crate::protocol::request::Args;
 use quorate_base::Prng;
 use quorate_base::hash::hash64;
 use quorate_data::Spec;
+use quorate_data::commands::demand::Execution;
 use std::collections::BTreeMap;
 
 /// How often a script is rolled back for a miss.
@@ -27,6 +28,8 @@ pub(crate) struct Misses {
     pub(super) calls: Vec<(&'static Spec, Args)>,
     /// Every attempt draws the same numbers, lest `SPOP` lead to other keys each time.
     pub(crate) prng: Prng,
+    /// Some command lacked other data than the declared keys.
+    pub(super) has_undeclared: bool,
     attempts: u32,
     bytes: usize,
     ticks: u8,
@@ -39,7 +42,14 @@ pub(crate) struct ScriptMisses(BTreeMap<u64, Misses>);
 
 impl Misses {
     pub(crate) fn new(prng: Prng) -> Self {
-        Self { calls: Vec::new(), prng, attempts: 0, bytes: 0, ticks: KEPT_TICKS }
+        Self {
+            calls: Vec::new(),
+            prng,
+            has_undeclared: false,
+            attempts: 0,
+            bytes: 0,
+            ticks: KEPT_TICKS,
+        }
     }
 
     /// Whether an attempt with this many bytes of effects may be rolled back.
@@ -47,10 +57,16 @@ impl Misses {
         self.attempts < ATTEMPTS_MAX && self.bytes + changed_bytes < REPEATED_BYTES_MAX
     }
 
-    pub(crate) fn add(&mut self, spec: &'static Spec, args: &[&[u8]]) {
+    pub(crate) fn add(&mut self, spec: &'static Spec, args: &[&[u8]], is_declared: bool) {
+        self.has_undeclared |= !is_declared;
         let args = Args::new(args);
         self.bytes += args.len_bytes();
         self.calls.push((spec, args));
+    }
+
+    /// A script that keeps missing gets its declared keys whole, if they fit.
+    pub(super) fn execution(&self) -> Execution {
+        if self.attempts < ATTEMPTS_MAX / 2 { Execution::Repeated } else { Execution::Tentative }
     }
 
     pub(crate) fn end_attempt(&mut self, changed_bytes: usize) {

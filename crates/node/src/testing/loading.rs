@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::{Node, eventual};
 use crate::config::{Config, Durability};
 use crate::protocol::event::Event;
+use crate::protocol::ids::ConnId;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::Keyspace;
@@ -479,4 +480,79 @@ fn a_sorted_set_migrates_while_memory_is_short() {
     cluster.advance(20_000);
     assert!(super::layout::is_settled(&cluster));
     super::layout::check(&mut cluster, 0, "ZCARD z", ":1500|");
+}
+
+/// A cluster with one shard that has no memory to spare, its leader and two clients there.
+fn cold_leader(lines: &[&str]) -> (Cluster, usize, [ConnId; 2]) {
+    let config = Config { memory_bytes_max: 1_000, ..Node::config(1, 1, Durability::Sync) };
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    let at = cluster.leader(0).unwrap();
+    let clients = [0, 1].map(|_| cluster.nodes[at].client());
+    lines.iter().for_each(|line| drop(cluster.wait(at, clients[0], line, 1_000)));
+    cluster.advance(5_000);
+    (cluster, at, clients)
+}
+
+#[test]
+fn a_woken_command_waits_for_its_data_and_keeps_its_turn() {
+    let (mut cluster, at, [blocked, other]) = cold_leader(&[&format!("RPUSH done {}", fields())]);
+    assert_eq!(cluster.run(at, blocked, "BLMOVE jobs done LEFT RIGHT 0"), "");
+    cluster.advance(5_000);
+    let before = table_reads(&cluster.nodes[at]);
+    cluster.nodes[at].manual_reads = true;
+    assert_eq!(cluster.run(at, other, "RPUSH jobs j"), ":1|");
+    assert_eq!(cluster.run(at, other, "LPOP jobs"), "");
+    cluster.nodes[at].manual_reads = false;
+    cluster.advance(300);
+    assert_eq!([blocked, other].map(|it| cluster.nodes[at].text(it)), ["$1|j|", "$-1|"]);
+    assert_eq!(table_reads(&cluster.nodes[at]), before);
+}
+
+#[test]
+fn a_script_loads_only_what_it_uses_of_a_declared_collection() {
+    let (mut cluster, at, [client, other]) = cold_leader(&[&format!("HSET h {}", fields())]);
+    let before = table_reads(&cluster.nodes[at]);
+    let script = |body: &str| format!("EVAL \"{body}\" 1 h");
+    cluster.nodes[at].manual_reads = true;
+    assert_eq!(cluster.run(at, client, &script("return redis.call('HGET', KEYS[1], 'f7')")), "");
+    // The record, and the field.
+    (0..2).for_each(|_| assert_eq!(cluster.nodes[at].read(), 1));
+    cluster.settle();
+    assert_eq!(cluster.nodes[at].text(client), "$1|v|");
+
+    assert_eq!(cluster.run(at, client, &script("return #redis.call('HKEYS', KEYS[1])")), "");
+    cluster.nodes[at].read();
+    assert_eq!(cluster.wait(at, other, "DBSIZE", 0), ":1|", "a long load holds up nobody else");
+    cluster.nodes[at].manual_reads = false;
+    cluster.advance(5_000);
+    assert_eq!(cluster.nodes[at].text(client), ":300|");
+
+    let chain = "local n = 0 while redis.call('HGET', KEYS[1], 'f' .. n) do n = n + 1 end return n";
+    assert_eq!(cluster.wait(at, client, &script(chain), 1_000), ":300|");
+    assert_eq!(table_reads(&cluster.nodes[at]), before);
+}
+
+#[test]
+fn eventual_replicas_catch_up_on_unloaded_collections_without_reads_for_merges() {
+    let config = Config { memory_bytes_max: 40_000, ..eventual::config(1) };
+    let mut cluster = eventual::cluster_with(3, config, "SHARDS 1");
+    let client = cluster.nodes[0].client();
+    for n in 0..300 {
+        cluster.wait(0, client, &format!("HSET e:h f{n} {n:01000}"), 1_000);
+        cluster.advance(20);
+    }
+    eventual::settle(&mut cluster);
+    let reads = |it: &Cluster| it.nodes[1].tables[eventual::SHARD as usize].reads();
+    let before = reads(&cluster);
+    cluster.nodes[1].manual_reads = true;
+    (0..20)
+        .for_each(|n| assert_eq!(cluster.wait(0, client, &format!("HDEL e:h f{n}"), 1_000), ":1|"));
+    // The record, and then the fields of all batches.
+    for _ in 0..2 {
+        cluster.nodes[1].read();
+        cluster.advance(1);
+    }
+    eventual::at_once(&mut cluster, 1, "HLEN e:h", ":280|");
+    assert!(reads(&cluster) == before && memory_bytes(&cluster.nodes[1]) < 40_000);
 }

@@ -10,6 +10,7 @@ use crate::protocol::request::{Args, Origin};
 use crate::shards::Shards;
 use quorate_base::ShardId;
 use quorate_data::command::Spec;
+use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ pub(crate) fn is_exec_loaded(worker: &mut Worker, conn: &Conn, shards: &[ShardId
         Command::Server(_) => None,
     }));
     let watched = Vec::from_iter(conn.watched.iter().map(|it| &it.key[..]));
-    worker.loader().request(shards, &calls, &watched) == Wait::No
+    worker.loader().request(Execution::Final, shards, &calls, &watched) == Wait::No
 }
 
 /// Returns the valid data commands among `commands`.

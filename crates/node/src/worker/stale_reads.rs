@@ -17,6 +17,7 @@ use crate::worker::loading::data_calls;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::command::KeyPositions;
+use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_resp::Proto;
 
@@ -109,9 +110,8 @@ pub(super) fn on_message(worker: &mut Worker, from: NodeId, shard: ShardId, mess
         }
         StaleMessage::Used(reads) if worker.shards.may_execute(shard) => {
             worker.shards.touch(&mut worker.turn, shard);
-            if worker.shards.db.shard(shard).apply_reads(&reads).is_err() {
-                worker.check_damage(shard);
-            }
+            worker.shards.db.shard(shard).apply_reads(&reads);
+            worker.loader().note_reads(shard);
         }
         StaleMessage::Used(_) => {}
     }
@@ -151,7 +151,7 @@ fn awaits_disk(
         return false;
     }
     let calls = data_calls(worker, reads.iter().map(|(_, args)| args));
-    worker.loader().request_in(shard, &calls, &[]) == Wait::Brief
+    worker.loader().request_in(Execution::Final, shard, &calls, &[]) == Wait::Brief
 }
 
 fn is_cold(worker: &Worker, shard: ShardId) -> bool {
@@ -209,7 +209,7 @@ fn execute_one(
     };
     let keys = keys_of(spec, &args);
     if is_cold(worker, shard)
-        && worker.loader().request_in(shard, &[(spec, &args)], &[]) != Wait::No
+        && worker.loader().request_in(Execution::Final, shard, &[(spec, &args)], &[]) != Wait::No
     {
         return Err(Fallback::Loading);
     }

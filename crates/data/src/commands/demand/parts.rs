@@ -4,7 +4,7 @@
 use crate::commands::element_scan;
 use crate::db::cursors::Cursors;
 use crate::keyspace::fetching::BRIEF_ELEMENTS;
-use crate::keyspace::loading::gap_to_whole;
+use crate::keyspace::loading::{gap_to_length, gap_to_whole};
 use crate::keyspace::lookup::Gap;
 use crate::settings::Settings;
 use crate::types::{hash, set, zset};
@@ -89,11 +89,7 @@ impl Probe<'_> {
     }
 
     pub(in crate::commands) fn length(&self) -> Result<(), Gap> {
-        match self.coll.known_len() {
-            Some(_) => Ok(()),
-            None if self.is_big() => Err(Gap::Length),
-            None => Err(gap_to_whole(self.coll)),
-        }
+        gap_to_length(self.coll).map_or(Ok(()), Err)
     }
 
     fn members(&self) -> usize {

@@ -320,9 +320,14 @@ fn a_command_of_a_distributed_transaction_loads_only_what_it_touches() {
 }
 
 #[test]
-fn the_undo_log_reads_nothing_more_of_a_sorted_set() {
+fn the_undo_log_reads_no_elements_that_others_imply() {
     let mut cold = stored(true);
-    for line in ["ZPOPMAX z 3", "ZREM z m700", "ZINCRBY z 1 m900"] {
+    (0..100).for_each(|n| drop(cold.run(&format!("HEXPIRE h 1{n:03} FIELDS 1 f{n}"))));
+    cold.flush();
+    cold.harness.db.shard(0).unload();
+    for line in
+        ["HDEL h f70", "HEXPIRE h 9 FIELDS 1 f80", "ZPOPMAX z 3", "ZREM z m700", "ZINCRBY z 1 m900"]
+    {
         while cold.request(&words(line)) != Wait::No {
             fetch(cold.harness.db.shard(0), 100);
         }

@@ -11,24 +11,43 @@ use crate::types::stream::progress::Progress;
 use crate::types::stream::{Consumer, Editor, Group, PENDING_BYTES, View, reply_entry};
 use quorate_resp::{Proto, Reply};
 
+pub(super) const MISSING_GROUP: Error = Error::text("ERR Missing GROUP option for XREADGROUP");
+
 /// The parsed arguments.
 pub(super) struct Request<'a> {
-    block_ms: Option<u64>,
+    pub(super) block_ms: Option<u64>,
     /// The most entries of each stream.
     pub(super) count: usize,
     no_ack: bool,
     pub(super) group: Option<(&'a [u8], &'a [u8])>,
     pub(super) keys: &'a [&'a [u8]],
-    ids: &'a [&'a [u8]],
+    pub(super) ids: &'a [&'a [u8]],
 }
 
 /// Where to read a stream from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Start {
+pub(super) enum Start {
     /// After an id; with a group, in the consumer's own history.
     After(Id),
     /// What the group has not delivered yet.
     New,
+}
+
+impl Start {
+    /// Parses an id of XREADGROUP.
+    pub(super) fn of_group(id: &[u8]) -> Result<Self, Error> {
+        match id {
+            [id @ (b'$' | b'+')] => Err(Error::owned(format!(
+                "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the \
+                 history of this consumer by specifying a proper ID, or use the > ID to get new \
+                 messages. The {0} ID would just return an empty result set.",
+                char::from(*id)
+            ))),
+            b">" => Ok(Self::New),
+            // Nothing comes after the greatest id; Redis takes it for `>`.
+            id => Id::parse(id).map(|id| if id == Id::MAX { Self::New } else { Self::After(id) }),
+        }
+    }
 }
 
 /// Returns the positions of the options, up to STREAMS or the first unknown word.
@@ -133,27 +152,15 @@ pub(super) const XREADGROUP: Spec = Spec::write("xreadgroup", -7, Keys::found(ke
     );
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    const MISSING: Error = Error::text("ERR Missing GROUP option for XREADGROUP");
     let request = parse_request(args, XREADGROUP.name, true)?;
-    let (group_name, consumer_name) = request.group.ok_or(MISSING)?;
+    let (group_name, consumer_name) = request.group.ok_or(MISSING_GROUP)?;
     let mut starts = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = View::open(ctx.db, key)?;
         if stream.and_then(|stream| stream.group(group_name)).is_none() {
             return Err(no_group(key, group_name));
         }
-        starts.push(match *id {
-            [id @ (b'$' | b'+')] => return Err(Error::owned(format!(
-"ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the \
-                     history of this consumer by specifying a proper ID, or use the > ID to get new \
-                     messages. The {0} ID would just return an empty result set.", char::from(*id)))),
-            b">" => Start::New,
-            id => match Id::parse(id)? {
-                // Nothing comes after it; Redis takes it for `>`.
-                Id::MAX => Start::New,
-                id => Start::After(id),
-            },
-        });
+        starts.push(Start::of_group(id)?);
     }
     // Bound the logged effects. The client reads the rest later, as with a smaller COUNT.
     let count = (ctx.settings.records_max(PENDING_BYTES) / request.keys.len()).max(1);
@@ -197,7 +204,7 @@ fn wait(ctx: &mut Ctx<'_>, block_ms: Option<u64>, wanted: Wanted, rewritten: Opt
     }
 }
 
-fn no_group(key: &[u8], group: &[u8]) -> Error {
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> Error {
     Error::owned(format!(
         "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
         String::from_utf8_lossy(database::name(key)),

@@ -28,7 +28,11 @@ fn sums_of_both_sides_take_linear_work_and_converge() {
         for _ in 0..2 {
             b.flush();
             b.crash();
-            assert!(!a.keyspace().compact_stable(100) && !b.keyspace().compact_stable(100));
+            // The record and the elements are read first.
+            for _ in 0..3 {
+                assert!(!a.keyspace().compact_stable(100) && !b.keyspace().compact_stable(100));
+                crate::testing::fetch(b.keyspace(), 100);
+            }
             assert_eq!(a.views(), b.views(), "{line}");
         }
     }

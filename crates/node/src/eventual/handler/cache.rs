@@ -27,9 +27,8 @@ impl Worker {
         self.replicator().send_cache_report(shard, &forward_to, &report);
         if !report.reads.is_empty() && self.shards.is_open(shard) {
             self.shards.touch(&mut self.turn, shard);
-            if self.shards.db.shard(shard).apply_reads(&report.reads).is_err() {
-                self.check_damage(shard);
-            }
+            self.shards.db.shard(shard).apply_reads(&report.reads);
+            self.loader().note_reads(shard);
         }
     }
 }

@@ -16,6 +16,8 @@ use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId};
 /// At the bound: the rest waits until clients are served.
 const MERGE_BYTES_MAX: usize = 256 << 10;
 
+/// The data of this many bytes of batches is read together.
+const PREFETCHED_BYTES: usize = 64 << 10;
 /// Stable changes compacted at a time.
 /// At the bound: the rest waits until clients are served.
 const COMPACT_CHANGES_MAX: usize = 4_096;
@@ -82,7 +84,7 @@ impl Worker {
                 self.migrator().hurry(shard);
                 break;
             }
-            if is_new && !self.loader().is_replayable(shard, &batch) {
+            if is_new && !is_mergeable(self, shard, from, &batch) {
                 break;
             }
             bytes += batch.len();
@@ -181,6 +183,7 @@ impl Worker {
         if self.shards.db.shard(shard).compact_stable(COMPACT_CHANGES_MAX) {
             self.migrator().hurry(shard);
         }
+        self.loader().note_reads(shard);
         // Compaction reads the table, and may correct a sum that clients track.
         self.proposer().hold_events(&[shard]);
         self.check_damage(shard);
@@ -252,6 +255,23 @@ impl Worker {
             self.turn.report_shard_event(shard, ShardEventKind::ReplicaRetired, node);
         }
     }
+}
+
+/// Returns whether a batch has its data in memory. Otherwise it requests that, and the data of the
+/// sender's following batches.
+fn is_mergeable(worker: &mut Worker, shard: ShardId, from: ReplicaId, batch: &[u8]) -> bool {
+    let queued = worker.shards.db.shard(shard).queued_reads();
+    if worker.loader().is_replayable(shard, batch) {
+        return true;
+    }
+    let has_new_reads = worker.shards.db.shard(shard).queued_reads() > queued;
+    let peer = worker.shards.local_replica(shard).and_then(|own| own.streams.get(from));
+    let following = peer.filter(|_| has_new_reads).map(|it| it.inflow.following(PREFETCHED_BYTES));
+    for later in following.iter().flatten() {
+        worker.loader().is_replayable(shard, later);
+    }
+    // A later batch that lacks nothing has unpinned its keys.
+    following.is_some() && worker.loader().is_replayable(shard, batch)
 }
 
 impl Replicator<'_> {
