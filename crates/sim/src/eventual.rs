@@ -32,17 +32,20 @@ pub enum EventualLoad {
     Prolonged,
     /// TTLs while a clock steps.
     Clocks,
+    /// Collections that outgrow memory.
+    Collections,
 }
 
 impl EventualLoad {
     /// Their names in [`Options::load`].
-    pub const NAMES: [&str; 6] = ["merges", "multikey", "flushes", "cache", "prolonged", "clocks"];
+    pub const NAMES: [&str; 7] =
+        ["merges", "multikey", "flushes", "cache", "prolonged", "clocks", "collections"];
 
-    /// Half of the seeds run `merges`.
+    /// Half of the seeds run `merges`. None draws `collections`, which would change the kept seeds.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         use Eviction::{AllkeysLfu, AllkeysLru, AllkeysRandom, VolatileLru, VolatileTtl};
         let prng = &mut part(seed, 73);
-        let drawn = if ppm(prng, 500_000) { "merges" } else { one(prng, &Self::NAMES[1..]) };
+        let drawn = if ppm(prng, 500_000) { "merges" } else { one(prng, &Self::NAMES[1..6]) };
         match options.load.unwrap_or(drawn) {
             "merges" => Self::Merges,
             "multikey" => Self::Multikey,
@@ -53,6 +56,7 @@ impl EventualLoad {
             )),
             "prolonged" => Self::Prolonged,
             "clocks" => Self::Clocks,
+            "collections" => Self::Collections,
             other => panic!("{other} is not a load for eventual spaces"),
         }
     }
@@ -75,6 +79,10 @@ impl EventualLoad {
             Self::Merges if options.all_kinds || ppm(prng, 400_000) => Kind::Rot,
             Self::Merges => return,
             Self::Multikey => Kind::Partition,
+            Self::Collections => {
+                shape.knobs.memory_bytes = 12 << 10;
+                Kind::Partition
+            }
             // Retirement drops a flush, and a full backlog stops the writes that fill a cache.
             Self::Flushes | Self::Cache(_) => {
                 shape.knobs.backlog_bytes = BACKLOG_BYTES;

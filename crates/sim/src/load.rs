@@ -18,13 +18,14 @@
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
 //! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
-//! `backups`, `stale`, `residency`, `jobs` and `cold`.
+//! `backups`, `stale`, `residency`, `jobs`, `cold` and `feeds`.
 
 mod backups;
 mod blobs;
 mod cold;
 mod equivalence;
 pub(crate) mod eventual;
+mod feeds;
 mod finale;
 mod groups;
 mod jobs;
@@ -226,7 +227,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 21] = [
+pub const NAMES: [&str; 22] = [
     "registers",
     "counters",
     "lists",
@@ -248,6 +249,7 @@ pub const NAMES: [&str; 21] = [
     "residency",
     "jobs",
     "cold",
+    "feeds",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -260,7 +262,10 @@ pub(crate) fn of_eventual_space(
     faults: &[Planned],
     options: Options,
 ) -> Box<dyn Load> {
-    use eventual::{cache::Cache, clocks::Clocks, multikey::Multikey, prolonged::Prolonged};
+    use eventual::{
+        cache::Cache, clocks::Clocks, collections::Collections, multikey::Multikey,
+        prolonged::Prolonged,
+    };
     let (clients, small) = (options.clients, Options { pause_max_us: 150_000, ..options });
     match load {
         EventualLoad::Merges => play(eventual::Eventual::new(options), &options),
@@ -268,6 +273,7 @@ pub(crate) fn of_eventual_space(
         EventualLoad::Flushes => play(Multikey::new(clients, true), &small),
         EventualLoad::Cache(policy) => play(Cache::new(clients, policy), &small),
         EventualLoad::Prolonged => play(Prolonged::default(), &small),
+        EventualLoad::Collections => play(Collections::default(), &small),
         EventualLoad::Clocks => play(Clocks::new(clients, faults), &small),
     }
 }
@@ -292,6 +298,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole; listings are current |
+/// | `feeds` | XREAD and XREADGROUP of big streams in several shards, with little memory | no entry is skipped or delivered twice |
 /// | `groups` | XADD; XREADGROUP, waiting or not, XAUTOCLAIM, XACK | every entry is delivered once, and pending until acknowledged |
 /// | `scans` | SET DEL, full SCANs | a scan returns every key present throughout, and none absent throughout |
 /// | `mixed` | all types, keys of its own for each client | each reply against a model |
@@ -316,6 +323,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "queues" => play(queues::Queues::new(options, false), &options),
         "waits" => play(queues::Queues::new(options, true), &options),
         "cold" => play(cold::Cold::default(), &options),
+        "feeds" => play(feeds::Feeds::default(), &options),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

@@ -194,7 +194,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "blobs" => shape.fit_big_values(seed),
         "equivalence" => shape.fit_one_stream(seed, options),
         "residency" => shape.fit_rules(),
-        "cold" => shape.knobs.memory_bytes = 12 << 10,
+        "cold" | "feeds" => shape.knobs.memory_bytes = 12 << 10,
         _ => {}
     }
     let mut faults = schedule(seed, &shape, options.faults_us);
@@ -288,6 +288,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "residency",
         "jobs",
         "cold",
+        "feeds",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

@@ -42,11 +42,13 @@ const MODES: &[Mode] = &[
     Mode { name: "stale", flags: "--load stale" },
     Mode { name: "jobs", flags: "--load jobs --reshape" },
     Mode { name: "cold", flags: "--load cold --reshape" },
+    Mode { name: "feeds", flags: "--load feeds --reshape" },
     Mode { name: "residency", flags: "--load residency --reshape" },
     Mode { name: "byzantine", flags: "--byzantine" },
     Mode { name: "stale-reshape", flags: "--far --reshape --load stale" },
     Mode { name: "eventual", flags: "--eventual" },
     Mode { name: "eventual-reshape", flags: "--eventual --reshape" },
+    Mode { name: "eventual-collections", flags: "--eventual --reshape --load collections" },
     Mode { name: "eventual-far", flags: "--eventual --far" },
 ];
 

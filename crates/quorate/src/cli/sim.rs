@@ -29,7 +29,8 @@ Loads: registers, counters, lists, sets, transfers, spans (transfers between sha
 consumers), scans (SCAN during writes), mixed, outcomes, blobs (values of several MiB), backups \
 (each is restored), equivalence (any command on a growing cluster, compared with a standalone \
 node), stale (reads with bounded staleness), residency (marked data under changing \
-rules, on 6 or 7 nodes), jobs (stored and queued in one pipeline), cold (scripts and KEYS on disk).
+rules, on 6 or 7 nodes), jobs (stored and queued in one pipeline), cold (scripts and KEYS on disk), \
+feeds (reads of several big streams).
 
 Examples:
   quorate sim                                        # 100 seeds, all faults

@@ -11,6 +11,7 @@
 
 pub(crate) mod cache;
 pub(super) mod clocks;
+pub(super) mod collections;
 mod common;
 pub(super) mod multikey;
 pub(super) mod prolonged;

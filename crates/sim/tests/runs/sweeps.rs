@@ -343,6 +343,19 @@ fn scripts_and_listings_stay_correct_while_they_wait_for_the_disk() {
 
 #[test]
 #[ignore = "long"]
+fn reads_of_several_big_streams_skip_and_repeat_nothing() {
+    let options = Options { load: Some("feeds"), faults_us: 10 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..6 {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.reached.count(RarePath::KeyTried) > 100, "{stats:?}");
+}
+
+#[test]
+#[ignore = "long"]
 fn a_popped_job_exists() {
     let options = Options { load: Some("jobs"), faults_us: 10 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
