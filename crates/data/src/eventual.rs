@@ -14,7 +14,7 @@
 //! | `merge.rs`, `demand.rs` | applying a remote operation to the keyspace, and what that reads |
 //! | `roster.rs` | membership and causal stability |
 //! | `backlog.rs` | batches that some replica may lack |
-//! | `adopt.rs`, `rebase.rs`, `timestamps.rs` | how the writes of a retired replica are adopted |
+//! | `adopt.rs`, `rebase.rs`, `timestamps.rs`, `read_ahead.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that lost a last-writer-wins conflict |
 //! | `digest.rs` | detecting divergence between replicas |
 //! | `backup.rs` | restoring batches that only other replicas had |
@@ -98,6 +98,7 @@ mod histories;
 mod history;
 mod lifetime;
 mod merge;
+pub(crate) mod read_ahead;
 pub mod reads;
 mod rebase;
 mod roster;

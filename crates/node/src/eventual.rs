@@ -41,6 +41,7 @@ pub(crate) mod streams;
 pub(crate) mod tokens;
 
 use crate::cluster::replica_sets::ReplicaSet;
+use crate::protocol::peer::eventual::Batch;
 use cache::CacheRole;
 use delivery::Deliveries;
 use nearest::Nearest;
@@ -91,6 +92,8 @@ pub(crate) struct LocalReplica {
     pub(crate) offered_at: Option<Millis>,
     /// Former members whose offers are answered once the log commits this index.
     pub(crate) offers: BTreeMap<NodeId, Index>,
+    /// The sender, epoch and batches of an offer that waits for the disk.
+    pub(crate) waiting_offer: Option<(NodeId, u64, Vec<Batch>)>,
     /// The version vectors that gateways on other nodes wait for.
     pub(crate) awaited: BTreeMap<NodeId, VersionVector>,
     /// The link and log index of the last version vector sent to each gateway.

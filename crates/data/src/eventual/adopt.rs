@@ -54,7 +54,7 @@ impl Keyspace {
             let (origins, writes): (Vec<_>, Vec<_>) =
                 operations.partition(|(it, _)| matches!(it, Operation::Adopted(_)));
             origins.iter().for_each(|(_, bytes)| new.extend_from_slice(bytes));
-            self.record_timestamps(usize::MAX).map_err(ReplayError::Table)?;
+            self.record_timestamps(Index::MAX, usize::MAX).map_err(ReplayError::Table)?;
             let mut eventual = self.eventual.take().expect(IS_EVENTUAL);
             let result = self.adopt_writes(index, &mut eventual, (&old, &writes), &mut new);
             self.eventual = Some(eventual);

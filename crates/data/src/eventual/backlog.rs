@@ -34,7 +34,7 @@ pub struct Backlog {
     pub(super) trimmed: VersionVector,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct BacklogEntry {
     index: Index,
     dot: Dot,
@@ -99,9 +99,14 @@ impl Backlog {
     }
 
     /// Returns the table key of the first batch after `index` that is `wanted`, unless it is in memory.
-    pub fn first_stored(&self, index: Index, wanted: impl Fn(Dot) -> bool) -> Option<Vec<u8>> {
+    pub fn first_stored(
+        &self,
+        index: Index,
+        wanted: impl Fn(Dot, bool) -> bool,
+    ) -> Option<Vec<u8>> {
         let rest = self.batches.range(self.position_after(index)..);
-        let first = rest.take_while(|it| it.payload.is_none()).find(|it| wanted(it.dot))?;
+        let first =
+            rest.take_while(|it| it.payload.is_none()).find(|it| wanted(it.dot, it.changes > 0))?;
         Some(key_of(first.index))
     }
 
@@ -119,20 +124,41 @@ impl Backlog {
         Some(self.batches[at].dot)
     }
 
+    /// Whether any batch after `index` changes keys.
+    pub(super) fn has_changes_after(&self, index: Index) -> bool {
+        self.batches.range(self.position_after(index)..).any(|entry| entry.changes > 0)
+    }
+
     /// Whether any batch up to `index` changes keys.
     pub(super) fn has_changes_upto(&self, index: Index) -> bool {
         let mut batches = self.batches.iter().take_while(|entry| entry.index <= index);
         self.changes > 0 && batches.any(|entry| entry.changes > 0)
     }
 
-    /// The first batch after `index`.
+    /// The first batch in `(index, upto]`.
     pub(super) fn read_after(
         &self,
-        index: Index,
+        (index, upto): (Index, Index),
         table: &CheckedTable,
     ) -> Result<Option<(Index, Payload)>, TableError> {
-        let next = self.batches.get(self.position_after(index));
+        let next = self.batches.get(self.position_after(index)).filter(|it| it.index <= upto);
         next.map(|entry| Ok((entry.index, entry.read(table)?))).transpose()
+    }
+
+    /// Returns the batches after `index` whose recording reads the table, with about `limit` operations,
+    /// and the index up to which it searched.
+    pub(super) fn unread_after(&self, mut index: Index, mut limit: usize) -> (Self, Index) {
+        let mut some = Self::default();
+        for entry in self.batches.range(self.position_after(index)..) {
+            if limit == 0 {
+                break;
+            } else if entry.changes > 0 || entry.payload.is_none() {
+                some.add(entry.clone());
+                limit = limit.saturating_sub(entry.changes.max(1) as usize);
+            }
+            index = entry.index;
+        }
+        (some, index)
     }
 
     fn position_after(&self, index: Index) -> usize {

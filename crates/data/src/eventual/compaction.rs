@@ -26,12 +26,14 @@ impl Keyspace {
     /// Compacts about `limit` changes that every replica has. Returns whether more are waiting.
     pub fn compact_stable(&mut self, limit: usize) -> bool {
         assert!(self.batch().is_empty(), "shard {} compacts with a pending batch", self.shard);
+        let readable = self.recordable_upto();
         // The caller learns of a table that cannot be read from `take_damage`.
-        let Ok(is_current) = self.record_timestamps(limit) else { return false };
+        let Ok(is_recorded) = self.record_timestamps(readable, limit) else { return false };
         let Some(mut eventual) = self.eventual.take() else { return false };
         let stable = eventual.stable();
-        let upto = if is_current { Index::MAX } else { eventual.timestamps.upto };
-        let mut has_more = !is_current | eventual.backlog.trim(&stable, upto, limit);
+        let upto =
+            eventual.roster.last_retirement().map_or(Index::MAX, |_| eventual.timestamps.upto);
+        let mut has_more = !is_recorded | eventual.backlog.trim(&stable, upto, limit);
         if self.reorder(&mut eventual, limit).is_ok() {
             eventual.advance_frontier(stable);
             has_more |= eventual.histories.compact(&eventual.compaction.frontier, limit);

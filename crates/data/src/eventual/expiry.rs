@@ -28,12 +28,23 @@ impl Keyspace {
         self.agreed_time().min(self.now())
     }
 
-    /// Whether a retired replica may have extended the TTL of a key. The timestamps must be current.
+    /// Whether the timestamps may lack a write to a key with a TTL. Such a write leaves a history, which
+    /// outlasts its recording.
+    pub(crate) fn has_unrecorded_writes(&self, place: u64, key: &[u8]) -> bool {
+        self.eventual().is_some_and(|it| {
+            it.roster.last_retirement().is_some()
+                && it.histories.get(place, key).is_some()
+                && it.backlog.has_changes_after(it.timestamps.upto)
+        })
+    }
+
+    /// Whether a retired replica may have extended the TTL of a key, or the timestamps cannot tell yet.
     pub(crate) fn may_be_prolonged(&self, place: u64, key: &[u8]) -> bool {
         let Some(eventual) = self.eventual() else { return false };
         eventual.roster.last_retirement().is_some_and(|epoch| {
             let record = eventual.timestamps.of_key(&self.table, place, key);
             !record.is_ok_and(|record| record.created_in >= epoch)
+                || self.has_unrecorded_writes(place, key)
         })
     }
 

@@ -12,9 +12,11 @@
 //! record      epoch of creation │ lifetime │ ( kind u8 │ dot ) …
 //! ```
 
+use super::backlog::Backlog;
 use super::batch::{Batch, Change, Operation};
 use super::dot::Dot;
 use super::lifetime::Lifetime;
+use super::read_ahead::ReadAhead;
 use crate::keyspace::Keyspace;
 use crate::keyspace::checked_table::CheckedTable;
 use crate::keyspace::flush::TIMESTAMPS_PREFIX;
@@ -41,6 +43,7 @@ pub(super) struct Timestamps {
     /// By table key; an empty record is deleted.
     changed: BTreeMap<Vec<u8>, Record>,
     flushing: BTreeMap<Vec<u8>, Record>,
+    pub(super) read_ahead: ReadAhead,
 }
 
 /// What a write did to a key or an element.
@@ -173,6 +176,25 @@ impl Timestamps {
         (kind, sub): (Kind, &[u8]),
     ) -> Result<Record, TableError> {
         self.get(table, &element_name(&self.key_name(place, key), kind, sub))
+    }
+
+    /// Records about `limit` more writes of the backlog. Returns whether that reached the index `upto`.
+    pub(super) fn record_backlog(
+        &mut self,
+        table: &CheckedTable,
+        seed: u64,
+        backlog: &Backlog,
+        upto: Index,
+        mut limit: usize,
+    ) -> Result<bool, TableError> {
+        while let Some((index, payload)) = backlog.read_after((self.upto, upto), table)? {
+            if limit == 0 {
+                return Ok(false);
+            }
+            let count = self.record(table, seed, &Batch::own(&payload))?;
+            (self.upto, limit) = (index, limit.saturating_sub(count.max(1)));
+        }
+        Ok(true)
     }
 
     /// Records the writes of a batch; `seed` is that of places. Returns how many there were.
@@ -311,23 +333,15 @@ fn element_name(key_name: &[u8], kind: Kind, sub: &[u8]) -> Vec<u8> {
 }
 
 impl Keyspace {
-    /// Records about `limit` more writes of the backlog, if a replica is retired. Returns whether the
-    /// timestamps are current.
-    pub(crate) fn record_timestamps(&mut self, mut limit: usize) -> Result<bool, TableError> {
-        let eventual = self.eventual.as_mut();
-        let Some(eventual) = eventual.filter(|it| it.roster.last_retirement().is_some()) else {
-            return Ok(true);
-        };
-        let timestamps = &mut eventual.timestamps;
-        while let Some((index, payload)) =
-            eventual.backlog.read_after(timestamps.upto, &self.table)?
-        {
-            if limit == 0 {
-                return Ok(false);
-            }
-            let count = timestamps.record(&self.table, self.index.seed(), &Batch::own(&payload))?;
-            (timestamps.upto, limit) = (index, limit.saturating_sub(count.max(1)));
-        }
-        Ok(true)
+    /// Like [`Timestamps::record_backlog`], if a replica is retired.
+    pub(super) fn record_timestamps(
+        &mut self,
+        upto: Index,
+        limit: usize,
+    ) -> Result<bool, TableError> {
+        let eventual = self.eventual.as_mut().filter(|it| it.roster.last_retirement().is_some());
+        eventual.map_or(Ok(true), |it| {
+            it.timestamps.record_backlog(&self.table, self.index.seed(), &it.backlog, upto, limit)
+        })
     }
 }

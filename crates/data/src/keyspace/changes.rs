@@ -2,7 +2,6 @@
 //! changes memory, and is shared with replay.
 
 use super::coll_mut::CollMut;
-use super::fetching::Wait;
 use super::field_expiry::first_field_expiry;
 use super::flush::record_key;
 use super::loading::Parts;
@@ -434,9 +433,6 @@ impl Keyspace {
     /// Removes up to `limit` keys that have expired; returns how many.
     pub fn expire_due(&mut self, limit: usize) -> usize {
         let now = self.removable_until();
-        if self.record_timestamps(limit) != Ok(true) {
-            return 0;
-        }
         let due = self.unchecked_expiries().take_while(|(at, _)| *at <= now);
         let due: Vec<_> = due.take(limit).collect();
         let mut removed = 0;
@@ -454,6 +450,11 @@ impl Keyspace {
             if keys.iter().any(|key| self.transactions.locks(key) || is_migrating(key)) {
                 continue;
             }
+            if !self.is_expiry_read((at, place))
+                || keys.iter().any(|key| self.has_unrecorded_writes(place, key))
+            {
+                break;
+            }
             if keys.iter().any(|key| self.may_be_prolonged(place, key)) {
                 self.retain_expired((at, place));
                 continue;
@@ -465,16 +466,10 @@ impl Keyspace {
             self.expiries.remove(&(at, place));
         }
         while let Some(key) = self.interest.take_unloaded(now) {
-            // The sweep picks up locked keys later, and commands report read errors.
+            // Once the key is loaded, the expiry index covers it.
             let place = crate::place::place_hash(self.index.seed(), &key);
-            let stays = self.transactions.locks(&key) || self.may_be_prolonged(place, &key);
-            // Once it is loaded, the expiry index covers it.
-            let waits = !stays
-                && self
-                    .gap(place, &key, Depth::Head)
-                    .is_some_and(|gap| self.request(place, &key, gap) != Wait::No);
-            if !stays && !waits && self.drop_expired(&key).is_ok() {
-                removed += 1;
+            if let Some(gap) = self.gap(place, &key, Depth::Head) {
+                self.request(place, &key, gap);
             }
         }
         removed

@@ -13,6 +13,7 @@ use super::index::bucket_hash;
 use super::listing::{Listing, Query};
 use super::lookup::{Depth, Found, Gap, Lookup};
 use super::sweep::{Candidates, SweepRange};
+use crate::eventual::read_ahead::{ReadAhead, TimestampReads};
 use crate::place::place_hash;
 use crate::table::{Table, TableError};
 use crate::value::entry::{Coll, Entry};
@@ -52,7 +53,7 @@ pub enum Wait {
 #[derive(Debug, Default)]
 pub(crate) struct Fetching {
     pins: HashTable<Pin>,
-    pub(super) queue: VecDeque<Request>,
+    pub(crate) queue: VecDeque<Request>,
 }
 
 #[derive(Debug)]
@@ -75,8 +76,9 @@ struct Pin {
     joining: Vec<Sub>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum State {
+    #[default]
     Idle,
     Queued,
     /// By the fetch with this ticket.
@@ -87,11 +89,12 @@ pub(super) enum State {
 }
 
 #[derive(Debug)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Key(u64, Box<[u8]>, Lookup),
     /// With the place at which to go on.
     Listing(Query, u64),
     Sweep(SweepRange),
+    Timestamps(Box<TimestampReads>),
 }
 
 #[derive(Debug)]
@@ -99,6 +102,7 @@ enum Response {
     Key { place: u64, key: Box<[u8]>, found: Result<Found, TableError>, is_full: bool },
     Listing(Query, Result<Listing, TableError>),
     Sweep(Result<Candidates, TableError>),
+    Timestamps,
 }
 
 /// Reads from a snapshot of one table.
@@ -139,13 +143,17 @@ impl Fetch {
                 Response::Listing(query, found)
             }
             Request::Sweep(range) => Response::Sweep(range.read(table)),
+            Request::Timestamps(reads) => {
+                reads.read(table);
+                Response::Timestamps
+            }
         });
         Fetched { shard: self.shard, ticket: self.ticket, responses: responses.collect() }
     }
 }
 
 impl State {
-    pub(super) fn is_pending(self) -> bool {
+    pub(crate) fn is_pending(self) -> bool {
         matches!(self, Self::Queued | Self::Reading(_))
     }
 }
@@ -345,6 +353,7 @@ impl Keyspace {
                 }),
                 Request::Listing(query, _) => self.listings.get_mut(query).map(|it| &mut it.state),
                 Request::Sweep(_) => Some(&mut self.sweep.state),
+                Request::Timestamps(_) => self.read_ahead().map(|it| &mut it.state),
             };
             state.into_iter().for_each(|state| *state = State::Reading(ticket));
         }
@@ -369,6 +378,12 @@ impl Keyspace {
                     self.sweep.on_read(found.map_err(|error| self.table.fail(error)).ok());
                 }
                 Response::Sweep(_) => {}
+                Response::Timestamps => {
+                    self.read_ahead()
+                        .filter(|it| it.state == awaited)
+                        .into_iter()
+                        .for_each(ReadAhead::on_read);
+                }
             }
         }
     }

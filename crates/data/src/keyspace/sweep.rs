@@ -11,6 +11,7 @@ use super::listing::each_record;
 use super::loading::take_from;
 use super::lookup::{Found, head_of};
 use super::{EXPIRE_BYTES_MAX, Keyspace};
+use crate::eventual::read_ahead::TimestampReads;
 use crate::table::{Table, TableError};
 use crate::value::entry::Entry;
 use crate::value::entry::Kind;
@@ -63,11 +64,12 @@ pub(crate) struct Sweep {
 }
 
 #[derive(Debug)]
-pub(super) struct SweepRange {
+pub(crate) struct SweepRange {
     from: u64,
     limit: usize,
     now: Millis,
     policy: Eviction,
+    timestamps: Option<Box<TimestampReads>>,
 }
 
 #[derive(Debug, Default)]
@@ -143,6 +145,10 @@ impl SweepRange {
             }
             true
         })?;
+        if let Some(mut reads) = self.timestamps {
+            reads.keys.extend(found.heads.iter().map(|(_, head)| head.key().to_vec()));
+            reads.read(table);
+        }
         Ok(found)
     }
 }
@@ -171,11 +177,13 @@ impl Keyspace {
         self.sweep.is_productive = false;
         if is_due {
             (self.sweep.state, self.sweep.departed) = (State::Queued, BTreeSet::new());
+            let timestamps = self.timestamp_reads().map(Box::new);
             self.fetching.queue.push_back(Request::Sweep(SweepRange {
                 from: self.sweep.from,
                 limit,
                 now,
                 policy,
+                timestamps,
             }));
         }
         is_due
@@ -185,7 +193,7 @@ impl Keyspace {
     pub fn finish_sweep(&mut self, (policy, bytes): (Eviction, u64)) -> Result<Swept, TableError> {
         let mut swept = Swept::default();
         let Some(found) = self.sweep.found.take() else { return Ok(swept) };
-        if self.resident || !self.record_timestamps(found.keys.max(1))? {
+        if self.resident {
             return Ok(swept);
         }
         let now = self.removable_until();

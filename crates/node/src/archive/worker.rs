@@ -242,9 +242,20 @@ impl Worker {
             VersionVector::decode(&mut Bytes::new(context)).ok_or("malformed version vector")?;
         let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
         let copy = log.copy().ok_or("the shard does not belong to an eventual space")?.id;
-        let keyspace = self.shards.db.shard(shard);
-        let stretch =
-            keyspace.backlog_between((0, commit), TABLE_BYTES_MAX, |dot, _| !has.has(dot));
+        let lacks = |dot, _| !has.has(dot);
+        let stored = self
+            .shards
+            .db
+            .shard(shard)
+            .eventual()
+            .and_then(|it| it.backlog().first_stored(0, lacks));
+        // The archiver asks again while there is more.
+        let upto = self.maintainer().backlog_until(shard, Reader::Unshared, stored).unwrap_or(0);
+        let stretch = self.shards.db.shard(shard).backlog_between(
+            (0, upto.min(commit)),
+            TABLE_BYTES_MAX,
+            lacks,
+        );
         let stretch = stretch.map_err(|error| error.0)?;
         let batches = stretch.batches.iter().map(|batch| batch.to_vec()).collect();
         Ok(UnsharedAnswer { copy, has_more: stretch.upto < commit, batches }.encode())

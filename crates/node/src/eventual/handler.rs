@@ -73,6 +73,11 @@ impl Worker {
             self.compare(shard);
             self.replicator().tick_cache(shard);
         }
+        if let Some((from, epoch, batches)) =
+            self.shards.local_replica_mut(shard).and_then(|own| own.waiting_offer.take())
+        {
+            self.on_offer(from, shard, epoch, &batches);
+        }
         self.replicator().give_up_deliveries(shard);
         self.steer(shard, true);
         self.shards.mark_ready(shard);

@@ -20,7 +20,8 @@ use crate::replication::snapshot::Sending;
 use crate::worker::Worker;
 use crate::{ReadAhead, WasRead};
 use quorate_base::ids::NodeId;
-use quorate_base::{Millis, ShardId};
+use quorate_base::{Index, Millis, ShardId};
+use quorate_data::eventual::Backlog;
 use quorate_data::keyspace::sweep::SweepPhase;
 use std::collections::BTreeMap;
 
@@ -49,6 +50,8 @@ pub(crate) enum Reader {
     Archive(u64),
     /// Sends flushed batches to the eventual replica on this node.
     Backlog(NodeId),
+    /// Gives an archiver the flushed batches that only this replica has.
+    Unshared,
 }
 
 /// The key range that is prefetched for a reader and not yet scanned.
@@ -139,7 +142,7 @@ impl Worker {
             }
             Reader::Load => self.maintenance.hurry(),
             // An archiver polls.
-            Reader::Archive(_) => {}
+            Reader::Archive(_) | Reader::Unshared => {}
             Reader::Migration | Reader::Backlog(_) => self.migrator().hurry(shard),
             Reader::Snapshot(peer) => {
                 let now = self.turn.now.mono;
@@ -152,6 +155,18 @@ impl Worker {
 }
 
 impl Maintainer<'_> {
+    /// Like [`Self::read_until`], for the log index of a backlog whose first needed batch is stored at
+    /// `from`, if at all. That batch is included.
+    pub(crate) fn backlog_until(
+        &mut self,
+        shard: ShardId,
+        reader: Reader,
+        from: Option<Vec<u8>>,
+    ) -> Option<Index> {
+        let until = from.map_or(Some(None), |from| self.read_until(shard, reader, &from))?;
+        Some(until.and_then(|key| Backlog::index_before(&key)).unwrap_or(Index::MAX))
+    }
+
     /// Returns how far a reader can scan from `from` without blocking. On `None`, a prefetch is
     /// pending, and the reader is resumed when it completes or polls again.
     pub(crate) fn read_until(
@@ -181,7 +196,7 @@ impl Maintainer<'_> {
                 }
 
                 Reader::Sample => (None, LOAD_PAIRS),
-                Reader::Load | Reader::Migration | Reader::Backlog(_) => {
+                Reader::Load | Reader::Migration | Reader::Backlog(_) | Reader::Unshared => {
                     (None, self.config.load_pairs)
                 }
             };

@@ -6,8 +6,10 @@ use super::count;
 use super::members::{catch_up, conflicts};
 use super::replicas::Replica;
 use crate::keyspace::eviction::Eviction;
+use crate::keyspace::fetching::Wait;
 use crate::keyspace::flush::TIMESTAMPS_PREFIX;
 use crate::table::read_pairs;
+use crate::testing::fetch;
 use quorate_base::{Millis, Prng};
 
 struct Retirement {
@@ -58,10 +60,15 @@ impl Retirement {
             self.other.acknowledge();
             catch_up(&mut self.other, &mut self.primary);
         }
-        while self.primary.keyspace().compact_stable(2) {}
+        let keyspace = self.primary.keyspace();
+        while keyspace.compact_stable(2) || keyspace.queued_reads() > 0 {
+            fetch(keyspace, 100);
+        }
         assert_eq!(self.primary.eventual().backlog().changes(), 0);
         self.primary.harness.change(0, |keyspace| {
-            keyspace.expire_due(100);
+            while keyspace.expire_due(100) + keyspace.queued_reads() > 0 {
+                fetch(keyspace, 100);
+            }
             crate::testing::sweep(keyspace, 100, (Eviction::Never, u64::MAX)).unwrap();
         });
         self.primary.take_batch();
@@ -212,5 +219,29 @@ fn random_writes_are_adopted_alike_everywhere() {
         }
         all.adopt();
         assert!(!is_alone || all.primary.views() == all.retired.views(), "seed {seed}: {lines:?}");
+    }
+}
+
+#[test]
+fn timestamps_are_looked_up_only_after_their_read_ahead() {
+    let mut all = Retirement::after(&["HSET h f 1 g 1"]);
+    ["SET short 1 PX 50", "retired: HSET h g 2"].into_iter().for_each(|line| all.run(line));
+    all.compact();
+    all.primary.flush();
+    all.primary.execute(&["GET short", "SET other 1"], false);
+    all.pass(100);
+    assert!(all.primary.receive(&all.other.acknowledge()));
+    let (reads, offer) = (all.primary.harness.tables[0].reads(), [all.unshared[0].clone().into()]);
+    let step = |primary: &mut Replica| {
+        primary.keyspace().compact_stable(100);
+        let expired = primary.harness.change(0, |keyspace| keyspace.expire_due(100));
+        (expired, primary.keyspace().request_for_adoption(&offer))
+    };
+    assert_eq!([step(&mut all.primary), step(&mut all.primary)], [(0, Wait::Brief); 2]);
+    assert_eq!(all.primary.harness.tables[0].reads(), reads);
+    // Expiry and adoption share the read after that of the backlog.
+    for expected in [(0, Wait::Brief), (1, Wait::No)] {
+        fetch(all.primary.keyspace(), 100);
+        assert_eq!(step(&mut all.primary), expected);
     }
 }

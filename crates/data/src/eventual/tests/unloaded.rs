@@ -89,7 +89,7 @@ fn compare(seed: u64) {
                 sent.extend(warm.execute(&lines, is_undone));
             }
             6 => {
-                [cold, warm].into_iter().for_each(|it| _ = it.keyspace().compact_stable(usize::MAX))
+                [cold, warm].into_iter().for_each(|it| _ = it.keyspace().compact_stable(usize::MAX));
             }
             _ => {
                 for batch in sent.iter().filter(|it| warm.receive(it)).take(prng.below(12) as usize)

@@ -19,6 +19,7 @@ use crate::cluster::{Change, MERGE_RULES_LEVEL, SpaceKind};
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::BATCHES_BYTES;
 use crate::eventual::{Leaving, LocalReplica};
+use crate::maintenance::read_ahead::Reader;
 use crate::protocol::event::Effect;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::eventual::{Batch, EventualMessage};
@@ -31,6 +32,7 @@ use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::clock;
 use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
+use quorate_data::keyspace::fetching::Wait;
 use quorate_log::ReplicaName;
 
 /// How long a leaving replica continues to serve, and then waits for all others to have its writes.
@@ -271,7 +273,7 @@ impl Worker {
         if is_member || !has_offered || log.commit() < log.last_index() {
             return;
         }
-        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
+        let copies = self.shards.eventual(shard).expect("the shard is eventual").copies.clone();
         let is_retired = self.shards.listed(shard).is_some();
         // Timestamps are kept only for retired replicas. Without them a write could replace a later one.
         let is_adoptable = |author: ReplicaId| {
@@ -284,8 +286,13 @@ impl Worker {
         };
         let has_successor =
             copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Joining);
-        let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-        match keyspace.backlog_between((0, log.commit()), BATCHES_BYTES, lacks) {
+        let stored = self.shards.merged(shard).backlog().first_stored(0, lacks);
+        let Some(upto) = self.maintainer().backlog_until(shard, Reader::Backlog(from), stored)
+        else {
+            // The answer to an empty offer leads back here.
+            return self.replicator().post_offer(from, shard, Vec::new());
+        };
+        match self.shards.db.shard(shard).backlog_between((0, upto), BATCHES_BYTES, lacks) {
             Ok(stretch) if stretch.batches.is_empty() => self.drop_local_replica(shard),
             Ok(stretch) if adopts => self.replicator().post_offer(from, shard, stretch.batches),
             // Nothing is adopted until the successor has joined, which waits for this replica to go. One that
@@ -305,6 +312,10 @@ impl Worker {
             return;
         }
         if self.eventual_view().may_adopt(shard) && !batches.is_empty() {
+            self.maintenance.loading.expect(shard);
+            if !self.replicator().admit_offer(from, shard, epoch, batches) {
+                return;
+            }
             self.bound_turn();
             self.proposer().propose_one(shard);
             for batch in batches {
@@ -371,6 +382,19 @@ impl Replicator<'_> {
         if let Some((_, node)) = self.eventual_view().best_replica(shard) {
             self.links.post(node, Address::Shard(shard), &PeerMessage::Want);
         }
+    }
+
+    /// Returns whether the data for an offer is in memory. Otherwise one offer waits for it, and others are
+    /// dropped, which their senders repeat.
+    fn admit_offer(&mut self, from: NodeId, shard: ShardId, epoch: u64, batches: &[Batch]) -> bool {
+        if self.shards.local_replica(shard).is_none_or(|own| own.waiting_offer.is_some()) {
+            return false;
+        }
+        let is_ready = self.shards.db.shard(shard).request_for_adoption(batches) == Wait::No;
+        if let Some(own) = self.shards.local_replica_mut(shard).filter(|_| !is_ready) {
+            own.waiting_offer = Some((from, epoch, batches.to_vec()));
+        }
+        is_ready
     }
 
     fn post_offer(&mut self, to: NodeId, shard: ShardId, batches: Vec<Batch>) {

@@ -10,7 +10,7 @@ use crate::worker::Worker;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId};
+use quorate_data::eventual::{Arrival, Dot, Duty, ReplicaId};
 
 /// Bytes of batches that a shard merges at a time.
 /// At the bound: the rest waits until clients are served.
@@ -46,15 +46,13 @@ impl Worker {
             let (me, node) = (own.id, peer.node);
             let wants = |peer: &Peer, dot: Dot| dot.replica != id && peer.wants(dot);
             let stored =
-                self.shards.merged(shard).backlog().first_stored(after, |dot| wants(peer, dot));
-            let read = stored
-                .map(|from| self.maintainer().read_until(shard, Reader::Backlog(node), &from));
-            let Some(until) = read.unwrap_or(Some(None)) else {
+                self.shards.merged(shard).backlog().first_stored(after, |dot, _| wants(peer, dot));
+            let Some(upto) = self.maintainer().backlog_until(shard, Reader::Backlog(node), stored)
+            else {
                 waiting.push(id);
                 continue;
             };
-            let upto =
-                until.and_then(|key| Backlog::index_before(&key)).unwrap_or(commit).min(commit);
+            let upto = upto.min(commit);
             let peer = self.shards.local_replica(shard).and_then(|own| own.streams.get(id));
             let wanted = |dot, _| peer.is_some_and(|peer| wants(peer, dot));
             let keyspace = self.shards.db.get(shard).expect("log and data stay together");
