@@ -81,6 +81,8 @@ impl EventualLoad {
             Self::Multikey => Kind::Partition,
             Self::Collections => {
                 shape.knobs.memory_bytes = 12 << 10;
+                // The final reads of thousands of elements must be prompt too.
+                shape.knobs.load_pairs = shape.knobs.load_pairs.max(100);
                 Kind::Partition
             }
             // Retirement drops a flush, and a full backlog stops the writes that fill a cache.

@@ -302,7 +302,7 @@ pub fn request_head(db: &mut Db, key: &[u8]) -> Wait {
 }
 
 /// Queues reads of all of a key.
-pub fn request_all(db: &mut Db, key: &[u8]) -> Wait {
+fn request_all(db: &mut Db, key: &[u8]) -> Wait {
     db.cold(key).map_or(Wait::No, |(place, keyspace)| keyspace.request_whole(place, key, u64::MAX))
 }
 

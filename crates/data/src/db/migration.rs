@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::keyspace::Expiry;
 use crate::keyspace::change_tracker::{self, ChangeTracker};
 use crate::keyspace::fetching::Wait;
+use crate::keyspace::migration_reads::Step;
 use crate::place::group;
 use crate::place::{Part, place_hash};
 use crate::value::Value;
@@ -36,7 +37,7 @@ const PART: u8 = 255;
 pub struct Limits {
     /// Approximate size in bytes.
     pub bytes: usize,
-    /// Elements of one value that are loaded for it at once; see [`crate::Keyspace::want`].
+    /// Elements of one value that are loaded for it at once.
     pub loads: usize,
 }
 
@@ -113,17 +114,17 @@ impl Db {
             let was_copied = from.is_none_or(|from| place < from);
             if !was_copied || !part.contains(place, &key) {
                 continue;
-            } else if self.shard(shard).request_whole(place, &key, u64::MAX) != Wait::No {
+            } else if self.shard(shard).request_step(place, &key, Step::Send) != Wait::No {
                 far.push(key);
             } else if !self.migrate_changed(shard, &key, changes_max, items)? {
                 later.insert(key);
             }
         }
         later.extend(far);
-        self.migrate_more(shard, limits, items)?;
-        if let Some(place) = from.filter(|_| items.len() < bytes_max) {
+        let has_room = self.migrate_more(shard, bytes_max, items)?;
+        if let Some(place) = from.filter(|_| has_room) {
             *from = self.migrate_some(shard, part, place, limits, items)?;
-            self.migrate_more(shard, limits, items)?;
+            self.migrate_more(shard, bytes_max, items)?;
         }
         let Some(tracker) = self.shard(shard).interest().tracker() else { return Ok(false) };
         if from.is_none() {
@@ -161,8 +162,8 @@ impl Db {
             let tracker = self.shard(shard).interest().tracker();
             let is_full = items.len() >= limits.bytes || tracker.is_some_and(|t| t.is_unfinished());
             let mut goes = !is_full || nth == 0;
-            for (_, name) in keys {
-                goes = goes && self.shard(shard).want(name, limits.loads)?;
+            for (place, name) in keys {
+                goes = goes && self.shard(shard).want(*place, name, limits.loads)?;
             }
             if !goes {
                 return Ok(Some(start));
@@ -183,7 +184,7 @@ impl Db {
         bytes_max: usize,
         items: &mut Vec<u8>,
     ) -> Result<bool, Error> {
-        let big = self.big_value(shard, key, |tracker, entry| {
+        let big = self.big_value(shard, key, Step::Send, |tracker, entry| {
             tracker.takes(key, entry).then(|| {
                 let before = items.len();
                 put_bytes(items, key);
@@ -202,20 +203,26 @@ impl Db {
         }
     }
 
-    /// Continues unfinished big values until `items` is full.
+    /// Continues unfinished big values. Returns whether all are finished and `items` has room.
     fn migrate_more(
         &mut self,
         shard: ShardId,
-        limits: Limits,
+        bytes_max: usize,
         items: &mut Vec<u8>,
-    ) -> Result<(), Error> {
-        let bytes_max = limits.bytes;
+    ) -> Result<bool, Error> {
+        let mut last = None;
         while items.len() < bytes_max
             && let Some(key) =
                 self.shard(shard).interest().tracker().and_then(ChangeTracker::next_unfinished)
-            && self.shard(shard).want(&key, limits.loads)?
         {
-            let found = self.big_value(shard, &key, |tracker, entry| {
+            let place = self.map().place(&key).hash;
+            // The next page is requested with the next piece, so that the last one can be unloaded meanwhile.
+            if last.as_ref() == Some(&key)
+                || self.shard(shard).request_step(place, &key, Step::Continue) != Wait::No
+            {
+                return Ok(false);
+            }
+            let found = self.big_value(shard, &key, Step::Continue, |tracker, entry| {
                 put_bytes(items, &key);
                 items.push(PART);
                 tracker.put_more(&key, entry, bytes_max, items);
@@ -223,8 +230,9 @@ impl Db {
             if found.is_none() {
                 self.migrate_key(shard, &key, items)?;
             }
+            last = Some(key);
         }
-        Ok(())
+        Ok(items.len() < bytes_max)
     }
 
     /// Calls `f` with the change tracker and the entry of `key`. Returns `None` if either is gone.
@@ -232,11 +240,12 @@ impl Db {
         &mut self,
         shard: ShardId,
         key: &[u8],
+        step: Step<'_>,
         f: impl FnOnce(&mut ChangeTracker, &Entry) -> T,
     ) -> Result<Option<T>, Error> {
         let place = place_hash(self.map().seed(), key);
         let keyspace = self.shard(shard);
-        keyspace.load(place, key)?;
+        keyspace.load_step(place, key, step)?;
         let now = keyspace.expired_until();
         let entry = keyspace.index.get(place, key).filter(|entry| entry.is_live(now));
         let Some(tracker) = keyspace.interest.tracker() else { return Ok(None) };
@@ -260,6 +269,21 @@ impl Db {
         Ok(())
     }
 
+    /// Queues reads of what [`Db::take_in`] lacks for `items`.
+    pub fn request_items(&mut self, shard: ShardId, items: &[u8]) -> Wait {
+        let (mut reader, mut used, mut wait) = (Reader::new(items), Vec::new(), Wait::No);
+        while let Some((key, item)) = item(&mut reader) {
+            let place = self.map().place(key).hash;
+            let step = if let Item::Part(part) = &item { part.step() } else { Step::Replace };
+            wait = wait.max(self.shard(shard).request_step(place, key, step));
+            used.push((place, key));
+        }
+        for (place, key) in used.into_iter().filter(|_| wait != Wait::No) {
+            self.shard(shard).fetching.pin(place, key);
+        }
+        wait
+    }
+
     /// Applies `items` to the target `shard`, replacing existing keys. Returns `None` if they are
     /// malformed.
     pub fn take_in(&mut self, shard: ShardId, items: &[u8]) -> Result<Option<()>, Error> {
@@ -274,7 +298,14 @@ impl Db {
                 Some((key, Item::Whole(value, expiry))) => {
                     db.put_value(key, value, expiry).map(Some)
                 }
-                Some((key, Item::Part(part))) => db.take_part(key, &part),
+                Some((key, Item::Part(part))) => {
+                    let (place, keyspace) = db.at(key);
+                    keyspace.load_step(place, key, part.step())?;
+                    keyspace.is_demand_loaded = true;
+                    let taken = db.take_part(key, &part);
+                    db.shard(shard).is_demand_loaded = false;
+                    taken
+                }
             });
         }
         // A key that moves is not new to clients.
@@ -311,10 +342,7 @@ impl Db {
             };
             coll.touch();
             for (sub, val) in &part.changes {
-                match val {
-                    Some(val) => drop(coll.put(sub, val)),
-                    None => drop(coll.remove(sub)),
-                }
+                coll.replace_named(sub, *val);
             }
             coll.set_encoding(part.encoding);
             coll.set_aux(part.aux);
@@ -364,7 +392,7 @@ impl Db {
     }
 }
 
-/// Returns the keys that `items` continue. The target must load their values first.
+/// Returns the keys that `items` continue.
 pub fn continued_keys(items: &[u8]) -> Vec<Vec<u8>> {
     let mut reader = Reader::new(items);
     let mut keys = Vec::new();
@@ -410,6 +438,12 @@ struct ValuePart<'a> {
     changes: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
+impl ValuePart<'_> {
+    fn step(&self) -> Step<'_> {
+        if self.replaces { Step::Replace } else { Step::Apply(&self.changes) }
+    }
+}
+
 fn item<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], Item<'a>)> {
     let (key, tag) = (reader.bytes()?, reader.u8()?);
     match tag {
@@ -450,7 +484,8 @@ fn value_part<'a>(reader: &mut Reader<'a>) -> Option<ValuePart<'a>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Harness, KeyDump, MemoryTable, dump, open};
+    use crate::keyspace::slot_ownership::{Role, Share};
+    use crate::testing::{Harness, KeyDump, MemoryTable, dump, fetch, open};
     use quorate_base::Prng;
 
     /// Changes one of a few keys, to something longer or shorter.
@@ -498,11 +533,46 @@ mod tests {
 
     /// Leaves a shard in its table only.
     fn unload(h: &mut Harness) {
-        let keyspace = h.db.shard(0);
-        let flush = keyspace.flush_now(h.index - 1, 1);
-        h.tables[0].apply(&flush);
+        unload_at(&mut h.db, &h.tables[0], h.index - 1);
+    }
+
+    fn unload_at(db: &mut Db, table: &MemoryTable, applied: u64) {
+        let keyspace = db.shard(0);
+        let flush = keyspace.flush_now(applied, 1);
+        table.apply(&flush);
         keyspace.flushed(flush.mark);
         keyspace.unload();
+    }
+
+    #[test]
+    fn big_collections_pass_through_the_memory_of_both_shards_in_pages() {
+        let (mut source, table) = (Harness::new(1), MemoryTable::default());
+        let mut target = open(std::slice::from_ref(&table));
+        for line in ["HSET h # v", "ZADD z # #", "XADD x # f v", "RPUSH l #"] {
+            (1..1_000).for_each(|n| drop(source.run(&line.replace('#', &n.to_string()))));
+        }
+        let (limits, mut from) = (Limits { bytes: 500, loads: 20 }, Some(0));
+        let part = Part { prefix: Vec::new(), first: 0, last: 16_383 };
+        source.db.shard(0).interest().begin_change_tracking(limits.bytes);
+        for index in 1.. {
+            unload(&mut source);
+            fetch(source.db.shard(0), 20);
+            let (mut items, reads) = (Vec::new(), table.reads());
+            let is_all = source.db.migrate_piece(0, &part, &mut from, limits, &mut items).unwrap();
+            while target.request_items(0, &items) != Wait::No {
+                fetch(target.shard(0), 20);
+            }
+            target.shard(0).begin_batch(index, source.now);
+            assert_eq!((target.take_in(0, &items), table.reads()), (Ok(Some(())), reads));
+            target.shard(0).take_batch();
+            let bytes = source.db.shard(0).held_bytes() + target.shard(0).held_bytes();
+            assert!(bytes < 15_000 && index < 5_000, "{bytes} bytes at piece {index}");
+            unload_at(&mut target, &table, index);
+            if is_all {
+                break;
+            }
+        }
+        assert_eq!(live(&mut target, source.now), live(&mut source.db, source.now));
     }
 
     #[test]
@@ -526,13 +596,20 @@ mod tests {
         for seed in 0..400 {
             let mut prng = Prng::new(seed);
             let mut source = Harness::new(1);
-            let mut targets = [0, 1].map(|_| open(&[MemoryTable::default()]));
+            let tables = [0, 1].map(|_| MemoryTable::default());
+            let mut targets = tables.clone().map(|table| open(&[table]));
             (0..300).for_each(|_| change(&mut source, &mut prng));
             let bytes_max = 1 + prng.below(600) as usize;
             let loads = if prng.below(2) == 0 { usize::MAX } else { prng.below(40) as usize };
             let ahead = prng.below(2) * 500;
             let part = Part { prefix: Vec::new(), first: 0, last: 16_383 };
             source.db.shard(0).interest().begin_change_tracking(bytes_max);
+            // Half a sorted set is valid only while it is hidden.
+            for target in targets.iter_mut().filter(|_| loads < usize::MAX) {
+                let share =
+                    Share { id: 1, other: 1, part: part.clone(), role: Role::Incoming(1), keys: 0 };
+                target.shard(0).ownership.put(share);
+            }
             let (mut from, mut index) = (Some(0), 0);
             loop {
                 index += 1;
@@ -546,7 +623,7 @@ mod tests {
                 if loads < usize::MAX && prng.below(8) == 0 {
                     unload(&mut source);
                 }
-                crate::testing::fetch(source.db.shard(0), 1 + prng.below(60) as usize);
+                fetch(source.db.shard(0), 1 + prng.below(60) as usize);
                 let mut items = Vec::new();
                 let limits = Limits { bytes: bytes_max, loads };
                 let is_all =
@@ -558,6 +635,11 @@ mod tests {
                 leader.shard(0).expire_due(10);
                 let batch = leader.shard(0).take_batch();
                 follower.shard(0).replay(index, &batch).unwrap();
+                for (target, table) in targets.iter_mut().zip(&tables) {
+                    if loads < usize::MAX && prng.below(3) == 0 {
+                        unload_at(target, table, index);
+                    }
+                }
                 if is_all && index > 200 {
                     break;
                 }

@@ -68,7 +68,7 @@ impl Keyspace {
             };
             if demand
                 .gap(self, place, &key)
-                .is_some_and(|gap| self.request(place, &key, gap) != Wait::No)
+                .is_some_and(|gap| self.request_in_background(place, &key, gap) != Wait::No)
             {
                 eventual.histories.unordered.push_front((place, key));
                 break;

@@ -14,7 +14,6 @@ use crate::keyspace::lookup::{Depth, Gap};
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::value::entry::{Entry, Kind};
-use crate::value::sorted::Sub;
 
 /// The histories of a shard that are searched, at every retry, for the reads of a remote `FLUSHALL`.
 /// At the bound: the worker reads the surviving values itself.
@@ -85,9 +84,7 @@ impl<'a> Demand<'a> {
         };
         gap_to_length(coll).filter(|_| self.changed == Some(coll.kind)).or_else(|| {
             let own = self.elements.iter().filter(|(kind, _)| *kind == coll.kind);
-            let unknown = own.filter(|(_, sub)| keyspace.may_store(place, coll, sub));
-            let names = Vec::from_iter(unknown.map(|(_, sub)| Sub::from_slice(sub)));
-            (!names.is_empty()).then_some(Gap::Names(names))
+            keyspace.gap_to_names(place, coll, own.map(|it| it.1))
         })
     }
 
@@ -130,7 +127,7 @@ impl Keyspace {
                 if clears && demand.is_empty() {
                     continue;
                 } else if let Some(gap) = demand.gap(self, place, key) {
-                    wait = wait.max(self.request(place, key, gap));
+                    wait = wait.max(self.request_in_background(place, key, gap));
                 }
                 used.push((place, key));
             }

@@ -122,7 +122,7 @@ impl Keyspace {
             let place = place_hash(self.index.seed(), key);
             self.fetching.pin(place, key);
             if let Some(gap) = Demand::named_by(&operation).gap(self, place, key) {
-                wait = wait.max(self.request(place, key, gap));
+                wait = wait.max(self.request_in_background(place, key, gap));
             }
         }
         wait

@@ -23,6 +23,7 @@
 //! offset, a u64 in big endian.
 
 use crate::value::entry::Entry;
+use crate::value::partial::Range;
 use crate::value::sorted::Sub;
 use quorate_base::codec::put_bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,10 @@ const BLOCKS_PER_PIECE: usize = 32;
 
 /// After its first pass, a migration waits for at most this many new big values.
 const LATE_MAX: u64 = 64;
+
+/// The changed elements of a partly loaded collection in one part.
+/// At the bound: the others follow in the next part.
+pub(super) const CHANGES_MAX: usize = if cfg!(test) { 3 } else { 2_000 };
 
 /// Opcodes of element changes.
 pub(crate) const PUT: u8 = 1;
@@ -46,7 +51,7 @@ pub struct ChangeTracker {
     /// All keys were dropped.
     pub cleared: bool,
     /// Approximate size of a piece. Larger values are split.
-    piece_bytes: usize,
+    pub(super) piece_bytes: usize,
     /// The big values that were started.
     big: BTreeMap<Vec<u8>, Big>,
     /// The big values that are not fully copied.
@@ -61,11 +66,11 @@ pub struct ChangeTracker {
 
 /// Progress of a value that is sent in pieces.
 #[derive(Debug)]
-struct Big {
+pub(super) struct Big {
     /// The next element to send; `None` when done.
-    next: Option<Sub>,
+    pub(super) next: Option<Sub>,
     /// Elements that changed after they were sent.
-    changed: BTreeSet<Sub>,
+    pub(super) changed: BTreeSet<Sub>,
     /// The first piece was sent.
     begun: bool,
     /// The key was overwritten or deleted.
@@ -92,6 +97,11 @@ impl ChangeTracker {
     /// Whether changes to `key` are tracked per element.
     pub(crate) fn follows(&self, key: &[u8]) -> bool {
         self.big.contains_key(key)
+    }
+
+    /// Returns the progress of a big value, unless it must start over.
+    pub(super) fn progress(&self, key: &[u8]) -> Option<&Big> {
+        self.big.get(key).filter(|big| !big.replaced)
     }
 
     pub(crate) fn note_element(&mut self, key: &[u8], sub: &[u8]) {
@@ -140,7 +150,7 @@ impl ChangeTracker {
 
     /// Returns whether a value is sent in pieces, and starts tracking it if so.
     pub(crate) fn takes(&mut self, key: &[u8], entry: &Entry) -> bool {
-        if self.big.get(key).is_some_and(|big| !big.replaced) {
+        if self.progress(key).is_some() {
             return true;
         }
         self.forget(key);
@@ -170,7 +180,7 @@ impl ChangeTracker {
 
     pub(crate) fn next_unfinished(&mut self) -> Option<Vec<u8>> {
         while let Some(key) = self.unfinished.first() {
-            if self.big.get(key).is_some_and(|big| !big.replaced) {
+            if self.progress(key).is_some() {
                 return Some(key.clone());
             }
             // The key is in `changed` and restarts from there.
@@ -192,7 +202,8 @@ impl ChangeTracker {
         let Some(big) = self.big.get_mut(key).filter(|big| big.begun) else { return true };
         put_head(items, false, entry, is_final);
         big.expires = entry.expiry().is_some();
-        while let Some(sub) = big.changed.pop_first() {
+        let loaded = if entry.is_whole() { usize::MAX } else { CHANGES_MAX };
+        for sub in std::iter::from_fn(|| big.changed.pop_first()).take(loaded) {
             self.elements -= 1;
             match element(entry, &sub, block) {
                 Some(val) => put_element(items, &sub, val),
@@ -209,7 +220,7 @@ impl ChangeTracker {
         big.changed.is_empty()
     }
 
-    /// Appends more of a big value, until `items` have `bytes_max`.
+    /// Appends more of a big value, until `items` have `bytes_max` or its loaded elements end.
     pub(crate) fn put_more(
         &mut self,
         key: &[u8],
@@ -222,9 +233,13 @@ impl ChangeTracker {
         put_head(items, !big.begun, entry, is_final);
         (big.begun, big.expires) = (true, entry.expiry().is_some());
         let from = big.next.take().unwrap_or_default();
+        let unloaded = entry.coll().and_then(|coll| coll.lacks(&Range::first(&from, usize::MAX)));
+        big.next = unloaded.map(|(range, _)| range.from);
         let mut is_full = false;
         each_from(entry, &from, block, &mut |sub, val| {
-            if is_full {
+            if big.next.as_ref().is_some_and(|end| sub >= &end[..]) {
+                return false;
+            } else if is_full {
                 big.next = Some(Sub::from_slice(sub));
                 return false;
             }

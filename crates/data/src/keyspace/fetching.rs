@@ -33,7 +33,7 @@ const CROWDING_BYTES: usize = if cfg!(test) { 500 } else { 1 << 20 };
 
 /// The elements that join another request's read of the same collection.
 /// At the bound: they wait for the next read.
-const JOINING_NAMES_MAX: usize = 256;
+const JOINING_NAMES_MAX: usize = 1_024;
 /// Longer values have allocator pages of their own.
 const COPIED_BYTES: usize = 64 << 10;
 
@@ -74,6 +74,10 @@ struct Pin {
     whole_up_to: Option<u64>,
     /// Elements for other requests, which join a queued read of named elements.
     joining: Vec<Sub>,
+    /// The pending read is for background work.
+    is_background: bool,
+    /// What background work reads after a client's pending read.
+    next: Option<Box<Gap>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -198,6 +202,7 @@ impl Fetching {
     pub(crate) fn forget(&mut self, place: u64, key: &[u8]) {
         if let Some(pin) = self.get_mut(place, key).filter(|pin| pin.state != State::Queued) {
             (pin.state, pin.has_served, pin.whole_up_to) = (State::Idle, false, None);
+            pin.next = None;
         }
     }
 
@@ -218,6 +223,8 @@ impl Fetching {
             is_continued: false,
             whole_up_to: None,
             joining: Vec::new(),
+            is_background: false,
+            next: None,
         };
         let entry = self.pins.entry(
             bucket_hash(place),
@@ -261,11 +268,29 @@ impl Keyspace {
         if pin.state == State::Failed {
             return Wait::No;
         } else if !pin.state.is_pending() {
-            pin.state = State::Queued;
+            (pin.state, pin.is_background) = (State::Queued, false);
             self.fetching.queue.push_back(Request::Key(place, key.into(), Lookup::new(gap, coll)));
         } else if let (State::Queued, Gap::Names(names)) = (pin.state, gap) {
             pin.joining.extend(names.into_iter().take(JOINING_NAMES_MAX - pin.joining.len()));
         }
+        wait
+    }
+
+    /// Like [`Self::request`], taking turns with the clients of the key, who would otherwise always be first.
+    pub(crate) fn request_in_background(&mut self, place: u64, key: &[u8], gap: Gap) -> Wait {
+        let pin = self.fetching.renew(place, key);
+        if pin.state.is_pending() && !pin.is_background {
+            match (pin.next.as_deref_mut(), gap) {
+                (Some(Gap::Names(names)), Gap::Names(more)) if names.len() < JOINING_NAMES_MAX => {
+                    names.extend(more)
+                }
+                (None, gap @ (Gap::Names(_) | Gap::Range(..))) => pin.next = Some(Box::new(gap)),
+                _ => {}
+            }
+            return Wait::Brief;
+        }
+        let wait = self.request(place, key, gap);
+        self.fetching.renew(place, key).is_background = true;
         wait
     }
 
@@ -298,18 +323,6 @@ impl Keyspace {
     pub(super) fn note_departure(&mut self, place: u64, entry: &Entry) {
         self.listings.on_departure(place, entry);
         self.sweep.on_departure(place);
-    }
-
-    /// Loads a key whose first `limit` pairs were read ahead. Returns false if it has requested more.
-    pub fn want(&mut self, key: &[u8], limit: usize) -> Result<bool, TableError> {
-        let place = place_hash(self.index.seed(), key);
-        if self.resident
-            || !self.is_wanted(key)
-                && self.load_to(place, key, Depth::Elements, &mut limit.max(1))?
-        {
-            return Ok(true);
-        }
-        Ok(self.request_whole(place, key, u64::MAX) == Wait::No)
     }
 
     /// Whether a read of `key` is pending.
@@ -401,7 +414,9 @@ impl Keyspace {
         let pin = self.fetching.renew(place, key);
         pin.state =
             merged.map_or(State::Failed, |exists| if exists { State::Idle } else { State::Absent });
-        if let Some(bytes_max) = pin.whole_up_to.take() {
+        if let Some(gap) = pin.next.take().filter(|_| pin.state == State::Idle) {
+            self.request_in_background(place, key, *gap);
+        } else if let Some(bytes_max) = pin.whole_up_to.take() {
             self.request_whole(place, key, bytes_max);
         }
     }

@@ -233,6 +233,19 @@ impl Keyspace {
         !coll.knows(sub) && self.table.may_contain(&element_key(place, coll.generation, sub))
     }
 
+    /// Returns the read of those `names` that only the table can know.
+    pub(crate) fn gap_to_names<'a>(
+        &self,
+        place: u64,
+        coll: &Coll,
+        names: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<Gap> {
+        let unknown = Vec::from_iter(
+            names.filter(|sub| self.may_store(place, coll, sub)).map(Sub::from_slice),
+        );
+        (!unknown.is_empty()).then_some(Gap::Names(unknown))
+    }
+
     /// Loads an unknown element that is about to change, if its previous state matters.
     pub(crate) fn resolve(&mut self, place: u64, coll: &mut Coll, sub: &[u8], is_put: bool) {
         let is_order =
@@ -372,6 +385,7 @@ pub(crate) fn take_from(limit: &mut usize, value: Option<&[u8]>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keyspace::fetching::Wait;
     use crate::testing::{Harness, MemoryTable, dump, open};
 
     /// Returns a harness with a hash of 100 fields, and a replica that has it only in its table.
@@ -470,9 +484,10 @@ mod tests {
         let table = MemoryTable::default();
         table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut keyspace = *open(&[table]).remove(0).expect("it was just opened");
-        assert_eq!(keyspace.want(b"big", 50), Ok(false), "half of them came");
-        crate::testing::fetch(&mut keyspace, 60);
-        assert!(!keyspace.has_wanted());
+        let place = place_hash(keyspace.index.seed(), b"big");
+        let is_whole =
+            [50, 60].map(|mut limit| keyspace.load_to(place, b"big", Depth::Elements, &mut limit));
+        assert_eq!(is_whole, [Ok(false), Ok(true)]);
     }
 
     #[test]
@@ -490,22 +505,22 @@ mod tests {
     #[test]
     fn what_is_wanted_comes_little_by_little_and_stays() {
         let (_, mut keyspace) = on_disk();
-        assert_eq!(keyspace.want(b"small", 10), Ok(true));
-        assert_eq!(keyspace.want(b"none", 10), Ok(true));
-        assert_eq!(keyspace.want(b"big", 10), Ok(false));
+        let place = place_hash(keyspace.index.seed(), b"big");
+        let is_whole = |it: &mut Keyspace| it.request_whole(place, b"big", u64::MAX) == Wait::No;
+        assert!(!is_whole(&mut keyspace));
         let mut pieces = 0;
         while keyspace.has_wanted() {
-            assert_eq!(keyspace.want(b"big", 1_000), Ok(false), "it goes on where it was begun");
+            assert!(!is_whole(&mut keyspace), "it goes on where it was begun");
             keyspace.unload();
             crate::testing::fetch(&mut keyspace, 20);
             pieces += 1;
         }
         assert_eq!(pieces, 5);
-        assert_eq!(keyspace.want(b"big", 0), Ok(true));
+        assert!(is_whole(&mut keyspace));
         assert!(!keyspace.has_wanted());
         while keyspace.age_pins() {}
         keyspace.unload();
-        assert_eq!(keyspace.want(b"big", 10), Ok(false), "nobody waited any more");
+        assert!(!is_whole(&mut keyspace), "nobody waited any more");
     }
 
     #[test]

@@ -8,12 +8,11 @@ use super::effects::{
 };
 use super::fetching::Wait;
 
-use super::lookup::{Depth, Gap};
+use super::lookup::Depth;
 use super::prepared;
 use super::requests::read_outcome;
 use crate::place::place_hash;
 use crate::value::entry::Entry;
-use crate::value::sorted::Sub;
 use quorate_base::codec::Reader;
 use std::collections::BTreeMap;
 
@@ -54,14 +53,11 @@ impl Keyspace {
                 .get(place, key)
                 .and_then(Entry::coll)
                 .filter(|it| it.known_len().is_some())?;
-            let unknown = puts.iter().filter(|sub| self.may_store(place, coll, sub));
-            Some(Vec::from_iter(unknown.map(|sub| Sub::from_slice(sub))))
-                .filter(|it| !it.is_empty())
-                .map(Gap::Names)
+            self.gap_to_names(place, coll, puts.iter().copied())
         };
         self.gap(place, key, depth)
             .or_else(names)
-            .map_or(Wait::No, |gap| self.request(place, key, gap))
+            .map_or(Wait::No, |gap| self.request_in_background(place, key, gap))
     }
 }
 

@@ -95,9 +95,16 @@ impl Keyspace {
     fn unload_key(&mut self, place: u64, key: &[u8]) -> usize {
         assert!(self.may_unload(), "shard {}: the table may lack clean entries", self.shard);
         let dirty = self.cycle.dirty();
-        // A migration sends this value in pieces.
-        let is_followed = self.interest.tracker().is_some_and(|tracker| tracker.follows(key));
-        let Some(entry) = self.index.get(place, key).filter(|_| !is_followed) else { return 0 };
+        // A migration would read all of a string again for each piece.
+        let is_sent = self
+            .interest
+            .tracker()
+            .and_then(|it| it.progress(key))
+            .is_some_and(|big| big.next.is_some());
+        let Some(entry) = self.index.get(place, key).filter(|it| !is_sent || it.coll().is_some())
+        else {
+            return 0;
+        };
         let (before, is_dirty) = (entry.bytes(), entry.flags() & dirty != 0);
         // Only a stored record makes the background load return here.
         let has_stored_elements = entry

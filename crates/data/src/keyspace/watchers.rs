@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 pub struct Interest {
     keys: HashMap<Box<[u8]>, Interested>,
     ready: Vec<Vec<u8>>,
-    tracker: Option<ChangeTracker>,
+    pub(super) tracker: Option<ChangeTracker>,
     /// Expiries of unloaded keys that have waiters.
     unloaded: BTreeSet<(Millis, Vec<u8>)>,
     /// The batch's invalidations; `None` if no client uses tracking.

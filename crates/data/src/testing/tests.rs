@@ -229,7 +229,7 @@ impl Disk {
                 let (keys, _) =
                     keyspace.table_keys(0, usize::MAX, None).expect("the table can be read");
                 for key in keys {
-                    keyspace.want(&key.name, limit).expect("the table can be read");
+                    keyspace.want(key.place, &key.name, limit).expect("the table can be read");
                 }
             }
             Below::LoadWanted(limit) => {

@@ -205,17 +205,6 @@ impl Loader<'_> {
         wait
     }
 
-    /// Requests all of these keys of `shard`.
-    pub(crate) fn request_keys(&mut self, shard: ShardId, keys: &[Vec<u8>]) -> Wait {
-        let db = &mut self.shards.db;
-        let pinned = db.pin(Some(shard));
-        let wait = keys.iter().map(|key| demand::request_all(db, key)).max().unwrap_or_default();
-        keys.iter().for_each(|key| demand::set_pinned(db, key, wait != Wait::No));
-        db.pin(pinned);
-        self.loading.expect(shard);
-        wait
-    }
-
     /// Returns whether a log entry or batch has its data in memory, and otherwise requests it.
     #[inline]
     pub(crate) fn is_replayable(&mut self, shard: ShardId, payload: &[u8]) -> bool {

@@ -89,7 +89,9 @@ fn compare(seed: u64) {
                 sent.extend(warm.execute(&lines, is_undone));
             }
             6 => {
-                [cold, warm].into_iter().for_each(|it| _ = it.keyspace().compact_stable(usize::MAX));
+                [cold, warm]
+                    .into_iter()
+                    .for_each(|it| _ = it.keyspace().compact_stable(usize::MAX));
             }
             _ => {
                 for batch in sent.iter().filter(|it| warm.receive(it)).take(prng.below(12) as usize)
@@ -206,4 +208,25 @@ fn sums_of_unloaded_members_are_corrected_after_a_read() {
         replica.crash();
     }
     assert_eq!(first(&mut a), first(&mut b));
+}
+
+#[test]
+fn a_merge_gets_its_read_although_clients_always_ask_first() {
+    let [mut a, mut b] = stored();
+    let batch = run(&mut a, "HDEL h f9").1.unwrap();
+    let waits = ["f1", "f2", "f3", "f4"].map(|field| {
+        let (it, hget) = (&mut b.harness, all().find(|spec| spec.name == "hget").unwrap());
+        demand::request(
+            &mut it.db,
+            hget,
+            &[b"hget", b"h", field.as_bytes()],
+            &it.settings,
+            Execution::Final,
+        );
+        let fetched = b.keyspace().take_fetch(1, 9, 9).read();
+        let wait = b.keyspace().request_for_replay(&batch);
+        b.keyspace().apply_fetched(fetched);
+        wait
+    });
+    assert_eq!(waits, [Wait::Brief, Wait::Brief, Wait::Brief, Wait::No]);
 }
