@@ -576,6 +576,17 @@ mod tests {
     }
 
     #[test]
+    fn a_follower_keeps_an_expired_collection_that_its_leader_continues() {
+        let mut h = Harness::with_replica(1);
+        h.run("HSET k f 1");
+        h.run("PEXPIRE k 5");
+        h.now += 9;
+        h.db.shard(0).keep_expired(true);
+        h.check("HSET k g 2", ":1|");
+        h.check_replica();
+    }
+
+    #[test]
     fn a_key_that_expires_after_it_was_sent_is_deleted_at_the_target() {
         let mut source = Harness::new(1);
         source.run("SET k v PX 100");

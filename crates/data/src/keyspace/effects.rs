@@ -839,7 +839,10 @@ impl Keyspace {
         if let Err(error) = self.load_for_replay(place, key, is_created) {
             return Some(Err(error.into()));
         }
-        self.purge(place, key);
+        // A leader logs its own removals, and keeps an expired key while that migrates in pieces.
+        if is_created || !self.recorder.following || self.recorder.applying_prepared {
+            self.purge(place, key);
+        }
         if self.index.get(place, key).is_some_and(|e| !e.is_tomb() && e.kind() != kind) {
             return Some(Err(ApplyError::Unfit("changes a key of another type")));
         }

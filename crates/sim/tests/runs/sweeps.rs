@@ -352,6 +352,8 @@ fn reads_of_several_big_streams_skip_and_repeat_nothing() {
         stats.add(&outcome.stats);
     }
     assert!(stats.reached.count(RarePath::KeyTried) > 100, "{stats:?}");
+    // The target of a split read all of a stream again for each piece.
+    assert_sound(&run_seed(3_030, &Options { grows: true, reshapes: true, ..options }));
 }
 
 #[test]
