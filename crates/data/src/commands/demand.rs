@@ -38,7 +38,7 @@ enum Demand {
     /// The record, and everything if this says that the command discards the value at that time and
     /// a rollback would need it.
     Discard(Depth, fn(&[&[u8]], Millis) -> bool),
-    /// What the commands of a `keys|try` use.
+    /// For `keys|try`: a small value, or the preview of a big one. Its commands have their own demands.
     Tried,
     /// Part of a collection of this type.
     Part(Kind, Check),
@@ -175,7 +175,7 @@ impl<'a> Use<'a> {
     fn gap(&self, db: &Db) -> Result<Option<Gap>, Error> {
         let Self { args, at, place, settings, .. } = *self;
         let (key, keyspace) = (args[at], db.keyspace_of(args[at]));
-        let fits = |gap: &Gap| !keyspace.exceeds(place, key, gap, settings.load_bytes_max);
+        let within = |gap| keyspace.within(place, key, gap, settings.load_bytes_max);
         let is_kept = || match self.execution {
             Execution::Final | Execution::Alone => keyspace.would_relog(place, key),
             Execution::Tentative | Execution::Repeated => keyspace.would_restore(place, key),
@@ -189,7 +189,11 @@ impl<'a> Use<'a> {
                 keyspace.gap(place, key, Depth::Elements)
             }
             Demand::Small => keyspace.gap(place, key, Depth::Value),
-            Demand::Tried => return self.tried_gap(db),
+            Demand::Tried => {
+                let preview = Demand::Part(Kind::List, |it| it.ends(2, 2));
+                let demand = if self.is_partial(db, true) { preview } else { Demand::Small };
+                return Use { demand, ..*self }.gap(db);
+            }
             Demand::Whole => keyspace.gap(place, key, Depth::Elements),
             Demand::Part(kind, check) | Demand::Most(kind, check) => {
                 match keyspace.index.get(place, key) {
@@ -197,7 +201,7 @@ impl<'a> Use<'a> {
                     Some(Entry::Coll(coll)) if coll.kind == kind && coll.rest.is_some() => {
                         let whole =
                             matches!(self.demand, Demand::Most(..)).then(|| gap_to_whole(coll));
-                        whole.filter(fits).or_else(|| {
+                        whole.and_then(within).or_else(|| {
                             check(&Probe {
                                 coll,
                                 args,
@@ -214,7 +218,7 @@ impl<'a> Use<'a> {
                 }
             }
         };
-        if gap.iter().all(fits) { Ok(gap) } else { Err(TOO_LARGE) }
+        gap.map(|gap| within(gap).ok_or(TOO_LARGE)).transpose()
     }
 
     /// Whether the key is a partly loaded collection, a big or a small one.
@@ -224,16 +228,23 @@ impl<'a> Use<'a> {
         coll.and_then(|coll| coll.rest.as_ref()).is_some_and(|rest| rest.is_big == is_big)
     }
 
-    /// A small value is copied whole. A big one needs a preview, and what its commands use.
-    fn tried_gap(&self, db: &Db) -> Result<Option<Gap>, Error> {
-        let preview = Demand::Part(Kind::List, |it| it.ends(2, 2));
-        let demand = if self.is_partial(db, true) { preview } else { Demand::Small };
-        Ok(Use { demand, ..*self }.gap(db)?.or_else(|| {
-            remote_key::calls(self.args).find_map(|call| {
-                let (args, demand) = (&call.args, Demand::of(call.spec, &call.args));
-                Use { args, at: call.key_at, demand, ..*self }.gap(db).ok()?
-            })
-        }))
+    /// Queues the next read.
+    fn request(&self, db: &mut Db) -> Wait {
+        let key = self.args[self.at];
+        match (self.gap(db), self.demand) {
+            (Ok(Some(_)), Demand::Whole) => {
+                db.at(key).1.request_whole(self.place, key, self.settings.load_bytes_max)
+            }
+            (Ok(Some(gap)), _) => db.at(key).1.request(self.place, key, gap),
+            (Ok(None), Demand::Tried) => {
+                let waits = remote_key::calls(self.args).map(|call| {
+                    let (args, demand) = (&call.args, Demand::of(call.spec, &call.args));
+                    Use { args, at: call.key_at, demand, ..*self }.request(db)
+                });
+                waits.max().unwrap_or_default()
+            }
+            _ => Wait::No,
+        }
     }
 }
 
@@ -255,14 +266,10 @@ pub fn request(
     let mut longest = (Wait::No, None);
     for at in key_positions(spec, args) {
         let Some(used) = Use::new(db, demand, args, at, settings) else { continue };
-        let used = Use { execution, ..used };
-        let Ok(Some(gap)) = used.gap(db) else { continue };
-        let (place, keyspace) = db.at(args[at]);
-        let wait = match used.demand {
-            Demand::Whole => keyspace.request_whole(place, args[at], settings.load_bytes_max),
-            _ => keyspace.request(place, args[at], gap),
-        };
-        longest = longest.max((wait, Some(at)));
+        let wait = Use { execution, ..used }.request(db);
+        if wait != Wait::No {
+            longest = longest.max((wait, Some(at)));
+        }
     }
     if longest.0 == Wait::No && matches!(spec.name, "sort" | "sort_ro") {
         // The command reports any error.

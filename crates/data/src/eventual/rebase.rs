@@ -51,7 +51,7 @@ pub(super) fn rebase(
         && unseen.latest(&[WriteKind::Element]).is_some()
     {
         while let Some(gap) = keyspace.gap(place, key, Depth::Elements)
-            && !keyspace.exceeds(place, key, &gap, ADOPTED_LOAD_BYTES_MAX)
+            && let Some(gap) = keyspace.within(place, key, gap, ADOPTED_LOAD_BYTES_MAX)
             && keyspace.fill(place, key, gap, &mut { STEP_PAIRS })?
         {}
     }

@@ -17,7 +17,6 @@ use crate::eventual::read_ahead::{ReadAhead, TimestampReads};
 use crate::place::place_hash;
 use crate::table::{Table, TableError};
 use crate::value::entry::{Coll, Entry};
-use crate::value::sorted::Sub;
 use hashbrown::HashTable;
 use quorate_base::ShardId;
 use std::collections::VecDeque;
@@ -31,9 +30,9 @@ pub(crate) const BRIEF_ELEMENTS: usize = if cfg!(test) { 8 } else { 2_000 };
 /// A collection of this size is unloaded even if brief reads of it never pause.
 const CROWDING_BYTES: usize = if cfg!(test) { 500 } else { 1 << 20 };
 
-/// The elements that join another request's read of the same collection.
+/// The requests that join another one's read of the same collection.
 /// At the bound: they wait for the next read.
-const JOINING_NAMES_MAX: usize = 1_024;
+const JOINING_MAX: usize = 1_024;
 /// Longer values have allocator pages of their own.
 const COPIED_BYTES: usize = 64 << 10;
 
@@ -72,8 +71,8 @@ struct Pin {
     is_continued: bool,
     /// The load continues by itself until the collection is whole or needs this many bytes.
     whole_up_to: Option<u64>,
-    /// Elements for other requests, which join a queued read of named elements.
-    joining: Vec<Sub>,
+    /// What other requests lack, which joins the queued read.
+    joining: Vec<Gap>,
     /// The pending read is for background work.
     is_background: bool,
     /// What background work reads after a client's pending read.
@@ -255,7 +254,7 @@ impl Keyspace {
                 range.count > BRIEF_ELEMENTS
                     && coll.and_then(|it| it.rest.as_ref()).is_some_and(|it| it.is_big)
             }
-            Gap::Length => true,
+            Gap::Length | Gap::Size(_) => true,
             Gap::Record(_) | Gap::Names(_) => false,
         };
         if is_long {
@@ -270,8 +269,8 @@ impl Keyspace {
         } else if !pin.state.is_pending() {
             (pin.state, pin.is_background) = (State::Queued, false);
             self.fetching.queue.push_back(Request::Key(place, key.into(), Lookup::new(gap, coll)));
-        } else if let (State::Queued, Gap::Names(names)) = (pin.state, gap) {
-            pin.joining.extend(names.into_iter().take(JOINING_NAMES_MAX - pin.joining.len()));
+        } else if pin.state == State::Queued && pin.joining.len() < JOINING_MAX {
+            pin.joining.push(gap);
         }
         wait
     }
@@ -281,7 +280,7 @@ impl Keyspace {
         let pin = self.fetching.renew(place, key);
         if pin.state.is_pending() && !pin.is_background {
             match (pin.next.as_deref_mut(), gap) {
-                (Some(Gap::Names(names)), Gap::Names(more)) if names.len() < JOINING_NAMES_MAX => {
+                (Some(Gap::Names(names)), Gap::Names(more)) if names.len() < JOINING_MAX => {
                     names.extend(more)
                 }
                 (None, gap @ (Gap::Names(_) | Gap::Range(..))) => pin.next = Some(Box::new(gap)),
@@ -299,7 +298,7 @@ impl Keyspace {
     pub(crate) fn request_whole(&mut self, place: u64, key: &[u8], bytes_max: u64) -> Wait {
         match self
             .gap(place, key, Depth::Elements)
-            .filter(|gap| !self.exceeds(place, key, gap, bytes_max))
+            .and_then(|gap| self.within(place, key, gap, bytes_max))
         {
             None => Wait::No,
             Some(gap) => {
@@ -310,13 +309,22 @@ impl Keyspace {
         }
     }
 
-    /// Whether filling `gap` would take more than `bytes_max`, judging by a good sample of elements.
-    pub(crate) fn exceeds(&self, place: u64, key: &[u8], gap: &Gap, bytes_max: u64) -> bool {
-        let Gap::Range(_, elements) = gap else { return false };
-        self.index.get(place, key).and_then(Entry::coll).is_some_and(|coll| {
-            let (bytes, loaded) = (coll.elements.bytes() as u64, coll.elements.len().max(1) as u64);
-            bytes >= bytes_max / 8 && (bytes / loaded).saturating_mul(*elements as u64) > bytes_max
-        })
+    /// Returns the next read towards `gap`, or `None` if filling it would take more than `bytes_max`.
+    /// The loaded elements may be the largest ones, so the others are measured before a refusal.
+    pub(crate) fn within(&self, place: u64, key: &[u8], gap: Gap, bytes_max: u64) -> Option<Gap> {
+        let (&Gap::Range(_, elements), Some(coll)) =
+            (&gap, self.index.get(place, key).and_then(Entry::coll))
+        else {
+            return Some(gap);
+        };
+        let (bytes, loaded) = (coll.elements.bytes() as u64, coll.elements.len().max(1) as u64);
+        let fits = |mean: u64| mean.saturating_mul(elements as u64) <= bytes_max;
+        match coll.rest.as_ref().and_then(|rest| rest.mean_bytes) {
+            _ if bytes < bytes_max / 8 || fits(bytes / loaded) => Some(gap),
+            _ if bytes > bytes_max => None,
+            Some(mean) => fits(mean.into()).then_some(gap),
+            None => Some(Gap::Size(bytes_max)),
+        }
     }
 
     /// Tells the scans of the table that an entry has left the index.
@@ -361,7 +369,7 @@ impl Keyspace {
         for request in &mut requests {
             let state = match request {
                 Request::Key(place, key, lookup) => self.fetching.get_mut(*place, key).map(|pin| {
-                    lookup.add_names(std::mem::take(&mut pin.joining));
+                    lookup.join(std::mem::take(&mut pin.joining));
                     &mut pin.state
                 }),
                 Request::Listing(query, _) => self.listings.get_mut(query).map(|it| &mut it.state),

@@ -171,6 +171,14 @@ impl Keyspace {
                 elements.map_or(Ok(()), |it| self.merge_elements(place, key, it))?;
             }
             Found::Elements(elements) => self.merge_elements(place, key, elements)?,
+            Found::Size { generation, mean_bytes } => {
+                if let Some(Entry::Coll(coll)) = self.index.get_mut(place, key)
+                    && coll.generation == generation
+                    && let Some(rest) = &mut coll.rest
+                {
+                    rest.mean_bytes = Some(mean_bytes);
+                }
+            }
             Found::Length { generation, changes, len } => {
                 if let Some(Entry::Coll(coll)) = self.index.get_mut(place, key)
                     && coll.generation == generation

@@ -12,7 +12,7 @@ use crate::value::sorted::{Sorted, Sub, prefix_end};
 const EXTRA_PAIRS: usize = if cfg!(test) { 1 } else { SMALL_ELEMENTS };
 
 /// What memory lacks of a key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Gap {
     Record(Depth),
     Names(Vec<Sub>),
@@ -20,6 +20,8 @@ pub(crate) enum Gap {
     Range(Range, usize),
     /// The length of a big collection without a summary.
     Length,
+    /// The mean size of the elements, as far as they fit in this many bytes.
+    Size(u64),
 }
 
 /// How much is read with a record.
@@ -37,6 +39,8 @@ pub(crate) enum Depth {
 #[derive(Debug)]
 pub(crate) struct Lookup {
     gap: Gap,
+    /// Further names and ranges of the same collection.
+    joined: Vec<Gap>,
     /// Of the collection in memory.
     generation: u64,
     /// For [`Gap::Length`]: what overrides the table.
@@ -51,6 +55,7 @@ pub(crate) enum Found {
     Record(Entry, Option<Elements>),
     Elements(Elements),
     Length { generation: u64, changes: u32, len: usize },
+    Size { generation: u64, mean_bytes: u32 },
 }
 
 /// Stored elements, and ranges that have no others.
@@ -69,16 +74,14 @@ impl Lookup {
         let counted = coll.filter(|_| matches!(gap, Gap::Length));
         let known =
             counted.and_then(|coll| Some(Box::new((*coll.rest.clone()?, coll.elements.clone()))));
-        Self { gap, generation, known }
+        Self { gap, joined: Vec::new(), generation, known }
     }
 
-    /// Extends a read of named elements.
-    pub(crate) fn add_names(&mut self, more: Vec<Sub>) {
-        if let Gap::Names(names) = &mut self.gap {
-            names.extend(more);
-            names.sort_unstable();
-            names.dedup();
-        }
+    /// Extends a read of elements.
+    pub(crate) fn join(&mut self, mut gaps: Vec<Gap>) {
+        gaps.retain(|gap| *gap != self.gap);
+        gaps.dedup();
+        self.joined = gaps;
     }
 
     /// Reads about `limit` pairs of a range at most, and subtracts them from it.
@@ -92,16 +95,20 @@ impl Lookup {
         let generation = self.generation;
         Ok(match &self.gap {
             Gap::Record(depth) => record(table, place, key, *depth, limit)?,
-            Gap::Range(range, _) => Found::Elements(scan(table, place, generation, range, limit)?),
-            Gap::Names(names) => {
-                let mut found = Elements { generation, ..Elements::default() };
-                for sub in names {
-                    match table.get(&element_key(place, generation, sub))? {
-                        Some(val) => drop(found.pairs.put(sub, &val, 0)),
-                        None => found.ranges.push((sub.clone(), End::after(sub))),
+            Gap::Range(..) | Gap::Names(_) => Found::Elements(self.elements(table, place, limit)?),
+            Gap::Size(bytes_max) => {
+                let (prefix, mut bytes, mut count) = (element_key(place, generation, b""), 0, 0);
+                table.scan_heads(&prefix, prefix_end(&prefix).as_deref(), &mut |key, val| {
+                    if let Some((_, len)) = val {
+                        (bytes, count) =
+                            (bytes + (key.len() - prefix.len() + len) as u64, count + 1);
                     }
+                    bytes <= *bytes_max
+                })?;
+                Found::Size {
+                    generation,
+                    mean_bytes: bytes.div_ceil(count.max(1)).try_into().unwrap_or(u32::MAX),
                 }
-                Found::Elements(found)
             }
             Gap::Length => {
                 let (rest, loaded) =
@@ -117,6 +124,91 @@ impl Lookup {
                 Found::Length { generation, changes: rest.changes, len }
             }
         })
+    }
+
+    /// The joined gaps get what the first one leaves of `limit`.
+    fn elements(
+        &self,
+        table: &dyn Table,
+        place: u64,
+        limit: &mut usize,
+    ) -> Result<Elements, TableError> {
+        let mut found = Elements { generation: self.generation, ..Elements::default() };
+        found.read(table, place, &self.gap, limit)?;
+        let mut left = *limit;
+        for gap in &self.joined {
+            if left > 0 {
+                found.read(table, place, gap, &mut left)?;
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Elements {
+    fn read(
+        &mut self,
+        table: &dyn Table,
+        place: u64,
+        gap: &Gap,
+        limit: &mut usize,
+    ) -> Result<(), TableError> {
+        match gap {
+            Gap::Range(range, _) => self.scan(table, place, range, limit)?,
+            Gap::Names(names) => {
+                for sub in names {
+                    match table.get(&element_key(place, self.generation, sub))? {
+                        Some(val) => drop(self.pairs.put(sub, &val, 0)),
+                        None => self.ranges.push((sub.clone(), End::after(sub))),
+                    }
+                }
+            }
+            Gap::Record(_) | Gap::Length | Gap::Size(_) => {}
+        }
+        Ok(())
+    }
+
+    fn scan(
+        &mut self,
+        table: &dyn Table,
+        place: u64,
+        range: &Range,
+        limit: &mut usize,
+    ) -> Result<(), TableError> {
+        let generation = self.generation;
+        let prefix = element_key(place, generation, b"");
+        let from = element_key(place, generation, &range.from);
+        let to = match &range.to {
+            End::Before(sub) => Some(element_key(place, generation, sub)),
+            End::Open => prefix_end(&prefix),
+        };
+        let (mut count, mut next, mut extra) = (0, None, EXTRA_PAIRS);
+        *limit = (*limit).max(1);
+        let mut visit = |key: &[u8], val: Option<&[u8]>| {
+            let sub = &key[prefix.len()..];
+            if *limit == 0 || extra == 0 && count >= range.count {
+                next = Some(Sub::from_slice(sub));
+                return false;
+            }
+            take_from(limit, val);
+            take_from(&mut extra, val);
+            count += usize::from(val.is_some());
+            val.and_then(|val| self.pairs.put(sub, val, 0));
+            true
+        };
+        match range.is_reversed {
+            true => table.scan_back(&from, to.as_deref(), &mut visit)?,
+            false => table.scan(&from, to.as_deref(), &mut visit)?,
+        }
+        let Range { mut from, mut to, .. } = range.clone();
+        match &next {
+            Some(next) if range.is_reversed => from = successor(next),
+            Some(next) => to = End::before(next),
+            None => {}
+        }
+        self.ranges.push((from, to));
+        self.is_cut |= next.is_some();
+        Ok(())
     }
 }
 
@@ -145,7 +237,9 @@ fn record(
         if depth == Depth::Elements
             && let Some((range, _)) = coll.lacks(&Range::first(b"", usize::MAX))
         {
-            elements = Some(scan(table, place, coll.generation, &range, limit)?);
+            elements
+                .insert(Elements { generation: coll.generation, ..Elements::default() })
+                .scan(table, place, &range, limit)?;
         }
     }
     Ok(Found::Record(entry, elements))
@@ -157,43 +251,4 @@ pub(crate) fn head_of(entry: &Entry) -> Entry {
         Entry::string(entry.key(), b"", entry.version(), entry.expiry(), entry.is_raw(), 0);
     head.set_flags(head.flags() | HEAD);
     head
-}
-
-fn scan(
-    table: &dyn Table,
-    place: u64,
-    generation: u64,
-    range: &Range,
-    limit: &mut usize,
-) -> Result<Elements, TableError> {
-    let prefix = element_key(place, generation, b"");
-    let from = element_key(place, generation, &range.from);
-    let to = match &range.to {
-        End::Before(sub) => Some(element_key(place, generation, sub)),
-        End::Open => prefix_end(&prefix),
-    };
-    let (mut pairs, mut next, mut extra) = (Sorted::default(), None, EXTRA_PAIRS);
-    *limit = (*limit).max(1);
-    let mut visit = |key: &[u8], val: Option<&[u8]>| {
-        let sub = &key[prefix.len()..];
-        if *limit == 0 || extra == 0 && pairs.len() >= range.count {
-            next = Some(Sub::from_slice(sub));
-            return false;
-        }
-        take_from(limit, val);
-        take_from(&mut extra, val);
-        val.and_then(|val| pairs.put(sub, val, 0));
-        true
-    };
-    match range.is_reversed {
-        true => table.scan_back(&from, to.as_deref(), &mut visit)?,
-        false => table.scan(&from, to.as_deref(), &mut visit)?,
-    }
-    let Range { mut from, mut to, .. } = range.clone();
-    match &next {
-        Some(next) if range.is_reversed => from = successor(next),
-        Some(next) => to = End::before(next),
-        None => {}
-    }
-    Ok(Elements { generation, pairs, ranges: vec![(from, to)], is_cut: next.is_some() })
 }

@@ -28,6 +28,8 @@ pub(crate) struct Rest {
     pub(crate) is_big: bool,
     /// Counts the changes of elements, each of which outdates a recount in flight.
     pub(crate) changes: u32,
+    /// The mean length of a stored name and value, once that has been measured.
+    pub(crate) mean_bytes: Option<u32>,
 }
 
 /// The exclusive end of a range of names.

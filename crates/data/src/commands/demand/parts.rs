@@ -161,12 +161,9 @@ pub(super) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
     };
     let remembered = element_scan::position(it.cursors, it.args[1], cursor);
     let is_too_big = || {
-        it.keyspace.exceeds(
-            it.place,
-            it.args[1],
-            &gap_to_whole(it.coll),
-            it.settings.load_bytes_max,
-        )
+        it.keyspace
+            .within(it.place, it.args[1], gap_to_whole(it.coll), it.settings.load_bytes_max)
+            .is_none()
     };
     let from = remembered.as_deref().or_else(|| (cursor == 0 || is_too_big()).then_some(prefix));
     let from = from.filter(|_| is_paged).ok_or_else(|| gap_to_whole(it.coll))?;

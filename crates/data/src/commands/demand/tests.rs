@@ -388,3 +388,42 @@ fn a_false_positive_of_the_filter_is_not_removed() {
     keyspace.open(place, b"h", Kind::Hash).unwrap().remove_named(b"absent");
     cold.harness.check("HLEN h", ":2000|");
 }
+
+#[test]
+fn the_commands_on_a_remote_key_share_their_reads() {
+    for (key, line) in [("h", "HGET h f#"), ("x", "XRANGE x 1-# 1-#")] {
+        let mut cold = stored(true);
+        let encode = |n: usize| {
+            remote_key::encode(
+                &words(&line.replace('#', &(2 * n).to_string())),
+                quorate_resp::Proto::Resp2,
+            )
+        };
+        let (commands, head) =
+            (Vec::from_iter((0..900).map(encode)), format!("keys|try {key} 100 5 5"));
+        let args =
+            Vec::from_iter(words(&head).into_iter().chain(commands.iter().map(Vec::as_slice)));
+        let Harness { db, settings, .. } = &mut cold.harness;
+        // The record, and the elements.
+        for is_loaded in [false, false, true] {
+            let wait = request(db, &remote_key::TRY, &args, settings, Execution::Final).0;
+            assert_eq!(wait == Wait::No, is_loaded, "{line}");
+            fetch(db.shard(0), 2_000);
+        }
+    }
+}
+
+#[test]
+fn a_collection_is_measured_before_its_first_elements_get_it_refused() {
+    for (rest, fits) in [(1, true), (900, false)] {
+        let mut cold = Cold::new(true);
+        cold.harness.settings.load_bytes_max = 400_000;
+        (0..1_000).for_each(|n| {
+            drop(cold.run(&format!("RPUSH l {}", "x".repeat(if n < 110 { 900 } else { rest }))))
+        });
+        cold.flush();
+        cold.harness.db.shard(0).unload();
+        assert_eq!(cold.run("LREM l 0 y") == ":0|", fits);
+        assert!(fits || cold.harness.db.shard(0).held_bytes() < 150_000);
+    }
+}
