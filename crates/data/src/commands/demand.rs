@@ -46,6 +46,8 @@ enum Demand {
     Most(Kind, Check),
     /// Everything of a string or small collection, and the record of a big one.
     Small,
+    /// Everything, unless that seems not to fit.
+    Optional,
     /// Everything. It is refused if that does not fit.
     Whole,
 }
@@ -194,25 +196,27 @@ impl<'a> Use<'a> {
                 let demand = if self.is_partial(db, true) { preview } else { Demand::Small };
                 return Use { demand, ..*self }.gap(db);
             }
-            Demand::Whole => keyspace.gap(place, key, Depth::Elements),
+            Demand::Optional | Demand::Whole => keyspace.gap(place, key, Depth::Elements),
             Demand::Part(kind, check) | Demand::Most(kind, check) => {
                 match keyspace.index.get(place, key) {
                     None => keyspace.gap(place, key, Depth::Head),
                     Some(Entry::Coll(coll)) if coll.kind == kind && coll.rest.is_some() => {
                         let whole =
                             matches!(self.demand, Demand::Most(..)).then(|| gap_to_whole(coll));
-                        whole.and_then(within).or_else(|| {
-                            check(&Probe {
-                                coll,
-                                args,
-                                at,
-                                settings,
-                                cursors: &db.cursors,
-                                keyspace,
-                                place,
-                            })
-                            .err()
-                        })
+                        whole.and_then(within).filter(|gap| !matches!(gap, Gap::Size(_))).or_else(
+                            || {
+                                check(&Probe {
+                                    coll,
+                                    args,
+                                    at,
+                                    settings,
+                                    cursors: &db.cursors,
+                                    keyspace,
+                                    place,
+                                })
+                                .err()
+                            },
+                        )
                     }
                     Some(_) => None,
                 }
@@ -232,7 +236,8 @@ impl<'a> Use<'a> {
     fn request(&self, db: &mut Db) -> Wait {
         let key = self.args[self.at];
         match (self.gap(db), self.demand) {
-            (Ok(Some(_)), Demand::Whole) => {
+            (Ok(Some(_)), Demand::Optional)
+            | (Ok(Some(Gap::Record(_) | Gap::Range(..))), Demand::Whole) => {
                 db.at(key).1.request_whole(self.place, key, self.settings.load_bytes_max)
             }
             (Ok(Some(gap)), _) => db.at(key).1.request(self.place, key, gap),
@@ -259,10 +264,11 @@ pub fn request(
     if let Some(wait) = request_listing(db, spec, args) {
         return (wait, None);
     }
-    let may_repeat = spec.is(flag::SCRIPT)
-        && !spec.is(flag::FUNCTION)
-        && matches!(execution, Execution::Alone | Execution::Repeated);
-    let demand = if may_repeat { Demand::Small } else { Demand::of(spec, args) };
+    let demand = match execution {
+        _ if !spec.is(flag::SCRIPT) => Demand::of(spec, args),
+        Execution::Alone | Execution::Repeated if !spec.is(flag::FUNCTION) => Demand::Small,
+        _ => Demand::Optional,
+    };
     let mut longest = (Wait::No, None);
     for at in key_positions(spec, args) {
         let Some(used) = Use::new(db, demand, args, at, settings) else { continue };

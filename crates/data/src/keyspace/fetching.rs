@@ -281,7 +281,7 @@ impl Keyspace {
         if pin.state.is_pending() && !pin.is_background {
             match (pin.next.as_deref_mut(), gap) {
                 (Some(Gap::Names(names)), Gap::Names(more)) if names.len() < JOINING_MAX => {
-                    names.extend(more)
+                    names.extend(more);
                 }
                 (None, gap @ (Gap::Names(_) | Gap::Range(..))) => pin.next = Some(Box::new(gap)),
                 _ => {}
@@ -293,14 +293,14 @@ impl Keyspace {
         wait
     }
 
-    /// Requests all of a key, unless it needs more than `bytes_max`. The load outlasts a requester
-    /// that times out.
+    /// Requests all of a key, unless it seems to need more than `bytes_max`. The load outlasts a
+    /// requester that times out.
     pub(crate) fn request_whole(&mut self, place: u64, key: &[u8], bytes_max: u64) -> Wait {
         match self
             .gap(place, key, Depth::Elements)
             .and_then(|gap| self.within(place, key, gap, bytes_max))
         {
-            None => Wait::No,
+            None | Some(Gap::Size(_)) => Wait::No,
             Some(gap) => {
                 let pin = self.fetching.renew(place, key);
                 pin.whole_up_to = pin.whole_up_to.max(Some(bytes_max));

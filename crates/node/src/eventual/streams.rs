@@ -88,6 +88,8 @@ pub(crate) struct Inflow {
     taken: u64,
     /// Values of `taken` to acknowledge when the log commits their index.
     unsynced: VecDeque<(Index, u64)>,
+    /// The value of `taken` when the data of the waiting batches was last requested.
+    prefetched_at: Option<u64>,
 }
 
 impl Streams {
@@ -242,8 +244,12 @@ impl Inflow {
         self.waiting.front().cloned()
     }
 
-    /// Returns the batches that follow the next one, as far as they fit in `bytes`.
-    pub(crate) fn following(&self, bytes: usize) -> Vec<Batch> {
+    /// Returns the batches that follow the next one, as far as they fit in `bytes`. It does so once per
+    /// batch, unless `again` is set.
+    pub(crate) fn following(&mut self, bytes: usize, again: bool) -> Vec<Batch> {
+        if self.prefetched_at.replace(self.taken) == Some(self.taken) && !again {
+            return Vec::new();
+        }
         let fitting = self.waiting.iter().skip(1).scan(bytes, |left, batch| {
             *left = left.checked_sub(batch.len())?;
             Some(batch.clone())

@@ -419,7 +419,7 @@ fn a_collection_is_measured_before_its_first_elements_get_it_refused() {
         let mut cold = Cold::new(true);
         cold.harness.settings.load_bytes_max = 400_000;
         (0..1_000).for_each(|n| {
-            drop(cold.run(&format!("RPUSH l {}", "x".repeat(if n < 110 { 900 } else { rest }))))
+            drop(cold.run(&format!("RPUSH l {}", "x".repeat(if n < 110 { 900 } else { rest }))));
         });
         cold.flush();
         cold.harness.db.shard(0).unload();

@@ -263,13 +263,14 @@ fn is_mergeable(worker: &mut Worker, shard: ShardId, from: ReplicaId, batch: &[u
         return true;
     }
     let has_new_reads = worker.shards.db.shard(shard).queued_reads() > queued;
-    let peer = worker.shards.local_replica(shard).and_then(|own| own.streams.get(from));
-    let following = peer.filter(|_| has_new_reads).map(|it| it.inflow.following(PREFETCHED_BYTES));
-    for later in following.iter().flatten() {
+    let peer = worker.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(from));
+    let following =
+        peer.map_or(Vec::new(), |it| it.inflow.following(PREFETCHED_BYTES, has_new_reads));
+    for later in &following {
         worker.loader().is_replayable(shard, later);
     }
     // A later batch that lacks nothing has unpinned its keys.
-    following.is_some() && worker.loader().is_replayable(shard, batch)
+    !following.is_empty() && worker.loader().is_replayable(shard, batch)
 }
 
 impl Replicator<'_> {
