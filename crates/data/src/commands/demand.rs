@@ -153,6 +153,7 @@ pub enum Execution {
 
 /// One key of a command, in a shard that is not resident.
 struct Use<'a> {
+    spec: &'a Spec,
     args: &'a [&'a [u8]],
     at: usize,
     place: u64,
@@ -164,13 +165,14 @@ struct Use<'a> {
 impl<'a> Use<'a> {
     fn new(
         db: &mut Db,
+        spec: &'a Spec,
         demand: Demand,
         args: &'a [&'a [u8]],
         at: usize,
         settings: &'a Settings,
     ) -> Option<Self> {
         let (place, _) = db.cold(args.get(at)?)?;
-        Some(Self { args, at, place, demand, settings, execution: Execution::Final })
+        Some(Self { spec, args, at, place, demand, settings, execution: Execution::Final })
     }
 
     /// Returns the next read, or the error for a command that needs too much.
@@ -182,7 +184,16 @@ impl<'a> Use<'a> {
             Execution::Final | Execution::Alone => keyspace.would_relog(place, key),
             Execution::Tentative | Execution::Repeated => keyspace.would_restore(place, key),
         };
+        let is_expired = || {
+            keyspace.index.get(place, key).is_some_and(|it| !it.is_live(keyspace.expired_until()))
+        };
         let gap = match self.demand {
+            // Any write discards an expired value, which a rollback restores in an eventual shard.
+            Demand::Record(_) | Demand::Discard(..) | Demand::Part(..) | Demand::Most(..)
+                if self.spec.is(flag::WRITE) && is_kept() && is_expired() =>
+            {
+                keyspace.gap(place, key, Depth::Elements)
+            }
             Demand::Discard(_, discards) if is_kept() && discards(args, keyspace.now()) => {
                 keyspace.gap(place, key, Depth::Elements)
             }
@@ -244,7 +255,7 @@ impl<'a> Use<'a> {
             (Ok(None), Demand::Tried) => {
                 let waits = remote_key::calls(self.args).map(|call| {
                     let (args, demand) = (&call.args, Demand::of(call.spec, &call.args));
-                    Use { args, at: call.key_at, demand, ..*self }.request(db)
+                    Use { spec: call.spec, args, at: call.key_at, demand, ..*self }.request(db)
                 });
                 waits.max().unwrap_or_default()
             }
@@ -271,7 +282,7 @@ pub fn request(
     };
     let mut longest = (Wait::No, None);
     for at in key_positions(spec, args) {
-        let Some(used) = Use::new(db, demand, args, at, settings) else { continue };
+        let Some(used) = Use::new(db, spec, demand, args, at, settings) else { continue };
         let wait = Use { execution, ..used }.request(db);
         if wait != Wait::No {
             longest = longest.max((wait, Some(at)));
@@ -330,7 +341,7 @@ pub fn set_pinned(db: &mut Db, key: &[u8], is_pinned: bool) {
 pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
     let (demand, mut partial) = (Demand::of(spec, args), KeyPositions::new());
     for at in key_positions(spec, args) {
-        let Some(used) = Use::new(ctx.db, demand, args, at, ctx.settings) else { continue };
+        let Some(used) = Use::new(ctx.db, spec, demand, args, at, ctx.settings) else { continue };
         while let Some(gap) = used.gap(ctx.db)? {
             // Steps give the size limit a chance to apply.
             if !ctx.db.at(args[at]).1.fill(used.place, args[at], gap, &mut { STEP_PAIRS })? {

@@ -231,6 +231,7 @@ impl Keyspace {
     }
 
     fn undo_whole(&mut self, entry: &Entry) -> Result<(), TableError> {
+        debug_assert!(entry.is_whole(), "a partly loaded value was discarded");
         let (key, expiry) = (entry.key(), entry.expiry());
         let place = self.place(key);
         let Some(coll) = entry.coll() else {

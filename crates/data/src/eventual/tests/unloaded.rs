@@ -13,7 +13,8 @@ const COMMANDS: &str = "HSET h0 f# # f# # f# #; HDEL h0 f# f#; HINCRBY h0 f# 1; 
     SADD m0 # # x#; SREM m0 # #; SCARD m0; SMOVE m0 m1 #; RPUSH l0 # # # #; LPUSH l0 # # #; LPOP l0 2; \
     RPOP l0; LLEN l0; LINDEX l0 -2; LSET l0 1 #; LTRIM l0 1 -2; LMOVE l0 l1 LEFT RIGHT; \
     ZADD z0 # # # # # #; ZINCRBY z0 -# #; ZREM z0 #; ZPOPMIN z0; ZPOPMAX z0; ZRANGE z0 0 1; ZCARD z0; \
-    SETRANGE s0 200 #; STRLEN s0";
+    SETRANGE s0 200 #; STRLEN s0; SETNX s0 #; PEXPIRE s0 #; PEXPIRE h0 1#; PERSIST h0; PEXPIRE l1 #; \
+    PEXPIRE m1 #; COPY z0 z1; SUNIONSTORE m1 m0; SORT l0 ALPHA STORE l1";
 
 /// Runs `act` once `request` lacks nothing, and asserts that it does not read the table.
 fn prefetched<T>(
@@ -45,6 +46,12 @@ fn receive(replica: &mut Replica, batch: &[u8]) -> bool {
     prefetched(replica, |it| it.db.shard(0).request_for_replay(batch), |it| it.receive(batch))
 }
 
+fn compact(replica: &mut Replica) {
+    while replica.keyspace().compact_stable(usize::MAX) | replica.keyspace().has_wanted() {
+        fetch(replica.keyspace(), 5);
+    }
+}
+
 fn draw(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
     if prng.below(4) == 0 {
         return random(prng, mix, next);
@@ -62,8 +69,8 @@ fn draw(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
 fn compare(seed: u64) {
     let (prng, mut next) = (&mut Prng::new(seed), 0);
     let mix = [Mix::SeparateKeys, Mix::SharedKeys, Mix::Every][seed as usize % 3];
-    let new = if seed % 7 == 6 { Replica::before_upgrade } else { Replica::new };
-    let mut twins = [0, 1, 2].map(|me| [new(me, 3), new(me, 3)]);
+
+    let mut twins = [0, 1, 2].map(|me| [(); 2].map(|()| Replica::before_upgrade(me, 3)));
     let mut sent = Vec::new();
     for step in 0..600 {
         let [cold, warm] = &mut twins[prng.below(3) as usize];
@@ -73,8 +80,18 @@ fn compare(seed: u64) {
         match prng.below(30) {
             0..8 => drop(cold.flush()),
             8..16 => cold.keyspace().unload(),
-            16 => cold.crash(),
+            16 => {
+                cold.crash();
+                // Stored increments are in order of arrival until compaction sorts them.
+                compact(cold);
+                compact(warm);
+            }
             _ => {}
+        }
+        if seed % 7 != 6 {
+            // A node also repeats this after a restart.
+            cold.keyspace().upgrade_batch_format();
+            warm.keyspace().upgrade_batch_format();
         }
         match prng.below(10) {
             0..5 => {
@@ -88,11 +105,7 @@ fn compare(seed: u64) {
                 cold.execute(&lines, is_undone);
                 sent.extend(warm.execute(&lines, is_undone));
             }
-            6 => {
-                [cold, warm]
-                    .into_iter()
-                    .for_each(|it| _ = it.keyspace().compact_stable(usize::MAX));
-            }
+            6 => [cold, warm].into_iter().for_each(compact),
             _ => {
                 for batch in sent.iter().filter(|it| warm.receive(it)).take(prng.below(12) as usize)
                 {
@@ -115,7 +128,7 @@ fn unloaded_replicas_answer_and_merge_like_resident_ones() {
 #[test]
 #[ignore = "long"]
 fn unloaded_replicas_do_so_for_many_seeds() {
-    (14..400).for_each(compare);
+    (14..500).chain([2481]).for_each(compare);
 }
 
 /// Two replicas whose tables have collections of 1,000 elements.
@@ -159,6 +172,21 @@ fn a_deletion_loads_only_the_concurrent_writes_that_survive_it() {
         );
         assert!(receive(&mut b, &batch));
         b.harness.check("HGETALL h", "*2|$2|f5|$3|new|");
+    }
+}
+
+#[test]
+fn a_rollback_restores_an_expired_collection_that_another_replica_keeps() {
+    for line in
+        ["HSET h f 1", "SADD s m", "RPUSH l x", "ZADD z 1 m", "SADD h m", "SETNX l 1", "DEL z"]
+    {
+        let ([mut a, mut b], key) = (stored(), line.split(' ').nth(1).unwrap());
+        assert!(receive(&mut b, &run(&mut a, &format!("PEXPIRE {key} 5")).1.unwrap()));
+        let prolonged = run(&mut b, &format!("PERSIST {key}")).1.unwrap();
+        a.flush();
+        a.harness.now += 9;
+        assert_eq!(a.execute(&[line], true), None);
+        assert!(receive(&mut a, &prolonged) && a.views() == b.views(), "{line}");
     }
 }
 
