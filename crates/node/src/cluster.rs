@@ -74,6 +74,9 @@ pub(crate) const WAITING_LEVEL: u32 = 4;
 /// Large values move between shards in pieces.
 pub(crate) const PIECES_LEVEL: u32 = 5;
 
+/// Large collections also move into eventual shards in pieces.
+pub(crate) const EVENTUAL_PIECES_LEVEL: u32 = 16;
+
 /// ACL users.
 pub(crate) const USERS_LEVEL: u32 = 6;
 

@@ -18,6 +18,7 @@ use crate::keyspace::fetching::Wait;
 use crate::keyspace::migration_reads::Step;
 use crate::place::group;
 use crate::place::{Part, place_hash};
+use crate::types::merge;
 use crate::value::Value;
 use crate::value::entry::{Entry, Kind};
 use crate::value::sorted::Sorted;
@@ -272,7 +273,7 @@ impl Db {
     /// Queues reads of what [`Db::take_in`] lacks for `items`.
     pub fn request_items(&mut self, shard: ShardId, items: &[u8]) -> Wait {
         let (mut reader, mut used, mut wait) = (Reader::new(items), Vec::new(), Wait::No);
-        while let Some((key, item)) = item(&mut reader) {
+        while let Some((key, item)) = self.next_item(shard, &mut reader) {
             let place = self.map().place(key).hash;
             let step = if let Item::Part(part) = &item { part.step() } else { Step::Replace };
             wait = wait.max(self.shard(shard).request_step(place, key, step));
@@ -292,7 +293,7 @@ impl Db {
         let mut reader = Reader::new(items);
         let mut result = Ok(Some(()));
         while !reader.is_empty() && matches!(result, Ok(Some(()))) {
-            result = self.migrating(shard, |db| match item(&mut reader) {
+            result = self.migrating(shard, |db| match db.next_item(shard, &mut reader) {
                 None => Ok(None),
                 Some((key, Item::Absent)) => db.delete(key).map(|_| Some(())),
                 Some((key, Item::Whole(value, expiry))) => {
@@ -312,6 +313,21 @@ impl Db {
         self.shard(shard).noted.take_back(events);
         self.pin(before);
         result
+    }
+
+    /// Decodes an item, without the elements that an eventual `shard` derives itself.
+    fn next_item<'a>(
+        &mut self,
+        shard: ShardId,
+        reader: &mut Reader<'a>,
+    ) -> Option<(&'a [u8], Item<'a>)> {
+        let (key, mut item) = item(reader)?;
+        if let Item::Part(part) = &mut item
+            && self.shard(shard).eventual().is_some()
+        {
+            part.changes.retain(|(sub, _)| !merge::is_derived(part.kind, sub));
+        }
+        Some((key, item))
     }
 
     fn take_part(&mut self, key: &[u8], part: &ValuePart<'_>) -> Result<Option<()>, Error> {
@@ -340,12 +356,18 @@ impl Db {
                 Err(Error::WrongType) => return Ok(None),
                 opened => opened?,
             };
-            coll.touch();
-            for (sub, val) in &part.changes {
-                coll.replace_named(sub, *val);
+            if coll.replica().is_none() {
+                coll.touch();
+                for (sub, val) in &part.changes {
+                    coll.replace_named(sub, *val);
+                }
+                coll.set_encoding(part.encoding);
+                coll.set_aux(part.aux);
+            } else if !part.changes.is_empty() {
+                // The other replicas derive the rest from the elements, and this one must end up equal.
+                part.changes.iter().for_each(|(sub, val)| merge::place(&mut coll, sub, *val));
+                coll.set_encoding(part.encoding.max(coll.encoding()));
             }
-            coll.set_encoding(part.encoding);
-            coll.set_aux(part.aux);
         }
         if self.entry_untouched(key)?.is_some_and(|entry| entry.expiry() != part.expiry) {
             self.set_expiry(key, part.expiry)?;
@@ -404,7 +426,8 @@ pub fn continued_keys(items: &[u8]) -> Vec<Vec<u8>> {
     keys
 }
 
-/// Returns the first key among `items` that no eventual space can take, and what it is.
+/// Returns the first key among `items` that no eventual space can take, and what it is and how to
+/// resolve that.
 pub fn first_unmergeable(items: &[u8]) -> Option<(&[u8], &'static str)> {
     let mut reader = Reader::new(items);
     std::iter::from_fn(|| item(&mut reader)).find_map(|(key, item)| {
@@ -414,8 +437,12 @@ pub fn first_unmergeable(items: &[u8]) -> Option<(&[u8], &'static str)> {
             _ => return None,
         };
         match kind {
-            Kind::Stream => Some((key, "a stream")),
-            _ => crate::types::hash::has_ttls(kind, aux).then_some((key, "a hash with field TTLs")),
+            Kind::Stream => Some((
+                key,
+                "a stream. Delete it, or rename it out of the prefix, keeping its hash slot",
+            )),
+            _ => crate::types::hash::has_ttls(kind, aux)
+                .then_some((key, "a hash with field TTLs. HSET or HDEL those fields")),
         }
     })
 }

@@ -52,6 +52,8 @@ pub struct ChangeTracker {
     pub cleared: bool,
     /// Approximate size of a piece. Larger values are split.
     pub(super) piece_bytes: usize,
+    /// Strings are never split, because an eventual target would log all of one for each piece.
+    pub keeps_strings_whole: bool,
     /// The big values that were started.
     big: BTreeMap<Vec<u8>, Big>,
     /// The big values that are not fully copied.
@@ -154,7 +156,7 @@ impl ChangeTracker {
             return true;
         }
         self.forget(key);
-        if entry.bytes() <= self.piece_bytes {
+        if entry.bytes() <= self.piece_bytes || self.keeps_strings_whole && entry.coll().is_none() {
             return false;
         }
         self.late = self.late.map(|late| late + 1);

@@ -119,8 +119,8 @@ impl Interest {
 
     /// Starts tracking changes for a migration. Values larger than `piece_bytes` are sent in
     /// pieces.
-    pub fn begin_change_tracking(&mut self, piece_bytes: usize) {
-        self.tracker = Some(ChangeTracker::new(piece_bytes));
+    pub fn begin_change_tracking(&mut self, piece_bytes: usize) -> &mut ChangeTracker {
+        self.tracker.insert(ChangeTracker::new(piece_bytes))
     }
 
     /// Stops tracking changes for a migration.

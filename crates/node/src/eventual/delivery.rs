@@ -3,6 +3,7 @@
 //! Pieces bypass the gateway, which would route them to the nearest replica. They are never resent:
 //! after any error the source starts a new attempt.
 
+use crate::protocol::peer::delivery::Delivery;
 use crate::protocol::request::Origin;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
@@ -29,6 +30,8 @@ pub(crate) struct Deliveries {
     sent: BTreeMap<u64, (Origin, NodeId, u64, Millis)>,
     /// Replies held until all replicas have an entry, with their deadlines.
     held: Vec<(Index, PieceSender, Vec<u8>, Millis)>,
+    /// The piece of each source shard that waits for the disk.
+    pub(crate) loading: BTreeMap<ShardId, (PieceSender, Box<Delivery>)>,
     /// For each source shard, the current attempt and the epoch in which it began. A new space
     /// receives keys from many shards at once.
     pub(crate) attempts: BTreeMap<ShardId, (u64, u64)>,
@@ -88,6 +91,7 @@ impl Deliveries {
     /// Drops all held replies when the local replica is removed. Returns the waiting senders.
     pub(crate) fn drop_held(&mut self) -> Vec<PieceSender> {
         self.attempts.clear();
-        self.held.drain(..).map(|(_, piece_sender, ..)| piece_sender).collect()
+        let loading = std::mem::take(&mut self.loading).into_values().map(|it| it.0);
+        self.held.drain(..).map(|(_, piece_sender, ..)| piece_sender).chain(loading).collect()
     }
 }

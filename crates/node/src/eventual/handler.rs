@@ -78,6 +78,11 @@ impl Worker {
         {
             self.on_offer(from, shard, epoch, &batches);
         }
+        for (sender, piece) in
+            std::mem::take(&mut self.shards.eventual_mut(shard).deliveries.loading).into_values()
+        {
+            self.take_as_primary(shard, sender, piece);
+        }
         self.replicator().give_up_deliveries(shard);
         self.steer(shard, true);
         self.shards.mark_ready(shard);
@@ -131,7 +136,7 @@ impl Worker {
                 self.shards.eventual_mut(shard).nearest.on_seen(from, &seen);
             }
             EventualMessage::Deliver { ticket, delivery } => {
-                self.on_peer_delivery(from, shard, ticket, &delivery);
+                self.on_peer_delivery(from, shard, ticket, delivery);
             }
             EventualMessage::Delivered { ticket, reply } => {
                 let origin = self.shards.eventual_mut(shard).deliveries.on_answer(ticket);

@@ -655,3 +655,21 @@ fn the_space_of_a_lone_node_gets_replicas_when_others_join() {
     settle(&mut cluster);
     everywhere(&mut cluster, "GET e:n", "$1|4|");
 }
+
+#[test]
+fn a_stream_that_blocks_a_migration_holds_up_no_client_and_can_be_renamed() {
+    let mut cluster = three();
+    ask(&mut cluster, 0, "XADD m:x 1 f v");
+    assert!(
+        ask(&mut cluster, 0, "QUORATE SPACE CREATE m PREFIX m: SHARDS 1 CONSISTENCY eventual")
+            .starts_with(':')
+    );
+    for _ in 0..20 {
+        cluster.advance(330);
+        at_once(&mut cluster, 0, "EXISTS m:x {m:x}", ":1|");
+    }
+    assert!(!map(&cluster).moving.is_empty());
+    at_once(&mut cluster, 0, "RENAME m:x {m:x}", "+OK|");
+    until(&mut cluster, "the migration ends", |it| map(it).moving.is_empty());
+    at_once(&mut cluster, 0, "XADD {m:x} 2 f v", "$3|2-0|");
+}

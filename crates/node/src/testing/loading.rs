@@ -556,3 +556,42 @@ fn eventual_replicas_catch_up_on_unloaded_collections_without_reads_for_merges()
     eventual::at_once(&mut cluster, 1, "HLEN e:h", ":280|");
     assert!(reads(&cluster) == before && memory_bytes(&cluster.nodes[1]) < 40_000);
 }
+
+#[test]
+fn big_collections_enter_an_eventual_space_in_pieces_while_they_change() {
+    let config = Config { memory_bytes_max: 40_000, piece_bytes: 2_000, ..eventual::config(1) };
+    let mut cluster = eventual::cluster_with(3, config, "SHARDS 1");
+    let mut alone = Node::new(1);
+    let clients = (cluster.nodes[0].client(), alone.client());
+    let mut run = |cluster: &mut Cluster, lines: &str, n: usize| {
+        for line in
+            lines.replace('#', &n.to_string()).replace('@', &format!("{n:0200}")).split("; ")
+        {
+            assert_eq!(
+                cluster.wait(0, clients.0, line, 5_000),
+                alone.run(clients.1, line),
+                "{line}"
+            );
+        }
+        cluster.advance(20);
+    };
+    (0..300).for_each(|n| {
+        run(&mut cluster, "HSET m:h # @; ZADD m:z # @; RPUSH m:l @; APPEND m:s 0000000#", n);
+    });
+    let create = "QUORATE SPACE CREATE m PREFIX m: SHARDS 1 CONSISTENCY eventual";
+    assert!(cluster.wait(0, clients.0, create, 5_000).starts_with(':'));
+    (0..150).for_each(|n| {
+        run(&mut cluster, "HDEL m:h #; ZADD m:z -# @; LTRIM m:l 1 -1; RPUSH m:l #", n);
+    });
+    eventual::settle(&mut cluster);
+    assert!(super::distributed_txn::reached(&cluster, RarePath::MigrationInPieces) > 50);
+    for line in
+        "HLEN m:h; HGET m:h 299; ZCARD m:z; ZRANGE m:z 0 9; LLEN m:l; LRANGE m:l 0 9; GET m:s"
+            .split("; ")
+    {
+        for at in 0..3 {
+            let client = cluster.nodes[at].client();
+            assert_eq!(cluster.wait(at, client, line, 1_000), alone.run(clients.1, line), "{line}");
+        }
+    }
+}

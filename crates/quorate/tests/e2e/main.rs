@@ -8,6 +8,7 @@ mod admin;
 mod advice;
 mod backup;
 mod backup_series;
+mod big_collections;
 mod byzantine;
 mod clients;
 mod cluster;

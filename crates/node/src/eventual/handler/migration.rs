@@ -29,6 +29,7 @@ use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::db::migration::first_unmergeable;
+use quorate_data::keyspace::fetching::Wait;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::Migration;
 
@@ -80,7 +81,7 @@ impl Worker {
             let ticket = self.shards.eventual_mut(shard).deliveries.send(now, origin, node, link);
             self.links.post_to_replica(node, shard, EventualMessage::Deliver { ticket, delivery });
         } else {
-            self.take_as_primary(shard, PieceSender::Here(origin), &delivery);
+            self.take_as_primary(shard, PieceSender::Here(origin), delivery);
         }
     }
 
@@ -89,17 +90,22 @@ impl Worker {
         node: NodeId,
         shard: ShardId,
         ticket: u64,
-        delivery: &Delivery,
+        delivery: Box<Delivery>,
     ) {
         if let Some(link) = self.links.session(node) {
             self.take_as_primary(shard, PieceSender::Peer { node, link, ticket }, delivery);
         }
     }
 
-    fn take_as_primary(&mut self, shard: ShardId, piece_sender: PieceSender, delivery: &Delivery) {
+    pub(super) fn take_as_primary(
+        &mut self,
+        shard: ShardId,
+        piece_sender: PieceSender,
+        delivery: Box<Delivery>,
+    ) {
         if !self.shards.is_primary(shard)
             || self.stopping
-            || !self.replicator().admits(shard, delivery)
+            || !self.replicator().admits(shard, &delivery)
         {
             return self.replicator().answer_piece_sender(
                 shard,
@@ -107,8 +113,19 @@ impl Worker {
                 replies::error(NOT_NOW),
             );
         }
+        if !self.shards.are_resident(&[shard])
+            && self.shards.db.request_items(shard, delivery.piece.items().unwrap_or_default())
+                != Wait::No
+        {
+            self.maintenance.loading.expect(shard);
+            let loading = &mut self.shards.eventual_mut(shard).deliveries.loading;
+            if let Some((earlier, _)) = loading.insert(delivery.from, (piece_sender, delivery)) {
+                self.replicator().answer_piece_sender(shard, earlier, replies::error(NOT_NOW));
+            }
+            return;
+        }
         self.bound_turn();
-        let reply = self.migrator().take_delivery(shard, delivery).reply;
+        let reply = self.migrator().take_delivery(shard, &delivery).reply;
         if self.check_damage(shard) {
             return self.replicator().answer_piece_sender(
                 shard,
@@ -179,7 +196,7 @@ impl Replicator<'_> {
             deliveries.warns_at = now + REPEAT_MS;
             self.turn.effects.push(Effect::Notice(format!(
                 "keys cannot migrate to shard {shard}, which belongs to an eventual space: the \
-                 key \"{}\" is {what}. Delete or rename it",
+                 key \"{}\" is {what}",
                 key[..key.len().min(200)].escape_ascii()
             )));
         }

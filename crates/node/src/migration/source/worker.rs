@@ -2,7 +2,7 @@
 
 use super::{AGAIN, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
-use crate::cluster::{Change, PIECES_LEVEL, SpaceKind};
+use crate::cluster::{Change, EVENTUAL_PIECES_LEVEL, PIECES_LEVEL, SpaceKind};
 use crate::maintenance::read_ahead::Reader;
 use crate::membership::members::LOOK_MS;
 use crate::migration::Migrator;
@@ -20,7 +20,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
-use quorate_data::db::migration::Limits;
+use quorate_data::db::migration::{Limits, first_unmergeable};
 use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
 use quorate_data::place::Migration;
 use quorate_resp::Proto;
@@ -226,8 +226,15 @@ impl Worker {
         let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
         // A transaction that is prepared here must be resolved here.
         let locked = locked && !active(Mutation::SealLocked);
-        let may_seal =
-            is_ready && !locked && self.eventual_view().are_replicas_ready(&outgoing.migration);
+        // The target will refuse such a piece, so a seal would only hold up clients.
+        let is_blocked = match self.topology.kind(outgoing.migration.to) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => first_unmergeable(&items).is_some(),
+        };
+        let may_seal = is_ready
+            && !is_blocked
+            && !locked
+            && self.eventual_view().are_replicas_ready(&outgoing.migration);
         let (sealed, seals) = (outgoing.sealed.is_some(), enough && may_seal);
         let (attempt, now) = (outgoing.attempt, self.turn.now.mono);
         // Until it may seal, the source polls the target's readiness.
@@ -336,14 +343,18 @@ impl Worker {
             let Some(outgoing) = &mut self.shards.replica(shard).moves.outgoing else { return };
             outgoing.begun = true;
             outgoing.from = Some(migration.part.places().start);
-            let all_know = self.topology.cluster_map().is_some_and(|map| map.level >= PIECES_LEVEL);
-            // Each eventual replica would log the whole string for every piece of it.
-            let takes_pieces = match self.topology.kind(migration.to) {
-                SpaceKind::Strong => all_know,
-                SpaceKind::Eventual => false,
+            let (level, keeps_strings_whole) = match self.topology.kind(migration.to) {
+                SpaceKind::Strong => (PIECES_LEVEL, false),
+                SpaceKind::Eventual => (EVENTUAL_PIECES_LEVEL, true),
             };
-            let piece_bytes = if takes_pieces { self.config.piece_bytes } else { usize::MAX };
-            self.shards.db.shard(shard).interest().begin_change_tracking(piece_bytes);
+            let all_know = self.topology.cluster_map().is_some_and(|map| map.level >= level);
+            let piece_bytes = if all_know { self.config.piece_bytes } else { usize::MAX };
+            self.shards
+                .db
+                .shard(shard)
+                .interest()
+                .begin_change_tracking(piece_bytes)
+                .keeps_strings_whole = keeps_strings_whole;
             if self.shards.db.shard(shard).ownership().share(migration.id).is_some() {
                 self.turn.mark(RarePath::SealLifted);
                 self.migrator().change_ownership(shard, |ownership| ownership.remove(migration.id));
