@@ -46,6 +46,8 @@ enum Demand {
     Most(Kind, Check),
     /// Everything of a string or small collection, and the record of a big one.
     Small,
+    /// Like `Small`, with the length and first elements of a big collection.
+    Sampled,
     /// Everything, unless that seems not to fit.
     Optional,
     /// Everything. It is refused if that does not fit.
@@ -56,6 +58,9 @@ impl Demand {
     fn of(spec: &Spec, args: &[&[u8]]) -> Self {
         use Kind::{Hash, List, Set, Stream, Zset};
         let has = |from: usize, word| args.iter().skip(from).any(|arg| parse::is_word(arg, word));
+        let is_sub = |names: &[&str]| {
+            args.get(1).is_some_and(|sub| names.iter().any(|name| parse::is_word(sub, name)))
+        };
         match spec.name {
             "get" | "mget" | "persist" | "delifeq" | "object" => Self::Record(Depth::Value),
             "expire" | "pexpire" => Self::Discard(Depth::Value, |args, _| is_due(args, 0)),
@@ -70,6 +75,7 @@ impl Demand {
             "setnx" | "msetnx" | "exists" | "type" | "touch" | "ttl" | "pttl" | "expiretime"
             | "pexpiretime" | "xlen" | "keys|type" | "keys|await" => Self::Record(Depth::Head),
             "keys|try" if remote_key::accepts_preview(args) => Self::Tried,
+            "memory" => Self::Sampled,
             "hget" | "hmget" | "hexists" | "hstrlen" => {
                 Self::Part(Hash, |it| hash::demand::read(it, 2))
             }
@@ -122,11 +128,15 @@ impl Demand {
             "xread" => Self::Part(Stream, |it| stream::demand::read(it, false)),
             "xreadgroup" => Self::Part(Stream, |it| stream::demand::read(it, true)),
             "xinfo" if has(3, "full") => Self::Whole,
-            "xack" | "xpending" | "xgroup" | "xinfo" | "xsetid" => {
-                Self::Part(Stream, stream::demand::groups)
+            "xinfo" | "xgroup" if is_sub(&["groups", "consumers", "destroy", "delconsumer"]) => {
+                Self::Part(Stream, stream::demand::counted)
             }
+            "xinfo" | "xgroup" | "xsetid" => Self::Part(Stream, stream::demand::groups),
+            "xpending" if args.len() >= 6 => Self::Part(Stream, stream::demand::listed),
+            "xpending" => Self::Part(Stream, stream::demand::counted),
+            "xack" => Self::Part(Stream, stream::demand::acknowledged),
             "xclaim" => Self::Part(Stream, stream::demand::claimed),
-            "xautoclaim" => Self::Part(Stream, stream::demand::pending),
+            "xautoclaim" => Self::Part(Stream, stream::demand::examined),
             _ => Self::Whole,
         }
     }
@@ -160,6 +170,7 @@ struct Use<'a> {
     demand: Demand,
     settings: &'a Settings,
     execution: Execution,
+    now: Millis,
 }
 
 impl<'a> Use<'a> {
@@ -171,8 +182,9 @@ impl<'a> Use<'a> {
         at: usize,
         settings: &'a Settings,
     ) -> Option<Self> {
-        let (place, _) = db.cold(args.get(at)?)?;
-        Some(Self { spec, args, at, place, demand, settings, execution: Execution::Final })
+        let (place, now) =
+            db.cold(args.get(at)?).map(|(place, keyspace)| (place, keyspace.now()))?;
+        Some(Self { spec, args, at, place, demand, settings, execution: Execution::Final, now })
     }
 
     /// Returns the next read, or the error for a command that needs too much.
@@ -198,13 +210,19 @@ impl<'a> Use<'a> {
                 keyspace.gap(place, key, Depth::Elements)
             }
             Demand::Record(depth) | Demand::Discard(depth, _) => keyspace.gap(place, key, depth),
-            Demand::Small if self.is_partial(db, false) => {
+            Demand::Small if self.partial_kind(db, false).is_some() => {
                 keyspace.gap(place, key, Depth::Elements)
             }
             Demand::Small => keyspace.gap(place, key, Depth::Value),
+            Demand::Sampled => {
+                let demand = self
+                    .partial_kind(db, true)
+                    .map_or(Demand::Small, |kind| Demand::Part(kind, parts::sampled));
+                return Use { demand, ..*self }.gap(db);
+            }
             Demand::Tried => {
                 let preview = Demand::Part(Kind::List, |it| it.ends(2, 2));
-                let demand = if self.is_partial(db, true) { preview } else { Demand::Small };
+                let demand = self.partial_kind(db, true).map_or(Demand::Small, |_| preview);
                 return Use { demand, ..*self }.gap(db);
             }
             Demand::Optional | Demand::Whole => keyspace.gap(place, key, Depth::Elements),
@@ -224,6 +242,7 @@ impl<'a> Use<'a> {
                                     cursors: &db.cursors,
                                     keyspace,
                                     place,
+                                    now: self.now,
                                 })
                                 .err()
                             },
@@ -236,11 +255,11 @@ impl<'a> Use<'a> {
         gap.map(|gap| within(gap).ok_or(TOO_LARGE)).transpose()
     }
 
-    /// Whether the key is a partly loaded collection, a big or a small one.
-    fn is_partial(&self, db: &Db, is_big: bool) -> bool {
+    /// Returns the type of a partly loaded collection, if it is a big or a small one as asked.
+    fn partial_kind(&self, db: &Db, is_big: bool) -> Option<Kind> {
         let key = self.args[self.at];
-        let coll = db.keyspace_of(key).index.get(self.place, key).and_then(Entry::coll);
-        coll.and_then(|coll| coll.rest.as_ref()).is_some_and(|rest| rest.is_big == is_big)
+        let coll = db.keyspace_of(key).index.get(self.place, key)?.coll()?;
+        (coll.rest.as_ref()?.is_big == is_big).then_some(coll.kind)
     }
 
     /// Queues the next read.
@@ -342,6 +361,7 @@ pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> 
     let (demand, mut partial) = (Demand::of(spec, args), KeyPositions::new());
     for at in key_positions(spec, args) {
         let Some(used) = Use::new(ctx.db, spec, demand, args, at, ctx.settings) else { continue };
+        let used = Use { now: ctx.now, ..used };
         while let Some(gap) = used.gap(ctx.db)? {
             // Steps give the size limit a chance to apply.
             if !ctx.db.at(args[at]).1.fill(used.place, args[at], gap, &mut { STEP_PAIRS })? {

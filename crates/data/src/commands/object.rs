@@ -4,6 +4,7 @@ use crate::command::{Ctx, KeyUse, Keys, Run, Spec, flag};
 use crate::error::Error;
 use crate::keyspace::access_stats::Usage;
 use crate::parse;
+use crate::types::stream;
 use crate::types::string::EMBEDDED_BYTES_MAX;
 use crate::value::entry::{Entry, Kind};
 
@@ -129,6 +130,9 @@ const MEMORY: Spec = Spec::container(
 )
 .doc("", "Reports memory usage.");
 
+/// `MEMORY USAGE` extrapolates from this many elements to those that are not in memory.
+pub(super) const SAMPLES: usize = 64;
+
 const USAGE: Spec = inspect("usage", -3, memory_usage)
     .doc("key [SAMPLES count]", "Estimates the memory usage of a key in bytes.");
 
@@ -147,10 +151,27 @@ fn memory_usage(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     match ctx.db.entry_untouched(args[2])? {
-        Some(entry) => ctx.reply.int(entry.memory_bytes() as i64),
+        Some(entry) => ctx.reply.int(loaded_size(entry) as i64),
         None => ctx.reply.null(),
     }
     Ok(())
+}
+
+/// Estimates the memory that an entry takes when all of it is loaded.
+fn loaded_size(entry: &Entry) -> usize {
+    let Some(coll) = entry.coll().filter(|coll| coll.rest.is_some()) else {
+        return entry.memory_bytes();
+    };
+    let ranked = coll.elements.prefixed(coll.kind.ranked_prefix().0);
+    let (loaded, len) = match coll.kind {
+        Kind::Stream => (ranked.len(), stream::View::new(coll).header().len as usize),
+        _ => (coll.elements.len(), coll.len()),
+    };
+    let overhead = coll.elements.bytes().saturating_sub(coll.elements.content_bytes())
+        / coll.elements.len().max(1);
+    let samples = ranked.len().clamp(1, SAMPLES);
+    let sampled: usize = ranked.take(samples).map(|(sub, val)| sub.len() + val.len()).sum();
+    entry.memory_bytes() + len.saturating_sub(loaded) * (sampled / samples + overhead)
 }
 
 /// All but HELP and USAGE are about the server: the node executes them.

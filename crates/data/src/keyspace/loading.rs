@@ -260,8 +260,9 @@ impl Keyspace {
             coll.kind == Kind::Zset && !zset::is_member(sub) || hash::is_index(coll, sub);
         let Some(rest) = &mut coll.rest else { return };
         let is_replaying = self.recorder.is_replaying();
-        // A command puts an order element only after it has removed the member's old one.
-        let is_new = is_put && !is_replaying && is_order;
+        // A command puts an order element only after it has removed the member's old one, and
+        // loads the stream elements that it replaces.
+        let is_new = is_put && !is_replaying && (is_order || coll.kind == Kind::Stream);
         if is_new || self.undo.is_none() && rest.len.is_none() {
             return;
         }

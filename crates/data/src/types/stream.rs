@@ -77,7 +77,7 @@ pub(crate) struct Group {
 /// A consumer of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Consumer {
-    number: u32,
+    pub(crate) number: u32,
     /// Time of the last attempted read or claim.
     pub(crate) seen: Millis,
     /// Time of the last successful read or claim.
@@ -87,7 +87,8 @@ pub(crate) struct Consumer {
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pending {
-    owner: u32,
+    /// The number of its consumer.
+    pub(crate) owner: u32,
     /// When it was last delivered.
     pub(crate) delivered: Millis,
     /// How often it was delivered.
@@ -175,7 +176,7 @@ impl<'a> View<'a> {
         from: Id,
         to: Id,
     ) -> impl DoubleEndedIterator<Item = (Id, Pending)> {
-        self.between(&numbered(PENDING, group.number), from, to)
+        self.between(&pending_sub(group, from), &pending_sub(group, to))
             .map(|(sub, value)| (Id::from_bytes(&sub[5..]), Pending::decode(value)))
     }
 
@@ -195,8 +196,8 @@ impl<'a> View<'a> {
         from: Id,
     ) -> impl Iterator<Item = (Id, Pending)> {
         // After a crash, an earlier release could reuse a consumer number in another group.
-        let owned = self.between(&numbered(OWNED, consumer.number), from, Id::MAX);
-        owned.map(|(sub, _)| Id::from_bytes(&sub[5..])).filter_map(move |id| {
+        let [from, to] = [from, Id::MAX].map(|id| owned_sub(consumer.number, id));
+        self.pending_ids(&from, &to).filter_map(move |id| {
             let pending = self.pending_entry(group, id)?;
             (pending.owner == consumer.number).then_some((id, pending))
         })
@@ -206,11 +207,13 @@ impl<'a> View<'a> {
         self.coll.elements().prefixed(&numbered(OWNED, consumer.number)).len()
     }
 
-    fn between(self, prefix: &[u8], from: Id, to: Id) -> Span<'a> {
-        let (mut low, mut high) = (Sub::from_slice(prefix), Sub::from_slice(prefix));
-        low.extend_from_slice(&from.to_bytes());
-        high.extend_from_slice(&to.to_bytes());
-        self.coll.elements().span(Bound::Included(&low), Bound::Included(&high))
+    /// The ids between two names in the pending list of a group or a consumer.
+    pub(crate) fn pending_ids(self, from: &[u8], to: &[u8]) -> impl Iterator<Item = Id> + use<'a> {
+        self.between(from, to).map(|(sub, _)| Id::from_bytes(&sub[5..]))
+    }
+
+    fn between(self, from: &[u8], to: &[u8]) -> Span<'a> {
+        self.coll.elements().span(Bound::Included(from), Bound::Included(to))
     }
 
     fn prefixed(self, prefix: &[u8]) -> Span<'a> {
@@ -529,11 +532,11 @@ fn consumer_sub(group: &Group, name: &[u8]) -> Sub {
     sub
 }
 
-fn pending_sub(group: &Group, id: Id) -> [u8; PENDING_SUB_BYTES] {
+pub(crate) fn pending_sub(group: &Group, id: Id) -> [u8; PENDING_SUB_BYTES] {
     numbered_id(PENDING, group.number, id)
 }
 
-fn owned_sub(consumer: u32, id: Id) -> [u8; PENDING_SUB_BYTES] {
+pub(crate) fn owned_sub(consumer: u32, id: Id) -> [u8; PENDING_SUB_BYTES] {
     numbered_id(OWNED, consumer, id)
 }
 

@@ -1,7 +1,7 @@
 //! The elements that commands use of hashes, sets, lists and sorted sets. With invalid arguments a
 //! command fails before it uses any.
 
-use crate::commands::element_scan;
+use crate::commands::{element_scan, object};
 use crate::db::cursors::Cursors;
 use crate::keyspace::fetching::BRIEF_ELEMENTS;
 use crate::keyspace::loading::{gap_to_length, gap_to_whole};
@@ -12,6 +12,7 @@ use crate::value::entry::{Coll, Kind};
 use crate::value::partial::{End, Range};
 use crate::value::sorted::{Sub, prefix_end};
 use crate::{Keyspace, parse};
+use quorate_base::Millis;
 use std::ops::Bound::{Excluded, Included};
 
 /// `SPOP` draws from at least this many members of a set that does not fit in memory.
@@ -26,6 +27,7 @@ pub(in crate::commands) struct Probe<'a> {
     pub(super) cursors: &'a Cursors,
     pub(in crate::commands) keyspace: &'a Keyspace,
     pub(super) place: u64,
+    pub(in crate::commands) now: Millis,
 }
 
 impl Probe<'_> {
@@ -130,6 +132,13 @@ pub(super) fn scored(it: &Probe<'_>) -> Result<(), Gap> {
 
 pub(super) fn drawn(it: &Probe<'_>) -> Result<(), Gap> {
     it.ends(it.count_at(2).saturating_add(DRAWN_FROM), 0)
+}
+
+pub(super) fn sampled(it: &Probe<'_>) -> Result<(), Gap> {
+    if it.coll.kind != Kind::Stream {
+        it.length()?;
+    }
+    it.range(&Range::first(it.coll.kind.ranked_prefix().0, object::SAMPLES))
 }
 
 pub(super) fn multi_popped(it: &Probe<'_>) -> Result<(), Gap> {

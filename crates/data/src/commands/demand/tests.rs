@@ -34,6 +34,16 @@ const COMMANDS: &str = "
     EXISTS k h n#; TYPE k; TTL k; EXPIRE k 1#; PERSIST k; EXPIRE z 1#; SET n# #; RENAME t u
     SCAN 0 COUNT 100";
 
+const GROUP_COMMANDS: &str = "
+    XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XDEL x 0-#; XINFO STREAM x
+    XGROUP CREATE x g 0; XGROUP SETID x g 0-#; XGROUP CREATE x h 0; XGROUP DESTROY x h
+    XGROUP CREATECONSUMER x g e; XGROUP DELCONSUMER x g e; XINFO CONSUMERS x g; XACK x g 0-# 0-#
+    XREADGROUP GROUP g c COUNT # STREAMS x >; XREADGROUP GROUP g d COUNT 3 STREAMS x x > >
+    XREADGROUP GROUP h c COUNT 4 STREAMS x >; XREADGROUP GROUP g d COUNT 2 STREAMS x x > 0-#
+    XREADGROUP GROUP g c COUNT 3 STREAMS x 0-#; XCLAIM x g e # 0-# 0-# FORCE
+    XAUTOCLAIM x g d #0 0-# COUNT 1; XPENDING x g 0-# 0-# ?; XPENDING x g 0-# 0-# 3 c
+    XPENDING x g IDLE #0 - + 2; XPENDING x g IDLE # (0-# + 2 d";
+
 /// A shard whose reads complete late, while it flushes and unloads.
 struct Cold {
     harness: Harness,
@@ -107,8 +117,8 @@ impl Cold {
     }
 }
 
-fn draw(prng: &mut Prng) -> String {
-    let all = Vec::from_iter(COMMANDS.trim().split([';', '\n']));
+fn draw(prng: &mut Prng, commands: &str) -> String {
+    let all = Vec::from_iter(commands.trim().split([';', '\n']));
     let template = all[prng.below(all.len() as u64) as usize];
     let expand = |c| match c {
         '#' => prng.below(30).to_string(),
@@ -119,11 +129,11 @@ fn draw(prng: &mut Prng) -> String {
     template.trim().chars().map(expand).collect()
 }
 
-fn compare(seed: u64) {
+fn compare(seed: u64, commands: &str) {
     let (prng, mut warm) = (&mut Prng::new(seed), harness());
     let (mut leader, mut follower) = (Cold::new(true), Cold::new(!seed.is_multiple_of(3)));
     for step in 0..900 {
-        let (line, other) = (draw(prng), draw(prng));
+        let (line, other) = (draw(prng, commands), draw(prng, commands));
         let (args, context) = (words(&line), format!("seed {seed}, step {step}: {line}"));
         (0..3).for_each(|_| [&mut leader, &mut follower].into_iter().for_each(|it| it.churn(prng)));
         warm.now += 1;
@@ -175,13 +185,15 @@ fn compare(seed: u64) {
 #[test]
 fn cold_shards_answer_and_log_like_resident_ones() {
     // In seeds 37 and 252, a rename and its rollback forgot that a key was absent.
-    (0..20).chain([37, 252]).for_each(compare);
+    (0..20).chain([37, 252]).for_each(|seed| compare(seed, COMMANDS));
+    (0..5).for_each(|seed| compare(seed, GROUP_COMMANDS));
 }
 
 #[test]
 #[ignore = "long"]
 fn cold_shards_do_so_for_many_seeds() {
-    (20..300).for_each(compare);
+    (20..300).for_each(|seed| compare(seed, COMMANDS));
+    (5..150).for_each(|seed| compare(seed, GROUP_COMMANDS));
 }
 
 #[test]
@@ -426,4 +438,41 @@ fn a_collection_is_measured_before_its_first_elements_get_it_refused() {
         assert_eq!(cold.run("LREM l 0 y") == ":0|", fits);
         assert!(fits || cold.harness.db.shard(0).held_bytes() < 150_000);
     }
+}
+
+#[test]
+fn a_pending_list_that_cannot_fit_can_be_drained() {
+    let mut cold = stored(true);
+    cold.harness.run("XGROUP CREATE x g 0");
+    cold.harness.run("XREADGROUP GROUP g c COUNT 1990 STREAMS x >");
+    cold.flush();
+    cold.harness.db.shard(0).unload();
+    cold.harness.settings.load_bytes_max = 30_000;
+    for (line, expected) in [
+        ("XACK x g 1-0 1-900 1-1995", "2"),
+        ("XREADGROUP GROUP g c COUNT 1 STREAMS x >", "1-1990"),
+        ("XREADGROUP GROUP g c COUNT 1 STREAMS x 1-899", "1-901"),
+        ("XAUTOCLAIM x g d 0 1-500 COUNT 1", "1-501"),
+        ("XPENDING x g - + 5 d", "1-500"),
+    ] {
+        assert!(cold.run(line).contains(expected), "{line}");
+        assert!(cold.harness.db.shard(0).held_bytes() < 5_000, "{line}");
+    }
+    assert!(cold.run("XPENDING x g").contains("OOM"));
+}
+
+#[test]
+fn memory_usage_is_estimated_from_a_sample() {
+    let (mut cold, mut warm) = (stored(true), stored(true));
+    assert!(warm.harness.db.shard(0).load_some(usize::MAX).unwrap());
+    for key in ["h", "s", "l", "z", "x", "k"] {
+        let [estimate, size] = [&mut cold, &mut warm].map(|it| {
+            it.run(&format!("MEMORY USAGE {key}"))
+                .trim_matches(|c: char| !c.is_ascii_digit())
+                .parse::<usize>()
+                .unwrap()
+        });
+        assert!((size / 2..size * 2).contains(&estimate), "{key}: {estimate} of {size}");
+    }
+    assert!(cold.harness.db.shard(0).held_bytes() < 40_000);
 }

@@ -1,13 +1,14 @@
-//! The elements that commands use of a partly loaded stream; see `commands/demand.rs`. Groups,
-//! consumers and pending lists load together, and entries as needed.
+//! The elements that commands use of a partly loaded stream; see `commands/demand.rs`. Groups and
+//! consumers load together. Entries and pending lists load as needed.
 
 use super::add::{Keep, parse_options};
+use super::pending::{ATTEMPTS_PER_COUNT, parse_autoclaim, parse_filter};
 use super::read::parse_request;
 use crate::commands::demand::Probe;
 use crate::keyspace::lookup::Gap;
 use crate::parse;
 use crate::types::stream::id::Id;
-use crate::types::stream::{View, entry_sub};
+use crate::types::stream::{Consumer, Group, Pending, View, entry_sub, owned_sub, pending_sub};
 use crate::value::partial::{End, Range};
 use crate::value::sorted::Sub;
 
@@ -47,48 +48,122 @@ pub(in crate::commands) fn read(it: &Probe<'_>, is_grouped: bool) -> Result<(), 
         return it.range(&Range::last(it.coll.kind().ranked_prefix().0, 1));
     }
     let (view, start) = (View::new(it.coll), Id::parse(id).ok().and_then(Id::next));
-    let from = |start: Option<Id>, count| {
-        start.map_or(Ok(()), |from| it.range(&entries(from, Id::MAX, count)))
+    let Some((group, consumer)) = request.group else {
+        return start.map_or(Ok(()), |from| it.range(&entries(from, Id::MAX, request.count)));
     };
-    let Some((group, consumer)) = request.group else { return from(start, request.count) };
     groups(it)?;
     let Some(group) = view.group(group) else { return Ok(()) };
     match (start, view.consumer(&group, consumer)) {
         // A key that is named again continues where its first read ended.
-        (None, _) => from(group.last.next(), request.count.saturating_mul(request.keys.len())),
+        (None, _) => undelivered(it, &group, request.count.saturating_mul(request.keys.len())),
         (Some(start), Some(consumer)) => {
+            pending_page(it, &group, Some(&consumer), [start, Id::MAX], request.count, |_| true)?;
             ids(it, view.owned(&group, &consumer, start).take(request.count).map(|it| it.0))
         }
         (Some(_), None) => Ok(()),
     }
 }
 
-/// Everything but the entries, and the first and last of those.
+/// The next entries of a group. They may be pending already after `XGROUP SETID`.
+fn undelivered(it: &Probe<'_>, group: &Group, count: usize) -> Result<(), Gap> {
+    let Some(from) = group.last.next() else { return Ok(()) };
+    it.range(&entries(from, Id::MAX, count))?;
+    // Usually this finds nothing, which spares later reads their lookups.
+    pending_page(it, group, None, [from, Id::MAX], 1, |_| true)?;
+    let next = View::new(it.coll).entries(from, Id::MAX).take(count);
+    deliveries(it, group, &Vec::from_iter(next.map(|it| it.0)))
+}
+
+/// The groups, the consumers, and the first and last entries.
 pub(in crate::commands) fn groups(it: &Probe<'_>) -> Result<(), Gap> {
     let prefix = it.coll.kind().ranked_prefix().0;
-    it.range(&Range { to: End::before(prefix), ..Range::first(b"", usize::MAX) })?;
+    below(it, &owned_sub(0, Id::MIN))?;
     it.range(&Range::first(prefix, 1))?;
     it.range(&Range::last(prefix, 1))
 }
 
-pub(in crate::commands) fn claimed(it: &Probe<'_>) -> Result<(), Gap> {
-    groups(it).and_then(|()| named(it))
+/// All pending lists too, whose lengths are not stored.
+pub(in crate::commands) fn counted(it: &Probe<'_>) -> Result<(), Gap> {
+    below(it, it.coll.kind().ranked_prefix().0).and_then(|()| groups(it))
 }
 
-/// `XAUTOCLAIM` examines ten pending entries for each one of its count, which is 100 by default.
-pub(in crate::commands) fn pending(it: &Probe<'_>) -> Result<(), Gap> {
-    groups(it)?;
-    let view = View::new(it.coll);
-    let (Some(group), Ok(from)) = (view.group(it.args[2]), Id::parse_start(it.args[5])) else {
+pub(in crate::commands) fn acknowledged(it: &Probe<'_>) -> Result<(), Gap> {
+    let Some(group) = named_group(it)? else { return Ok(()) };
+    deliveries(it, &group, &Vec::from_iter(it.args[3..].iter().filter_map(|id| Id::parse(id).ok())))
+}
+
+pub(in crate::commands) fn claimed(it: &Probe<'_>) -> Result<(), Gap> {
+    acknowledged(it).and_then(|()| named(it))
+}
+
+/// The pending entries that `XAUTOCLAIM` may examine, and the next one for its cursor.
+pub(in crate::commands) fn examined(it: &Probe<'_>) -> Result<(), Gap> {
+    let (Some(group), Ok(from), Ok((count, _))) =
+        (named_group(it)?, Id::parse_start(it.args[5]), parse_autoclaim(&it.args[6..]))
+    else {
         return Ok(());
     };
-    let count = it.args[6..].iter().rev().find_map(|it| parse::integer(it)).unwrap_or(100);
-    ids(
-        it,
-        view.pending(&group, from, Id::MAX)
-            .take((count as usize).saturating_mul(10))
-            .map(|it| it.0),
-    )
+    let count = count.saturating_mul(ATTEMPTS_PER_COUNT);
+    pending_page(it, &group, None, [from, Id::MAX], count.saturating_add(1), |_| true)?;
+    let page = View::new(it.coll).pending(&group, from, Id::MAX).take(count);
+    let page = Vec::from_iter(page.map(|it| it.0));
+    deliveries(it, &group, &page).and_then(|()| ids(it, page.into_iter()))
+}
+
+/// `XPENDING` with a range.
+pub(in crate::commands) fn listed(it: &Probe<'_>) -> Result<(), Gap> {
+    let (Some(group), Ok(filter)) = (named_group(it)?, parse_filter(&it.args[3..])) else {
+        return Ok(());
+    };
+    let consumer = match filter.consumer.map(|name| View::new(it.coll).consumer(&group, name)) {
+        Some(None) => return Ok(()),
+        consumer => consumer.flatten(),
+    };
+    let accepts = |pending: &Pending| filter.accepts(pending, it.now);
+    pending_page(it, &group, consumer.as_ref(), [filter.from, filter.to], filter.count, accepts)
+}
+
+fn named_group(it: &Probe<'_>) -> Result<Option<Group>, Gap> {
+    groups(it).map(|()| View::new(it.coll).group(it.args[2]))
+}
+
+/// The pending list of a group or one of its consumers, until `count` entries are accepted.
+fn pending_page(
+    it: &Probe<'_>,
+    group: &Group,
+    consumer: Option<&Consumer>,
+    bounds: [Id; 2],
+    count: usize,
+    accepts: impl Fn(&Pending) -> bool,
+) -> Result<(), Gap> {
+    let (view, mut len) = (View::new(it.coll), count);
+    let [from, to] =
+        bounds.map(|id| consumer.map_or(pending_sub(group, id), |it| owned_sub(it.number, id)));
+    loop {
+        it.range(&Range { to: End::after(&to), ..Range::first(&from, len) })?;
+        let page = Vec::from_iter(view.pending_ids(&from, &to).take(len));
+        it.names(page.iter().map(|id| Sub::from_slice(&pending_sub(group, *id))))?;
+        let accepted = page.iter().filter_map(|id| view.pending_entry(group, *id)).filter(|it| {
+            accepts(it) && consumer.is_none_or(|consumer| consumer.number == it.owner)
+        });
+        if page.len() < len || accepted.count() >= count {
+            return Ok(());
+        }
+        len *= 2;
+    }
+}
+
+/// Both elements of each of `ids` that is pending.
+fn deliveries(it: &Probe<'_>, group: &Group, ids: &[Id]) -> Result<(), Gap> {
+    it.names(ids.iter().map(|id| Sub::from_slice(&pending_sub(group, *id))))?;
+    it.names(ids.iter().filter_map(|id| {
+        let pending = View::new(it.coll).pending_entry(group, *id)?;
+        Some(Sub::from_slice(&owned_sub(pending.owner, *id)))
+    }))
+}
+
+fn below(it: &Probe<'_>, end: &[u8]) -> Result<(), Gap> {
+    it.range(&Range { to: End::before(end), ..Range::first(b"", usize::MAX) })
 }
 
 fn ids(it: &Probe<'_>, ids: impl Iterator<Item = Id>) -> Result<(), Gap> {

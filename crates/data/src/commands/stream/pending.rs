@@ -25,12 +25,18 @@ fn require_group(ctx: &mut Ctx<'_>, key: &[u8], name: &[u8]) -> Result<Group, Er
 }
 
 /// What XPENDING with a range asks for.
-struct Filter<'a> {
+pub(super) struct Filter<'a> {
     min_idle_ms: i64,
-    from: Id,
-    to: Id,
-    count: usize,
-    consumer: Option<&'a [u8]>,
+    pub(super) from: Id,
+    pub(super) to: Id,
+    pub(super) count: usize,
+    pub(super) consumer: Option<&'a [u8]>,
+}
+
+impl Filter<'_> {
+    pub(super) fn accepts(&self, pending: &Pending, now: Millis) -> bool {
+        self.min_idle_ms == 0 || now as i64 - pending.delivered as i64 >= self.min_idle_ms
+    }
 }
 
 pub(super) const XPENDING: Spec =
@@ -73,10 +79,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         return Ok(());
     };
-    let idle = |pending: &Pending| ctx.now as i64 - pending.delivered as i64;
-    let matches = |&(_, pending): &(Id, Pending)| {
-        filter.min_idle_ms == 0 || idle(&pending) >= filter.min_idle_ms
-    };
+    let matches = |(_, pending): &(Id, Pending)| filter.accepts(pending, ctx.now);
     let found: Vec<(Id, Pending)> = match filter.consumer {
         None => {
             let pending = stream.pending(&group, filter.from, filter.to);
@@ -98,13 +101,13 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         reply.array(4);
         id.reply(reply);
         reply.bulk(names.owner(pending));
-        reply.int(idle(pending).max(0));
+        reply.int((ctx.now as i64 - pending.delivered as i64).max(0));
         reply.int(pending.deliveries as i64);
     }
     Ok(())
 }
 
-fn parse_filter<'a>(args: &[&'a [u8]]) -> Result<Filter<'a>, Error> {
+pub(super) fn parse_filter<'a>(args: &[&'a [u8]]) -> Result<Filter<'a>, Error> {
     let (min_idle_ms, rest) = match args {
         [word, ms, rest @ ..] if parse::is_word(word, "IDLE") => {
             let ms = parse::int(ms)?;
@@ -244,7 +247,7 @@ fn is_idle(pending: &Pending, now: Millis, min_idle_ms: i64) -> bool {
 }
 
 /// How many pending entries XAUTOCLAIM looks at for each that it may claim.
-const ATTEMPTS_PER_COUNT: usize = 10;
+pub(super) const ATTEMPTS_PER_COUNT: usize = 10;
 
 pub(super) const XAUTOCLAIM: Spec = Spec::write("xautoclaim", -6, Keys::FIRST, xautoclaim)
     .cannot_merge()
@@ -306,7 +309,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-fn parse_autoclaim(mut rest: &[&[u8]]) -> Result<(usize, bool), Error> {
+pub(super) fn parse_autoclaim(mut rest: &[&[u8]]) -> Result<(usize, bool), Error> {
     const COUNT: Error = Error::text("ERR COUNT must be > 0");
     /// Redis' bound: ids of sixteen bytes fill its address space.
     const COUNT_MAX: i64 = i64::MAX / 16;
