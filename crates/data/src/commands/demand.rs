@@ -58,9 +58,7 @@ impl Demand {
     fn of(spec: &Spec, args: &[&[u8]]) -> Self {
         use Kind::{Hash, List, Set, Stream, Zset};
         let has = |from: usize, word| args.iter().skip(from).any(|arg| parse::is_word(arg, word));
-        let is_sub = |names: &[&str]| {
-            args.get(1).is_some_and(|sub| names.iter().any(|name| parse::is_word(sub, name)))
-        };
+        let is_sub = |name| args.get(1).is_some_and(|sub| parse::is_word(sub, name));
         match spec.name {
             "get" | "mget" | "persist" | "delifeq" | "object" => Self::Record(Depth::Value),
             "expire" | "pexpire" => Self::Discard(Depth::Value, |args, _| is_due(args, 0)),
@@ -128,12 +126,15 @@ impl Demand {
             "xread" => Self::Part(Stream, |it| stream::demand::read(it, false)),
             "xreadgroup" => Self::Part(Stream, |it| stream::demand::read(it, true)),
             "xinfo" if has(3, "full") => Self::Whole,
-            "xinfo" | "xgroup" if is_sub(&["groups", "consumers", "destroy", "delconsumer"]) => {
-                Self::Part(Stream, stream::demand::counted)
+            "xinfo" if is_sub("groups") => Self::Part(Stream, stream::demand::counted),
+            "xinfo" if is_sub("consumers") => Self::Part(Stream, stream::demand::group_counted),
+            "xgroup" if is_sub("destroy") => Self::Part(Stream, stream::demand::group_counted),
+            "xgroup" if is_sub("delconsumer") => {
+                Self::Part(Stream, stream::demand::consumer_removed)
             }
             "xinfo" | "xgroup" | "xsetid" => Self::Part(Stream, stream::demand::groups),
             "xpending" if args.len() >= 6 => Self::Part(Stream, stream::demand::listed),
-            "xpending" => Self::Part(Stream, stream::demand::counted),
+            "xpending" => Self::Part(Stream, stream::demand::group_counted),
             "xack" => Self::Part(Stream, stream::demand::acknowledged),
             "xclaim" => Self::Part(Stream, stream::demand::claimed),
             "xautoclaim" => Self::Part(Stream, stream::demand::examined),

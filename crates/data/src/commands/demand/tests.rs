@@ -42,7 +42,7 @@ const GROUP_COMMANDS: &str = "
     XREADGROUP GROUP h c COUNT 4 STREAMS x >; XREADGROUP GROUP g d COUNT 2 STREAMS x x > 0-#
     XREADGROUP GROUP g c COUNT 3 STREAMS x 0-#; XCLAIM x g e # 0-# 0-# FORCE
     XAUTOCLAIM x g d #0 0-# COUNT 1; XPENDING x g 0-# 0-# ?; XPENDING x g 0-# 0-# 3 c
-    XPENDING x g IDLE #0 - + 2; XPENDING x g IDLE # (0-# + 2 d";
+    XPENDING x g IDLE #0 - + ?; XPENDING x g IDLE # (0-# + 2 d; XPENDING x h; XGROUP DESTROY x";
 
 /// A shard whose reads complete late, while it flushes and unloads.
 struct Cold {
@@ -454,6 +454,9 @@ fn a_pending_list_that_cannot_fit_can_be_drained() {
         ("XREADGROUP GROUP g c COUNT 1 STREAMS x 1-899", "1-901"),
         ("XAUTOCLAIM x g d 0 1-500 COUNT 1", "1-501"),
         ("XPENDING x g - + 5 d", "1-500"),
+        ("XGROUP DELCONSUMER x g d", ":1|"),
+        ("XGROUP CREATE x h 0", "OK"),
+        ("XGROUP DESTROY x h", ":1|"),
     ] {
         assert!(cold.run(line).contains(expected), "{line}");
         assert!(cold.harness.db.shard(0).held_bytes() < 5_000, "{line}");

@@ -12,6 +12,14 @@ use crate::types::stream::{Consumer, Group, Pending, View, entry_sub, owned_sub,
 use crate::value::partial::{End, Range};
 use crate::value::sorted::Sub;
 
+/// A search for idle entries is repeated after each read, so beyond this length it loads its whole range.
+const SEARCHED_MAX: usize = if cfg!(test) { 4 } else { 2_000 };
+
+/// Each consumer's list takes a read of its own. With more consumers, all lists are read in one range.
+const CONSUMER_READS_MAX: usize = if cfg!(test) { 2 } else { 8 };
+
+const ALL: [Id; 2] = [Id::MIN, Id::MAX];
+
 /// The entries that `MAXLEN` or `MINID` may remove.
 pub(in crate::commands) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     let Some(trim) = parse_options(it.args, it.settings, |_| Ok(())).ok().and_then(|it| it.trim)
@@ -87,6 +95,24 @@ pub(in crate::commands) fn counted(it: &Probe<'_>) -> Result<(), Gap> {
     below(it, it.coll.kind().ranked_prefix().0).and_then(|()| groups(it))
 }
 
+/// The pending lists of one group.
+pub(in crate::commands) fn group_counted(it: &Probe<'_>) -> Result<(), Gap> {
+    let Some(group) = named_group(it)? else { return Ok(()) };
+    let consumers = || View::new(it.coll).consumers(&group);
+    if consumers().nth(CONSUMER_READS_MAX).is_some() {
+        return counted(it);
+    }
+    pending_range(it, &group, None, ALL)?;
+    consumers().try_for_each(|(_, consumer)| pending_range(it, &group, Some(&consumer), ALL))
+}
+
+/// The pending list that `XGROUP DELCONSUMER` removes.
+pub(in crate::commands) fn consumer_removed(it: &Probe<'_>) -> Result<(), Gap> {
+    let (Some(group), Some(name)) = (named_group(it)?, it.args.get(4)) else { return Ok(()) };
+    let Some(consumer) = View::new(it.coll).consumer(&group, name) else { return Ok(()) };
+    pending_page(it, &group, Some(&consumer), ALL, usize::MAX, |_| true)
+}
+
 pub(in crate::commands) fn acknowledged(it: &Probe<'_>) -> Result<(), Gap> {
     let Some(group) = named_group(it)? else { return Ok(()) };
     deliveries(it, &group, &Vec::from_iter(it.args[3..].iter().filter_map(|id| Id::parse(id).ok())))
@@ -119,12 +145,18 @@ pub(in crate::commands) fn listed(it: &Probe<'_>) -> Result<(), Gap> {
         Some(None) => return Ok(()),
         consumer => consumer.flatten(),
     };
-    let accepts = |pending: &Pending| filter.accepts(pending, it.now);
-    pending_page(it, &group, consumer.as_ref(), [filter.from, filter.to], filter.count, accepts)
+    let (consumer, bounds) = (consumer.as_ref(), [filter.from, filter.to]);
+    match filter.min_idle_ms {
+        0 => pending_page(it, &group, consumer, bounds, filter.count, |_| true),
+        _ if filter.count > SEARCHED_MAX => pending_range(it, &group, consumer, bounds),
+        _ => pending_page(it, &group, consumer, bounds, filter.count, |pending| {
+            filter.accepts(pending, it.now)
+        }),
+    }
 }
 
 fn named_group(it: &Probe<'_>) -> Result<Option<Group>, Gap> {
-    groups(it).map(|()| View::new(it.coll).group(it.args[2]))
+    groups(it).map(|()| View::new(it.coll).group(it.args.get(it.at + 1)?))
 }
 
 /// The pending list of a group or one of its consumers, until `count` entries are accepted.
@@ -137,9 +169,8 @@ fn pending_page(
     accepts: impl Fn(&Pending) -> bool,
 ) -> Result<(), Gap> {
     let (view, mut len) = (View::new(it.coll), count);
-    let [from, to] =
-        bounds.map(|id| consumer.map_or(pending_sub(group, id), |it| owned_sub(it.number, id)));
-    loop {
+    let [from, to] = pending_names(group, consumer, bounds);
+    while len <= count.max(SEARCHED_MAX) {
         it.range(&Range { to: End::after(&to), ..Range::first(&from, len) })?;
         let page = Vec::from_iter(view.pending_ids(&from, &to).take(len));
         it.names(page.iter().map(|id| Sub::from_slice(&pending_sub(group, *id))))?;
@@ -151,6 +182,26 @@ fn pending_page(
         }
         len *= 2;
     }
+    pending_range(it, group, consumer, bounds)
+}
+
+/// All pending entries within `bounds`.
+fn pending_range(
+    it: &Probe<'_>,
+    group: &Group,
+    consumer: Option<&Consumer>,
+    bounds: [Id; 2],
+) -> Result<(), Gap> {
+    [consumer, None].into_iter().try_for_each(|consumer| {
+        let [from, to] = pending_names(group, consumer, bounds);
+        it.range(&Range { to: End::after(&to), ..Range::first(&from, usize::MAX) })
+    })
+}
+
+fn pending_names(group: &Group, consumer: Option<&Consumer>, ids: [Id; 2]) -> [Sub; 2] {
+    ids.map(|id| {
+        Sub::from_slice(&consumer.map_or(pending_sub(group, id), |it| owned_sub(it.number, id)))
+    })
 }
 
 /// Both elements of each of `ids` that is pending.

@@ -26,7 +26,7 @@ fn require_group(ctx: &mut Ctx<'_>, key: &[u8], name: &[u8]) -> Result<Group, Er
 
 /// What XPENDING with a range asks for.
 pub(super) struct Filter<'a> {
-    min_idle_ms: i64,
+    pub(super) min_idle_ms: i64,
     pub(super) from: Id,
     pub(super) to: Id,
     pub(super) count: usize,
