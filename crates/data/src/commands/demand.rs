@@ -132,9 +132,11 @@ impl Demand {
             "xgroup" if is_sub("delconsumer") => {
                 Self::Part(Stream, stream::demand::consumer_removed)
             }
-            "xinfo" | "xgroup" | "xsetid" => Self::Part(Stream, stream::demand::groups),
-            "xpending" if args.len() >= 6 => Self::Part(Stream, stream::demand::listed),
-            "xpending" => Self::Part(Stream, stream::demand::group_counted),
+            "xpending" if matches!(args.len(), 6..=9) => Self::Part(Stream, stream::demand::listed),
+            "xpending" if args.len() == 3 => Self::Part(Stream, stream::demand::group_counted),
+            "xinfo" | "xgroup" | "xsetid" | "xpending" => {
+                Self::Part(Stream, stream::demand::groups)
+            }
             "xack" => Self::Part(Stream, stream::demand::acknowledged),
             "xclaim" => Self::Part(Stream, stream::demand::claimed),
             "xautoclaim" => Self::Part(Stream, stream::demand::examined),

@@ -449,7 +449,8 @@ fn a_pending_list_that_cannot_fit_can_be_drained() {
     cold.harness.db.shard(0).unload();
     cold.harness.settings.load_bytes_max = 30_000;
     for (line, expected) in [
-        ("XACK x g 1-0 1-900 1-1995", "2"),
+        ("XACK x g 1-0 1-900 1-1995", ":2|"),
+        ("XPENDING x g - +", "syntax"),
         ("XREADGROUP GROUP g c COUNT 1 STREAMS x >", "1-1990"),
         ("XREADGROUP GROUP g c COUNT 1 STREAMS x 1-899", "1-901"),
         ("XAUTOCLAIM x g d 0 1-500 COUNT 1", "1-501"),
@@ -461,7 +462,11 @@ fn a_pending_list_that_cannot_fit_can_be_drained() {
         assert!(cold.run(line).contains(expected), "{line}");
         assert!(cold.harness.db.shard(0).held_bytes() < 5_000, "{line}");
     }
-    assert!(cold.run("XPENDING x g").contains("OOM"));
+    // The consumer's own list fits, but not together with the group's.
+    cold.harness.run("XAUTOCLAIM x g e 0 0 COUNT 50");
+    for line in ["XGROUP DELCONSUMER x g e", "XPENDING x g"] {
+        assert!(cold.run(line).contains("OOM"), "{line}");
+    }
 }
 
 #[test]

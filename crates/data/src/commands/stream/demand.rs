@@ -12,7 +12,7 @@ use crate::types::stream::{Consumer, Group, Pending, View, entry_sub, owned_sub,
 use crate::value::partial::{End, Range};
 use crate::value::sorted::Sub;
 
-/// A search for idle entries is repeated after each read, so beyond this length it loads its whole range.
+/// A search of a pending list is repeated after each read, so beyond this length it loads its whole range.
 const SEARCHED_MAX: usize = if cfg!(test) { 4 } else { 2_000 };
 
 /// Each consumer's list takes a read of its own. With more consumers, all lists are read in one range.
@@ -110,7 +110,11 @@ pub(in crate::commands) fn group_counted(it: &Probe<'_>) -> Result<(), Gap> {
 pub(in crate::commands) fn consumer_removed(it: &Probe<'_>) -> Result<(), Gap> {
     let (Some(group), Some(name)) = (named_group(it)?, it.args.get(4)) else { return Ok(()) };
     let Some(consumer) = View::new(it.coll).consumer(&group, name) else { return Ok(()) };
-    pending_page(it, &group, Some(&consumer), ALL, usize::MAX, |_| true)
+    // Ranges load in steps and within the size limit, which named elements do not.
+    if View::new(it.coll).owned_count(&consumer) >= SEARCHED_MAX {
+        return pending_range(it, &group, Some(&consumer), ALL);
+    }
+    pending_page(it, &group, Some(&consumer), ALL, SEARCHED_MAX, |_| true)
 }
 
 pub(in crate::commands) fn acknowledged(it: &Probe<'_>) -> Result<(), Gap> {
