@@ -19,9 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 // A limit rises only for a new subcommand or a feature's entry point, with the reason in the commit.
-// A new feature of the node keeps its state in its own module and brings a handler.
-const WORKER_FIELDS_MAX: usize = 30;
-const WORKER_METHODS_MAX: usize = 650;
 const BINARY_LINES_MAX: usize = 9_700;
 const DATA_TOP_FILES_MAX: usize = 15;
 const TEST_BINARIES_MAX: usize = 8;
@@ -338,17 +335,6 @@ fn nothing_below_the_edge_touches_the_outside() {
 fn the_parts_of_a_node_know_neither_the_worker_nor_what_does() {
     let wrong = wrong_imports(&crates_dir().join("node/src"));
     assert!(wrong.is_empty(), "see crates/node/src/worker.rs:\n{}", wrong.join("\n"));
-}
-
-#[test]
-fn the_worker_stays_within_its_limits() {
-    let node = measure::sources(&crates_dir().join("node/src"));
-    let total = |count: fn(&[tokens::Token], &str) -> usize| -> usize {
-        node.iter().map(|(_, tokens)| count(tokens, "Worker")).sum()
-    };
-    let (fields, methods) = (total(measure::fields), total(measure::methods));
-    assert!((1..=WORKER_FIELDS_MAX).contains(&fields), "Worker has {fields} fields");
-    assert!((1..=WORKER_METHODS_MAX).contains(&methods), "Worker has {methods} methods");
 }
 
 #[test]

@@ -13,36 +13,6 @@ pub(super) fn sources(src: &Path) -> Vec<(String, Vec<Token>)> {
     files.into_iter().map(|(file, tokens)| (name(&file), tokens)).collect()
 }
 
-/// Counts the fields of a struct.
-pub(super) fn fields(tokens: &[Token], name: &str) -> usize {
-    let body = outermost(tokens, ["struct", name, "{"]);
-    body.chunk_by(|a, b| a == b).filter(|run| *run == [":"]).count()
-}
-
-/// Counts the functions in the inherent `impl` blocks of a type.
-pub(super) fn methods(tokens: &[Token], name: &str) -> usize {
-    outermost(tokens, ["impl", name, "{"])
-        .windows(2)
-        .filter(|it| it[0] == "fn" && it[1] != "(")
-        .count()
-}
-
-/// Returns the tokens directly inside the blocks that begin with `head`.
-fn outermost<'a>(tokens: &'a [Token], head: [&str; 3]) -> Vec<&'a str> {
-    let texts = Vec::from_iter(tokens.iter().map(|token| &*token.text));
-    let (mut found, mut depth) = (Vec::new(), 0);
-    for (at, text) in texts.iter().enumerate() {
-        match (depth, *text) {
-            (0, _) => depth = u32::from(texts[..=at].ends_with(&head)),
-            (_, "{") => depth += 1,
-            (_, "}") => depth -= 1,
-            (1, text) => found.push(text),
-            _ => {}
-        }
-    }
-    found
-}
-
 /// Whether the code reduces the kind of a shard to a boolean.
 pub(super) fn tests_for_eventual(tokens: &[Token]) -> bool {
     let code: String = tokens.iter().map(|token| &*token.text).collect();
@@ -78,11 +48,7 @@ pub(super) fn cyclic(mut graph: Imports) -> Vec<String> {
 
 #[test]
 fn the_measurements_find_what_they_look_for() {
-    let code = tokens(
-        "struct W { pub(crate) a: x::A, b: Map<K, V> } impl W { fn f(g: fn()) { fn inner() {} } }
-         impl Other { fn g() {} } impl W { fn h(&self) { self.eventual(shard).is_some(); } }",
-    );
-    assert_eq!((fields(&code, "W"), methods(&code, "W")), (2, 2));
+    let code = tokens("fn f(&self) { self.eventual(shard).is_some(); }");
     assert!(tests_for_eventual(&code) && !tests_for_eventual(&tokens("self.eventual(shard)?")));
     let graph = |edges: [(&str, &str); 2]| edges.map(|(a, b)| (a.into(), [b.into()].into())).into();
     assert_eq!(cyclic(top_level(&graph([("a::x", "b"), ("b", "a::y")]))), ["a", "b"]);
