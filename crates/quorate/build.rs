@@ -1,4 +1,4 @@
-//! Sets the text of `quorate --version`: the release and the commit, as in `0.2.0 (0123456789)`.
+//! Sets the text of `quorate --version`: the release and the commit, as in `0.3.0 (0123456789)`.
 //!
 //! The commit comes from `QUORATE_BUILD_COMMIT`, or else from git. Only this crate knows it, so that a
 //! commit rebuilds no other crate.

@@ -67,7 +67,7 @@ spec:
       containers:
         - name: quorate
           # Built from the Dockerfile; add your registry.
-          image: quorate:0.2.0
+          image: quorate:0.3.0
           args: [serve, --listen, "0.0.0.0:6379", --http, "0.0.0.0:9121"]
           env:
             - name: QUORATE_MEMBERS

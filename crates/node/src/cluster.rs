@@ -57,7 +57,7 @@ pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 /// [`ClusterMap::level`] shows that every node supports it, that is, after the last node is
 /// upgraded. Until then any node can be rolled back. Each `*_LEVEL` constant is the level that
 /// introduces a feature.
-pub const LEVEL: u32 = 16;
+pub const LEVEL: u32 = 17;
 
 /// Tables store long values in chunks.
 pub const CHUNKS_LEVEL: u32 = 16;
