@@ -7,6 +7,7 @@
 //! replicas.rs      missing, lagging and unmovable replicas
 //! locality.rs      voter and reader regions that lack their replicas
 //! residency.rs     residency rules that are stuck or violated
+//! prefixes.rs      prefixes that were written as patterns
 //! byzantine.rs     faulty replicas and pending charters of byzantine spaces
 //! eventual.rs      unreachable, lagging and retired eventual replicas; clock skew
 //! ```
@@ -15,6 +16,7 @@ mod byzantine;
 mod eventual;
 mod locality;
 mod nodes;
+mod prefixes;
 mod reachability;
 mod replicas;
 mod residency;
@@ -148,6 +150,13 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
     eventual::find(survey, &mut found);
     found.extend(survey.byzantine().iter().flat_map(byzantine_problems));
     found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
+    found
+}
+
+/// Returns probable mistakes. They may be intended, so they do not affect the cluster's health.
+pub fn warnings(survey: &Survey) -> Vec<Problem> {
+    let mut found = Vec::new();
+    prefixes::find(survey, &mut found);
     found
 }
 

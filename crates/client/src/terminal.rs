@@ -188,6 +188,13 @@ pub fn count(number: usize, noun: &str) -> String {
     }
 }
 
+/// Prints the error of a failed check as a warning.
+pub fn warn(checked: Result<(), impl std::fmt::Display>) {
+    if let Err(why) = checked {
+        eprintln!("warning: {why}");
+    }
+}
+
 /// A number in at most five characters: `999`, `12.3k`, `4.5M`.
 pub fn short(number: f64) -> String {
     scaled(number, 1_000.0, &["", "k", "M", "G", "T", "P"])

@@ -23,6 +23,7 @@ mod kind;
 pub(crate) mod known;
 pub mod layout;
 pub mod ledger;
+mod literal;
 pub mod locality;
 pub mod regions;
 pub mod replaced;
@@ -58,6 +59,9 @@ pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
 /// upgraded. Until then any node can be rolled back. Each `*_LEVEL` constant is the level that
 /// introduces a feature.
 pub const LEVEL: u32 = 17;
+
+/// A space records that a `*` in its prefix is intended.
+pub(crate) const LITERAL_PREFIX_LEVEL: u32 = 17;
 
 /// Tables store long values in chunks.
 pub const CHUNKS_LEVEL: u32 = 16;
@@ -320,6 +324,8 @@ pub struct Space {
     pub locality: Locality,
     /// If its leaders follow requests: the region that each shard's come from, where known.
     pub origins: BTreeMap<ShardId, String>,
+    /// The operator has confirmed that a `*` in the prefix is part of the key names.
+    pub has_literal_prefix: bool,
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
 }

@@ -117,7 +117,10 @@ impl Needs {
             "prefix" if !(1..=255).contains(&text.len()) || text.contains(char::is_control) => {
                 return Err("1 to 255 printable characters".into());
             }
-            "prefix" if text.ends_with('*') => {
+            "prefix"
+                if quorate_base::prefix::check(text.as_bytes())
+                    .is_err_and(|it| it.is_trailing()) =>
+            {
                 return Err("what the keys begin with, without '*'".into());
             }
             "prefix" => self.prefix = text.into(),

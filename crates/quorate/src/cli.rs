@@ -423,6 +423,9 @@ pub(crate) struct SpaceOptions {
     /// Do not wait until a strict space is enforced
     #[arg(long)]
     pub(crate) no_wait: bool,
+    /// Confirm that a * in the prefix is part of the key names; a prefix is never a pattern
+    #[arg(long)]
+    pub(crate) literal_prefix: bool,
 }
 
 fn readers_flag(text: &str) -> Result<String, &'static str> {

@@ -19,7 +19,7 @@ use quorate_client::args::At;
 use quorate_client::os::{random, stop_on_signal};
 use quorate_client::residency::Rules;
 use quorate_client::survey::Survey;
-use quorate_client::terminal::{cell, count, table};
+use quorate_client::terminal::{cell, count, table, warn};
 use quorate_node::cluster::Space;
 use quorate_server::marks;
 use std::process::ExitCode;
@@ -44,6 +44,7 @@ pub(crate) struct TestArgs {
 pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
     let rules = connection::rules(at)?;
     let space = find_space(&rules, &args.space)?;
+    warn(space.check_prefix());
     let survey = Survey::take(at);
     let (outside, mut inside): (Vec<_>, Vec<_>) =
         Node::all(at, &survey, &rules).into_iter().partition(|node| space.forbids(&node.region));

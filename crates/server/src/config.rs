@@ -424,6 +424,11 @@ impl Config {
         config.description =
             described::Description::read(&values, || Ok(config.peer_listen()?.port()))?;
         config.check()?;
+        for Space { name, prefix, .. } in &config.spaces {
+            if let Err(wildcard) = quorate_base::prefix::check(prefix.as_bytes()) {
+                config.warnings.push(format!("[[space]] '{name}': {wildcard}"));
+            }
+        }
         Ok(config)
     }
 
@@ -636,6 +641,12 @@ mod tests {
         assert!(password("requirepass_file = \"f\"", "a").unwrap_err().contains("both"));
         let fixed = "[cluster]\npeers = [\"1=a:1\", \"2=b:1\"]\nnode = 1\n";
         assert!(password(fixed, "a").unwrap_err().contains("--peers"));
+    }
+
+    #[test]
+    fn a_prefix_that_looks_like_a_pattern_is_reported() {
+        let config = load("[[space]]\nname = \"a\"\nprefix = \"a:*\"", "HOME", "/").unwrap();
+        assert!(config.warnings.concat().contains("did you mean 'a:'"));
     }
 
     #[test]

@@ -8,8 +8,8 @@ use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
 use super::{
     BYZANTINE_LEVEL, ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL,
-    LOCALITY_LEVEL, Member, RESIDENCY_LEVEL, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL,
-    Token, elections,
+    LITERAL_PREFIX_LEVEL, LOCALITY_LEVEL, Member, RESIDENCY_LEVEL, SIZES_LEVEL,
+    SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -46,6 +46,9 @@ const OF_LOCALITY: u8 = 53;
 
 /// Precedes a change of a space that has residency options.
 const OF_RESIDENCY: u8 = 55;
+
+/// Precedes a change of a space that confirms a `*` in its prefix.
+const OF_LITERAL_PREFIX: u8 = 70;
 
 /// The reply to a change that arrives before the first map exists.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -220,6 +223,7 @@ impl Change {
             out.push(OF_RESIDENCY);
             residency.encode(out);
         }
+        out.extend(self.confirms_prefix().then_some(OF_LITERAL_PREFIX));
         match self {
             Self::Residency(change) => {
                 out.push(56);
@@ -374,6 +378,10 @@ impl Change {
             residency = NewResidency::decode(reader)?;
             kind = reader.u8()?;
         }
+        let is_literal = kind == OF_LITERAL_PREFIX;
+        if is_literal {
+            kind = reader.u8()?;
+        }
         let mut change = match kind {
             1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
             kind @ (2 | 52) => Self::Admit {
@@ -430,12 +438,14 @@ impl Change {
         let said = (elections, size, consistency, locality, residency);
         match &mut change {
             Self::AlterSpace(it) => {
+                it.has_literal_prefix = is_literal;
                 (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
             }
             Self::CreateSpace(it) => {
+                it.has_literal_prefix = is_literal;
                 (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
             }
-            _ if said != Default::default() => return None,
+            _ if is_literal || said != Default::default() => return None,
             _ => {}
         }
         Some(change)
@@ -503,6 +513,7 @@ impl Change {
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
             Self::Residency(_) => RESIDENCY_LEVEL,
+            _ if self.confirms_prefix() => LITERAL_PREFIX_LEVEL,
             _ if self.residency().is_some() => RESIDENCY_LEVEL,
             _ if self.locality().is_some() => LOCALITY_LEVEL,
             _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
@@ -540,6 +551,8 @@ impl Change {
         let Some(old) = map else { return Err(BEING_FOUNDED.into()) };
         if old.level < self.level() {
             return Err(NOT_YET.into());
+        } else if old.level >= LITERAL_PREFIX_LEVEL {
+            self.check_rule_prefix(old)?;
         }
         let mut new = old.clone();
         let mut answer = self.change(&mut new, now)?;

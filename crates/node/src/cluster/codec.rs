@@ -314,6 +314,9 @@ impl Space {
             put(out, 23, &bytes);
         }
         self.residency.iter().for_each(|rule| put(out, 24, &rule.encode()));
+        if self.has_literal_prefix {
+            put_number(out, 25, 1);
+        }
         put_others(out, &self.other);
     }
 
@@ -357,6 +360,7 @@ impl Space {
                     space.origins.insert(reader.varint()?.try_into().ok()?, text(reader.rest())?);
                 }
                 24 => space.residency = Some(Rule::decode(&mut Reader::new(bytes))?),
+                25 => space.has_literal_prefix = number::<u64>(bytes)? != 0,
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

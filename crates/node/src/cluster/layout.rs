@@ -74,6 +74,8 @@ pub struct NewSpace {
     pub locality: NewLocality,
     /// Whether its regions are strict.
     pub residency: NewResidency,
+    /// See [`Space::has_literal_prefix`].
+    pub has_literal_prefix: bool,
 }
 
 /// Changes to a space's settings. Unset fields keep their values.
@@ -97,6 +99,8 @@ pub struct AlteredSpace {
     pub locality: NewLocality,
     /// Whether its regions are strict.
     pub residency: NewResidency,
+    /// See [`Space::has_literal_prefix`].
+    pub has_literal_prefix: bool,
 }
 
 /// The consistency options of a new or altered space.
@@ -322,6 +326,7 @@ impl ClusterMap {
             size: new.size.of(&new.name, SizeLimit::default())?,
             replicas,
             regions,
+            has_literal_prefix: new.has_literal_prefix,
             ..Space::default()
         };
         space.residency = self.rule_for(&space, &around, new.residency)?;
@@ -411,6 +416,7 @@ impl ClusterMap {
             ));
         }
         altered.consistency.check(kind, altered.elections)?;
+        self.spaces[at].has_literal_prefix |= altered.has_literal_prefix;
         if let Some(allows) = altered.consistency.allows_unsafe {
             self.spaces[at].allows_unsafe = allows;
         }
@@ -753,6 +759,7 @@ impl NewSpace {
             consistency: NewConsistency::default(),
             locality: NewLocality::default(),
             residency: NewResidency::default(),
+            has_literal_prefix: false,
         })
     }
 }

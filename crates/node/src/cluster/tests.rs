@@ -260,6 +260,7 @@ fn the_settings_of_a_space_can_be_altered() {
             durability,
             elections: None,
             regions,
+            has_literal_prefix: false,
         }))
     };
     assert!(apply(&mut state, &alter(Some(10), None), 5).is_err());

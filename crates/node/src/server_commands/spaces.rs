@@ -28,12 +28,14 @@ const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX p
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
                      [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
-                     [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes], \
+                     [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes] \
+                     [LITERAL yes], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
                      [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
                      [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
                      [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes] \
+                     [LITERAL yes] \
                      and DROP name [KEEP [strong|eventual] [RELEASE yes]|DELETE]";
 
 /// `QUORATE SPACE verb …`.
@@ -76,6 +78,7 @@ struct Options {
     consistency: NewConsistency,
     locality: NewLocality,
     residency: NewResidency,
+    has_literal_prefix: bool,
 }
 
 fn options_of(words: &[&[u8]]) -> Result<Options, String> {
@@ -135,6 +138,8 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
             options.residency.is_strict = Some(is_yes("STRICT", value)?);
         } else if is_word(word, "release") {
             options.residency.releases = is_yes("RELEASE", value)?;
+        } else if is_word(word, "literal") {
+            options.has_literal_prefix = is_yes("LITERAL", value)?;
         } else if is_word(word, "leaders") {
             options.locality.leaders = Some(parsed("LEADERS", value, Leaders::parse)?);
         } else if is_word(word, "voters") {
@@ -208,6 +213,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         consistency: options.consistency,
         locality: options.locality,
         residency,
+        has_literal_prefix: options.has_literal_prefix,
     };
     change(worker, conn, Change::CreateSpace(Box::new(new)));
 }
@@ -237,6 +243,7 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         consistency,
         locality,
         residency: options.residency,
+        has_literal_prefix: options.has_literal_prefix,
     };
     change(worker, conn, Change::AlterSpace(Box::new(altered)));
 }
@@ -304,7 +311,13 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     }
 }
 
-fn change(worker: &mut Worker, conn: &mut Conn, change: Change) {
+fn change(worker: &mut Worker, conn: &mut Conn, mut change: Change) {
+    if let Some(map) = worker.topology.cluster_map() {
+        if let Err(text) = change.check_rule_prefix(map) {
+            return conn.error(&text);
+        }
+        change.omit_unknown_confirmation(map);
+    }
     if worker.topology.in_cluster() {
         return worker.ask_meta(conn, change, false);
     }
@@ -354,8 +367,9 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
         SpaceKind::Eventual => false,
     };
     let rule = space.and_then(|space| space.residency.as_ref());
-    reply
-        .map(13 + usize::from(rule.is_some()) + usize::from(whole) + 5 * usize::from(has_locality));
+    let is_literal = space.is_some_and(|space| space.has_literal_prefix);
+    let optional = usize::from(rule.is_some()) + usize::from(whole) + usize::from(is_literal);
+    reply.map(13 + optional + 5 * usize::from(has_locality));
     let mut text = |name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
         reply.bulk(value);
@@ -403,7 +417,10 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
         ("stale-for", if locality.stale_for_all { "all" } else { "readonly" }),
     ];
     let residency = rule.map(|rule| ("residency", rule.stage.name()));
-    for (name, value) in locality.into_iter().filter(|_| has_locality).chain(residency) {
+    let literal = is_literal.then_some(("literal", "yes"));
+    for (name, value) in
+        locality.into_iter().filter(|_| has_locality).chain(residency).chain(literal)
+    {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }

@@ -8,6 +8,7 @@ use super::{Availability, ByzantineStatus, LocalityStatus, ResidencyStatus, Stal
 use crate::cluster::replica_sets::EventualState;
 use crate::histogram::Histogram;
 use quorate_base::ids::NodeId;
+use quorate_base::prefix::{self, Wildcard};
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -350,6 +351,15 @@ pub struct SpaceStatus {
     pub replicas: Option<u8>,
     /// The regions that may store it; empty for all.
     pub regions: Vec<String>,
+    /// The operator has confirmed that a `*` in the prefix is part of the key names.
+    pub literal_prefix: bool,
+}
+
+impl SpaceStatus {
+    /// Fails if the prefix looks like a pattern, unless the operator has confirmed it.
+    pub fn check_prefix(&self) -> Result<(), Wildcard> {
+        if self.literal_prefix { Ok(()) } else { prefix::check(self.prefix.as_bytes()) }
+    }
 }
 
 /// Requests of a node's own clients to the shards of a space, since the node started.

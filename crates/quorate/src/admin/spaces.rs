@@ -6,10 +6,11 @@ mod placement;
 use super::{byzantine, end};
 use crate::cli::byzantine::NewConsistency;
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
+use quorate_base::prefix::{self, Wildcard};
 use quorate_base::text::{printable, shell_quote};
 use quorate_client::connection::ask_any;
 use quorate_client::survey::Survey;
-use quorate_client::terminal::{Cell, cell, table};
+use quorate_client::terminal::{Cell, cell, table, warn};
 use quorate_node::cluster::elections::name_of;
 use quorate_node::cluster::residency::POSTPONED_REPLY;
 use quorate_node::cluster::{locality, regions};
@@ -31,7 +32,7 @@ const WIDTH: usize = 200;
 
 /// `quorate space`.
 pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
-    if let Err(why) = enforcement::check_databases(args) {
+    if let Err(why) = check_prefix(args).and_then(|()| enforcement::check_databases(args)) {
         return end(Err(why));
     }
     let done = match &args.verb {
@@ -46,7 +47,8 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         } => {
             let mut given =
                 words_of(options).into_iter().step_by(2).chain(shards.map(|_| "SHARDS".into()));
-            match given.find(|word| !["REPLICAS", "MAXSIZE", "REGIONS"].contains(&word.as_str())) {
+            let applies = ["REPLICAS", "MAXSIZE", "REGIONS", "LITERAL"];
+            match given.find(|word| !applies.contains(&word.as_str())) {
                 Some(word) => Err(format!(
                     "--{} does not apply to a byzantine space, which takes --replicas, --regions, \
                      --max-size, --gateways and --members",
@@ -64,7 +66,8 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             ask(args, &["LIST"]).map(|spaces| list(&spaces) + promised(args, &spaces))
         }
         SpaceVerb::Show { name } => {
-            ask(args, &["SHOW", name]).map(|space| match is_eventual(&space) {
+            let space = ask(args, &["SHOW", name]).inspect(|it| warn(check_shown_prefix(it)));
+            space.map(|space| match is_eventual(&space) {
                 _ if is_byzantine(&space) => byzantine::show(&args.at, name),
                 true => show(&space),
                 false => show(&space) + &placement::describe(&space, &Survey::take(&args.at)),
@@ -95,7 +98,8 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 return end(Err(
                     "specify at least one of --replicas, --durability, --max-size, --eviction, \
                      --consensus, --regions, --unsafe-commands, --split-transactions, --leaders, \
-                     --voters, --readers, --stale, --stale-for, --strict, --no-strict"
+                     --voters, --readers, --stale, --stale-for, --strict, --no-strict, \
+                     --literal-prefix"
                         .into(),
                 ));
             }
@@ -120,6 +124,31 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         }
     };
     end(done.map(|text| text.trim_end().to_owned()))
+}
+
+/// Refuses a rule on a prefix that looks like a pattern, which older nodes would accept. Any other
+/// space with such a prefix gets a warning.
+fn check_prefix(args: &SpaceArgs) -> Result<(), String> {
+    let (checked, is_strict) = match &args.verb {
+        SpaceVerb::Create { prefix, options, .. } if !options.literal_prefix => {
+            (prefix::check(prefix.as_bytes()), options.strict)
+        }
+        SpaceVerb::Alter { name, options } if options.strict && !options.literal_prefix => {
+            // The change itself reports an unknown space or an unreachable node.
+            (ask(args, &["SHOW", name]).map_or(Ok(()), |space| check_shown_prefix(&space)), true)
+        }
+        _ => return Ok(()),
+    };
+    match checked {
+        Err(wildcard) if is_strict => return Err(wildcard.refusal()),
+        checked => warn(checked),
+    }
+    Ok(())
+}
+
+fn check_shown_prefix(space: &Value) -> Result<(), Wildcard> {
+    let unconfirmed = space["prefix"].as_str().filter(|_| space["literal"] != "yes");
+    prefix::check(unconfirmed.unwrap_or_default().as_bytes())
 }
 
 /// Adds warnings to the report of a change, and waits for a residency rule that it has set.
@@ -245,6 +274,7 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
         no_strict,
         release,
         no_wait: _,
+        literal_prefix,
     } = options;
     let replicas = replicas.map(|n| ("REPLICAS", n.to_string()));
     let durability = durability.map(|d| ("DURABILITY", format!("{d:?}").to_lowercase()));
@@ -267,7 +297,9 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
     let residency =
         [(strict, "STRICT", "yes"), (no_strict, "STRICT", "no"), (release, "RELEASE", "yes")];
     let residency = residency.map(|(is_set, word, value)| is_set.then(|| (word, value.to_owned())));
-    let given = given.into_iter().chain(locality).chain(residency).flatten();
+    // Last, so that it can be left out for an older node.
+    let literal = literal_prefix.then(|| ("LITERAL", "yes".to_owned()));
+    let given = given.into_iter().chain(locality).chain(residency).chain([literal]).flatten();
     given.flat_map(|(word, value)| [word.to_owned(), value]).collect()
 }
 
@@ -279,7 +311,7 @@ fn ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, String> {
 
 /// Sends a change, retrying until earlier migrations have finished.
 fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, String> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
     let until = Instant::now() + SETTLING_PATIENCE;
     let mut told = false;
     loop {
@@ -313,6 +345,13 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
                         .into(),
                 );
             }
+            Err(why) if lacks_literal(&why, &words) => {
+                // That release takes every prefix literally, and cannot store the confirmation.
+                words.truncate(words.len() - 2);
+                if words.len() == 2 {
+                    return Err("that node runs a release without --literal-prefix; upgrade all nodes first".into());
+                }
+            }
             answer => return answer.map(|_| done),
         }
     }
@@ -341,6 +380,13 @@ fn lacks_residency(error: &str, words: &[&str]) -> bool {
     words.iter().any(|word| ["STRICT", "RELEASE"].contains(word))
         && error.contains("QUORATE SPACE has LIST")
         && !error.contains("STRICT")
+}
+
+/// Returns whether the error is the usage text of a release that accepts any prefix.
+fn lacks_literal(error: &str, words: &[&str]) -> bool {
+    matches!(words, [_, _, .., "LITERAL", "yes"])
+        && error.contains("QUORATE SPACE has LIST")
+        && !error.contains("LITERAL")
 }
 
 fn field(space: &Value, name: &str) -> String {

@@ -6,7 +6,7 @@ mod locality;
 use crate::cli::StatusArgs;
 use crate::tty::terminal_width;
 use quorate_client::args::At;
-use quorate_client::health::{Health, Problem, health, may_pass, problems};
+use quorate_client::health::{Health, Problem, health, may_pass, problems, warnings};
 use quorate_client::survey::{Asked, Led, Survey};
 use quorate_client::terminal::{
     Cell, Line, Style, age, bytes, cell, count, duration, folded, short,
@@ -39,12 +39,18 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
     }
     let mut problems = problems(&survey);
     problems.iter_mut().for_each(|problem| problem.ask_as(&args.at));
+    let mut warnings = warnings(&survey);
+    warnings.iter_mut().for_each(|warning| warning.ask_as(&args.at));
     let mut out = std::io::stdout().lock();
     if args.json {
-        let _ = writeln!(out, "{:#}", json_of(&survey, &problems));
+        let mut json = json_of(&survey, &problems);
+        json["warnings"] = json!(warnings);
+        let _ = writeln!(out, "{json:#}");
     } else {
         let colours = crate::tty::has_colours();
-        for line in page(&survey, &problems, args.shards, terminal_width().unwrap_or(usize::MAX)) {
+        let width = terminal_width().unwrap_or(usize::MAX);
+        let page = page(&survey, &problems, args.shards, width);
+        for line in page.into_iter().chain(warning_section(&warnings, width)) {
             // The reader has closed the pipe.
             if writeln!(out, "{}", line.show(colours, usize::MAX)).is_err() {
                 break;
@@ -87,10 +93,7 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
         if at > 0 || problems.len() > 1 {
             page.extend(Line::new(style, format!("  {}", problem.title())).wrapped(width));
         }
-        let colon = if problem.commands.is_empty() { "" } else { ":" };
-        page.extend(Line::new(Style::Dim, format!("  → {}{colon}", problem.advice)).wrapped(width));
-        let command = |command| Line::new(Style::Plain, format!("      {command}"));
-        page.extend(problem.commands.iter().map(command));
+        page.extend(advice(problem, width));
     }
     if survey.answers().next().is_none() {
         return page;
@@ -128,6 +131,26 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
         section("Shards", shards(survey, width));
     }
     page
+}
+
+fn warning_section(warnings: &[Problem], width: usize) -> Vec<Line> {
+    if warnings.is_empty() {
+        return Vec::new();
+    }
+    let mut lines = vec![Line::default(), Line::new(Style::Title, "Warnings")];
+    for warning in warnings {
+        lines.extend(Line::new(Style::Warn, format!("  {}", warning.title())).wrapped(width));
+        lines.extend(advice(warning, width));
+    }
+    lines
+}
+
+fn advice(problem: &Problem, width: usize) -> Vec<Line> {
+    let colon = if problem.commands.is_empty() { "" } else { ":" };
+    let mut lines = Line::new(Style::Dim, format!("  → {}{colon}", problem.advice)).wrapped(width);
+    let command = |command| Line::new(Style::Plain, format!("      {command}"));
+    lines.extend(problem.commands.iter().map(command));
+    lines
 }
 
 /// Returns the style and symbol of a severity.

@@ -10,6 +10,7 @@ use quorate_base::text::prefix_pattern;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::import::{Report, Writer};
+use quorate_client::terminal::warn;
 use quorate_data::database;
 use quorate_resp::Value;
 use std::process::ExitCode;
@@ -43,6 +44,9 @@ pub(super) fn copy_keys(
         nodes: address.split(',').map(str::to_owned).collect(),
         secured: args.secured.clone(),
     };
+    for prefix in args.prefix.iter().chain(&args.rename) {
+        warn(quorate_base::prefix::check(prefix.as_bytes()));
+    }
     let mut report = Report::default();
     // Connect first, so that a wrong address fails before a long restore.
     let mut writer = Writer::open(&at, (args.replace, false), &mut report)?;

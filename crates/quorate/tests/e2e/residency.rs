@@ -281,3 +281,22 @@ fn mistakes_that_would_leave_data_uncovered_are_rejected() {
     regions.confine("eu", "strong");
     regions.fails("backup create repository --region EU --at @eu", "did you mean 'eu'");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_prefix_that_looks_like_a_pattern_is_refused_or_warned_of() {
+    const WARNING: &str = "warning: the prefix 'user:*' is not a pattern";
+    let (_turn, it) = (alone(), Regions::new());
+    let create =
+        "space create people --prefix user:* --regions eu --replicas 1 --shards 1 --at @eu";
+    it.fails(&format!("{create} --strict"), "--literal-prefix");
+    it.ok(create, WARNING);
+    wait_until_healthy(&it.us);
+    it.ok("space show people --at @us", WARNING);
+    it.ok("status --at @us", "quorate space alter people --literal-prefix");
+    it.fails("space alter people --strict --at @eu", "did you mean 'user:'?");
+    it.ok("space alter people --strict --literal-prefix --at @eu", "enforced");
+    for line in ["space show people", "status", "residency show"] {
+        assert!(!it.run(&format!("{line} --at @eu")).1.contains("not a pattern"), "{line}");
+    }
+}

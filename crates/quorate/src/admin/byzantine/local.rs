@@ -2,9 +2,11 @@
 
 use super::{ask, ask_member, reserve};
 use quorate_base::hex::hex;
+use quorate_base::prefix;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
 use quorate_client::survey::Survey;
+use quorate_client::terminal::warn;
 use quorate_server::byzantine::charter_file;
 use quorate_server::byzantine::directory::{ACCEPT, EXPORT, FORGET, LocalMember};
 use quorate_server::rdb_file;
@@ -62,13 +64,19 @@ pub(super) fn check_rights(charter: &Charter) -> Result<(), String> {
     if prefixes.peek().is_none() {
         eprintln!("warning: the charter gives no member a right to read or write");
     }
-    match prefixes.find(|prefix| prefix.ends_with(b"*") && **prefix != charter.prefix) {
-        Some(prefix) => Err(format!(
-            "rights are prefixes, not patterns: remove the * from '{}'",
-            prefix.escape_ascii()
-        )),
-        None => Ok(()),
+    warn(prefix::check(&charter.prefix));
+    for right in prefixes.filter(|right| **right != charter.prefix) {
+        match prefix::check(right) {
+            Err(wildcard) if wildcard.is_trailing() => {
+                return Err(format!(
+                    "rights are prefixes, not patterns: remove the * from '{}'",
+                    right.escape_ascii()
+                ));
+            }
+            checked => warn(checked),
+        }
     }
+    Ok(())
 }
 
 pub(super) fn forget(at: &At, name: &str, is_confirmed: bool) -> Result<String, String> {
