@@ -5,6 +5,7 @@
 //! conn.rs         a connection              output.rs   its replies in order, held until committed
 //! acquire.rs      commands over several shards, and shards of other workers
 //! blocked.rs      commands that wait for a key
+//! departures.rs   clients that left during such a command
 //! transaction.rs  MULTI and WATCH
 //! databases.rs    SELECT                    wait.rs   WAIT
 //! fanout.rs       commands over the whole keyspace; scan.rs: SCAN
@@ -18,6 +19,7 @@ pub(crate) mod acquire;
 pub(crate) mod blocked;
 pub(crate) mod conn;
 pub(crate) mod databases;
+pub(crate) mod departures;
 pub(crate) mod fanout;
 pub(crate) mod in_flight;
 pub(crate) mod job;

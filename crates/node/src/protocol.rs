@@ -7,6 +7,7 @@
 //! peer.rs         the wire format between nodes
 //! request.rs      the arguments, origin and reply address of a request
 //! plan.rs         a command or transaction split among shards
+//! blocking.rs     the limits of a blocking command
 //! parts.rs        parsing the shards' partial replies
 //! replies.rs      replies that replace a command's own
 //! shard_event.rs  replication events for the node's log
@@ -14,6 +15,7 @@
 //! ids.rs          ids of connections, workers and jobs
 //! ```
 
+pub(crate) mod blocking;
 pub(crate) mod byzantine;
 pub(crate) mod catch_up;
 pub(crate) mod event;

@@ -39,9 +39,6 @@ mod tracking;
 /// The Redis version reported to clients.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
-/// The error for `CLIENT UNBLOCK … ERROR`.
-pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-
 /// Executes a server command: writes its reply to `conn`, or parks the connection.
 pub(crate) type Run = fn(&mut Worker, &mut Conn, &[&[u8]]);
 

@@ -1,4 +1,4 @@
-//! Support for resending blocking commands: the remaining timeout, and whether a resend is safe.
+//! The timeouts of blocking commands, and whether a resend is safe.
 
 use crate::command::{Spec, Timeout, Wait};
 use crate::commands::stream::{block_option, waits_from_end};
@@ -21,20 +21,23 @@ fn find(spec: &Spec, args: &[&[u8]]) -> Option<Place> {
     }
 }
 
+/// Returns the timeout of a call that may block; 0 blocks indefinitely. `None` for other calls, and
+/// for an invalid timeout.
+pub fn of(spec: &Spec, args: &[&[u8]]) -> Option<Millis> {
+    match find(spec, args)? {
+        Place::Seconds(at) => parse::timeout_seconds(args[at]).ok(),
+        Place::Ms(at) => u64::try_from(parse::integer(args[at])?).ok(),
+    }
+}
+
 /// Returns the position of the timeout and its remainder after `waited`; `None` without a finite
 /// timeout. The remainder is at least 1 ms, because 0 blocks indefinitely.
 pub fn left(spec: &Spec, args: &[&[u8]], waited: Millis) -> Option<(usize, Vec<u8>)> {
-    let left = |ms: Millis| (ms > 0).then(|| ms.saturating_sub(waited).max(1));
-    match find(spec, args)? {
-        Place::Seconds(at) => {
-            let ms = left(parse::timeout_seconds(args[at]).ok()?)?;
-            Some((at, format!("{}.{:03}", ms / 1_000, ms % 1_000).into_bytes()))
-        }
-        Place::Ms(at) => {
-            let ms = left(u64::try_from(parse::integer(args[at])?).ok()?)?;
-            Some((at, ms.to_string().into_bytes()))
-        }
-    }
+    let ms = of(spec, args).filter(|ms| *ms > 0)?.saturating_sub(waited).max(1);
+    Some(match find(spec, args)? {
+        Place::Seconds(at) => (at, format!("{}.{:03}", ms / 1_000, ms % 1_000).into_bytes()),
+        Place::Ms(at) => (at, ms.to_string().into_bytes()),
+    })
 }
 
 /// Returns whether this is a stream read with the BLOCK option.

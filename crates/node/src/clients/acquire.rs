@@ -52,6 +52,7 @@ impl Worker {
         }
         job.need = by_home.into_iter().collect();
         (job.state, job.claimed) = (State::Acquiring, false);
+        job.since.get_or_insert(self.turn.now.mono);
         self.jobs.set_delayed(&job, true);
         self.jobs.runnable.push_back(job.id);
         self.jobs.by_id.insert(job.id, job);
@@ -116,6 +117,12 @@ impl Worker {
             return self.set_aside(job);
         }
         self.maintenance.loading.release(job.id);
+        if self.turn.now.mono >= job.cutoff {
+            let id = job.id;
+            self.release_shards(&job);
+            self.jobs.by_id.insert(id, job);
+            return self.give_up(id, None);
+        }
         let mut taken = match job.origin {
             Origin::Local(conn) => match self.clients.connected.remove(&conn) {
                 Some(client) => Some(client),
@@ -166,13 +173,9 @@ impl Worker {
             if let Work::Command { args: kept, .. } = &mut job.work {
                 *kept = args;
             }
-            let (shards, id, origin) = (job.shards.clone(), job.id, job.origin);
+            let (shards, id) = (job.shards.clone(), job.id);
             self.block(job, keys, &block);
-            self.release_shards_of(&shards, id);
-            if let Origin::Local(conn) = origin {
-                self.close_if_ended(conn);
-            }
-            return;
+            return self.release_shards_of(&shards, id);
         }
         self.end_job(job, taken);
     }
@@ -255,6 +258,7 @@ impl Worker {
     /// Lets others use a job's shards while its values are loaded.
     pub(crate) fn set_aside(&mut self, mut job: Job) {
         job.state = State::Loading;
+        job.since.get_or_insert(self.turn.now.mono);
         self.maintenance.loading.park(job.id);
         self.jobs.set_delayed(&job, true);
         self.jobs.by_id.insert(job.id, job);

@@ -26,7 +26,8 @@ impl Worker {
         if !job.retried {
             job.on_timeout = block.on_timeout;
             if block.timeout_ms > 0 {
-                let deadline = self.turn.now.mono.saturating_add(block.timeout_ms);
+                let deadline =
+                    job.since.unwrap_or(self.turn.now.mono).saturating_add(block.timeout_ms);
                 job.deadline = Some(deadline);
                 self.jobs.deadlines.insert((deadline, job.id));
             }
@@ -170,7 +171,11 @@ impl Worker {
         match job.origin {
             Origin::Local(conn) => {
                 let Some(client) = self.clients.connected.get_mut(&conn) else { return };
-                reply(client.conn.reply());
+                if client.conn.cutoff.is_some() {
+                    client.conn.parked = Some(Parked::Closing);
+                } else {
+                    reply(client.conn.reply());
+                }
                 if client.conn.parked == Some(Parked::Job(id)) {
                     client.conn.parked = None;
                     self.clients.resumed.push(conn);

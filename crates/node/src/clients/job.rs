@@ -69,7 +69,9 @@ impl Jobs {
             keys: Vec::new(),
             deadline: None,
             on_timeout: OnTimeout::Null,
+            since: None,
             late: false,
+            cutoff: Millis::MAX,
             cancelled: false,
             output,
         }
@@ -150,8 +152,12 @@ pub(crate) struct Job {
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) deadline: Option<Millis>,
     pub(crate) on_timeout: OnTimeout,
-    /// The deadline passed while the job was not blocked.
+    /// When it began to wait for shards or values, which counts towards its timeout.
+    pub(crate) since: Option<Millis>,
+    /// It must not block again: its deadline has passed, or its client has left.
     pub(crate) late: bool,
+    /// From this time on it must not execute, because its client has left.
+    pub(crate) cutoff: Millis,
     /// The client is gone.
     pub(crate) cancelled: bool,
     /// Replies of jobs for other workers.

@@ -2,6 +2,7 @@
 
 use crate::byzantine;
 use crate::clients::conn::{Client, Conn, Parked};
+use crate::clients::departures::Departures;
 use crate::clients::long_input::LongInput;
 use crate::clients::memory::ClientMemory;
 use crate::clients::shared_settings::ClientSettings;
@@ -28,6 +29,7 @@ pub(crate) struct Clients {
     pub(crate) held: Vec<ConnId>,
     /// The `MONITOR` clients of all workers of this node.
     pub(crate) monitors: Vec<(WorkerId, ConnId)>,
+    pub(crate) departures: Departures,
     pub(crate) long_input: LongInput,
     pub(crate) unread: Unread,
     pub(crate) memory: ClientMemory,
@@ -49,6 +51,7 @@ impl Clients {
             pause: None,
             held: Vec::new(),
             monitors: Vec::new(),
+            departures: Departures::default(),
             long_input: LongInput::default(),
             unread: Unread::new(config),
             memory: ClientMemory::new(worker, config),

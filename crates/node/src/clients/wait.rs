@@ -96,6 +96,10 @@ impl ReplicaWaits {
         self.running.values().filter_map(ReplicaWait::deadline).min()
     }
 
+    pub(crate) fn has_client(&self, conn: ConnId) -> bool {
+        self.running.values().any(|wait| wait.conn == conn)
+    }
+
     pub(crate) fn has(&self, number: u64) -> bool {
         number >= FIRST
     }

@@ -12,6 +12,7 @@ use crate::distributed_txn::resharded::Parted;
 use crate::distributed_txn::script_batches::ScriptQueues;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms, is_same_client};
 use crate::links::Links;
+use crate::protocol::blocking::WaitLimits;
 use crate::protocol::ids::{ConnId, WorkerId, home};
 use crate::protocol::message::{Message, Requested, TransactionRequest};
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
@@ -61,7 +62,7 @@ pub(crate) struct Transactions {
     pub(crate) parted: Parted,
     /// Clients whose next transaction may begin.
     pub(crate) ended: Vec<Origin>,
-    /// Deadlines of blocked transactions.
+    /// When blocking commands reach their next limit.
     pub(crate) due: BTreeSet<(Millis, u64)>,
     /// The number of the latest round of change notifications.
     pub(crate) rounds: u64,
@@ -70,6 +71,19 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
+    /// Sets when a transaction is next checked against its limits.
+    pub(crate) fn set_due(
+        &mut self,
+        number: u64,
+        transaction: &mut Transaction,
+        at: Option<Millis>,
+    ) {
+        if let Some(before) = std::mem::replace(&mut transaction.due, at) {
+            self.due.remove(&(before, number));
+        }
+        self.due.extend(at.map(|at| (at, number)));
+    }
+
     /// Records that a transaction has ended, so that the client's next one can begin.
     pub(crate) fn note_end(&mut self, origin: Origin) {
         if !self.behind.is_empty() || !self.moved.is_empty() {
@@ -97,6 +111,8 @@ pub(crate) struct Transaction {
     pub(crate) stage: Stage,
     /// The result of executing on the read set.
     pub(crate) outcome: Option<Outcome>,
+    /// Its entry in [`Transactions::due`].
+    pub(crate) due: Option<Millis>,
 }
 
 #[derive(Debug)]
@@ -117,8 +133,10 @@ pub(crate) enum Stage {
         round: u64,
         shards: Vec<ShardId>,
     },
-    /// A nested transaction is popping an element.
-    Taking,
+    /// A request to `shard`, or else a nested transaction, is popping an element.
+    Taking {
+        shard: Option<ShardId>,
+    },
     /// Waits for a command over all keys.
     Listing,
     /// Executing without atomicity, because a shard is eventual.
@@ -140,7 +158,7 @@ pub(crate) struct Preparing {
     left: VecDeque<ShardId>,
     missing: usize,
     /// Shards that may hold locks.
-    held: Vec<ShardId>,
+    pub(crate) held: Vec<ShardId>,
     pub(crate) replies: Replies,
     reason: Option<AbortReason>,
 }
@@ -207,7 +225,12 @@ impl Division {
 
 impl Transaction {
     /// Handles a shard's reply and returns the next step.
-    fn on_answer(&mut self, shard: ShardId, reply: Vec<u8>) -> Next {
+    fn on_answer(&mut self, shard: ShardId, mut reply: Vec<u8>) -> Next {
+        if self.what.limits.is_some() && replies::is_unblocked(&reply) {
+            // The part was withdrawn before it executed.
+            self.what.limit(WaitLimits::end_attempts);
+            reply = vec![BUSY];
+        }
         let division = &self.what.division;
         match &mut self.stage {
             Stage::Looking { .. } | Stage::Checking { .. } if reply == [MOVED] => Next::Replan,
@@ -243,11 +266,12 @@ impl Transaction {
                     return Next::Wait;
                 }
                 if !*same {
+                    self.what.limit(WaitLimits::on_conflict);
                     return self.retry_after_conflict();
                 }
                 self.resume_seen()
             }
-            Stage::OneByOne(_) | Stage::Awaiting { .. } | Stage::Taking | Stage::Listing => {
+            Stage::OneByOne(_) | Stage::Awaiting { .. } | Stage::Taking { .. } | Stage::Listing => {
                 Next::Wait
             }
             Stage::Naming => Next::Name,
@@ -451,16 +475,14 @@ impl Worker {
 
     /// Starts a distributed transaction for a request. `origin` is relative to this worker.
     pub(crate) fn transaction_request(&mut self, origin: Origin, proto: Proto, division: Division) {
-        let worker = home(division.coordinator(), self.config.workers);
-        let origin = origin.seen_from(self.id, worker);
-        let until = self.turn.now.mono + REQUEST_MS;
-        self.send_transaction(
-            worker,
-            TransactionRequest { origin, proto, division, until, timeout_reply: None },
-        );
+        let what = self.driver().new_request(origin, proto, division);
+        self.submit_transaction(what);
     }
 
-    pub(crate) fn send_transaction(&mut self, worker: WorkerId, what: TransactionRequest) {
+    /// Hands a transaction to the home of its coordinator. Its origin is relative to this worker.
+    pub(crate) fn submit_transaction(&mut self, mut what: TransactionRequest) {
+        let worker = home(what.division.coordinator(), self.config.workers);
+        what.origin = what.origin.seen_from(self.id, worker);
         if worker == self.id {
             self.on_transaction(what);
         } else {
@@ -479,7 +501,11 @@ impl Worker {
         self.enter_line(what);
     }
 
-    pub(crate) fn begin_transaction(&mut self, what: TransactionRequest) {
+    pub(crate) fn begin_transaction(&mut self, mut what: TransactionRequest) {
+        if let Some(cutoff) = what.origin.client().and_then(|it| self.clients.departures.cutoff(it))
+        {
+            what.limit(|limits| limits.on_departure(cutoff));
+        }
         self.cluster.transactions.last += 1;
         let number = self.cluster.transactions.last;
         // An optimistic read would send `keymiss` events even if a watched key then aborts it.
@@ -501,7 +527,8 @@ impl Worker {
         let stage = Stage::Naming;
         let (looks, widened, patient, outcome) = (0, 0, false, None);
         let line = self.driver().line_of(&what);
-        let transaction = Transaction {
+        let due = what.limits.and_then(|limits| limits.next_limit(self.turn.now.mono));
+        let mut transaction = Transaction {
             what,
             line,
             looks,
@@ -512,7 +539,9 @@ impl Worker {
             still_seen: BTreeMap::new(),
             stage,
             outcome,
+            due: None,
         };
+        self.cluster.transactions.set_due(number, &mut transaction, due);
         self.continue_transaction(number, transaction, next);
     }
 
@@ -537,7 +566,11 @@ impl Worker {
         mut transaction: Transaction,
         mut next: Next,
     ) {
+        let now = self.turn.now.mono;
         loop {
+            if matches!(next, Next::Answer(_) | Next::Replan) {
+                self.cluster.transactions.set_due(number, &mut transaction, None);
+            }
             next = match next {
                 Next::Wait => break,
                 Next::Answer(reply) if transaction.what.is_shared() => {
@@ -567,7 +600,16 @@ impl Worker {
                 Next::Look | Next::Name if self.driver().is_late(&transaction.what) => {
                     let text = "TRYAGAIN timed out on conflicting commands or unreachable \
                          nodes; the command was not executed";
-                    Next::Answer(transaction.what.timeout_reply(text))
+                    Next::Answer(transaction.what.late_reply(now, text))
+                }
+                Next::Execute | Next::Ask(_) | Next::Decide
+                    if transaction.what.is_cancelled(now) =>
+                {
+                    let reply = transaction.what.unexecuted_reply();
+                    match transaction.stage {
+                        Stage::Preparing(_) => Next::Abort(AbortReason::Answer(reply)),
+                        _ => Next::Answer(reply),
+                    }
                 }
                 Next::Look | Next::Name
                     if transaction.what.division.missing_listing().is_some() =>
@@ -612,12 +654,17 @@ impl Worker {
         let division = transaction.deal();
         let part = division.parts.get(&coordinator).cloned().unwrap_or_default();
         let (plan, patient) = (division.plan.clone(), transaction.patient);
+        let patient = patient && transaction.what.may_wait(self.turn.now.mono);
         let body = Body::Decide { patient, part, plan, replies };
         transaction.stage = Stage::Deciding { id, held };
         let (shard, client) = (coordinator, transaction.client());
         let origin =
             self.driver().internal(InternalRequest::Part { transaction: number, shard, client });
         self.on_named_request(coordinator, origin, transaction.what.proto, body, Some(id));
+        if transaction.what.limits.is_some_and(|limits| limits.is_over(self.turn.now.mono)) {
+            // The decision must not wait for a leader.
+            self.withdraw_requests(number, transaction);
+        }
         Next::Wait
     }
 
@@ -634,7 +681,7 @@ impl Worker {
             if self.driver().is_late(&what) {
                 let text = "TRYAGAIN keys of this command are migrating to another shard; it \
                      was not executed";
-                self.turn.replies.push((origin, what.timeout_reply(text)));
+                self.turn.replies.push((origin, what.late_reply(self.turn.now.mono, text)));
                 continue;
             }
             if self.cluster.transactions.departed.precedes(origin) {
@@ -643,7 +690,7 @@ impl Worker {
             }
             let division = match what.division.whole.take() {
                 // Keep the original deadline, even if all keys are now in one shard.
-                Some(whole) if what.timeout_reply.is_some() || !whole.more.is_empty() => {
+                Some(whole) if what.limits.is_some() || !whole.more.is_empty() => {
                     self.driver().plan_read_set(Whole { coordinator: None, ..whole })
                 }
                 whole => {
@@ -662,7 +709,7 @@ impl Worker {
     fn send_replanned(&mut self, what: TransactionRequest) {
         let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
         let is_transaction = what.division.parts.len() > 1
-            || what.timeout_reply.is_some()
+            || what.limits.is_some() && what.division.whole.is_some()
             || commands.any(|args| has_key_patterns(&self.commands, args));
         let worker = home(what.division.coordinator(), self.config.workers);
         if is_transaction && worker == self.id {
@@ -672,8 +719,7 @@ impl Worker {
         }
         self.driver().note_departure(what.origin);
         if is_transaction {
-            let origin = what.origin.seen_from(self.id, worker);
-            self.send_transaction(worker, TransactionRequest { origin, ..what });
+            self.submit_transaction(what);
         } else {
             let (shard, body) = what.division.into_request();
             self.request_elsewhere(shard, (what.origin, what.proto, body));
@@ -731,10 +777,30 @@ pub(crate) struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// Whether a transaction has timed out. Distance does not extend a blocking command's own timeout.
+    /// Builds the request for a transaction that arrives now.
+    pub(crate) fn new_request(
+        &self,
+        origin: Origin,
+        proto: Proto,
+        division: Division,
+    ) -> TransactionRequest {
+        let now = self.turn.now.mono;
+        let command = division.whole.as_ref().filter(|whole| !whole.exec);
+        let timeout_ms =
+            command.and_then(|whole| self.commands.timeout_of(whole.commands.first()?));
+        let mut what = TransactionRequest::new(origin, proto, division, now + REQUEST_MS);
+        what.limits = timeout_ms.map(|timeout_ms| WaitLimits::new(now, timeout_ms));
+        what
+    }
+
+    /// Whether a transaction must not begin another attempt. After its first attempts, only its own
+    /// limits apply to a blocking command.
     pub(crate) fn is_late(&self, what: &TransactionRequest) -> bool {
-        let round_trip_ms = if what.timeout_reply.is_some() { 0 } else { self.links.farthest_ms() };
-        self.turn.now.mono >= what.until.saturating_add(extra_timeout_ms(round_trip_ms))
+        let now = self.turn.now.mono;
+        let until = what.until.saturating_add(extra_timeout_ms(self.links.farthest_ms()));
+        what.interruption.is_some()
+            || what.limits.is_some_and(|limits| limits.is_over(now))
+            || now >= until && what.limits.is_none_or(|limits| limits.has_attempts())
     }
 
     fn read_all(&mut self, number: u64, transaction: &mut Transaction) -> Next {
@@ -839,6 +905,7 @@ impl Driver<'_> {
         let id = TransactionId { coordinator: transaction.what.division.coordinator(), request };
         let exec = division.plan.exec && !division.plan.is_given();
         let part = division.parts[&shard].clone();
+        let patient = patient && transaction.what.may_wait(self.turn.now.mono);
         let body = Body::Prepare { id, patient, exec, part };
         let client = transaction.client();
         let origin = self.internal(InternalRequest::Part { transaction: number, shard, client });
@@ -866,6 +933,7 @@ impl Driver<'_> {
         match reason {
             AbortReason::Busy => {
                 self.turn.mark(RarePath::TransactionBusy);
+                transaction.what.limit(WaitLimits::on_conflict);
                 if transaction.what.division.whole.is_some() {
                     return transaction.retry_after_conflict();
                 }

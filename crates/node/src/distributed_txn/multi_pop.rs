@@ -12,13 +12,13 @@
 //!     │   first non-empty key                 │ tokens must be the same
 //! ```
 //!
-//! The pop is an ordinary transaction. If another client took the element, or an earlier key has
-//! changed, the types are read again.
+//! The pop is an ordinary transaction with the command's limits. If another client took the element,
+//! or an earlier key has changed, the types are read again.
 
 use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction, replies_of, tokens_of};
 use crate::distributed_txn::waiting::awaited;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::ids::home;
+use crate::protocol::blocking::WaitLimits;
 use crate::protocol::message::{Requested, TransactionRequest};
 use crate::protocol::plan::Whole;
 use crate::protocol::replies;
@@ -82,7 +82,7 @@ impl Worker {
         let wanted = [b"+", awaited(spec).0.as_bytes(), b"\r\n"].concat();
         // A command that has blocked skips keys of other types; on the first attempt they are an
         // error.
-        let waited = transaction.what.timeout_reply.is_some();
+        let waited = transaction.what.has_blocked();
         let ends = |at: &usize| {
             let of = types.get(args[*at]).map(|(of, ..)| of);
             of.is_some_and(|of| *of == wanted || !waited && of != b"+none\r\n")
@@ -103,16 +103,15 @@ impl Worker {
             internal: InternalRequest::Taken { transaction: number, client: transaction.client() },
         };
         let proto = transaction.what.proto;
-        transaction.stage = Stage::Taking;
         if division.parts.len() > 1 {
-            let (worker, until) = (
-                home(division.coordinator(), self.config.workers),
-                self.turn.now.mono + REQUEST_MS,
-            );
-            let what = TransactionRequest { origin, proto, division, until, timeout_reply: None };
-            self.send_transaction(worker, what);
+            transaction.stage = Stage::Taking { shard: None };
+            let until = self.turn.now.mono + REQUEST_MS;
+            let mut what = TransactionRequest::new(origin, proto, division, until);
+            what.limits = transaction.what.limits;
+            self.submit_transaction(what);
         } else {
             let (shard, body): (ShardId, _) = division.into_request();
+            transaction.stage = Stage::Taking { shard: Some(shard) };
             self.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
         }
         Some(Next::Wait)
@@ -120,9 +119,11 @@ impl Worker {
 
     /// Handles the result of the pop transaction.
     pub(crate) fn on_taken(&mut self, number: u64, reply: Vec<u8>) {
-        let Some(transaction) = self.cluster.transactions.running.remove(&number) else { return };
+        let Some(mut transaction) = self.cluster.transactions.running.remove(&number) else {
+            return;
+        };
         // A command that has blocked skips a key whose type has changed.
-        let waited = transaction.what.timeout_reply.is_some();
+        let waited = transaction.what.has_blocked();
         let is_nothing = |taken: &[u8]| {
             taken.starts_with(b"*-1")
                 || taken.starts_with(b"_")
@@ -130,11 +131,17 @@ impl Worker {
         };
         let next = match reply.strip_prefix(b"*1\r\n") {
             Some(taken) if !is_nothing(taken) => Next::Answer(taken.to_vec()),
-            None if reply.starts_with(b"-") && !reply.starts_with(b"-TRYAGAIN") => {
-                Next::Answer(reply)
+            None if replies::is_unblocked(&reply) => {
+                transaction.what.limit(WaitLimits::end_attempts);
+                Next::Look
             }
-            // Another client took the element, an earlier key changed, or keys migrated.
-            _ => Next::Look,
+            None if reply.starts_with(b"-TRYAGAIN") => Next::Look,
+            None if reply.starts_with(b"-") => Next::Answer(reply),
+            // Another client took the element, or an earlier key changed.
+            _ => {
+                transaction.what.limit(WaitLimits::on_conflict);
+                Next::Look
+            }
         };
         self.continue_transaction(number, transaction, next);
     }

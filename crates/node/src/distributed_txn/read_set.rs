@@ -290,10 +290,8 @@ impl Worker {
             transaction.widened += 1;
             let has_changed = self.driver().note_versions(transaction);
             transaction.looks += u32::from(has_changed);
-            if transaction.what.timeout_reply.is_none() {
-                // Progress extends the deadline.
-                transaction.what.until = self.turn.now.mono + REQUEST_MS;
-            }
+            // Progress extends the deadline.
+            transaction.what.until = self.turn.now.mono + REQUEST_MS;
             let is_tried = whole.remote.values().any(|commands| !commands.is_empty());
             self.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
             return match self.driver().plan_read_set(whole) {
@@ -313,7 +311,7 @@ impl Worker {
             let text = format!("{CROSS_SLOT}: cannot block on them before all nodes are upgraded");
             return end(replies::error(&text));
         }
-        if executed.again.is_some() && transaction.what.timeout_reply.is_some() {
+        if executed.again.is_some() && transaction.what.has_blocked() {
             self.turn.mark(RarePath::SpuriousWakeup);
             if is_read {
                 // These are `keymiss` events. Committing them would trigger another read,
@@ -382,11 +380,8 @@ impl Worker {
         let local_bytes_max =
             std::mem::replace(&mut self.settings.command_bytes_max, COMMAND_BYTES_MAX);
         let shards: Vec<ShardId> = copied.items.keys().copied().collect();
-        let mode = Mode {
-            in_transaction: whole.exec,
-            retried: what.timeout_reply.is_some(),
-            may_miss: false,
-        };
+        let mode =
+            Mode { in_transaction: whole.exec, retried: what.has_blocked(), may_miss: false };
         let protos = whole.riders.iter().map(|rider| rider.proto);
         let protos = protos.chain(std::iter::repeat(what.proto));
         let stopwatch =

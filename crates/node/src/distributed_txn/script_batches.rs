@@ -154,13 +154,12 @@ impl Worker {
         let origin = Origin::InternalRequest { worker: self.id, internal };
         let riders = shared.riders.clone();
         match self.driver().plan_read_set(shared) {
-            Ok(division) => self.begin_transaction(TransactionRequest {
+            Ok(division) => self.begin_transaction(TransactionRequest::new(
                 origin,
-                proto: Proto::Resp2,
+                Proto::Resp2,
                 division,
                 until,
-                timeout_reply: None,
-            }),
+            )),
             Err(text) => {
                 let refused = riders.iter().map(|rider| (rider.origin, replies::error(&text)));
                 self.turn.replies.extend(refused);
@@ -249,16 +248,7 @@ impl Driver<'_> {
             let commands = vec![args];
             let one = Whole { commands, more, coordinator, is_alone: true, ..Whole::default() };
             match self.plan_read_set(one) {
-                Ok(division) => {
-                    let timeout_reply = None;
-                    alone.push(TransactionRequest {
-                        origin,
-                        proto,
-                        division,
-                        until,
-                        timeout_reply,
-                    });
-                }
+                Ok(division) => alone.push(TransactionRequest::new(origin, proto, division, until)),
                 Err(text) => self.turn.replies.push((origin, replies::error(&text))),
             }
         }

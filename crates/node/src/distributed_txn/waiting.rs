@@ -15,12 +15,16 @@
 //!   The losers find nothing and block again.
 //! - *No orphaned waiters*: the wait is an ordinary gateway request. It ends with the link, follows
 //!   a leader change, and returns if its keys migrate.
+//! - *A client that has left gets nothing*: its command aborts at any point before the decision.
+//! - *The timeout ends every wait*, also that for a lock. An attempt that has its locks completes:
+//!   in a long queue every lock goes to a command near its timeout, so none would ever commit.
+//! - *Nil is final*: it is sent only when no request of the command can commit.
 
 use crate::clients::conn::Parked;
 use crate::distributed_txn::driver::{Next, Stage, Transaction, tokens_of};
-use crate::gateway::REQUEST_MS;
+use crate::protocol::blocking::WaitLimits;
 use crate::protocol::ids::{ConnId, WorkerId, home};
-use crate::protocol::message::{Message, Requested, TransactionRequest, Unneeded};
+use crate::protocol::message::{Message, Requested, TransactionRequest, Unneeded, Withdrawal};
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
@@ -30,9 +34,9 @@ use crate::worker::dispatch::STOPPING;
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
-use quorate_data::command::{Block, OnTimeout, Wait};
+use quorate_data::command::{Block, Wait};
 use quorate_data::value::entry::Kind;
-use quorate_resp::{Proto, Reply};
+use quorate_resp::Proto;
 
 /// The internal command that waits for a key to change.
 const AWAIT: &[u8] = quorate_data::read_set::AWAIT.name.as_bytes();
@@ -42,24 +46,14 @@ pub(crate) type Again = (Args, Block);
 
 impl Transaction {
     /// Switches to blocking after a consistent read has found nothing.
-    pub(crate) fn begin_to_wait(&mut self, (args, block): Again) {
+    pub(crate) fn begin_to_wait(&mut self, (args, _): Again) {
         (self.looks, self.widened, self.patient, self.outcome) = (0, 0, false, None);
         if let Some(whole) = &mut self.what.division.whole {
             // The next attempt runs at its own time, which XREADGROUP stores.
             (whole.commands, whole.chance) = (vec![args], None);
         }
-        if self.what.timeout_reply.is_none() {
-            let mut reply = Vec::new();
-            match block.on_timeout {
-                OnTimeout::Null => Reply::new(&mut reply, self.what.proto).null(),
-                OnTimeout::NullArray => Reply::new(&mut reply, self.what.proto).null_array(),
-            }
-            self.what.timeout_reply = Some(reply);
-            let begun = self.what.until - REQUEST_MS;
-            let ends = block.timeout_ms > 0;
-            self.what.until =
-                if ends { begun.saturating_add(block.timeout_ms) } else { Millis::MAX };
-        }
+        let limits = self.what.limits.as_mut().expect("a command that blocks has a timeout");
+        limits.on_blocked();
     }
 }
 
@@ -84,7 +78,7 @@ impl Worker {
         else {
             return Next::Look;
         };
-        if self.turn.now.mono >= transaction.what.until {
+        if !transaction.what.may_wait(self.turn.now.mono) {
             return Next::Look;
         }
         if self.stopping {
@@ -116,9 +110,6 @@ impl Worker {
         let shards = asked.iter().map(|(shard, _)| *shard).collect();
         transaction.stage = Stage::Awaiting { round, shards };
         self.metrics.stats.blocked += 1;
-        if transaction.what.until < Millis::MAX {
-            self.cluster.transactions.due.insert((transaction.what.until, number));
-        }
         for (shard, args) in asked {
             let internal = InternalRequest::Awaited { transaction: number, round, shard };
             let origin = Origin::InternalRequest { worker: self.id, internal };
@@ -150,7 +141,6 @@ impl Worker {
     fn end_awaiting(&mut self, number: u64, transaction: &Transaction, answered: Option<ShardId>) {
         let Stage::Awaiting { round, shards } = &transaction.stage else { return };
         self.metrics.stats.blocked -= 1;
-        self.cluster.transactions.due.remove(&(transaction.what.until, number));
         for &shard in shards.iter().filter(|shard| Some(**shard) != answered) {
             self.cancel_internal_request(
                 shard,
@@ -176,54 +166,111 @@ impl Worker {
         self.forget_requests_at(shard, |of| *of == origin);
     }
 
-    /// Ends the matching transactions with `reply` or their timeout reply, and returns whether any
-    /// matched. One that was just woken may still complete.
+    /// Ends the matching transactions with `reply` or nil, and returns whether a client's matched.
+    /// One whose decision is under way may still commit.
     pub(crate) fn end_transactions(
         &mut self,
         which: impl Fn(&TransactionRequest) -> bool,
         reply: Option<&[u8]>,
     ) -> bool {
-        let end = |what: &mut TransactionRequest| {
-            what.until = 0;
-            what.timeout_reply = reply.map(<[u8]>::to_vec).or(what.timeout_reply.take());
-        };
-        let transactions = &mut self.cluster.transactions;
         let mut found = false;
-        let waiting = transactions.moved.iter_mut().chain(&mut transactions.behind);
-        let parted = transactions.parted.values_mut().flat_map(|kept| kept.values_mut());
-        for what in waiting.chain(parted).filter(|what| which(what)) {
-            end(what);
-            found = true;
-        }
-        let running =
-            transactions.running.iter().filter(|(_, transaction)| which(&transaction.what));
-        let numbers: Vec<u64> = running.map(|(number, _)| *number).collect();
-        for &number in &numbers {
-            let Some(mut transaction) = self.cluster.transactions.running.remove(&number) else {
-                continue;
-            };
-            self.end_awaiting(number, &transaction, None);
-            end(&mut transaction.what);
-            if matches!(transaction.stage, Stage::Awaiting { .. }) {
-                self.continue_transaction(number, transaction, Next::Look);
-            } else {
-                self.cluster.transactions.running.insert(number, transaction);
-            }
-        }
-        found || !numbers.is_empty()
+        self.restrict_transactions(which, |what| {
+            found |= what.origin.reply_id().is_some();
+            what.until = 0;
+            what.limit(WaitLimits::expire);
+            let nil = || replies::nil(what.proto);
+            what.interruption = Some(reply.map_or_else(nil, <[u8]>::to_vec));
+        });
+        found
     }
 
-    /// Times out blocked transactions.
+    /// Cancels the blocking command of a client that has left.
+    pub(crate) fn cut_off_transactions(&mut self, client: ConnId, cutoff: Millis) {
+        self.restrict_transactions(
+            |what| what.limits.is_some() && what.origin.client() == Some(client),
+            |what| what.limit(|limits| limits.on_departure(cutoff)),
+        );
+    }
+
+    /// Tightens the limits of the matching transactions, wherever they wait.
+    fn restrict_transactions(
+        &mut self,
+        which: impl Fn(&TransactionRequest) -> bool,
+        mut restrict: impl FnMut(&mut TransactionRequest),
+    ) {
+        let transactions = &mut self.cluster.transactions;
+        let waiting = transactions.moved.iter_mut().chain(&mut transactions.behind);
+        let parted = transactions.parted.values_mut().flat_map(|kept| kept.values_mut());
+        waiting.chain(parted).filter(|what| which(what)).for_each(&mut restrict);
+        let running = transactions.running.extract_if(.., |_, it| which(&it.what));
+        for (number, mut transaction) in running.collect::<Vec<_>>() {
+            restrict(&mut transaction.what);
+            if matches!(transaction.stage, Stage::Awaiting { .. }) {
+                self.enforce_limits(number, transaction);
+                continue;
+            }
+            // Its requests may still be in this worker's queue, where a withdrawal would miss them.
+            let due = transaction.what.limits.map(|_| self.turn.now.mono);
+            self.cluster.transactions.set_due(number, &mut transaction, due);
+            self.cluster.transactions.running.insert(number, transaction);
+        }
+    }
+
+    /// Handles the blocking commands that have reached a limit.
     pub(crate) fn time_out_transactions(&mut self) {
         while let Some(&(at, number)) = self.cluster.transactions.due.first()
             && at <= self.turn.now.mono
         {
-            self.cluster.transactions.due.pop_first();
-            let Some(transaction) = self.cluster.transactions.running.remove(&number) else {
-                continue;
-            };
-            self.end_awaiting(number, &transaction, None);
-            self.continue_transaction(number, transaction, Next::Look);
+            let transaction = self.cluster.transactions.running.remove(&number);
+            self.enforce_limits(number, transaction.expect("an ended transaction is not due"));
+        }
+    }
+
+    /// Ends whatever a blocking command waits for, after its timeout or its client's departure.
+    fn enforce_limits(&mut self, number: u64, mut transaction: Transaction) {
+        let now = self.turn.now.mono;
+        let limits = transaction.what.limits.expect("only blocking commands have limits");
+        self.cluster.transactions.set_due(number, &mut transaction, limits.next_limit(now));
+        let is_over = limits.is_over(now);
+        let next = match transaction.stage {
+            Stage::Awaiting { .. } => {
+                self.end_awaiting(number, &transaction, None);
+                Next::Look
+            }
+            // Reads consume nothing, so their replies are not awaited.
+            Stage::Looking { .. } | Stage::Checking { .. } | Stage::Naming if is_over => Next::Look,
+            _ => {
+                if is_over || transaction.patient {
+                    self.withdraw_requests(number, &transaction);
+                }
+                Next::Wait
+            }
+        };
+        self.continue_transaction(number, transaction, next);
+    }
+
+    /// Takes the requests of a blocking command out of the queues for locks and leaders. The attempt
+    /// aborts if any was still queued.
+    pub(crate) fn withdraw_requests(&mut self, number: u64, transaction: &Transaction) {
+        let Some(limits) = transaction.what.limits else { return };
+        let client = transaction.client();
+        let part = |shard| (shard, InternalRequest::Part { transaction: number, shard, client });
+        let requests = match &transaction.stage {
+            Stage::Preparing(preparing) => preparing.held.iter().copied().map(part).collect(),
+            Stage::Deciding { .. } => vec![part(transaction.what.division.coordinator())],
+            Stage::Taking { shard: Some(shard) } => {
+                vec![(*shard, InternalRequest::Taken { transaction: number, client })]
+            }
+            _ => Vec::new(),
+        };
+        let cancellation = limits.cancellation(self.turn.now.mono);
+        for (shard, internal) in requests {
+            let origin = Origin::InternalRequest { worker: self.id, internal };
+            let withdrawal = Withdrawal { shard, origin, cancellation };
+            match home(shard, self.config.workers) {
+                worker if worker == self.id => self.on_withdrawal(&withdrawal),
+                worker => self.turn.send(worker, Message::Withdraw(Box::new(withdrawal))),
+            }
         }
     }
 
@@ -243,7 +290,6 @@ impl Worker {
         match self.clients.connected.get_mut(&id) {
             Some(client) if client.conn.parked == Some(Parked::Soon(slot)) => {
                 client.conn.parked = Some(Parked::Slot(slot));
-                self.close_if_ended(id);
             }
             Some(_) => {}
             // The client disconnected while its command was in transit.
@@ -254,8 +300,43 @@ impl Worker {
 }
 
 impl TransactionRequest {
-    /// Returns the timeout reply of a blocked command, or else the error `why`.
-    pub(crate) fn timeout_reply(&self, why: &str) -> Vec<u8> {
-        self.timeout_reply.clone().unwrap_or_else(|| replies::error(why))
+    /// Updates the limits of a blocking command.
+    pub(crate) fn limit(&mut self, update: impl FnOnce(&mut WaitLimits)) {
+        if let Some(limits) = &mut self.limits {
+            update(limits);
+        }
+    }
+
+    pub(crate) fn has_blocked(&self) -> bool {
+        self.limits.is_some_and(|limits| limits.has_blocked())
+    }
+
+    /// Whether it may wait for an element or a lock.
+    pub(crate) fn may_wait(&self, now: Millis) -> bool {
+        self.limits.is_none_or(|limits| limits.may_wait(now))
+    }
+
+    /// Whether this is a blocking command that must not commit, even if it holds its locks.
+    pub(crate) fn is_cancelled(&self, now: Millis) -> bool {
+        self.limits.is_some_and(|limits| limits.is_cut_off(now) || self.interruption.is_some())
+    }
+
+    /// Returns the reply when no further attempt may begin; `why` if no limit or interruption applies.
+    pub(crate) fn late_reply(&self, now: Millis, why: &str) -> Vec<u8> {
+        if self.interruption.is_some() || self.limits.is_some_and(|limits| limits.is_over(now)) {
+            self.unexecuted_reply()
+        } else {
+            replies::error(why)
+        }
+    }
+
+    /// Returns the reply after an interruption, a timeout or the client's departure.
+    pub(crate) fn unexecuted_reply(&self) -> Vec<u8> {
+        match (self.origin, &self.interruption) {
+            // To the command that it pops for, nil would mean a conflict.
+            (Origin::InternalRequest { .. }, _) => replies::error(replies::UNBLOCKED),
+            (_, Some(reply)) => reply.clone(),
+            (_, None) => replies::nil(self.proto),
+        }
     }
 }

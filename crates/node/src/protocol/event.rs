@@ -55,8 +55,8 @@ pub enum Event<'a> {
         bytes: &'a [u8],
     },
     /// The client has closed its sending side. Its pending commands are still executed and
-    /// answered, unless they block on a key or cannot start yet (`CLIENT PAUSE`, no free space).
-    /// Then the connection is closed.
+    /// answered, up to the first that blocks or is held by `CLIENT PAUSE`. Then the connection is
+    /// closed.
     Ended {
         /// The connection.
         conn: ConnId,

@@ -3,6 +3,7 @@
 use crate::cluster::ClusterMap;
 use crate::cluster::definitions::{Known, Version};
 use crate::cluster::residency::Stage;
+use crate::protocol::blocking::{Cancellation, WaitLimits};
 use crate::protocol::ids::{ConnId, JobId, WorkerId};
 use crate::protocol::marker::Marker;
 use crate::protocol::peer::message::Body;
@@ -45,6 +46,8 @@ pub enum Message {
     InternalRequest(Box<Answered>),
     /// Cancels an internal request of the sender.
     CancelInternal(Unneeded),
+    /// Stops an internal request of the sender from waiting. It is still answered.
+    Withdraw(Box<Withdrawal>),
     /// To a client's worker: a shard returned this request, because its keys now span several
     /// shards.
     Parted(Box<TransactionRequest>),
@@ -100,6 +103,13 @@ pub enum Message {
     Ended {
         /// The client.
         conn: ConnId,
+    },
+    /// A client has left during a blocking command.
+    Departed {
+        /// The client.
+        conn: ConnId,
+        /// From this time on, nothing is consumed for it.
+        cutoff: Millis,
     },
     /// The client is gone: drop what it is blocked on.
     Gone {
@@ -392,6 +402,14 @@ pub struct Unneeded {
     pub(crate) internal: InternalRequest,
 }
 
+/// An internal request that must stop waiting.
+#[derive(Debug)]
+pub struct Withdrawal {
+    pub(crate) shard: ShardId,
+    pub(crate) origin: Origin,
+    pub(crate) cancellation: Cancellation,
+}
+
 /// A shard on its way between workers.
 pub struct Travelling {
     pub(crate) shard: Box<Shard>,
@@ -654,8 +672,16 @@ pub struct TransactionRequest {
     pub(crate) division: Division,
     /// The deadline for starting further steps.
     pub(crate) until: Millis,
-    /// For a blocking command, the reply on timeout.
-    pub(crate) timeout_reply: Option<Vec<u8>>,
+    /// Set for a blocking command, and for the transaction that pops on its behalf.
+    pub(crate) limits: Option<WaitLimits>,
+    /// The reply with which it ends instead of starting another attempt.
+    pub(crate) interruption: Option<Vec<u8>>,
+}
+
+impl TransactionRequest {
+    pub(crate) fn new(origin: Origin, proto: Proto, division: Division, until: Millis) -> Self {
+        Self { origin, proto, division, until, limits: None, interruption: None }
+    }
 }
 
 /// A worker's subscribers to one channel or pattern.

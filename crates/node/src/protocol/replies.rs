@@ -1,5 +1,6 @@
 //! The replies that a cluster sends when it cannot return a command's own.
 
+use crate::protocol::peer::message::Cancel;
 use crate::protocol::request_ids::RequestIds;
 use quorate_base::ShardId;
 use quorate_data::requests::RequestId;
@@ -13,10 +14,36 @@ pub(crate) const BEING_DELETED: &str =
 pub(crate) const TOO_LONG: &str =
     "ERR the reply is too long to pass between nodes; request less data at a time";
 
+pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     Reply::new(&mut out, Proto::Resp2).error(text.as_bytes());
     out
+}
+
+/// The reply of a blocking command that has timed out.
+pub(crate) fn nil(proto: Proto) -> Vec<u8> {
+    let mut out = Vec::new();
+    Reply::new(&mut out, proto).null_array();
+    out
+}
+
+pub(crate) fn is_nil(reply: &[u8]) -> bool {
+    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+}
+
+/// The reply to a request that was cancelled before it executed.
+pub(crate) fn cancelled(how: Cancel, proto: Proto) -> Vec<u8> {
+    match how {
+        Cancel::Gone | Cancel::TimeOut => nil(proto),
+        Cancel::Error => error(UNBLOCKED),
+    }
+}
+
+/// Whether this is the reply to a request that was cancelled with [`Cancel::Error`].
+pub(crate) fn is_unblocked(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(UNBLOCKED.as_bytes()))
 }
 
 /// The first word of an error reply.

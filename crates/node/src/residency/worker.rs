@@ -5,6 +5,7 @@ use super::{Round, purge, wipe};
 use crate::cluster::Change;
 use crate::cluster::known::KnownMap;
 use crate::cluster::residency::{ResidencyChange, Stage};
+use crate::protocol::blocking::Cancellation;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::Message;
 use crate::protocol::peer::message::Cancel;
@@ -84,12 +85,14 @@ fn end_forbidden_requests(worker: &mut Worker, map: &KnownMap) -> bool {
     // Requests that are not blocked end by themselves.
     for (shard, ticket) in worker.blocked_requests(|_| true) {
         if requests.contains(&(shard, ticket)) {
-            worker.cancel_request(shard, ticket, Cancel::Error);
+            // Only a leader's reply is replaced with the rule's error.
+            let how = Cancellation { keeps_attempt: true, ..Cancellation::unblock(Cancel::Error) };
+            worker.cancel_request(shard, ticket, how);
         }
     }
     for (origin, text) in &transactions {
         worker.end_transactions(
-            |what| what.origin == *origin && what.timeout_reply.is_some(),
+            |what| what.origin == *origin && what.limits.is_some(),
             Some(&replies::error(text)),
         );
     }

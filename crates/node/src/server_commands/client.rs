@@ -6,6 +6,7 @@ use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked, ReplyMode};
 use crate::clients::job::State;
 use crate::clients::registry::Pause;
+use crate::protocol::blocking::Cancellation;
 use crate::protocol::event::Effect;
 use crate::protocol::message::{ClientFilter, Question, TrackingMode, TransactionRequest};
 use crate::protocol::peer::message::Cancel;
@@ -397,16 +398,17 @@ impl Worker {
         let requests = self.blocked_requests(is_its);
         for &(shard, ticket) in &requests {
             let how = if with_error { Cancel::Error } else { Cancel::TimeOut };
-            self.cancel_request(shard, ticket, how);
+            self.cancel_request(shard, ticket, Cancellation::unblock(how));
         }
-        let error = with_error.then(|| replies::error(super::UNBLOCKED));
-        let waits =
-            |what: &TransactionRequest| what.timeout_reply.is_some() && is_its(&what.origin);
+        let error = with_error.then(|| replies::error(replies::UNBLOCKED));
+        let waits = |what: &TransactionRequest| {
+            what.limits.is_some() && what.origin.client().is_some_and(&which)
+        };
         let ended = self.end_transactions(waits, error.as_deref());
         let jobs = self.jobs.by_id.values();
         let blocked = jobs.filter(|job| is_its(&job.origin) && job.state == State::Blocked);
         let blocked: Vec<JobId> = blocked.map(|job| job.id).collect();
-        let error = with_error.then_some(super::UNBLOCKED);
+        let error = with_error.then_some(replies::UNBLOCKED);
         blocked.iter().for_each(|job| self.give_up(*job, error));
         !requests.is_empty() || ended || !blocked.is_empty()
     }

@@ -1,15 +1,14 @@
 //! Periodic passes over the clients: closes idle ones, and moves blocked ones after `SWAPDB`.
 
 use super::Worker;
-use super::command::Command;
 use crate::clients::conn::{Blocking, Conn, Parked};
 use crate::clients::job::State;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::ConnId;
 use crate::protocol::message::Question;
+use crate::protocol::replies;
 use crate::protocol::request::Args;
 use quorate_base::Millis;
-use quorate_data::commands::timeout;
 
 const INTERVAL_MS: Millis = 250;
 
@@ -43,20 +42,20 @@ pub(crate) fn tick(worker: &mut Worker) {
 }
 
 /// Remembers a command that has parked its client and may block.
-pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]], since: Millis) {
+pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]]) {
     let (args, number, database) = (Args::new(args), conn.commands, conn.selected);
+    let since = conn.arrival;
     conn.blocking =
         conn.held.is_none().then(|| Box::new(Blocking { args, number, since, database }));
 }
 
 /// Restarts a command that `reply` has interrupted. Returns what the client gets instead.
 #[inline]
-pub(crate) fn on_reply(conn: &mut Conn, slot: u64, reply: Vec<u8>, now: Millis) -> Vec<u8> {
-    let is_its = matches!(conn.parked, Some(Parked::Slot(at) | Parked::Soon(at)) if at == slot);
-    if !(is_its && is_swapped(conn) && reply.starts_with(b"-UNBLOCKED client")) {
+pub(crate) fn on_reply(conn: &mut Conn, slot: u64, reply: Vec<u8>) -> Vec<u8> {
+    if !(conn.is_parked_on(slot) && is_swapped(conn) && replies::is_unblocked(&reply)) {
         return reply;
     }
-    restart(conn, now);
+    restart(conn);
     Vec::new()
 }
 
@@ -75,7 +74,7 @@ fn interrupt(worker: &mut Worker, id: ConnId) {
         Some(Parked::Job(job))
             if worker.jobs.by_id.get(&job).is_some_and(|it| it.state == State::Blocked) =>
         {
-            restart(conn, worker.turn.now.mono);
+            restart(conn);
             conn.parked = None;
             worker.clients.resumed.push(id);
             worker.cancel(job);
@@ -89,14 +88,7 @@ fn interrupt(worker: &mut Worker, id: ConnId) {
     }
 }
 
-fn restart(conn: &mut Conn, now: Millis) {
-    let (Some(blocking), Some(Command::Data(spec))) = (conn.blocking.take(), conn.last) else {
-        unreachable!("only data commands block")
-    };
-    let mut args = blocking.args.slices().to_vec();
-    let left = timeout::left(spec, &args, now.saturating_sub(blocking.since));
-    if let Some((at, left)) = &left {
-        args[*at] = left;
-    }
-    conn.held = Some(Args::new(&args));
+fn restart(conn: &mut Conn) {
+    let blocking = conn.blocking.take().expect("a swapped client has a blocking command");
+    (conn.held, conn.arrival) = (Some(blocking.args), blocking.since);
 }

@@ -5,8 +5,9 @@ use crate::protocol::peer::message::Body;
 use crate::protocol::plan::Part;
 use crate::protocol::request::Args;
 use crate::server_commands::{self, ServerSpec, other_half};
+use quorate_base::Millis;
 use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, flag};
-use quorate_data::{Spec, database};
+use quorate_data::{Spec, database, timeout};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -237,6 +238,14 @@ impl Commands {
         lower.copy_from_slice(name);
         lower.make_ascii_lowercase();
         self.by_name.get(&*lower).map(|entry| entry.command)
+    }
+
+    /// Returns the timeout of a call that may block.
+    pub(crate) fn timeout_of(&self, args: &Args) -> Option<Millis> {
+        match self.get(args.first())? {
+            Command::Data(spec) => timeout::of(spec, &args.slices()),
+            Command::Server(_) => None,
+        }
     }
 
     /// All commands for clients, in order of their names.

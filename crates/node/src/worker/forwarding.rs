@@ -4,8 +4,9 @@
 use crate::cluster::{AUTHORS_LEVEL, SpaceKind};
 use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
 use crate::migration::target::redirect_target;
+use crate::protocol::blocking::Cancellation;
 use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Answered, Message, Requested};
+use crate::protocol::message::{Answered, Message, Requested, Withdrawal};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::answer::{ELSEWHERE, MORE_KEYS, MOVED};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
@@ -15,7 +16,7 @@ use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
 use crate::stats::calls::Caller;
 use crate::worker::command::Command;
-use crate::worker::{Worker, stale_reads};
+use crate::worker::{Worker, departure, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
@@ -142,13 +143,17 @@ impl Worker {
             // Clear the backoff: nothing is sent when it expires, so its timer would keep firing.
             return self.shards.gateway(shard).clear_backoff();
         }
-        let Some(target) = self.shards.gateway(shard).aim(&mut self.turn, leader) else {
-            return self.refuse_without_quorum(shard);
-        };
+        let gateway = self.shards.gateway(shard);
+        let target = gateway.aim(&mut self.turn, leader);
+        gateway.end_cancelled(&mut self.turn, shard);
+        let Some(target) = target else { return self.refuse_without_quorum(shard) };
         // Local execution can re-enter the gateway, so take one request at a time.
         while let Some(request) = self.shards.gateway(shard).next(&mut self.turn, target) {
-            let opens = matches!(request.body, Body::Open(_));
+            let (ticket, opens) = (request.ticket, matches!(request.body, Body::Open(_)));
             self.send_request(shard, target, request);
+            if let Some(how) = self.shards.gateway(shard).cancelled_as(ticket) {
+                self.send_cancel(shard, (ticket, Some(target)), how);
+            }
             if opens {
                 return;
             }
@@ -205,6 +210,10 @@ impl Worker {
     pub(crate) fn answered(&mut self, shard: ShardId, ticket: u64, reply: Vec<u8>) {
         if self.shards.gateway(shard).on_opened(ticket) {
             return self.pump_requests(shard);
+        }
+        let is_returned = reply == [MOVED] || reply.first() == Some(&ELSEWHERE);
+        if is_returned && self.shards.gateway(shard).end_if_cancelled(&mut self.turn, ticket) {
+            return self.shards.mark_ready(shard);
         }
         // A shard that returns a request but keeps its keys may execute the rest of the pipeline.
         let may_be_overtaken = reply == [MOVED] || redirect_target(&reply) == Some(shard);
@@ -307,10 +316,21 @@ impl Worker {
         unwanted.into_iter().for_each(|one| self.send_cancel(shard, one, Cancel::Gone));
     }
 
-    /// Ends a request that waits at the leader.
-    pub(crate) fn cancel_request(&mut self, shard: ShardId, ticket: u64, how: Cancel) {
-        let one = self.shards.gateway(shard).cancel(self.turn.now.mono, ticket);
-        self.send_cancel(shard, one, how);
+    /// Stops a request from waiting, at its leader or for one.
+    pub(crate) fn cancel_request(&mut self, shard: ShardId, ticket: u64, how: Cancellation) {
+        let gateway = self.shards.gateway(shard);
+        let at = gateway.cancel(self.turn.now.mono, ticket, how);
+        gateway.end_cancelled(&mut self.turn, shard);
+        self.send_cancel(shard, (ticket, at), how.how);
+    }
+
+    /// Stops an internal request from waiting.
+    pub(crate) fn on_withdrawal(&mut self, withdrawal: &Withdrawal) {
+        let &Withdrawal { shard, origin, cancellation } = withdrawal;
+        let replica = self.shards.get(shard).and_then(|slot| slot.replica.as_ref());
+        if let Some(ticket) = replica.and_then(|replica| replica.gateway.ticket_of(origin)) {
+            self.cancel_request(shard, ticket, cancellation);
+        }
     }
 
     fn send_cancel(&mut self, shard: ShardId, (ticket, at): Unwanted, how: Cancel) {
@@ -383,10 +403,16 @@ pub(super) fn enqueue(
     let swaps_known = worker.swapping.swaps_known();
     let space = origin.client().and_then(|_| worker.shards.db.map().space_of_shard(shard));
     let space = space.map(|space| space.id);
+    let cancellation = departure::cancellation(worker, origin, &body);
     let new = New { origin, proto, body, id, authority, swaps_known, writes, blocks, spec, space };
     let gateway = worker.shards.gateway(shard);
     gateway.set_distance(worker.links.farthest_ms());
-    gateway.admit(&mut worker.turn, new)
+    let ticket = gateway.next_ticket();
+    let is_admitted = gateway.admit(&mut worker.turn, new);
+    if let Some(cancellation) = cancellation {
+        gateway.cancel(worker.turn.now.mono, ticket, cancellation);
+    }
+    is_admitted
 }
 
 /// Returns the client behind a request at worker `here`, for the slow log.

@@ -665,7 +665,7 @@ impl Worker {
             match how {
                 Cancel::Gone => self.cancel(job),
                 Cancel::TimeOut => self.give_up(job, None),
-                Cancel::Error => self.give_up(job, Some(crate::server_commands::UNBLOCKED)),
+                Cancel::Error => self.give_up(job, Some(replies::UNBLOCKED)),
             }
         }
     }

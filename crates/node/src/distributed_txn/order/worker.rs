@@ -37,23 +37,27 @@ impl Worker {
     /// Begins a client's transaction, or defers it while earlier commands are not answered.
     pub(crate) fn begin_after_earlier(&mut self, conn: &mut Conn, slot: u64, division: Division) {
         let follows_in_line = conn.unsettled && conn.line.is_some();
+        let origin = Origin::Slot { conn: conn.id, slot };
+        let what = self.driver().new_request(origin, conn.proto, division);
         if conn.output.owed() > 1 && !follows_in_line {
-            conn.deferred = Some((slot, Box::new(division)));
+            conn.deferred = Some(Box::new(what));
         } else {
-            self.transaction_request(Origin::Slot { conn: conn.id, slot }, conn.proto, division);
+            self.submit_transaction(what);
         }
     }
 
     /// Begins a client's deferred transaction once all earlier replies have arrived.
     pub(crate) fn begin_deferred(&mut self, client: ConnId) {
-        let Some(conn) = self.clients.connected.get_mut(&client).map(|client| &mut client.conn)
-        else {
-            return;
-        };
-        if let Some((slot, division)) = conn.deferred.take_if(|_| conn.output.owed() == 1) {
-            let proto = conn.proto;
-            self.transaction_request(Origin::Slot { conn: client, slot }, proto, *division);
+        let conn = self.clients.connected.get_mut(&client).map(|client| &mut client.conn);
+        let ready = conn.and_then(|conn| conn.deferred.take_if(|_| conn.output.owed() == 1));
+        let Some(mut what) = ready else { return };
+        what.until = self.turn.now.mono + REQUEST_MS;
+        if let (Some(limits), Some(cutoff)) =
+            (&mut what.limits, self.clients.connected[&client].conn.cutoff)
+        {
+            limits.on_departure(cutoff);
         }
+        self.submit_transaction(*what);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::distributed_txn::driver::Driver;
 use crate::gateway::REQUEST_MS;
+use crate::protocol::blocking::WaitLimits;
 use crate::protocol::ids::ConnId;
 use crate::protocol::message::{Message, TransactionRequest};
 use crate::protocol::peer::message::Body;
@@ -43,9 +44,10 @@ impl Driver<'_> {
         let Some((origin, proto, body)) = gateway.take_back(self.turn.now.mono, ticket) else {
             return false;
         };
-        let mut division = Division::default();
+        let (mut division, mut timeout_ms) = (Division::default(), None);
         match body {
             Body::Command(args) => {
+                timeout_ms = self.commands.timeout_of(&args);
                 let source = division.add(shard, args);
                 division.plan.steps.push(Step::Whole(source));
             }
@@ -72,7 +74,8 @@ impl Driver<'_> {
             _ => self.id,
         };
         let origin = origin.seen_from(self.id, worker);
-        let what = TransactionRequest { origin, proto, division, until, timeout_reply: None };
+        let mut what = TransactionRequest::new(origin, proto, division, until);
+        what.limits = timeout_ms.map(|ms| WaitLimits::new(self.turn.now.mono, ms));
         if worker == self.id {
             self.keep_parted(what);
         } else {
@@ -117,7 +120,7 @@ impl Driver<'_> {
         let is_hopeless =
             |slot: &u64, what: &mut TransactionRequest| Some(*slot) < answered || what.until <= now;
         for (_, what) in kept.extract_if(.., is_hopeless) {
-            self.turn.replies.push((what.origin, what.timeout_reply(OVERTAKEN)));
+            self.turn.replies.push((what.origin, what.late_reply(now, OVERTAKEN)));
         }
         if let Some(conn) = conn {
             conn.wait_for_all();

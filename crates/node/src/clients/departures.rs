@@ -1,0 +1,52 @@
+//! The clients of this node that have recently left during a blocking command.
+//!
+//! A departure is announced to every worker. A request that travels by way of a third worker can
+//! arrive after the announcement, so each worker remembers it for a while.
+
+use crate::protocol::ids::ConnId;
+use quorate_base::Millis;
+use std::collections::{BTreeMap, VecDeque};
+
+/// How long a departure is remembered; longer than a request waits for a cluster map.
+/// At the bound: it is forgotten when the next one is recorded.
+const REMEMBERED_MS: Millis = 10_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Departures {
+    /// Each client's cutoff, and when it was last announced.
+    by_client: BTreeMap<ConnId, (Millis, Millis)>,
+    /// The announcements, oldest first.
+    announced: VecDeque<(Millis, ConnId)>,
+}
+
+impl Departures {
+    pub(crate) fn record(&mut self, now: Millis, client: ConnId, cutoff: Millis) {
+        while let Some((at, old)) = self.announced.pop_front_if(|it| it.0 + REMEMBERED_MS <= now) {
+            if self.by_client.get(&old).is_some_and(|(_, last)| *last == at) {
+                self.by_client.remove(&old);
+            }
+        }
+        self.by_client.insert(client, (cutoff, now));
+        self.announced.push_back((now, client));
+    }
+
+    /// Returns the time from which nothing may be consumed for `client`, if it has left.
+    pub(crate) fn cutoff(&self, client: ConnId) -> Option<Millis> {
+        self.by_client.get(&client).map(|(cutoff, _)| *cutoff)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_departure_is_remembered_from_its_last_announcement() {
+        let mut departures = Departures::default();
+        departures.record(0, 1, 7);
+        departures.record(0, 2, 8);
+        departures.record(5, 2, 0);
+        departures.record(REMEMBERED_MS, 3, 9);
+        assert_eq!([1, 2, 3].map(|client| departures.cutoff(client)), [None, Some(0), Some(9)]);
+    }
+}

@@ -1,0 +1,147 @@
+//! Ends the blocking command of a client that leaves.
+//!
+//! A closed socket cannot be told from a half-closed one whose client still reads. So at the end of
+//! the input the earlier commands execute and are answered, and the blocking command is cancelled.
+//! If it has executed already, its reply is sent and the pipeline continues. Otherwise the
+//! connection closes without executing the commands behind it, as in Redis.
+//!
+//! A client that closes its side right after sending, as `nc` does, has not given up waiting. Redis
+//! executes its command, so here it gets its first attempt.
+
+use super::Worker;
+use super::command::Command;
+use crate::clients::conn::{Conn, Parked};
+use crate::clients::job::{Job, State, Work};
+use crate::protocol::blocking::Cancellation;
+use crate::protocol::ids::{ConnId, JobId};
+use crate::protocol::message::Message;
+use crate::protocol::peer::message::Body;
+use crate::protocol::replies;
+use crate::protocol::request::{InternalRequest, Origin};
+use crate::worker::command::Commands;
+use quorate_base::Millis;
+use quorate_base::mutation::{self, Mutation};
+use quorate_data::timeout;
+
+/// The delay between a client's last command and the end of its input, if it sent both together.
+/// At the bound: the client has given up, and its blocking command gets no attempt.
+const HALF_CLOSE_MS: Millis = 100;
+
+/// Time for the first attempts of blocking commands that arrived with the end of the input.
+/// At the bound: they are cancelled.
+const LAST_ATTEMPT_MS: Millis = 2_000;
+
+/// Handles the end of a client's input.
+pub(super) fn on_ended(worker: &mut Worker, id: ConnId) {
+    let now = worker.turn.now.mono;
+    let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
+    let has_given_up = now >= conn.arrival + HALF_CLOSE_MS;
+    conn.cutoff = Some(if has_given_up { 0 } else { now + LAST_ATTEMPT_MS });
+    let is_owed = worker.topology.in_cluster() && conn.output.awaits().is_some();
+    let forwarded = if is_owed { conn.forwarded.clone() } else { Vec::new() };
+    close_if_ended(worker, id);
+    for other in forwarded {
+        if other == worker.id {
+            worker.refuse_ended(other, id);
+        } else {
+            worker.turn.send(other, Message::Ended { conn: id });
+        }
+    }
+}
+
+/// Closes a half-closed client after its remaining commands, or at the first that would wait
+/// indefinitely.
+pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
+    let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
+    let Some(cutoff) = conn.cutoff else { return };
+    match conn.parked {
+        _ if is_blocking(conn) => return announce(worker, id, cutoff),
+        None if conn.backlog.is_empty() && conn.held.is_none() => {}
+        Some(Parked::Slot(slot)) if worker.cluster.waits.has_client(id) => {
+            conn.output.fill(slot, Vec::new());
+        }
+        // Backpressure from the disk or from unread replies ends by itself.
+        Some(Parked::Paused) if worker.clients.pause.is_some() => {}
+        _ => return,
+    }
+    conn.parked = Some(Parked::Closing);
+    worker.clients.activate(id);
+}
+
+/// Cancels the blocking command of a client whose connection is gone.
+pub(super) fn on_disconnected(worker: &mut Worker, conn: &Conn) {
+    if worker.topology.in_cluster() && is_blocking(conn) {
+        announce(worker, conn.id, 0);
+    }
+}
+
+/// Whether `reply` says that the blocking command of a client that has left did not execute.
+#[inline]
+pub(super) fn is_cancelled(conn: &Conn, slot: u64, reply: &[u8]) -> bool {
+    conn.cutoff.is_some() && conn.is_parked_on(slot) && is_blocking(conn) && replies::is_nil(reply)
+}
+
+/// Whether the client waits for a blocking command that has been dispatched.
+fn is_blocking(conn: &Conn) -> bool {
+    let (Some(blocking), Some(Command::Data(spec))) = (&conn.blocking, conn.last) else {
+        return false;
+    };
+    matches!(conn.parked, Some(Parked::Job(_) | Parked::Slot(_) | Parked::Soon(_)))
+        && blocking.number == conn.commands
+        && timeout::of(spec, &blocking.args.slices()).is_some()
+}
+
+/// Tells all workers, since any of them may run a part of the command.
+fn announce(worker: &mut Worker, conn: ConnId, cutoff: Millis) {
+    worker.turn.broadcast(&worker.topology, &|| Message::Departed { conn, cutoff });
+    on_departed(worker, conn, cutoff);
+}
+
+/// Cancels this worker's share of a client's blocking command.
+pub(super) fn on_departed(worker: &mut Worker, client: ConnId, cutoff: Millis) {
+    if mutation::active(Mutation::PopOutlivesClient) {
+        return;
+    }
+    worker.clients.departures.record(worker.turn.now.mono, client, cutoff);
+    let mut requests = Vec::new();
+    for slot in worker.shards.iter() {
+        let pending = slot.replica.iter().flat_map(|replica| replica.gateway.requests_of(client));
+        let blocking = pending.filter(|(_, origin, body)| may_pop(&worker.commands, *origin, body));
+        requests.extend(blocking.map(|(ticket, ..)| (slot.id, ticket)));
+    }
+    for (shard, ticket) in requests {
+        worker.cancel_request(shard, ticket, Cancellation::departure(cutoff));
+    }
+    worker.cut_off_transactions(client, cutoff);
+    let is_its = |job: &&Job| {
+        job.origin.client() == Some(client)
+            && matches!(&job.work, Work::Command { command: Command::Data(spec), args }
+                if timeout::of(spec, &args.slices()).is_some())
+    };
+    let jobs: Vec<JobId> = worker.jobs.by_id.values().filter(is_its).map(|job| job.id).collect();
+    for id in jobs {
+        let Some(job) = worker.jobs.by_id.get_mut(&id) else { continue };
+        (job.late, job.cutoff) = (true, if job.retried { 0 } else { cutoff });
+        if job.state == State::Blocked {
+            worker.give_up(id, None);
+        }
+    }
+}
+
+/// Returns how to cancel a new request, if it would pop for a client that has left.
+#[inline]
+pub(super) fn cancellation(worker: &Worker, origin: Origin, body: &Body) -> Option<Cancellation> {
+    let cutoff = worker.clients.departures.cutoff(origin.client()?)?;
+    may_pop(&worker.commands, origin, body).then(|| Cancellation::departure(cutoff))
+}
+
+/// Whether a request is a blocking command, or the pop of a cross-shard one.
+fn may_pop(commands: &Commands, origin: Origin, body: &Body) -> bool {
+    match (origin, body) {
+        (Origin::InternalRequest { internal, .. }, _) => {
+            matches!(internal, InternalRequest::Taken { .. })
+        }
+        (_, Body::Command(args)) => commands.timeout_of(args).is_some(),
+        _ => false,
+    }
+}
