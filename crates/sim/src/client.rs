@@ -1,7 +1,7 @@
 //! Simulated clients. Each connects to a random node and has one pipeline in flight.
 
 use crate::chance::{between, ppm};
-use crate::load::{FinalView, Finale, Load};
+use crate::load::{Exit, FinalView, Finale, Load};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
 use quorate_base::Prng;
@@ -195,6 +195,7 @@ impl Clients {
                 let node =
                     self.first_node + self.prng.below((nodes - self.first_node) as u64) as usize;
                 let node = self.all[client].next.take().unwrap_or(node);
+                let node = if self.load.keeps_node(client) { self.all[client].node } else { node };
                 self.last_conn += 1;
                 let conn = self.last_conn;
                 let new = Client {
@@ -212,9 +213,12 @@ impl Clients {
             }
             State::Connecting => actions.extend(self.give_up(client, now)),
             State::Open if self.all[client].open_requests > 0 => {
-                let until = self.all[client].sent_at + self.all[client].patience_us;
+                let exit = self.exit(client);
+                let until = self.all[client].sent_at + exit.after_us;
                 if now >= until && !self.is_stopping(client) && self.load.sequential().is_none() {
-                    actions.extend(self.give_up(client, now));
+                    let what = if exit.is_reset { ToNode::Leave } else { ToNode::Ended };
+                    actions.push(self.send(client, now, what));
+                    actions.extend(self.broken(client, now));
                 } else {
                     actions.push(self.wake_at(client, until.max(now + SECOND)));
                 }
@@ -241,7 +245,14 @@ impl Clients {
         self.all[client].open_requests += requests;
         self.all[client].sent_at = now;
         actions.push(self.send(client, now, ToNode::Bytes(bytes)));
-        actions.push(self.wake_at(client, now + self.all[client].patience_us));
+        actions.push(self.wake_at(client, now + self.exit(client).after_us));
+    }
+
+    /// Returns when and how a client gives up waiting for its replies.
+    fn exit(&self, client: usize) -> Exit {
+        let Client { patience_us, greets, .. } = self.all[client];
+        let chosen = self.load.exit(client).filter(|_| !greets);
+        chosen.unwrap_or(Exit { after_us: patience_us, is_reset: true })
     }
 
     /// Closes the connection and schedules a reconnect.

@@ -18,11 +18,12 @@
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
 //! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
-//! `backups`, `stale`, `residency`, `jobs`, `cold` and `feeds`.
+//! `backups`, `stale`, `residency`, `jobs`, `cold`, `feeds` and `departures`.
 
 mod backups;
 mod blobs;
 mod cold;
+mod departures;
 mod equivalence;
 pub(crate) mod eventual;
 mod feeds;
@@ -63,6 +64,16 @@ pub trait Load {
     /// Handles the loss of a client's connection.
     fn disconnected(&mut self, client: usize, now_us: u64);
 
+    /// Returns how a client leaves if its last requests go unanswered. `None` leaves it to the driver.
+    fn exit(&self, _client: usize) -> Option<Exit> {
+        None
+    }
+
+    /// Whether a client's next connection must go to the same node.
+    fn keeps_node(&self, _client: usize) -> bool {
+        false
+    }
+
     /// Returns this load if it has only one command in flight at a time.
     fn sequential(&mut self) -> Option<&mut dyn Sequential> {
         None
@@ -80,6 +91,15 @@ pub trait Load {
 
     /// Returns the operation counts so far.
     fn tally(&self) -> Tally;
+}
+
+/// How a client gives up waiting for replies.
+#[derive(Clone, Copy, Debug)]
+pub struct Exit {
+    /// The time after sending, in µs.
+    pub after_us: u64,
+    /// The node sees a broken connection, rather than the end of the input.
+    pub is_reset: bool,
 }
 
 /// A load that sends one command at a time. Its clients never time out, because an abandoned
@@ -227,7 +247,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 22] = [
+pub const NAMES: [&str; 23] = [
     "registers",
     "counters",
     "lists",
@@ -250,6 +270,7 @@ pub const NAMES: [&str; 22] = [
     "jobs",
     "cold",
     "feeds",
+    "departures",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -297,6 +318,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `queues` | RPUSH, BLPOP of one or two keys | every element comes out once, in order |
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
+/// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole; listings are current |
 /// | `feeds` | XREAD and XREADGROUP of big streams in several shards, with little memory | no entry is skipped or delivered twice |
 /// | `groups` | XADD; XREADGROUP, waiting or not, XAUTOCLAIM, XACK | every entry is delivered once, and pending until acknowledged |
@@ -324,6 +346,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "waits" => play(queues::Queues::new(options, true), &options),
         "cold" => play(cold::Cold::default(), &options),
         "feeds" => play(feeds::Feeds::default(), &options),
+        "departures" => play(departures::Departures::default(), &options),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

@@ -289,6 +289,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "jobs",
         "cold",
         "feeds",
+        "departures",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

@@ -2,7 +2,7 @@
 //! after a wrong reply.
 
 use super::wire::{Command, Connection};
-use super::{FinalView, Load, Options, Tally, Violation};
+use super::{Exit, FinalView, Load, Options, Tally, Violation};
 use quorate_base::prng::Prng;
 use quorate_resp::Value as Reply;
 
@@ -34,6 +34,16 @@ pub(super) trait Play {
 
     /// Whether this idle client skips its pause.
     fn hurries(&self, _client: usize) -> bool {
+        false
+    }
+
+    /// See [`Load::exit`].
+    fn exit(&self, _client: usize) -> Option<Exit> {
+        None
+    }
+
+    /// See [`Load::keeps_node`].
+    fn keeps_node(&self, _client: usize) -> bool {
         false
     }
 
@@ -131,6 +141,14 @@ impl<P: Play> Load for Players<P> {
     fn disconnected(&mut self, client: usize, _now_us: u64) {
         let lost = self.clients[client].connection.reset();
         self.play.lose(client, lost.into());
+    }
+
+    fn exit(&self, client: usize) -> Option<Exit> {
+        self.play.exit(client)
+    }
+
+    fn keeps_node(&self, client: usize) -> bool {
+        self.play.keeps_node(client)
     }
 
     fn final_requests(&self) -> Vec<Vec<u8>> {

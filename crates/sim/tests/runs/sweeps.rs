@@ -358,6 +358,21 @@ fn reads_of_several_big_streams_skip_and_repeat_nothing() {
 
 #[test]
 #[ignore = "long"]
+fn nothing_is_popped_after_a_timeout_or_a_departure() {
+    let options =
+        Options { load: Some("departures"), faults_us: 10 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..8 {
+        let (grows, far) = (seed % 2 == 1, seed >= 4);
+        let outcome = run_seed(seed, &Options { grows, reshapes: grows, far, ..options.clone() });
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.tally.keys > 100 && stats.tally.unknown > 20, "{:?}", stats.tally);
+}
+
+#[test]
+#[ignore = "long"]
 fn a_popped_job_exists() {
     let options = Options { load: Some("jobs"), faults_us: 10 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
