@@ -4,6 +4,7 @@
 pub(crate) mod events;
 pub(crate) mod listeners;
 pub(crate) mod pubsub;
+pub(crate) mod sentinel_events;
 pub(crate) mod subscribers;
 pub(crate) mod tracking;
 

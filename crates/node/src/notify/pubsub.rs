@@ -8,8 +8,8 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
 use crate::config::Config;
-use crate::notify::Notifier;
 use crate::notify::subscribers::Shape;
+use crate::notify::{Notifier, sentinel_events};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{AskedSubscribers, Kind, Message, Registration};
 use crate::protocol::peer::Address;
@@ -221,6 +221,9 @@ fn cost(config: &Config, name: &[u8]) -> usize {
 
 impl Worker {
     fn publish(&mut self, conn: &mut Conn, sharded: bool, channel: &[u8], payload: &[u8]) {
+        if self.is_forged(sharded, channel, payload) {
+            return conn.reply().int(0);
+        }
         let mut workers = BTreeMap::new();
         for (_, subscribers) in self.notifications.pubsub.concerned(sharded, channel) {
             workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
@@ -238,6 +241,19 @@ impl Worker {
             let (channel, payload, foreign) = (channel.to_vec(), payload.to_vec(), false);
             self.turn.send(worker, Message::Publish { sharded, channel, payload, foreign });
         }
+    }
+
+    /// Counts the clients of this node that would get the message of a `PUBLISH` or `SPUBLISH`.
+    pub(crate) fn count_receivers(&self, sharded: bool, args: &[&[u8]]) -> i64 {
+        if self.is_forged(sharded, args[1], args[2]) {
+            return 0;
+        }
+        self.notifications.pubsub.receivers(sharded, args[1])
+    }
+
+    /// Whether a published message imitates a Sentinel event. Nobody receives such a message.
+    fn is_forged(&self, sharded: bool, channel: &[u8], payload: &[u8]) -> bool {
+        !sharded && sentinel_events::is_event(channel, payload, &self.clients.settings.master_name)
     }
 
     /// Publishes to the subscribers of this node only. `foreign` marks another node's keyspace
@@ -261,6 +277,10 @@ impl Worker {
 
     /// Sends a message to the subscribers of this worker.
     pub(crate) fn deliver(&mut self, sharded: bool, channel: &[u8], payload: &[u8], foreign: bool) {
+        // Older releases pass on whatever their clients publish.
+        if self.is_forged(sharded, channel, payload) {
+            return;
+        }
         let mut receivers = Vec::new();
         for (pattern, subscribers) in self.notifications.pubsub.concerned(sharded, channel) {
             let pattern = pattern.map(<[u8]>::to_vec);

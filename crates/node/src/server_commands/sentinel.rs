@@ -6,6 +6,7 @@
 
 use super::{ServerSpec, command};
 use crate::clients::conn::Conn;
+use crate::notify::sentinel_events::SWITCH_MASTER;
 use crate::topology::Distance;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
@@ -87,7 +88,7 @@ pub(crate) fn announce(worker: &mut Worker) {
     let new = (host, port);
     if let Some(old) = worker.clients.master.replace(new.clone()).filter(|old| *old != new) {
         let text = format!("{name} {} {} {} {}", old.0, old.1, new.0, new.1);
-        worker.notifier().send_to_channel(b"+switch-master", text.as_bytes());
+        worker.notifier().send_to_channel(SWITCH_MASTER, text.as_bytes());
     }
 }
 

@@ -4,6 +4,8 @@ use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 use crate::cluster::Member;
+use crate::protocol::event::Event;
+use crate::protocol::peer::{self, message::PeerMessage};
 
 fn run(cluster: &mut Cluster, at: usize, line: &str) -> String {
     let client = cluster.nodes[at].client();
@@ -149,6 +151,43 @@ fn sentinels_name_another_node_when_the_master_is_cut_off() {
     let [old, new] =
         [first, second].map(|it| Vec::from_iter(it.split('|').skip(2).step_by(2)).join(" "));
     assert!(cluster.nodes[2].text(subscriber).ends_with(&format!("|mymaster {old} {new}|")));
+}
+
+#[test]
+fn no_way_of_publishing_forges_a_sentinel_event() {
+    let mut cluster = cluster_of(3, 2);
+    let subscribers = [(0, 0), (1, 0), (1, 1), (2, 1)].map(|(at, worker)| {
+        let subscriber = cluster.nodes[at].client_at(worker);
+        cluster.run(at, subscriber, "SUBSCRIBE +switch-master\r\nPSUBSCRIBE *");
+        (at, subscriber)
+    });
+    for (text, count) in [("mymaster a 1 b 2", 0), ("hello", 4)] {
+        let publish = format!("PUBLISH +switch-master '{text}'");
+        let script = format!("EVAL \"return redis.call('PUBLISH','+switch-master','{text}')\"");
+        check(&mut cluster, 1, &publish, &format!(":{count}|"));
+        let replies = [
+            run(&mut cluster, 1, &format!("{script} 1 a")),
+            run(&mut cluster, 1, &format!("{script} 6 a b c d e f")),
+            exec(&mut cluster, &format!("SET a 1; {publish}")),
+            exec(&mut cluster, &format!("MSET a 1 b 1 c 1 d 1 e 1 f 1; {publish}")),
+        ];
+        assert!(replies.iter().all(|it| it.ends_with(":0|") == (count == 0)), "{replies:?}");
+        // The client of a replication source.
+        let source = cluster.nodes[1].client_at(0);
+        cluster.nodes[1].turn(0, vec![Event::Trusted { conn: source }]);
+        assert_eq!(cluster.wait(1, source, &publish, 1_000), format!(":{count}|"));
+        // An older release forwards any message.
+        let (channel, payload) = (b"+switch-master".to_vec(), text.into());
+        let mut batch = Vec::new();
+        let message = PeerMessage::Publish { sharded: false, channel, payload };
+        peer::put_message(&mut batch, peer::Address::Worker(0), &message);
+        [(2, 1), (1, 2), (1, 3)].iter().for_each(|(from, to)| cluster.deliver(*from, *to, &batch));
+        cluster.advance(100);
+        for (at, subscriber) in subscribers {
+            let received = cluster.nodes[at].text(subscriber).matches(text).count();
+            assert_eq!(received, if count == 0 { 0 } else { 2 * 7 }, "{text} at {at}");
+        }
+    }
 }
 
 #[test]

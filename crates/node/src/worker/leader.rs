@@ -487,7 +487,7 @@ impl Worker {
                         Some(deferred) if spec.channels == Channels::Published => {
                             deferred.push(Args::new(&args));
                             let sharded = matches!(spec.keys, Keys::Range { .. });
-                            conn.reply().int(self.notifications.pubsub.receivers(sharded, args[1]));
+                            conn.reply().int(self.count_receivers(sharded, &args));
                         }
                         _ => self.run_server_command(&mut conn, spec, &args),
                     }
