@@ -125,7 +125,7 @@ impl Worker {
     }
 }
 
-/// Runs the subcommand of `command` that `args` name.
+/// Runs the subcommand of `command` that `args` name, or its action (`quorate/actions.rs`).
 pub(crate) fn run_sub(
     worker: &mut Worker,
     conn: &mut Conn,
@@ -135,7 +135,8 @@ pub(crate) fn run_sub(
     match command.sub(args) {
         Ok(sub) => {
             conn.last_sub = Some((command.name, sub.name));
-            (sub.run)(worker, conn, args);
+            let action = args.get(2).and_then(|name| sub.sub_named(name));
+            (action.unwrap_or(sub).run)(worker, conn, args);
         }
         Err(error) => conn.error(&error.to_string()),
     }

@@ -70,7 +70,8 @@ pub(crate) struct KeyPattern {
     pub(crate) write: bool,
 }
 
-/// Allows or forbids a command (`get`), a subcommand (`config|get`) or a category (`@read`).
+/// Allows or forbids a command (`get`), a subcommand (`config|get`), an action
+/// (`quorate|space|list`) or a category (`@read`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommandRule {
     pub(crate) allow: bool,
@@ -118,6 +119,11 @@ impl Credentials {
 pub(crate) fn digest(password: &[u8]) -> String {
     let digest = ring::digest::digest(&SHA256, password);
     digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether the ACL entry `name` is `outer`, or one of its subcommands or actions.
+fn is_within(name: &str, outer: &str) -> bool {
+    name.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
 }
 
 impl Default for Users {
@@ -250,6 +256,15 @@ impl User {
     /// Whether the user can log in with this password.
     pub(crate) fn accepts(&self, password: &[u8]) -> bool {
         self.enabled && (self.any_password || self.digests.contains(&digest(password)))
+    }
+
+    /// Whether a rule names an entry that releases before [`ACTION_RULES_LEVEL`] lack. They would
+    /// ignore the rule, even if it forbids something.
+    ///
+    /// [`ACTION_RULES_LEVEL`]: crate::cluster::ACTION_RULES_LEVEL
+    pub(crate) fn has_action_rules(&self) -> bool {
+        let mut rules = self.selectors.iter().flat_map(|selector| &selector.commands);
+        rules.any(|rule| rule.what.starts_with("sentinel|") || rule.what.matches('|').count() > 1)
     }
 
     /// Applies one rule.
@@ -399,11 +414,7 @@ impl Selector {
 
     /// Adds a command rule and drops the earlier ones that it overrides.
     fn add_command(&mut self, allow: bool, what: &str) {
-        let is_within = |rule: &CommandRule| {
-            let sub = rule.what.strip_prefix(what).is_some_and(|rest| rest.starts_with('|'));
-            what == "@all" || rule.what == what || sub
-        };
-        self.commands.retain(|rule| !is_within(rule));
+        self.commands.retain(|rule| what != "@all" && !is_within(&rule.what, what));
         // Skip the rule if a lone `@all` rule, or the default, already implies it.
         let all = match &self.commands[..] {
             [] => Some(false),

@@ -11,7 +11,7 @@ use quorate_data::parse::is_word;
 use quorate_resp::Reply;
 use std::sync::Arc;
 
-const USAGE: &str = "ERR QUORATE BYZANTINE has OMIT, and these subcommands for `quorate space`: \
+pub(crate) const USAGE: &str = "ERR QUORATE BYZANTINE has OMIT, and these subcommands for `quorate space`: \
                      RESERVE name prefix, and KEY, MEMBER, ACCEPT, FORGET, CHARTER or EXPORT name";
 
 const VERBS: [(&str, Verb); 6] = [

@@ -7,9 +7,9 @@ use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
 use super::{
-    BYZANTINE_LEVEL, ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL, ELECTIONS_LEVEL, EVENTUAL_LEVEL,
-    LITERAL_PREFIX_LEVEL, LOCALITY_LEVEL, Member, RESIDENCY_LEVEL, SIZES_LEVEL,
-    SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
+    ACTION_RULES_LEVEL, BYZANTINE_LEVEL, ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL,
+    ELECTIONS_LEVEL, EVENTUAL_LEVEL, LITERAL_PREFIX_LEVEL, LOCALITY_LEVEL, Member, RESIDENCY_LEVEL,
+    SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -732,6 +732,17 @@ fn admit(
         }
     };
     check_level(map, candidate)?;
+    // A standalone node may have had such rules before it founded a cluster of a lower level.
+    if candidate.level < ACTION_RULES_LEVEL
+        && let Some(definitions) = Definitions::decode(&map.functions.1)
+        && let Some(user) = definitions.users.iter().find(|user| user.has_action_rules())
+    {
+        return Err(format!(
+            "ERR the ACL rules of user '{}' need feature level {ACTION_RULES_LEVEL}; install a \
+             newer release on this machine",
+            user.name.escape_ascii()
+        ));
+    }
     replaced.into_iter().for_each(|old| map.mark_lost(old));
     map.nodes.insert(node, candidate.clone());
     Ok(node as i64)

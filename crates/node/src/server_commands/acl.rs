@@ -2,11 +2,13 @@
 
 use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::definitions;
+use crate::cluster::change::NOT_YET;
+use crate::cluster::{ACTION_RULES_LEVEL, definitions};
 use crate::protocol::event::{Control, Effect};
 use crate::users::rights::{Access, Denied};
 use crate::users::{Change, DEFAULT, KeyPattern, Selector, User, digest};
 use crate::worker::Worker;
+use crate::worker::command::Command;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_resp::Reply;
@@ -167,18 +169,16 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
 }
 
 impl Worker {
-    /// Checks that every command and category in the rules exists.
+    /// Checks that every command and category in the rules exists, on all nodes.
     fn check_rules(&self, user: &User) -> Result<(), String> {
         for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
-            let known = match rule.what.split_once('|') {
-                _ if rule.what == "@all" => true,
-                _ if rule.what.starts_with('@') => CATEGORIES.contains(&&rule.what[1..]),
-                Some((name, sub)) => self
-                    .commands
-                    .get(name.as_bytes())
-                    .is_some_and(|command| command.sub_named(sub.as_bytes()).is_some()),
+            let known = match rule.what.strip_prefix('@') {
+                Some(category) => category == "all" || CATEGORIES.contains(&category),
                 None => {
-                    self.commands.get(rule.what.as_bytes()).is_some_and(|c| !c.is(flag::INTERNAL))
+                    let mut words = rule.what.split('|').map(str::as_bytes);
+                    let command = words.next().and_then(|name| self.commands.get(name));
+                    let command = command.filter(|command| !command.is(flag::INTERNAL));
+                    command.and_then(|it| words.try_fold(it, Command::sub_named)).is_some()
                 }
             };
             if !known {
@@ -189,6 +189,9 @@ impl Worker {
                     rule.what
                 ));
             }
+        }
+        if user.has_action_rules() && !self.topology.all_know(&self.links, ACTION_RULES_LEVEL) {
+            return Err(NOT_YET.into());
         }
         Ok(())
     }

@@ -13,6 +13,10 @@ use quorate_data::parse::is_word;
 /// How far a marker may be ahead of this node's clock.
 const AHEAD_MS: Millis = 60_000;
 
+pub(super) const USAGE: &str = "ERR QUORATE ARCHIVE has these actions: ABOUT, MOMENT time \
+    [backed-up verified], LOG shard archiver [after term], TABLE shard archiver since [from], \
+    UNSHARED shard context, REGION name, RULES, HISTORY and DATABASES";
+
 /// `QUORATE ARCHIVE verb …`.
 pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if worker.topology.in_cluster() && !worker.topology.all_know(&worker.links, ARCHIVE_LEVEL) {
@@ -76,11 +80,7 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         (2, 2) | (4, 4) if is_word(verb, "log") => ask(b"log"),
         (3, 3) | (4, 3..) if is_word(verb, "table") => ask(b"table"),
         (2, 1..) if is_word(verb, "unshared") && knows_copies => ask(b"unshared"),
-        _ => conn.error(
-            "ERR QUORATE ARCHIVE has these actions: ABOUT, MOMENT time [backed-up verified], \
-             LOG shard archiver [after term], TABLE shard archiver since [from], UNSHARED shard \
-             context, REGION name, RULES, HISTORY and DATABASES",
-        ),
+        _ => conn.error(USAGE),
     }
 }
 

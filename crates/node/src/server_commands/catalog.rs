@@ -86,16 +86,25 @@ const FLAGS: &[(u32, &str)] = &[
     (flag::MOVABLE_KEYS, "movablekeys"),
 ];
 
-/// Lists a command and its subcommands (as `config|get`) with their ACL categories.
+/// Lists the ACL entries of a command with their categories.
 pub(crate) fn with_categories(entry: Entry) -> impl Iterator<Item = (String, Vec<&'static str>)> {
     named(entry.command).map(move |(name, command)| (name, categories(entry, command)))
 }
 
-/// Lists a command and its subcommands (as `config|get`).
+/// Lists a command, its subcommands (as `config|get`) and their actions (as `quorate|space|list`).
 fn named(command: Command) -> impl Iterator<Item = (String, Command)> {
-    let subs = command.subs().into_iter();
-    let subs = subs.map(move |sub| (format!("{}|{}", command.name(), sub.name()), sub));
-    std::iter::once((command.name().to_owned(), command)).chain(subs)
+    let mut all = vec![(command.name().to_owned(), command)];
+    for sub in command.subs() {
+        all.extend(named(sub).map(|(name, it)| (format!("{}|{name}", command.name()), it)));
+    }
+    all.into_iter()
+}
+
+/// Returns the subcommands to nest in the description of the entry `name`. Actions are left out,
+/// because `redis-cli` expects only two levels.
+pub(super) fn nested(name: &str, command: Command) -> Vec<(String, Command)> {
+    let subs = if name.contains('|') { Vec::new() } else { command.subs() };
+    subs.into_iter().map(|sub| (format!("{name}|{}", sub.name()), sub)).collect()
 }
 
 /// The ACL categories of a command, or of a subcommand of it, in Redis' order.
@@ -146,17 +155,17 @@ fn info(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let mut reply = conn.reply();
     if args.len() <= 2 {
         reply.array(all.len());
-        all.iter().for_each(|entry| describe(&mut reply, *entry, entry.command));
+        all.iter()
+            .for_each(|entry| describe(&mut reply, *entry, entry.command.name(), entry.command));
         return;
     }
     reply.array(args.len() - 2);
     for name in &args[2..] {
         let found = all.iter().find_map(|entry| {
-            let (_, command) = named(entry.command).find(|(known, _)| is_word(name, known))?;
-            Some((*entry, command))
+            Some((*entry, named(entry.command).find(|(known, _)| is_word(name, known))?))
         });
         match found {
-            Some((entry, command)) => describe(&mut reply, entry, command),
+            Some((entry, (name, command))) => describe(&mut reply, entry, &name, command),
             None => reply.null(),
         }
     }
@@ -172,16 +181,11 @@ fn own_flags(command: Command) -> u32 {
 }
 
 /// Describes a command, or a subcommand of it.
-fn describe(reply: &mut Reply<'_>, entry: Entry, command: Command) {
-    let is_sub = command.name() != entry.command.name();
+fn describe(reply: &mut Reply<'_>, entry: Entry, name: &str, command: Command) {
     // Only the subcommands have keys.
     let keys = if command.is(flag::CONTAINER) { Keys::None } else { command.keys() };
     reply.array(10);
-    if is_sub {
-        reply.bulk(format!("{}|{}", entry.command.name(), command.name()).as_bytes());
-    } else {
-        reply.bulk(command.name().as_bytes());
-    }
+    reply.bulk(name.as_bytes());
     reply.int(i64::from(command.arity()));
     flags(reply, own_flags(command));
     let (first, last, step) = range(keys);
@@ -193,9 +197,9 @@ fn describe(reply: &mut Reply<'_>, entry: Entry, command: Command) {
     reply.set(tips.len());
     tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
     key_specs(reply, command.key_uses(&[]), keys);
-    let subs = command.subs();
+    let subs = nested(name, command);
     reply.set(subs.len());
-    subs.into_iter().for_each(|sub| describe(reply, entry, sub));
+    subs.into_iter().for_each(|(name, sub)| describe(reply, entry, &name, sub));
 }
 
 /// Returns the command tips for proxies: routing policy and nondeterminism. Sets and hashes are
@@ -465,6 +469,7 @@ mod tests {
             ("quorate|after", &["slow", "connection"]),
             ("quorate|archive", admin),
             ("quorate|byzantine", admin),
+            ("quorate|byzantine|omit", &["slow", "connection"]),
             ("quorate|cluster", admin),
             ("quorate|conflicts", admin),
             ("quorate|crossslot", &["slow", "connection"]),
@@ -486,7 +491,11 @@ mod tests {
         let node = Node::new(1);
         let all = node.workers[0].commands.all().into_iter();
         for (name, categories) in all.flat_map(with_categories) {
-            assert_eq!(Some(&categories), known.get(name.as_str()), "{name}");
+            // Actions and the subcommands of SENTINEL are listed only if they differ from their parent.
+            let inherits = name.starts_with("sentinel|") || name.matches('|').count() == 2;
+            let parent = name.rsplit_once('|').filter(|_| inherits).map(|(parent, _)| parent);
+            let expected = known.get(name.as_str()).or_else(|| known.get(parent?));
+            assert_eq!(Some(&categories), expected, "{name}");
         }
     }
 
@@ -533,6 +542,12 @@ mod tests {
         assert!(text.contains("|$13|xgroup|create|*8|$7|summary|"), "{text}");
         let names = node.run(client, "COMMAND LIST FILTERBY PATTERN object|*");
         assert!(names.starts_with("*5|$15|object|encoding|"), "{names}");
+        for verb in ["INFO", "DOCS"] {
+            let text = node.run(client, &format!("COMMAND {verb} quorate"));
+            assert!(text.contains("|quorate|space|") && !text.contains("|space|list|"), "{text}");
+            let text = node.run(client, &format!("COMMAND {verb} quorate|space|list"));
+            assert!(text.contains("|$18|quorate|space|list|"), "{text}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub(super) fn write(
     since: &str,
 ) {
     let (syntax, summary) = command.doc();
-    let (arguments, subs) = (arguments(syntax), command.subs());
+    let (arguments, subs) = (arguments(syntax), super::catalog::nested(name, command));
     reply.map(3 + usize::from(!arguments.is_empty()) + usize::from(!subs.is_empty()));
     for (field, value) in [("summary", summary), ("since", since), ("group", group)] {
         reply.bulk(field.as_bytes());
@@ -22,8 +22,7 @@ pub(super) fn write(
     if !subs.is_empty() {
         reply.bulk(b"subcommands");
         reply.map(subs.len());
-        for sub in subs {
-            let name = format!("{name}|{}", sub.name());
+        for (name, sub) in subs {
             reply.bulk(name.as_bytes());
             write(reply, group, (&name, sub), since);
         }

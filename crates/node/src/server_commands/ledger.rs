@@ -11,6 +11,9 @@ use quorate_ledger::Backup;
 /// At the bound: the command is rejected.
 const BACKUP_TEXT_BYTES_MAX: usize = 4_096;
 
+pub(super) const USAGE: &str =
+    "ERR QUORATE RESIDENCY has these actions: HEAD, ATTEST, READ index and BACKUP region location";
+
 pub(super) fn residency(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match parse(args[2], &args[3..]) {
         Ok(request) => worker.ask_meta(conn, Change::Ledger(request), false),
@@ -32,11 +35,7 @@ fn parse(verb: &[u8], args: &[&[u8]]) -> Result<LedgerRequest, String> {
             region: text("region", region)?,
             location: text("location", location)?,
         }),
-        _ => {
-            return Err("ERR QUORATE RESIDENCY has these actions: HEAD, ATTEST, READ index and \
-                        BACKUP region location"
-                .into());
-        }
+        _ => return Err(USAGE.into()),
     })
 }
 

@@ -29,7 +29,10 @@ const SHARD_LOAD_MIN: u64 = 100;
 const NO_MAP: &str = "ERR This node is not part of a cluster that nodes can join or leave; \
      create one with `quorate cluster init`";
 
-const CLUSTER_USAGE: &str = "ERR QUORATE CLUSTER has these actions: INIT [NAME name], TOKEN \
+pub(super) const NODE_USAGE: &str =
+    "ERR QUORATE NODE expects DRAIN, UNDRAIN, REMOVE or FORGET, followed by a node";
+
+pub(super) const CLUSTER_USAGE: &str = "ERR QUORATE CLUSTER has these actions: INIT [NAME name], TOKEN \
      [EXPIRES seconds] [REGION name], EXPLAIN shard, SET REPAIR-AFTER seconds, SET SHARD-SIZE size, \
      SET SHARD-LOAD requests, FIND-MARK digest and ROTATE-CA [STATUS]";
 
@@ -168,9 +171,7 @@ pub(super) fn node(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     } else if is_word(verb, "forget") {
         Change::Forget { node }
     } else {
-        return conn.error(
-            "ERR QUORATE NODE expects DRAIN, UNDRAIN, REMOVE or FORGET, followed by a node",
-        );
+        return conn.error(NODE_USAGE);
     };
     worker.log_request(conn, args);
     worker.ask_meta(conn, change, false);

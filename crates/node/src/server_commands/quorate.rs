@@ -1,5 +1,7 @@
 //! `QUORATE`: the commands that Redis does not have.
 
+mod actions;
+
 use super::{ServerSpec, command, container, help, run_sub};
 use crate::byzantine;
 use crate::clients::conn::Conn;
@@ -31,15 +33,15 @@ const SUBS: &[ServerSpec] = &[
         "token [timeout]",
         "Waits until reads of eventual spaces on this node reflect a QUORATE SEEN token.",
     ),
-    command("archive", -3, ADMIN, super::archive::archive).doc(
+    command("archive", -3, ADMIN, |_, conn, _| conn.error(super::archive::USAGE)).subs(actions::ARCHIVE).doc(
         "action [arg...]",
         "Serves tables and logs to the archiver (quorate backup); for internal use.",
     ),
-    command("byzantine", -3, ADMIN, byzantine::admin::command).doc(
+    command("byzantine", -3, ADMIN, |_, conn, _| conn.error(byzantine::admin::USAGE)).subs(actions::BYZANTINE).doc(
         "action [arg...]",
         "Makes this connection's FLUSHALL, KEYS and SCAN skip byzantine spaces, or manages them.",
     ),
-    command("cluster", -3, ADMIN, cluster).doc(
+    command("cluster", -3, ADMIN, |_, conn, _| conn.error(super::membership::CLUSTER_USAGE)).subs(actions::CLUSTER).doc(
         "action [arg...]",
         "Creates a cluster, issues join tokens, changes cluster \
              settings, explains shard placement or rotates the certificate authority.",
@@ -50,7 +52,7 @@ const SUBS: &[ServerSpec] = &[
     ),
     CROSSSLOT,
     HELP,
-    command("node", 4, ADMIN, super::membership::node).doc(
+    command("node", 4, ADMIN, |_, conn, _| conn.error(super::membership::NODE_USAGE)).subs(actions::NODE).doc(
         "DRAIN|UNDRAIN|REMOVE|FORGET node",
         "Drains a node, cancels a drain, or removes a node from the cluster.",
     ),
@@ -61,11 +63,11 @@ const SUBS: &[ServerSpec] = &[
         "command [arg...]",
         "Executes a command in a byzantine space, and returns its reply with a signed receipt.",
     ),
-    command("recover", -3, ADMIN, super::membership::recover).doc(
+    command("recover", -3, ADMIN, super::membership::recover).subs(actions::RECOVER).doc(
         "action [arg...]",
         "Restarts a shard that has permanently lost its quorum; may lose acknowledged writes.",
     ),
-    command("residency", -3, ADMIN, super::ledger::residency).doc(
+    command("residency", -3, ADMIN, |_, conn, _| conn.error(super::ledger::USAGE)).subs(actions::RESIDENCY).doc(
         "action [arg...]",
         "Reads the residency ledger, asks nodes for statements, or records a backup target.",
     ),
@@ -77,7 +79,7 @@ const SUBS: &[ServerSpec] = &[
     ),
     command("shards", 2, ANY, |worker, conn, _| worker.ask(conn, &Question::Replicas))
         .doc("", "Lists this node's replicas with their leader, term, commit index and state."),
-    command("space", -3, ADMIN, super::spaces::space)
+    command("space", -3, ADMIN, |_, conn, _| conn.error(super::spaces::USAGE)).subs(actions::SPACE)
         .doc("action [arg...]", "Lists, shows, creates, alters or drops spaces."),
     STALE,
     command("status", 2, ANY | flag::IN_PAUSE, |worker, conn, _| {
@@ -85,15 +87,6 @@ const SUBS: &[ServerSpec] = &[
     })
     .doc("", "Reports this node's status: peers, shards, load, memory, journal and disk."),
 ];
-
-/// `QUORATE CLUSTER action …`.
-fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    if is_word(args[2], "rotate-ca") {
-        super::rotate_ca::rotate_ca(worker, conn, args);
-    } else {
-        super::membership::cluster(worker, conn, args);
-    }
-}
 
 const SCOPE: ServerSpec = command("scope", 3, ANY, scope)
     .categories(&["connection"])

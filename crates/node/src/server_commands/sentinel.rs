@@ -4,7 +4,7 @@
 //! reachable node with the lowest id in the asked node's region. A node that is cut off from the
 //! majority names none, and clients then ask the next.
 
-use super::{ServerSpec, command};
+use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
 use crate::notify::sentinel_events::SWITCH_MASTER;
 use crate::topology::Distance;
@@ -13,9 +13,29 @@ use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_resp::Reply;
 
-pub(crate) const COMMANDS: &[ServerSpec] =
-    &[command("sentinel", -2, flag::NOSCRIPT | flag::LOADING | flag::STALE, sentinel)
-        .doc("subcommand [name]", "Names the nodes for clients of Redis Sentinel.")];
+pub(crate) const COMMANDS: &[ServerSpec] = &[SENTINEL];
+
+const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
+
+const SENTINEL: ServerSpec =
+    container("sentinel", SUBS, |worker, conn, args| run_sub(worker, conn, &SENTINEL, args))
+        .with(ANY)
+        .categories(&["connection"])
+        .doc("", "Names the nodes for clients of Redis Sentinel.");
+
+const SUBS: &[ServerSpec] = &[
+    command("ckquorum", 3, ANY, sentinel).doc("name", "Checks that this node reaches a majority."),
+    command("get-master-addr-by-name", 3, ANY, sentinel)
+        .doc("name", "Returns the address of the node to use."),
+    ServerSpec::help(sentinel).with(ANY),
+    command("master", 3, ANY, sentinel).doc("name", "Describes the node to use."),
+    command("masters", 2, ANY, sentinel).doc("", "Returns a list that describes the node to use."),
+    command("myid", 2, ANY, sentinel).doc("", "Returns this node's id."),
+    command("replicas", 3, ANY, sentinel).doc("name", "Describes the other nodes of this region."),
+    command("sentinels", 3, ANY, sentinel)
+        .doc("name", "Describes the other nodes of this region as sentinels."),
+    command("slaves", 3, ANY, sentinel).doc("name", "Describes the other nodes of this region."),
+];
 
 const HELP: &[(&str, &str)] = &[
     ("CKQUORUM <name>", "Check that this node reaches a majority."),
@@ -49,27 +69,27 @@ fn sentinel(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     };
     let (sub, mut reply) = (args[1].to_ascii_lowercase(), conn.reply());
     let is_known = args.get(2) == Some(&view.name.as_bytes());
-    match (&sub[..], args.len()) {
-        (b"help", 2) => super::help(&mut reply, "SENTINEL", HELP),
-        (b"myid", 2) => reply.bulk(super::cluster::name(own).as_bytes()),
-        (b"masters", 2) => view.list(&mut reply, "master", |it| it == master.id),
-        (b"get-master-addr-by-name", 3) if !is_known || !view.has_quorum => reply.null_array(),
-        (b"get-master-addr-by-name", 3) => {
+    match &sub[..] {
+        b"help" => super::help(&mut reply, "SENTINEL", HELP),
+        b"myid" => reply.bulk(super::cluster::name(own).as_bytes()),
+        b"masters" => view.list(&mut reply, "master", |it| it == master.id),
+        b"get-master-addr-by-name" if !is_known || !view.has_quorum => reply.null_array(),
+        b"get-master-addr-by-name" => {
             reply.array(2);
             reply.bulk(master.host.as_bytes());
             reply.bulk(master.port.to_string().as_bytes());
         }
-        (b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum", 3) if !is_known => {
+        b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum" if !is_known => {
             reply.error(b"ERR No such master with that name");
         }
-        (b"master", 3) => view.describe(&mut reply, "master", master),
-        (b"replicas" | b"slaves", 3) => view.list(&mut reply, "slave", |it| it != master.id),
-        (b"sentinels", 3) => view.list(&mut reply, "sentinel", |it| it != own),
-        (b"ckquorum", 3) if view.has_quorum => {
+        b"master" => view.describe(&mut reply, "master", master),
+        b"replicas" | b"slaves" => view.list(&mut reply, "slave", |it| it != master.id),
+        b"sentinels" => view.list(&mut reply, "sentinel", |it| it != own),
+        b"ckquorum" if view.has_quorum => {
             reply.simple(&format!("OK {} usable Sentinels", view.nodes.len()));
         }
-        (b"ckquorum", 3) => reply.error(NO_QUORUM.as_bytes()),
-        _ => reply.error(super::wrong_subcommand("SENTINEL", args[1]).as_bytes()),
+        b"ckquorum" => reply.error(NO_QUORUM.as_bytes()),
+        _ => unreachable!("SUBS has no other subcommand"),
     }
 }
 

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 /// The default shard count of a new space.
 const SHARDS: u32 = 4;
 
-const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
+pub(super) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
                      [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \

@@ -3,7 +3,8 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{SHARDS, check, settle};
-use crate::cluster::{LEVEL, USERS_LEVEL};
+use crate::cluster::change::NOT_YET;
+use crate::cluster::{ACTION_RULES_LEVEL, Change, LEVEL, Member, USERS_LEVEL};
 use crate::config::Durability;
 
 /// A node with a user becomes a cluster of three.
@@ -70,6 +71,25 @@ fn there_are_no_new_users_before_all_nodes_know_them() {
     let client = cluster.nodes[0].client();
     let reply = cluster.wait(0, client, "ACL SETUSER a on", 1_000);
     assert!(reply.contains("not available before all nodes are upgraded"), "{reply}");
+}
+
+#[test]
+fn rules_for_actions_reach_no_older_release() {
+    let mut cluster = cluster_at(ACTION_RULES_LEVEL - 1);
+    check(&mut cluster, 1, "ACL SETUSER a +quorate|space +sentinel", "+OK|");
+    for rule in ["-quorate|space|drop", "-sentinel|masters", "(+quorate|byzantine|omit)"] {
+        check(&mut cluster, 1, &format!("ACL SETUSER a {rule}"), &format!("-{NOT_YET}|"));
+    }
+
+    let mut first = Node::with_durability(1, SHARDS, Durability::Sync);
+    let client = first.client();
+    first.check(client, "ACL SETUSER a +@all -quorate|space|drop", "+OK|");
+    let mut cluster = Cluster::grown_at(first, ACTION_RULES_LEVEL - 1);
+    let candidate = Box::new(Member { level: ACTION_RULES_LEVEL - 1, ..Cluster::member(2) });
+    let admit = Change::Admit { hash: b"open".to_vec(), candidate, newer_than: None };
+    let reply = cluster.change(0, admit);
+    assert!(reply.starts_with("-ERR the ACL rules of user 'a' need feature level"), "{reply}");
+    cluster.join(0, 1);
 }
 
 /// Nodes of the first release could not follow these.

@@ -102,7 +102,9 @@ fn acl_categories_are_those_of_redis() {
     }
     for (name, ours) in categories(node.client()) {
         assert!(
-            name.starts_with("quorate") || name == "sentinel" || theirs.get(&name) == Some(&ours),
+            name.starts_with("quorate")
+                || name.starts_with("sentinel")
+                || theirs.get(&name) == Some(&ours),
             "{name}: {ours:?}"
         );
     }

@@ -269,3 +269,44 @@ fn what_was_refused_is_logged() {
     node.check(admin, "ACL LOG RESET", "+OK|");
     node.check(admin, "ACL LOG", "*0|");
 }
+
+#[test]
+fn actions_and_sentinel_subcommands_have_their_own_entries() {
+    const LINES: [&str; 7] = [
+        "QUORATE BYZANTINE OMIT",
+        "QUORATE BYZANTINE RESERVE x x:",
+        "QUORATE SPACE LIST",
+        "QUORATE SPACE DROP x",
+        "QUORATE RECOVER 1",
+        "SENTINEL MASTERS",
+        "SENTINEL MASTER mymaster",
+    ];
+    let mut node = Node::new(1);
+    let admin = node.client();
+    for (rules, expected) in [
+        ("+quorate|byzantine|omit +quorate|space|list +sentinel|masters", "+-+--+-"),
+        ("+@all -quorate|byzantine|omit -quorate|space|drop -sentinel|master", "-++-++-"),
+        ("-quorate|space|drop +quorate|space +quorate|recover|list", "--++---"),
+        ("(+quorate|space|list)", "--+----"),
+        ("+@all -@admin", "+----++"),
+        ("+@connection", "+----++"),
+        // These mean what they meant without the entries.
+        ("+@admin", "+++++--"),
+        ("+@all -@connection", "+++++--"),
+        ("+@all -@admin -@connection", "-------"),
+        ("+quorate|byzantine +sentinel", "++---++"),
+        ("+@all -quorate|byzantine -sentinel", "--+++--"),
+        ("+@all -quorate", "-----++"),
+    ] {
+        node.check(admin, &format!("ACL SETUSER u reset on nopass {rules}"), "+OK|");
+        let client = node.client();
+        node.check(client, "AUTH u x", "+OK|");
+        let sign = |line| if node.run(client, line).starts_with("-NOPERM") { '-' } else { '+' };
+        assert_eq!(String::from_iter(LINES.map(sign)), expected, "{rules}");
+    }
+    for rule in ["+quorate|space|foo", "+quorate|status|x", "+sentinel|failover", "+config|get|x"] {
+        let reply = node.run(admin, &format!("ACL SETUSER u {rule}"));
+        assert!(reply.contains("Unknown command or category"), "{rule}: {reply}");
+    }
+    assert!(node.run(admin, "QUORATE SPACE foo").starts_with("-ERR QUORATE SPACE has LIST"));
+}
