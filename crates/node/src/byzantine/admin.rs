@@ -1,18 +1,36 @@
 //! `QUORATE BYZANTINE`, the byzantine cases of `QUORATE SPACE`, and reservations in the cluster map.
 
+use super::spaces::Reservation;
 use crate::clients::conn::Conn;
+use crate::clients::fanout::fan_out_for;
+use crate::clients::scan::page_of;
+use crate::cluster::change::NOT_YET;
 use crate::cluster::reserved::{check_apart, check_name};
 use crate::cluster::{BYZANTINE_LEVEL, Change};
 use crate::protocol::byzantine::{Space, Task, Verb};
 use crate::protocol::event::Effect;
+use crate::protocol::ids::ConnId;
+use crate::protocol::message::{Forwarded, Message};
+use crate::protocol::peer::message::Body;
+use crate::protocol::replies;
+use crate::protocol::request::{Args, Origin};
 use crate::worker::Worker;
+use crate::worker::command::Command;
 use quorate_base::Millis;
+use quorate_base::text::prefix_pattern;
+use quorate_data::database;
 use quorate_data::parse::is_word;
-use quorate_resp::Reply;
+use quorate_resp::{Proto, Reply};
 use std::sync::Arc;
 
 pub(crate) const USAGE: &str = "ERR QUORATE BYZANTINE has OMIT, and these subcommands for `quorate space`: \
                      RESERVE name prefix, and KEY, MEMBER, ACCEPT, FORGET, CHARTER or EXPORT name";
+
+const HAS_KEYS: &str = "ERR keys with this prefix exist, and a byzantine space starts empty; \
+                        rename or delete them, or choose another prefix";
+
+/// The `COUNT` of each page in the search for keys with a prefix.
+const SCAN_COUNT: &[u8] = if cfg!(test) { b"1" } else { b"10000" };
 
 const VERBS: [(&str, Verb); 6] = [
     ("key", Verb::Key),
@@ -47,7 +65,8 @@ pub(crate) fn command(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-/// Without a cluster map, this only checks the name and prefix.
+/// Reserves a prefix that has no keys, which would become unreachable. Without a cluster map, this
+/// only checks.
 fn reserve(worker: &mut Worker, conn: &mut Conn, name: String, prefix: &[u8]) {
     let (config, known) = (&worker.config, &worker.clients.byzantine.all);
     let ordinary = config.map.spaces().iter();
@@ -58,10 +77,54 @@ fn reserve(worker: &mut Worker, conn: &mut Conn, name: String, prefix: &[u8]) {
     match check_apart(new, ordinary.chain(byzantine.clone().filter(|other| *other != new))) {
         Err(text) => conn.error(&text),
         // A change of members must not depend on the cluster's quorum.
-        Ok(()) if { byzantine }.any(|other| other == new) || !worker.topology.is_dynamic() => {
-            conn.reply().ok();
+        Ok(()) if { byzantine }.any(|other| other == new) => conn.reply().ok(),
+        Ok(()) if !worker.topology.has_level(BYZANTINE_LEVEL) => conn.error(NOT_YET),
+        Ok(()) => {
+            let reply_id = conn.output.reserve(0);
+            conn.wait_for_last();
+            // A disconnection cancels the client's requests at these workers.
+            conn.forwarded = (0..worker.config.workers).collect();
+            conn.byzantine.reservation =
+                Some(Box::new(Reservation { reply_id, name, prefix: prefix.into() }));
+            scan(worker, (conn.id, reply_id), prefix, 0);
         }
-        Ok(()) => worker.ask_meta(conn, Change::Reserve(name, prefix.into()), false),
+    }
+}
+
+/// Requests a page of the ordinary keys with `prefix`, whatever the client's rights and scope.
+fn scan(worker: &mut Worker, (conn, slot): (ConnId, u64), prefix: &[u8], cursor: u64) {
+    let name = database::key(worker.databases.numbers.inside(0), b"scan");
+    let (cursor, pattern) = (cursor.to_string(), prefix_pattern(prefix));
+    let args = [&name[..], cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", SCAN_COUNT];
+    if worker.topology.in_cluster() {
+        let Some(Command::Data(spec)) = worker.commands.get(&name) else {
+            unreachable!("SCAN is a data command");
+        };
+        fan_out_for(worker, Origin::Remote { worker: worker.id, conn, slot }, spec, &args);
+    } else {
+        let forwarded = Forwarded { conn, slot, args: Args::new(&args), proto: Proto::Resp2 };
+        worker.turn.send(worker.id, Message::Forward(forwarded));
+    }
+}
+
+/// Continues a reservation with the reply to [`scan`].
+pub(crate) fn on_page(worker: &mut Worker, id: ConnId, reservation: Box<Reservation>, page: &[u8]) {
+    let slot = reservation.reply_id;
+    match (page_of(page), worker.shards.db.map().meta()) {
+        (None, _) => worker.on_reply(id, slot, page.to_vec()),
+        (Some((_, [_, ..])), _) => worker.on_reply(id, slot, replies::error(HAS_KEYS)),
+        (Some((0, _)), None) => worker.on_reply(id, slot, b"+OK\r\n".to_vec()),
+        (Some((0, _)), Some(meta)) => {
+            let change = Change::Reserve(reservation.name, reservation.prefix);
+            let origin = Origin::Remote { worker: worker.id, conn: id, slot };
+            worker.request(meta, origin, Proto::Resp2, Body::Change(Box::new(change)));
+        }
+        (Some((cursor, _)), _) => {
+            let Some(client) = worker.clients.connected.get_mut(&id) else { return };
+            let prefix = reservation.prefix.clone();
+            client.conn.byzantine.reservation = Some(reservation);
+            scan(worker, (id, slot), &prefix, cursor);
+        }
     }
 }
 

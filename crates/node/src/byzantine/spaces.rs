@@ -31,6 +31,23 @@ pub(crate) struct Session {
     pub(super) awaited: Option<Box<(u64, Awaited)>>,
     /// `QUORATE BYZANTINE OMIT`: commands on all keys skip these spaces.
     pub(super) omits: bool,
+    pub(super) reservation: Option<Box<Reservation>>,
+}
+
+/// A `QUORATE BYZANTINE RESERVE` that is searching for keys with its prefix.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    pub(super) reply_id: u64,
+    pub(super) name: String,
+    pub(super) prefix: Vec<u8>,
+}
+
+impl Session {
+    /// Takes the reservation that waits for this reply, if there is one.
+    #[inline]
+    pub(crate) fn take_reservation(&mut self, reply_id: u64) -> Option<Box<Reservation>> {
+        self.reservation.take_if(|it| it.reply_id == reply_id)
+    }
 }
 
 #[derive(Debug)]

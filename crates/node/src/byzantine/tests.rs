@@ -2,6 +2,7 @@ use super::{Request, Space, Task};
 use crate::protocol::event::Event;
 use crate::protocol::ids::ConnId;
 use crate::testing::Node;
+use crate::testing::cluster::Cluster;
 
 /// A client of a gateway of the space `ledger`, whose replies the test supplies.
 struct Gateway(Node, ConnId);
@@ -108,4 +109,38 @@ fn a_receipt_needs_the_permissions_of_its_command() {
         it.local(line, "-NOPERM");
     }
     assert!(matches!(it.diverted("QUORATE RECEIPT GET l:own", ":1|").0, Request::Receipt(_)));
+}
+
+/// Checks `RESERVE` beside many keys, in database 0 before and after a swap.
+fn check_reserve(mut run: impl FnMut(&str) -> String, reserved: &str) {
+    let many = String::from_iter((0..300).map(|n| format!(" other{n} v")));
+    assert_eq!(run("ACL SETUSER shop on nopass ~shop:* +auth +quorate|byzantine"), "+OK|");
+    for key in ["h[r]*1", "h[r]*2"] {
+        assert_eq!(run(&format!("MSET {key} kept hr1 v{many}")), "+OK|");
+        assert_eq!(run("AUTH shop x"), "+OK|");
+        let reply = run("QUORATE BYZANTINE RESERVE x h[r]*");
+        assert!(reply.starts_with("-ERR keys with this prefix exist"), "{reply}");
+        assert_eq!(run("AUTH default x"), "+OK|");
+        assert_eq!(run(&format!("GETDEL {key}")), "$4|kept|");
+        assert_eq!(run("SWAPDB 0 1"), "+OK|");
+    }
+    assert_eq!(run("QUORATE BYZANTINE RESERVE x h[r]*"), reserved);
+}
+
+#[test]
+fn a_standalone_node_reports_that_a_prefix_has_keys() {
+    let mut node = Node::with_databases(2);
+    let client = node.client();
+    check_reserve(|line| node.run(client, line), "+OK|");
+}
+
+#[test]
+fn a_cluster_does_not_reserve_a_prefix_that_has_keys() {
+    let mut cluster = Cluster::grown_from(Node::with_databases(2));
+    let at = cluster.join(0, 2);
+    cluster.advance(3_000);
+    let client = cluster.nodes[at].client_at(1);
+    assert_eq!(cluster.run(at, client, "QUORATE SCOPE NODE"), "+OK|");
+    check_reserve(|line| cluster.wait(at, client, line, 10_000), ":0|");
+    assert!(cluster.wait(at, client, "GET h[r]*1", 1_000).starts_with("-BYZANTINE"));
 }

@@ -28,7 +28,7 @@ pub(super) use show::{recovery_warning, replicas, show, title};
 
 /// How long a node may take to reply. An export has no limit but the size of the space.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(3600);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
     match verb {
@@ -85,7 +85,8 @@ fn only(at: &At, address: &str) -> At {
 
 /// Sends `QUORATE BYZANTINE`, and returns the text of the reply.
 fn ask(at: &At, words: &[&str]) -> Result<String, String> {
-    let timeout = if words[0] == "EXPORT" { EXPORT_TIMEOUT } else { REPLY_TIMEOUT };
+    let reads_all_keys = matches!(words[0], "EXPORT" | "RESERVE");
+    let timeout = if reads_all_keys { SCAN_TIMEOUT } else { REPLY_TIMEOUT };
     match ask_any(at, &[&["QUORATE", "BYZANTINE"], words].concat(), timeout) {
         Ok(reply) => Ok(reply.as_str().unwrap_or_default().to_owned()),
         Err(why) if why.to_lowercase().starts_with("unknown subcommand") => {
@@ -100,7 +101,8 @@ fn ask_member(at: &At, verb: &str, name: &str) -> Result<LocalMember, String> {
         .map_err(|error| format!("malformed reply: {error}"))
 }
 
-/// Reserves a prefix, unless it has ordinary keys, which would become unreachable.
+/// Reserves a prefix, unless it has ordinary keys, which would become unreachable. Older nodes do
+/// not check that, and none does if the prefix is already reserved.
 fn reserve(at: &At, charter: &Charter) -> Result<(), String> {
     let prefix = String::from_utf8_lossy(&charter.prefix);
     let mut session = Session::open(at, REPLY_TIMEOUT)?;
