@@ -10,9 +10,11 @@
 //! transactions.
 
 use crate::clients::conn::{Conn, Parked};
+use crate::cluster::MEMBER_IDS_LEVEL;
 use crate::distributed_txn::driver::{Driver, Transaction};
 use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
+use crate::protocol::batch_outcome::unknown_for_member;
 use crate::protocol::message::TransactionRequest;
 use crate::protocol::parts::members_of;
 use crate::protocol::plan::{Division, Rider, Whole};
@@ -124,7 +126,7 @@ impl Worker {
         let is_alone = |what: &TransactionRequest| {
             what.division.whole.as_ref().is_none_or(|whole| whole.is_alone)
         };
-        // They share a request id, by which each of their clients can ask for all replies.
+        // Below `MEMBER_IDS_LEVEL`, each client can ask for the replies of the whole batch.
         let user = waiting.front().and_then(user_of);
         let may_join = |what: &&TransactionRequest| !is_alone(what) && user_of(what) == user;
         let count = waiting.iter().take(most).take_while(may_join).count();
@@ -203,9 +205,14 @@ impl Driver<'_> {
         alone.iter().for_each(|what| self.transactions.note_end(what.origin));
         let is_known = all.is_some() || reply.starts_with(b"-UNKNOWN");
         let now = self.turn.now.mono;
-        for what in alone.extract_if(.., |what| is_known || now >= what.until) {
-            let own = take_value(&mut rest).ok().flatten().unwrap_or(reply);
-            self.turn.replies.push((what.origin, own.to_vec()));
+        let has_member_ids = self.topology.all_know(self.links, MEMBER_IDS_LEVEL);
+        let answered = alone.extract_if(.., |what| is_known || now >= what.until);
+        for (member, what) in answered.enumerate() {
+            let own = unknown_for_member(&self.turn.request_ids, reply, member);
+            let own = own
+                .filter(|_| has_member_ids)
+                .unwrap_or_else(|| take_value(&mut rest).ok().flatten().unwrap_or(reply).to_vec());
+            self.turn.replies.push((what.origin, own));
         }
         // At the front, to preserve pipeline order.
         if let Some(waiting) = transaction.line.and_then(|line| self.line(line)) {

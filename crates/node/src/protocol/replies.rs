@@ -16,6 +16,9 @@ pub(crate) const TOO_LONG: &str =
 
 pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
+/// The beginning of [`executed`].
+pub(super) const EXECUTED: &[u8] = b"*2\r\n$8\r\nEXECUTED\r\n";
+
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     Reply::new(&mut out, Proto::Resp2).error(text.as_bytes());
@@ -68,7 +71,7 @@ pub(crate) fn unknown(ids: &RequestIds, shard: ShardId, id: RequestId) -> Vec<u8
 
 /// To `QUORATE OUTCOME`: the request was executed, with this reply.
 pub(crate) fn executed(reply: &[u8]) -> Vec<u8> {
-    [b"*2\r\n$8\r\nEXECUTED\r\n", reply].concat()
+    [EXECUTED, reply].concat()
 }
 
 /// To `QUORATE OUTCOME`: the request was not executed, and never will be.
