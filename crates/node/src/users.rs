@@ -12,6 +12,7 @@
 //!
 //! `rights.rs` checks commands against these rules.
 
+pub(crate) mod fetch;
 pub(crate) mod rights;
 
 use crate::stale_reads::setting::Setting;
@@ -101,6 +102,8 @@ pub enum Admission {
     WrongPassword,
     /// The user may not execute `QUORATE STATUS`.
     Forbidden,
+    /// The node has just started, and does not know the current users yet.
+    Undecided,
 }
 
 impl Credentials {

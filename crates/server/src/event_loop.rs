@@ -315,6 +315,7 @@ impl Shared {
                 _ => tracing::warn!(target: "script", "{text}"),
             },
             Effect::Notice(text) => tracing::info!("{text}"),
+            Effect::Warning(text) => tracing::warn!("{text}"),
             Effect::Shard(event) => {
                 if self.outlets.shard_events.note(event) {
                     let events = Arc::clone(&self.outlets.shard_events);

@@ -25,6 +25,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
 
+/// The interval between access checks while the node fetches the users, which takes seconds at most.
+const ADMISSION_RETRY: Duration = Duration::from_millis(50);
+
 /// Timeout for a worker's response. A healthy turn takes milliseconds.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -193,12 +196,17 @@ impl Watch {
         self.around.clock.now().mono
     }
 
-    /// Checks whether `who` may see the dashboard.
+    /// Checks whether `who` may see the dashboard. Like a client, it waits until a starting node has
+    /// the users, so the result is never [`Admission::Undecided`].
     pub(crate) async fn admission(&self, who: Option<Credentials>) -> Result<Admission, String> {
-        let (sender, receiver) = oneshot::channel();
-        self.around.inboxes.send(0, Input::Admission(who, sender));
-        let answer = timeout(ANSWER_PATIENCE, receiver).await.ok().and_then(Result::ok);
-        answer.ok_or_else(|| "worker 0 does not answer".into())
+        loop {
+            let (sender, receiver) = oneshot::channel();
+            self.around.inboxes.send(0, Input::Admission(who.clone(), sender));
+            match timeout(ANSWER_PATIENCE, receiver).await.ok().and_then(Result::ok) {
+                Some(Admission::Undecided) => tokio::time::sleep(ADMISSION_RETRY).await,
+                answer => return answer.ok_or_else(|| "worker 0 does not answer".into()),
+            }
+        }
     }
 
     /// The cluster as this node sees it.

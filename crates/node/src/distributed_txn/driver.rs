@@ -756,6 +756,7 @@ impl Worker {
             InternalRequest::Listed { transaction } => {
                 listings::on_listed(self, transaction, reply);
             }
+            InternalRequest::FetchUsers => crate::worker::users::on_fetch_answer(self, &reply),
             InternalRequest::Nothing => {}
         }
     }

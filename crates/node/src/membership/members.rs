@@ -198,6 +198,7 @@ impl Worker {
         self.restart_gathers();
         residency::worker::tick(self);
         byzantine::admin::tick(self);
+        crate::worker::users::tick(self);
         self.replan_transactions();
         if let Some(request) = signer(self).tick() {
             self.submit_change(Change::Ledger(request));
@@ -271,6 +272,7 @@ impl Worker {
     /// Adopts a peer's map, or replies with this node's if that is newer.
     pub(crate) fn on_map(&mut self, from: NodeId, bytes: &[u8]) {
         let Some(map) = ClusterMap::decode(bytes) else { return };
+        self.cluster.user_fetch.on_peer_map();
         if let Some(repair) = self.cluster.dynamic.as_mut().and_then(|d| d.repair.as_mut()) {
             repair.on_map(from, &map);
         }

@@ -265,6 +265,8 @@ pub enum Effect {
     },
     /// Log a notice for the operator.
     Notice(String),
+    /// Log a warning for the operator.
+    Warning(String),
     /// Log a shard event. One log line may cover many shards.
     Shard(ShardEvent),
     /// Log that stored data is corrupt.

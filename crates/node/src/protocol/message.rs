@@ -185,6 +185,10 @@ pub enum Message {
     },
     /// See `cluster/rollout.rs`.
     AwaitVersion(Asker),
+    /// To the meta group's home: the sender has replayed its logs. See `users/fetch.rs`.
+    Started,
+    /// From the meta group's home: clients need no longer wait for the users.
+    UsersFetched,
     /// For a worker whose clients track keys.
     UnnamedReads(UnnamedReads),
     /// The bytes of replies that the sender's clients have not read yet.

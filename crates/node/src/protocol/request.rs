@@ -148,6 +148,8 @@ pub(crate) enum InternalRequest {
     MayFound(ShardId),
     /// A command over all keys, for a transaction.
     Listed { transaction: u64 },
+    /// Fetches the current users at startup.
+    FetchUsers,
     /// The reply is ignored.
     Nothing,
 }

@@ -111,7 +111,8 @@ pub(crate) fn outcome_of_change(current: &Known, answer: &[u8]) -> Vec<u8> {
     }
 }
 
-fn read_answer(answer: &[u8]) -> Option<(Known, Vec<u8>)> {
+/// Decodes an [`answer`].
+pub(crate) fn read_answer(answer: &[u8]) -> Option<(Known, Vec<u8>)> {
     let mut reader = Reader::new(answer.get(1..)?);
     let version = (reader.u8()?, reader.u64()?);
     let reply = reader.bytes()?.to_vec();
@@ -183,7 +184,7 @@ impl Worker {
         rollout::confirm_known(self);
     }
 
-    fn broadcast_definitions(&mut self, known: &Known) {
+    pub(crate) fn broadcast_definitions(&mut self, known: &Known) {
         self.follow_functions(known);
         let own = self.id;
         for worker in (0..self.config.workers).filter(|worker| *worker != own) {

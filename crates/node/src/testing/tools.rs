@@ -2,6 +2,7 @@
 
 use super::layout::cluster_of;
 use crate::testing::cluster::Cluster;
+use crate::users::fetch::USERS_FETCH_MS;
 
 #[track_caller]
 fn check(cluster: &mut Cluster, at: usize, client: u64, line: &str, reply: &str) {
@@ -58,7 +59,7 @@ fn a_node_that_has_just_started_counts_all_of_its_keys() {
         cluster.crash(2);
         cluster.restart(2);
         let client = cluster.nodes[2].client();
-        assert!(cluster.wait(2, client, "INFO", 2_000).contains("|# Keyspace|"));
+        assert!(cluster.wait(2, client, "INFO", USERS_FETCH_MS + 500).contains("|# Keyspace|"));
     }
 }
 

@@ -2,10 +2,12 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use super::layout::{SHARDS, check, settle};
+use super::layout::{SHARDS, check, cluster_of, settle};
 use crate::cluster::change::NOT_YET;
 use crate::cluster::{ACTION_RULES_LEVEL, Change, LEVEL, Member, USERS_LEVEL};
 use crate::config::Durability;
+use crate::users::Admission;
+use crate::users::fetch::USERS_FETCH_MS;
 
 /// A node with a user becomes a cluster of three.
 fn cluster_at(level: u32) -> Cluster {
@@ -111,5 +113,56 @@ fn shards_and_functions_stay_as_they_are_before_all_nodes_know_others() {
                 "{line}: {reply}"
             );
         }
+    }
+}
+
+const NOAUTH: &str = "-NOAUTH Authentication required.|";
+
+fn warnings(cluster: &Cluster, at: usize) -> Vec<&str> {
+    let logged = cluster.nodes[at].logged.iter();
+    logged.filter(|(level, _)| *level == 3).map(|(_, text)| text.as_str()).collect()
+}
+
+#[test]
+fn a_restarted_node_fetches_the_users_before_it_serves() {
+    let mut cluster = cluster_of(5, 2);
+    let meta = cluster.nodes[0].map().unwrap().meta;
+    let voters = cluster.holders(meta);
+    let mut order = Vec::from_iter(0..5);
+    order.sort_by_key(|at| voters.contains(&(*at as u64 + 1)));
+    let [at, stale_peer, .., current] = order[..] else { unreachable!() };
+    [at, stale_peer].into_iter().for_each(|node| cluster.crash(node));
+    check(&mut cluster, current, "CONFIG SET requirepass secret", "+OK|");
+    // At first it reaches only a node that has missed the change too.
+    for node in [at, stale_peer] {
+        order[2..].iter().for_each(|other| cluster.cut(node, *other, true));
+        cluster.restart(node);
+    }
+    let clients = [0, 1].map(|worker| cluster.nodes[at].client_at(worker));
+    for client in clients {
+        assert_eq!(cluster.wait(at, client, "ACL WHOAMI\r\nAUTH secret", 500), "");
+    }
+    assert_eq!(cluster.nodes[at].workers[0].admission(None), Admission::Undecided);
+    cluster.isolate(at, false);
+    cluster.advance(1_000);
+    for client in clients {
+        assert_eq!(cluster.nodes[at].text(client), format!("{NOAUTH}+OK|"));
+    }
+    cluster.advance(USERS_FETCH_MS);
+    assert_eq!(warnings(&cluster, at), [""; 0]);
+}
+
+#[test]
+fn a_node_that_starts_alone_uses_its_stored_users_and_warns() {
+    for level in [LEVEL, USERS_LEVEL - 1] {
+        let mut cluster = cluster_at(level);
+        cluster.crash(2);
+        cluster.isolate(2, true);
+        cluster.restart(2);
+        let client = cluster.nodes[2].client();
+        assert_eq!(cluster.wait(2, client, "AUTH early pw", USERS_FETCH_MS - 500), "");
+        cluster.advance(1_000);
+        assert_eq!(cluster.nodes[2].text(client), "+OK|");
+        assert!(matches!(warnings(&cluster, 2)[..], [text] if text.contains("its stored users")));
     }
 }

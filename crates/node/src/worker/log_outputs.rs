@@ -17,6 +17,7 @@ use crate::replication::replica::{Phase, ReplicaView};
 use crate::replication::{catch_up, pace};
 use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
+use crate::users::fetch::UserFetch;
 use crate::worker::{Worker, handlers, replay, stale_reads};
 use crate::{config, journal};
 use quorate_base::ids::NodeId;
@@ -39,6 +40,7 @@ pub(crate) struct ClusterParts {
     pub(crate) surveys: Surveys,
     pub(crate) inquiries: super::inquiries::Inquiries,
     pub(crate) rollouts: Rollouts,
+    pub(crate) user_fetch: UserFetch,
     pub(crate) waits: ReplicaWaits,
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,
@@ -57,7 +59,8 @@ impl ClusterParts {
     pub(crate) fn new(cluster: Option<&config::Cluster>) -> Self {
         let map = cluster.and_then(|cluster| cluster.map.as_ref());
         let dynamic = map.map(|_| Box::new(Dynamic::new()));
-        Self { dynamic, ..Self::default() }
+        let user_fetch = UserFetch::new(map.is_some_and(|map| map.version > 0));
+        Self { dynamic, user_fetch, ..Self::default() }
     }
 }
 

@@ -108,7 +108,7 @@ impl ManualCluster {
     pub(super) fn carry_out(&mut self, node: usize, worker: WorkerId, effect: Effect) {
         match effect {
             Effect::Shard(event) => self.note(node, Happened::Shard(event)),
-            Effect::Notice(text) => self.note(node, Happened::Notice(text)),
+            Effect::Notice(text) | Effect::Warning(text) => self.note(node, Happened::Notice(text)),
             Effect::Shutdown => self.kill(node),
             Effect::Observe { job } => {
                 let outside = Box::new(self.seen(node).unwrap_or_default());

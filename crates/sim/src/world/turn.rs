@@ -194,6 +194,7 @@ impl World {
             }
             // Only a manual cluster handles these.
             Effect::Notice(_)
+            | Effect::Warning(_)
             | Effect::Shutdown
             | Effect::Observe { .. }
             | Effect::RoundTrip { .. }

@@ -1,0 +1,64 @@
+//! Keeps the users current across nodes: drives `users/fetch.rs`.
+
+use super::Worker;
+use crate::cluster::{Change, USERS_LEVEL, definitions};
+use crate::protocol::event::Effect;
+use crate::protocol::ids::home;
+use crate::protocol::message::Message;
+use crate::protocol::peer::message::Body;
+use crate::protocol::request::InternalRequest;
+use crate::script::functions::{CHANGED, read_answer};
+use crate::users::fetch::Step;
+use crate::users::{self, DEFAULT};
+
+/// Runs periodically in a dynamic cluster.
+pub(crate) fn tick(worker: &mut Worker) {
+    if worker.cluster.user_fetch.is_pending() {
+        tick_fetch(worker);
+    }
+}
+
+fn tick_fetch(worker: &mut Worker) {
+    let (map, fetch) = (worker.topology.dynamic_map(), &mut worker.cluster.user_fetch);
+    let (meta, fetcher) = (map.meta, home(map.meta, worker.config.workers));
+    if fetch.take_start_report() {
+        worker.turn.send(fetcher, Message::Started);
+    }
+    if worker.id != fetcher {
+        return;
+    }
+    match fetch.step(worker.turn.now.mono, map.level >= USERS_LEVEL, map.nodes.len() == 1) {
+        Step::Wait => {}
+        Step::Request => {
+            let nothing = definitions::Change::Users(users::Change::Set(DEFAULT.to_vec(), vec![]));
+            let body = Body::Change(Box::new(Change::Functions(nothing.encode())));
+            worker.send_internal_request(meta, InternalRequest::FetchUsers, body);
+        }
+        Step::Serve(warning) => {
+            worker.turn.effects.extend(warning.map(|text| Effect::Warning(text.into())));
+            finish_fetch(worker);
+        }
+    }
+}
+
+/// Handles the meta group's answer to the fetch. After an error the next tick retries.
+pub(crate) fn on_fetch_answer(worker: &mut Worker, answer: &[u8]) {
+    match answer.starts_with(&[CHANGED]).then(|| read_answer(answer)).flatten() {
+        Some((known, _)) => {
+            worker.broadcast_definitions(&known);
+            finish_fetch(worker);
+        }
+        None => worker.cluster.user_fetch.on_request_failed(),
+    }
+}
+
+/// Lets all workers serve. Each has been sent the newest users before.
+fn finish_fetch(worker: &mut Worker) {
+    worker.turn.broadcast(&worker.topology, &|| Message::UsersFetched);
+    on_fetched(worker);
+}
+
+pub(super) fn on_fetched(worker: &mut Worker) {
+    worker.cluster.user_fetch.finish();
+    worker.clients.release_held();
+}
