@@ -4,6 +4,7 @@
 //! reachability.rs  unreachable nodes, leaderless shards, links, addresses
 //! nodes.rs         problems that a node reports about itself
 //! source.rs        interrupted replication from a Redis server
+//! users.rs         nodes that have missed an ACL change
 //! replicas.rs      missing, lagging and unmovable replicas
 //! locality.rs      voter and reader regions that lack their replicas
 //! residency.rs     residency rules that are stuck or violated
@@ -23,6 +24,7 @@ mod residency;
 mod source;
 #[cfg(test)]
 mod tests;
+mod users;
 
 use crate::args::At;
 use crate::survey::Survey;
@@ -144,6 +146,7 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
     reachability::find(survey, &mut found);
     nodes::find(survey, &mut found);
     source::find(survey, &mut found);
+    users::find(survey, &mut found);
     replicas::find(survey, &mut found);
     locality::find(survey, &mut found);
     residency::find(survey, &mut found);

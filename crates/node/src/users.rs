@@ -12,6 +12,7 @@
 //!
 //! `rights.rs` checks commands against these rules.
 
+pub(crate) mod confirmations;
 pub(crate) mod fetch;
 pub(crate) mod rights;
 

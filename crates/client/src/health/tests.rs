@@ -460,3 +460,24 @@ fn a_partition_between_regions_names_the_spaces_that_each_side_lacks() {
         "{advice}"
     );
 }
+
+#[test]
+fn nodes_that_have_missed_an_acl_change_are_named() {
+    let named = |nodes: &[Value]| {
+        let mut problems = problems(&survey(nodes)).into_iter();
+        problems.find(|it| it.what.contains("missed an ACL change")).map(|it| it.nodes)
+    };
+    // The other nodes report nothing, like older releases.
+    let mut nodes = members();
+    nodes[0]["user_change"] = json!({"version": 2, "confirmed": [2]});
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+    nodes[0]["user_change"]["missed"] = json!([3]);
+    assert_eq!((said(&survey(&nodes)).0, named(&nodes)), (Health::Degraded, Some(vec![3])));
+    nodes[2]["cluster"]["version"] = json!(2);
+    assert_eq!(named(&nodes), None);
+    lose(&mut nodes, &[3]);
+    nodes[1]["user_change"] = json!({"version": 1, "confirmed": [3]});
+    assert_eq!(named(&nodes), Some(vec![3]));
+    nodes[1]["user_change"]["version"] = json!(2);
+    assert_eq!(named(&nodes), None);
+}

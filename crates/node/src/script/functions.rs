@@ -168,6 +168,9 @@ impl Worker {
         if known.version <= self.functions.known.version {
             return;
         }
+        if known.definitions.users != self.functions.known.definitions.users {
+            crate::worker::users::on_changed(self, known.version);
+        }
         self.follow_users(&known.definitions.users);
         self.follow_settings(&known.definitions.settings);
         self.follow_numbers(known.definitions.numbers());

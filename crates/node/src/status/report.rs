@@ -81,6 +81,22 @@ pub struct NodeStatus {
     pub residency: Option<ResidencyStatus>,
     /// The byzantine spaces that the node hosts or its cluster reserves.
     pub byzantine: Vec<ByzantineStatus>,
+    /// The last change of the users that this node has seen since its start.
+    pub user_change: Option<UserChangeStatus>,
+}
+
+/// Which other nodes apply a change of the users. Releases that cannot confirm are in neither list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UserChangeStatus {
+    /// A version of the cluster map that has the change.
+    pub version: u64,
+    /// How long ago this node learned of it.
+    pub age_ms: Millis,
+    /// The nodes that have confirmed it.
+    pub confirmed: Vec<NodeId>,
+    /// The nodes whose confirmation is overdue.
+    pub missed: Vec<NodeId>,
 }
 
 /// Progress reported by `quorate backup`.

@@ -4,8 +4,9 @@ use super::Node;
 use super::cluster::Cluster;
 use super::layout::{SHARDS, check, cluster_of, settle};
 use crate::cluster::change::NOT_YET;
-use crate::cluster::{ACTION_RULES_LEVEL, Change, LEVEL, Member, USERS_LEVEL};
+use crate::cluster::{ACTION_RULES_LEVEL, Change, LEVEL, Member, ROLLOUT_LEVEL, USERS_LEVEL};
 use crate::config::Durability;
+use crate::status::PeerAbout;
 use crate::users::Admission;
 use crate::users::fetch::USERS_FETCH_MS;
 
@@ -165,4 +166,42 @@ fn a_node_that_starts_alone_uses_its_stored_users_and_warns() {
         assert_eq!(cluster.nodes[2].text(client), "+OK|");
         assert!(matches!(warnings(&cluster, 2)[..], [text] if text.contains("its stored users")));
     }
+}
+
+/// Returns the nodes that have confirmed the last change to the first node, and those that have
+/// missed it.
+fn confirmations(cluster: &Cluster) -> (Vec<u64>, Vec<u64>) {
+    let node = &cluster.nodes[0];
+    let change = node.workers[0].status(node.now).user_change.unwrap();
+    (change.confirmed, change.missed)
+}
+
+#[test]
+fn a_node_that_has_missed_a_change_is_reported_until_it_catches_up() {
+    let mut cluster = cluster_of(3, 2);
+    cluster.isolate(2, true);
+    cluster.advance(3_000);
+    check(&mut cluster, 1, "ACL SETUSER a on nopass", "+OK|");
+    assert_eq!(confirmations(&cluster).1, [0; 0], "it is not overdue yet");
+    cluster.advance(2_000);
+    assert_eq!(confirmations(&cluster), (vec![2], vec![3]));
+    cluster.isolate(2, false);
+    cluster.advance(2_000);
+    assert_eq!(confirmations(&cluster), (vec![2, 3], vec![]));
+    // Other definitions are not ACL changes.
+    cluster.isolate(2, true);
+    cluster.advance(3_000);
+    check(&mut cluster, 1, "CONFIG SET notify-keyspace-events KEA", "+OK|");
+    cluster.advance(2_000);
+    assert_eq!(confirmations(&cluster).1, [0; 0]);
+}
+
+#[test]
+fn a_release_that_cannot_confirm_is_not_reported() {
+    let mut cluster = cluster_at(ROLLOUT_LEVEL - 1);
+    let about = PeerAbout { level: ROLLOUT_LEVEL - 1, ..PeerAbout::default() };
+    cluster.nodes[0].workers[0].note_about(3, about);
+    check(&mut cluster, 1, "ACL SETUSER a on nopass", "+OK|");
+    cluster.advance(2_000);
+    assert_eq!(confirmations(&cluster), (vec![2], vec![]));
 }

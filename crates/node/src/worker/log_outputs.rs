@@ -17,6 +17,7 @@ use crate::replication::replica::{Phase, ReplicaView};
 use crate::replication::{catch_up, pace};
 use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
+use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
 use crate::worker::{Worker, handlers, replay, stale_reads};
 use crate::{config, journal};
@@ -41,6 +42,8 @@ pub(crate) struct ClusterParts {
     pub(crate) inquiries: super::inquiries::Inquiries,
     pub(crate) rollouts: Rollouts,
     pub(crate) user_fetch: UserFetch,
+    /// The last change of the users that this node has seen; kept by worker 0.
+    pub(crate) user_change: Option<Confirmations>,
     pub(crate) waits: ReplicaWaits,
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,

@@ -158,6 +158,9 @@ impl Worker {
                 rollout::on_asked(self, Asker { node: from, worker, version });
             }
             PeerMessage::KnowsVersion { version, by, of } => {
+                if let Some(change) = &mut self.cluster.user_change {
+                    change.on_confirmed(from, version, (by, of));
+                }
                 rollout::on_confirmed(self, from, version, (by, of));
             }
             PeerMessage::Marker(moment) => self.hear_moment(moment),

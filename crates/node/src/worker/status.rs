@@ -42,6 +42,11 @@ impl Worker {
             turned_away: self.links.is_turned_away(),
             reached: self.reached(),
             blocked_messages: self.links.fence.blocked,
+            user_change: self
+                .cluster
+                .user_change
+                .as_ref()
+                .map(|change| change.status(now.mono, self.links.farthest_ms(), &self.links.nodes)),
         }
     }
 

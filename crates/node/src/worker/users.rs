@@ -1,20 +1,48 @@
-//! Keeps the users current across nodes: drives `users/fetch.rs`.
+//! Keeps the users current across nodes: drives `users/fetch.rs` and `users/confirmations.rs`.
 
 use super::Worker;
-use crate::cluster::{Change, USERS_LEVEL, definitions};
+use crate::cluster::definitions::{self, Version};
+use crate::cluster::{Change, ROLLOUT_LEVEL, USERS_LEVEL};
 use crate::protocol::event::Effect;
 use crate::protocol::ids::home;
 use crate::protocol::message::Message;
-use crate::protocol::peer::message::Body;
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::{Body, PeerMessage};
 use crate::protocol::request::InternalRequest;
 use crate::script::functions::{CHANGED, read_answer};
+use crate::users::confirmations::Confirmations;
 use crate::users::fetch::Step;
 use crate::users::{self, DEFAULT};
+use quorate_base::ids::NodeId;
 
 /// Runs periodically in a dynamic cluster.
 pub(crate) fn tick(worker: &mut Worker) {
     if worker.cluster.user_fetch.is_pending() {
         tick_fetch(worker);
+    }
+    request_confirmations(worker);
+}
+
+/// Starts collecting confirmations of a change of the users. A node that is still catching up after
+/// its start does not, because the others may have confirmed that change long ago.
+pub(crate) fn on_changed(worker: &mut Worker, version: Version) {
+    let (links, Some(map)) = (&worker.links, worker.topology.cluster_map()) else { return };
+    if worker.id != 0 || worker.cluster.user_fetch.is_pending() {
+        return;
+    }
+    let can_confirm = |node: &NodeId| {
+        *node != links.node && links.supports(*node, ROLLOUT_LEVEL, Some(map)) == Some(true)
+    };
+    let peers = map.nodes.keys().copied().filter(can_confirm);
+    worker.cluster.user_change = Some(Confirmations::new(version, peers, worker.turn.now.mono));
+}
+
+fn request_confirmations(worker: &mut Worker) {
+    let Some(change) = &mut worker.cluster.user_change else { return };
+    let (nodes, version) = change.take_due_requests(worker.turn.now.mono);
+    for node in nodes {
+        let message = PeerMessage::AwaitVersion { worker: worker.id, version };
+        worker.links.post_in_order(node, Address::Worker(0), message);
     }
 }
 
