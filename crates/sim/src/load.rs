@@ -313,7 +313,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `sets` | SADD SREM SISMEMBER SMEMBERS | linearizable; last change of each member |
 /// | `transfers` | amounts from `{t}a` to `{t}b` by WATCH and MULTI; MGET | linearizable; constant sum |
 /// | `spans` | as `transfers`, the keys in different shards | the same |
-/// | `together` | a script over two keys in different shards; MGET; GET of one | linearizable; counts once; constant sum |
+/// | `together` | a script over two keys in different shards; MGET; GET of one; QUORATE OUTCOME | linearizable; counts once; constant sum |
 /// | `expiry` | SET with and without PX, GET, PERSIST | linearizable within [`Options::tolerance_us`] |
 /// | `queues` | RPUSH, BLPOP of one or two keys | every element comes out once, in order |
 /// | `waits` | as `queues`, the keys in different shards | the same |
@@ -340,7 +340,10 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "sets" => keyed(kinds::SetKind, options),
         "transfers" => keyed(kinds::TransferKind::default(), options),
         "spans" => keyed(kinds::TransferKind::cross_shard(), options),
-        "together" => keyed(kinds::TogetherKind::new(options.pipeline_max == 1), options),
+        "together" => {
+            let kind = kinds::TogetherKind::new(options.pipeline_max == 1);
+            keyed(kind, Options { ask_outcomes: true, ..options })
+        }
         "expiry" => keyed(kinds::ExpiryKind::new(options.tolerance_us), options),
         "queues" => play(queues::Queues::new(options, false), &options),
         "waits" => play(queues::Queues::new(options, true), &options),
