@@ -46,3 +46,4 @@ mod stored_data;
 mod support;
 mod tls;
 mod upgrade;
+mod users;
