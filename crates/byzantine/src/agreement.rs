@@ -46,6 +46,8 @@ pub(crate) struct Agreement {
     /// The votes that began the current round.
     round_votes: Vec<Vote>,
     has_shared_lock: bool,
+    /// A state hash that this replica accepts besides its own, because f+1 replicas have it.
+    vouched_hash: Option<Digest>,
 }
 
 /// The kinds of messages, in processing order.
@@ -93,6 +95,7 @@ impl Agreement {
             blocks: locked.map(|block| (block.digest, (0, block))).into_iter().collect(),
             round_votes: Vec::new(),
             has_shared_lock: false,
+            vouched_hash: None,
         }
     }
 
@@ -114,7 +117,7 @@ impl Agreement {
 
     /// Drops the state of earlier indexes.
     pub(crate) fn move_to(&mut self, next: Index) {
-        self.engine = None;
+        (self.engine, self.vouched_hash) = (None, None);
         self.inbox.retain(|(index, ..), _| (next..next + WINDOW).contains(index));
         let locked = self.vote_state.lock().map(|lock| lock.data.block);
         self.blocks.retain(|digest, (_, block)| block.index >= next && Some(*digest) == locked);
@@ -207,6 +210,8 @@ impl Agreement {
             Output::Round(round, round_votes) => {
                 (self.round_votes, self.has_shared_lock) = (round_votes, false);
                 self.timers.on_round();
+                self.vouched_hash =
+                    self.vouched_hash.or(self.find_vouched_hash(engine, turn.machine));
                 let valid = engine.valid().map(|valid| valid.data.block);
                 let locked = self.vote_state.lock().map(|lock| lock.data.block);
                 self.blocks.retain(|it, (came, _)| {
@@ -233,6 +238,17 @@ impl Agreement {
             Output::Propose(..) | Output::Vote(..) => {}
         }
         None
+    }
+
+    /// After a `SCAN`, replicas of two releases may be split between two state hashes, neither of
+    /// which has a quorum. Among f+1 prevotes, one is from a correct replica.
+    fn find_vouched_hash(&self, engine: &Engine, machine: &StateMachine) -> Option<Digest> {
+        let is_vouched = |(round, block): &&(Round, Arc<Block>)| {
+            machine.may_adopt_hash()
+                && !machine.has_state_hash_of(block)
+                && engine.prevotes_for(*round, block.digest) >= machine.charter().weak_quorum()
+        };
+        self.blocks.values().find(is_vouched).map(|(_, block)| block.state_hash)
     }
 
     /// The engine sees its own vote only once that is durable, so no certificate includes it
@@ -265,7 +281,11 @@ impl Agreement {
         if batches.is_empty() {
             return false;
         }
-        let block = Arc::new(turn.machine.block_of(self.me, turn.now.wall, batches));
+        let mut block = turn.machine.block_of(self.me, turn.now.wall, batches);
+        if let Some(state_hash) = self.vouched_hash {
+            block = Block::new((block.index, self.me), block.time, state_hash, block.batches);
+        }
+        let block = Arc::new(block);
         engine.on_value(block.digest);
         self.keep(round, block);
         true
@@ -318,7 +338,7 @@ impl Agreement {
         }
         let is_genuine = polka.is_some() || block.author == from && has_valid_batches(&block, turn);
         let is_valid = match &polka {
-            None => is_genuine && fits_state(&block, turn),
+            None => is_genuine && fits_state(&block, self.vouched_hash, turn),
             // A quorum found the block valid earlier, though its time may be long past now.
             Some(polka)
                 if polka.data.round < round
@@ -394,10 +414,15 @@ fn feed_round_votes(engine: &mut Engine, votes: &[Vote], charter: &Charter) -> b
 }
 
 /// Whether a block agrees with the local state and clock. If not, either side may be wrong.
-fn fits_state(block: &Block, &Turn { now, machine, .. }: &Turn<'_>) -> bool {
+fn fits_state(
+    block: &Block,
+    vouched_hash: Option<Digest>,
+    &Turn { now, machine, .. }: &Turn<'_>,
+) -> bool {
     let [least, most] = [now.wall.saturating_sub(CLOCK_SKEW_MS_MAX), now.wall + CLOCK_SKEW_MS_MAX];
     let is_timely = (least.max(machine.time())..=most.max(machine.time())).contains(&block.time);
-    machine.has_state_hash_of(block) && (is_timely || bug::active(Bug::TimeUnchecked))
+    (machine.has_state_hash_of(block) || vouched_hash == Some(block.state_hash))
+        && (is_timely || bug::active(Bug::TimeUnchecked))
 }
 
 fn has_valid_batches(block: &Block, &Turn { machine, pool, .. }: &Turn<'_>) -> bool {

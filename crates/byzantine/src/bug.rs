@@ -30,6 +30,8 @@ pub(crate) enum Bug {
     // Execution.
     RawWatchTokens,
     KeepCursors,
+    /// As release c345f54: tombstones outlive a checkpoint, and no state hash is adopted.
+    StaleTombstones,
     // The gateway.
     OneAnswerSuffices,
     AnswerToAnyBatch,

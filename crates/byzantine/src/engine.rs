@@ -188,6 +188,14 @@ impl Engine {
         votes.map_or(0, |votes| votes.addresses_weights().sum() as usize)
     }
 
+    /// How many replicas have prevoted for a block in a recent round.
+    pub(crate) fn prevotes_for(&self, round: Round, block: Digest) -> usize {
+        let Some(votes) = self.driver.votes().per_round(round.into()) else { return 0 };
+        let voters = self.driver.validator_set().0.iter();
+        let prevotes = voters.filter_map(|voter| votes.get_vote(VoteType::Prevote, voter));
+        prevotes.filter(|vote| vote.value == NilOrVal::Val(Value(block))).count()
+    }
+
     /// Whether a quorum has prevoted nil, so that nobody locks in this round.
     pub(crate) fn is_round_void(&self) -> bool {
         self.driver.votes().is_threshold_met(

@@ -96,7 +96,7 @@ impl Monitor {
         let is_repairing = peer.heard_at.is_some() && heartbeat.repairs > peer.heartbeat.repairs;
         (peer.heartbeat, peer.heard_at) = (heartbeat, Some(now));
         if is_repairing {
-            self.on_fault(now.mono, from, "found its data corrupt and discarded it");
+            self.on_fault(now.mono, from, "found its data corrupt");
         }
     }
 

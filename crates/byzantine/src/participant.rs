@@ -4,13 +4,14 @@
 
 use crate::charter::{Charter, Member, MemberId};
 use crate::crypto::SecretKey;
+use crate::export::Export;
 use crate::gateway::Gateway;
 use crate::liar::{Liar, Lie};
 use crate::monitor::{Monitor, Report};
 use crate::outbox::{Effect, Notice};
-use crate::replica::{Event, Replica, Restored};
+use crate::replica::{Event, Replica};
 use crate::request::Request;
-use crate::snapshot::Export;
+use crate::restored::Restored;
 use crate::state_machine::StateMachine;
 use crate::wire::{ANSWER, HEARTBEAT, Message};
 use quorate_base::{Millis, Time};

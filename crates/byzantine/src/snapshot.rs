@@ -1,7 +1,8 @@
 //! Transfers the table to a replica that is new, far behind or corrupt.
 //!
 //! The receiver requests each piece from all replicas and accepts it once f+1 copies are equal, so
-//! tables never need to be hashed.
+//! tables never need to be hashed. It collects the pieces in memory, and replaces its table in one
+//! atomic flush.
 //!
 //! ```text
 //! piece   checkpoint │ keys │ first key │ next key, empty after the last pair │ (key │ value) …
@@ -10,14 +11,12 @@
 use crate::bug::{self, Bug};
 use crate::charter::{Charter, MemberId};
 use crate::outbox::Outbox;
-use crate::state_machine::{HEAD_KEY, StateMachine};
-use crate::wire::{Block, Message, strings};
+use crate::state_machine::HEAD_KEY;
+use crate::wire::{Message, strings};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis};
-use quorate_data::table::{Checkpoint, Flush, Table, TableError, TableOp};
-use quorate_data::value::entry::Entry;
+use quorate_data::table::{Checkpoint, Flush, Run, Table, TableError, TableOp};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 const PIECE_BYTES: usize = 1 << 20;
 
@@ -69,6 +68,24 @@ impl SnapshotSender {
     }
 }
 
+/// A range of a table on which f+1 replicas agree.
+pub(crate) struct Piece {
+    pub(crate) mark: Checkpoint,
+    /// Empty in the first piece.
+    pub(crate) from: Vec<u8>,
+    /// Empty in the last piece.
+    pub(crate) next: Vec<u8>,
+    encoded_pairs: Vec<u8>,
+}
+
+impl Piece {
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut strings = strings(&self.encoded_pairs);
+        std::iter::from_fn(move || strings.next().zip(strings.next()))
+    }
+}
+
+/// Fetches the pieces of a snapshot in order.
 #[derive(Default)]
 pub(crate) struct SnapshotReceiver {
     /// Set by the first piece.
@@ -103,64 +120,69 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Returns the next agreed piece, and whether it is the last. Checkpoints below `least` are
-    /// ignored.
+    /// Returns the next agreed piece. `wants` selects the checkpoint of the first one.
     pub(crate) fn take(
         &mut self,
         now: Millis,
         charter: &Charter,
-        least: Index,
-    ) -> Option<(Flush, bool)> {
+        wants: impl Fn(Index) -> bool,
+    ) -> Option<Piece> {
         let needed = if bug::active(Bug::OnePieceSuffices) { 1 } else { charter.weak_quorum() };
         let sent = || charter.replicas().filter_map(|voter| self.pieces.get(&voter));
         let mut agreed = sent().filter(|piece| sent().filter(|it| it == piece).count() >= needed);
-        let (mark, next, pairs) = agreed.find_map(|piece| {
+        let piece = agreed.find_map(|piece| {
             let mut reader = Reader::new(piece);
             let mark = Checkpoint { applied: reader.varint()?, term: 0, keys: reader.varint()? };
-            let fits = self.checkpoint.map_or(mark.applied >= least, |at| at == mark.applied);
+            let fits = self.checkpoint.map_or(wants(mark.applied), |at| at == mark.applied);
             (fits && reader.bytes()? == self.from).then_some(())?;
-            Some((mark, reader.bytes()?.to_vec(), reader.rest()))
+            let (from, next) = (self.from.clone(), reader.bytes()?.to_vec());
+            Some(Piece { mark, from, next, encoded_pairs: reader.rest().to_vec() })
         })?;
-        let pairs: Vec<_> = strings(pairs).collect();
-        let ops = pairs.chunks_exact(2).map(|it| TableOp::Put(it[0].to_vec(), it[1].to_vec()));
-        let ops = ops.collect();
-        let (is_last, clear) = (next.is_empty(), self.checkpoint.is_none());
         *self = Self {
-            checkpoint: Some(mark.applied),
-            from: next,
+            checkpoint: Some(piece.mark.applied).filter(|_| !piece.next.is_empty()),
+            from: piece.next.clone(),
             gives_up_at: now + STALL_TIMEOUTS * charter.timeout_ms,
             ..Self::default()
         };
-        let mark = if is_last { mark } else { Checkpoint::default() };
-        Some((Flush { shard: 0, mark, clear, durable: is_last, ops }, is_last))
+        Some(piece)
     }
 }
 
-/// A replica's state at one block, which another thread can read.
-pub struct Export {
-    pub(crate) table: Box<dyn Table>,
-    /// The blocks after the table's checkpoint.
-    pub(crate) blocks: Vec<Arc<Block>>,
+/// Collects the replacement for a replica's table.
+#[derive(Default)]
+pub(crate) struct Download {
+    receiver: SnapshotReceiver,
+    /// One for each piece. The charter's `max-size` bounds them.
+    ops: Vec<TableOp>,
 }
 
-impl Export {
-    /// Rebuilds the state in memory and visits each key. Returns the index of the last block.
-    pub fn for_each_key(
-        self,
-        visit: impl FnMut(&Entry) -> Result<(), String>,
-    ) -> Result<Index, String> {
-        const NOT_READY: &str = "the replica is fetching its data; try again later";
-        let mut machine = StateMachine::open(self.table).map_err(|it| it.0)?.ok_or(NOT_READY)?;
-        for block in &self.blocks {
-            if block.index != machine.next() || !machine.has_state_hash_of(block) {
-                return Err("the replica's table does not match its blocks; use another one".into());
+impl Download {
+    pub(crate) fn on_piece(&mut self, from: MemberId, piece: Vec<u8>) {
+        self.receiver.on_piece(from, piece);
+    }
+
+    /// Returns the flush that installs a complete snapshot, whose checkpoint is at least `least`.
+    pub(crate) fn advance(
+        &mut self,
+        now: Millis,
+        (charter, me): (&Charter, MemberId),
+        least: Index,
+        out: &mut Outbox,
+    ) -> Option<Flush> {
+        if let Some(piece) = self.receiver.take(now, charter, |checkpoint| checkpoint >= least) {
+            if piece.from.is_empty() {
+                self.ops.clear();
             }
-            if machine.is_checkpoint_due() {
-                machine.checkpoint();
+            let mut run = Run::new(Vec::new());
+            piece.pairs().for_each(|(key, value)| run.put(key, value));
+            self.ops.extend((!run.is_empty()).then_some(TableOp::Run(run)));
+            // The replica may have overtaken the snapshot by executing blocks.
+            if piece.next.is_empty() && piece.mark.applied >= least {
+                let ops = std::mem::take(&mut self.ops);
+                return Some(Flush { shard: 0, mark: piece.mark, clear: true, durable: true, ops });
             }
-            machine.execute(block);
         }
-        machine.entries().try_for_each(visit)?;
-        Ok(machine.next() - 1)
+        self.receiver.ask(now, (charter, me), out);
+        None
     }
 }

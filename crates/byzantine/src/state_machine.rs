@@ -11,6 +11,7 @@
 //! ```
 
 mod executor;
+mod legacy_scan;
 pub(crate) mod rules;
 
 use crate::bug::{self, Bug};
@@ -18,7 +19,8 @@ use crate::charter::{Charter, MemberId};
 use crate::crypto::{Digest, Domain, Hasher};
 use crate::request::Request;
 use crate::wire::{Answer, Batch, Block, Heartbeat, array, member};
-use executor::Executor;
+use executor::{Executor, Usage};
+use legacy_scan::ScanTracker;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis, Prng};
 use quorate_data::Keyspace;
@@ -31,7 +33,7 @@ use std::sync::Arc;
 /// replicas must compute these identically, so any change needs a new version that a charter selects.
 pub const RULES: u64 = 1;
 
-const ANSWER_PREFIX: u8 = 0xa0;
+pub(crate) const ANSWER_PREFIX: u8 = 0xa0;
 
 /// The last key of a table, whose presence shows that the table is complete.
 pub(crate) const HEAD_KEY: &[u8] = &[0xa1];
@@ -55,6 +57,15 @@ const EXPIRED_MAX: usize = 1024;
 /// slows the space only for its share of the time.
 const TERM_TIMEOUTS: u64 = 10;
 
+/// How a state compares with the hash in the next decided block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Confirmed,
+    /// The hashes differ, possibly only in the reply to a `SCAN`. The state has taken the block's.
+    Adopted,
+    Diverged,
+}
+
 pub(crate) struct StateMachine {
     executor: Executor,
     charter: Arc<Charter>,
@@ -64,6 +75,8 @@ pub(crate) struct StateMachine {
     /// The first replica with at least this id proposes round 0 of the next index.
     leader: MemberId,
     state_hash: Digest,
+    /// The `SCAN` commands of the last block.
+    scans: ScanTracker,
     /// The number of each gateway's last batch, and the answer.
     answers: BTreeMap<MemberId, (u64, Vec<u8>)>,
     approvals: BTreeMap<MemberId, Digest>,
@@ -121,6 +134,7 @@ impl StateMachine {
             time: 0,
             leader: 0,
             state_hash: Digest::default(),
+            scans: ScanTracker::default(),
             answers: BTreeMap::new(),
             approvals: BTreeMap::new(),
             checkpoint: index,
@@ -154,6 +168,23 @@ impl StateMachine {
         block.state_hash == self.state_hash || bug::active(Bug::StateHashUnchecked)
     }
 
+    /// Whether a correct replica with the same data may have another state hash.
+    pub(crate) fn may_adopt_hash(&self) -> bool {
+        self.scans.may_differ_only_in_replies() && !bug::active(Bug::StaleTombstones)
+    }
+
+    /// Checks the state against the next block, which must be decided.
+    pub(crate) fn reconcile(&mut self, block: &Block) -> Verdict {
+        if self.has_state_hash_of(block) {
+            Verdict::Confirmed
+        } else if self.may_adopt_hash() {
+            self.state_hash = block.state_hash;
+            Verdict::Adopted
+        } else {
+            Verdict::Diverged
+        }
+    }
+
     pub(crate) fn last_number(&self, member: MemberId) -> u64 {
         self.answers.get(&member).map_or(0, |(number, _)| *number)
     }
@@ -182,6 +213,7 @@ impl StateMachine {
         let is_over = self.index > 0 && term(block.time) != term(self.time);
         self.leader = block.author.wrapping_add(MemberId::from(is_over));
         (self.index, self.time) = (block.index, block.time);
+        self.scans = ScanTracker::default();
         let mut state_hash = Hasher::new(Domain::State);
         state_hash.add(&block.digest);
         let mut prng =
@@ -224,16 +256,19 @@ impl StateMachine {
         let (mut replies, mut reply, mut work_bytes) = (Vec::new(), Vec::new(), 0);
         let charter = Arc::clone(&self.charter);
         let Some(gateway) = charter.members.get(&batch.member) else { return replies };
-        for request in batch.requests() {
+        self.scans.begin_batch();
+        let mut requests = batch.requests().peekable();
+        while let Some(request) = requests.next() {
             reply.clear();
-            match Request::decode(request) {
+            let usage = match Request::decode(request) {
                 Some((Request::Approve(next), _)) => {
                     *approved = self.approve(batch.member, next, &mut reply).or(approved.take());
+                    Usage { reply_bytes: reply.len(), ..Usage::default() }
                 }
-                request => {
-                    work_bytes += self.executor.run((&charter, gateway), request, prng, &mut reply);
-                }
-            }
+                request => self.executor.run((&charter, gateway), request, prng, &mut reply),
+            };
+            work_bytes += usage.work_bytes;
+            self.scans.on_request(&usage, replies.len(), requests.peek().is_none());
             put_bytes(&mut replies, &reply);
             if replies.len() >= REPLIES_BYTES_MAX || work_bytes >= BATCH_WORK_BYTES_MAX {
                 break;

@@ -2,10 +2,12 @@
 //! world.rs      members, disks and links from a seed, and their invariants
 //! seeds.rs      random runs, which also find the planted bugs
 //! scenarios.rs  restarts, catching up, corrupt memory, charters, receipts
+//! divergence.rs SCAN beside release c345f54, audits, interrupted snapshots, offline exports
 //! execution.rs  limits, and the corpus that pins the execution rules
 //! twins.rs      every command behaves the same after a restart
 //! ```
 
+mod divergence;
 mod execution;
 mod scenarios;
 mod seeds;
@@ -62,6 +64,11 @@ fn words(line: &str) -> Vec<&[u8]> {
 
 fn command(line: &str) -> Vec<u8> {
     Request::Command(words(line)).encode(Proto::Resp2)
+}
+
+/// Appends `pattern` to `start` once for each number, which replaces its `#`.
+fn repeated(start: &str, pattern: &str, numbers: std::ops::Range<u64>) -> String {
+    numbers.fold(start.to_owned(), |line, n| line + " " + &pattern.replace('#', &n.to_string()))
 }
 
 /// Reads a number from the environment, for longer runs.

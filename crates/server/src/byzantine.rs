@@ -5,6 +5,7 @@
 //! admin.rs         creates keys, accepts charters, exports and forgets spaces
 //! charter_file.rs  the text form of a charter
 //! directory.rs     a space's files
+//! export.rs        writes a replica's data as an RDB file
 //! thread.rs        drives a `Participant`
 //! disk.rs          the threads that write its journal and table
 //! links.rs         connections to the other members (tls.rs)
@@ -14,6 +15,7 @@ mod admin;
 pub mod charter_file;
 pub mod directory;
 mod disk;
+pub mod export;
 mod links;
 mod thread;
 mod tls;

@@ -52,6 +52,18 @@ pub(super) struct Executor {
     bytes: u64,
 }
 
+/// What executing a request took.
+#[derive(Default)]
+pub(super) struct Usage {
+    /// The data that it processed.
+    pub(super) work_bytes: u64,
+    /// The length of its reply, or of the one that a rollback discarded if that was longer.
+    pub(super) reply_bytes: usize,
+    /// The `SCAN` commands that it executed.
+    pub(super) scans: usize,
+    pub(super) is_transaction: bool,
+}
+
 /// The state of one request.
 struct Run<'a> {
     charter: &'a Charter,
@@ -63,6 +75,7 @@ struct Run<'a> {
     /// The charter's limit, or the size at the start if a new charter has set the limit below that.
     bytes_max: u64,
     work_bytes: u64,
+    scans: usize,
 }
 
 impl Executor {
@@ -108,8 +121,12 @@ impl Executor {
             self.db.insert(keyspace);
         }
         let flush = self.keyspace().flush_now(index, 0);
-        // SCAN counts tombstones, so dropping them must not depend on the speed of the disk.
-        self.keyspace().flushed(flush.mark);
+        if bug::active(Bug::StaleTombstones) {
+            self.keyspace().flushed(flush.mark);
+        } else {
+            // SCAN counts tombstones, and a replica that restarts from this checkpoint has none.
+            self.keyspace().flushed_without_tombstones(flush.mark);
+        }
         flush
     }
 
@@ -119,14 +136,14 @@ impl Executor {
         self.bytes = self.bytes.saturating_sub(freed);
     }
 
-    /// Writes the reply to `out`, which must be empty. Returns the bytes processed.
+    /// Writes the reply to `out`, which must be empty.
     pub(super) fn run(
         &mut self,
         (charter, gateway): (&Charter, &Member),
         request: Option<(Request<'_>, Proto)>,
         prng: &mut Prng,
         out: &mut Vec<u8>,
-    ) -> u64 {
+    ) -> Usage {
         let proto = request.as_ref().map_or(Proto::Resp2, |(_, proto)| *proto);
         let bytes_max = charter.bytes_max.max(self.bytes);
         let mut run = Run {
@@ -138,6 +155,7 @@ impl Executor {
             in_transaction: false,
             bytes_max,
             work_bytes: 0,
+            scans: 0,
         };
         let result = match request.map(|(request, _)| request) {
             Some(Request::Command(args)) => self.execute_all(&mut run, &[args]),
@@ -149,11 +167,17 @@ impl Executor {
             }
             Some(Request::Approve(_)) | None => Err(MALFORMED),
         };
+        let reply_bytes = run.out.len();
         if let Err(error) = result {
             run.out.clear();
             run.reply().error(error.to_string().as_bytes());
         }
-        run.work_bytes.min(WORK_BYTES_MAX)
+        Usage {
+            work_bytes: run.work_bytes.min(WORK_BYTES_MAX),
+            reply_bytes: reply_bytes.max(run.out.len()),
+            scans: run.scans,
+            is_transaction: run.in_transaction,
+        }
     }
 
     fn watch(&mut self, run: &mut Run<'_>, keys: &[&[u8]]) -> Result<(), Error> {
@@ -266,6 +290,7 @@ impl Executor {
         let sizes = Vec::from_iter(keys.chunk_by(PartialEq::eq).map(size));
         let names_bytes = self.bytes.min(self.data().keys() * KEY_BYTES_MAX as u64);
         run.charge(command.work_bytes(args, &sizes, names_bytes))?;
+        run.scans += usize::from(command.spec.name == "scan");
         let (start, logged) = (run.out.len(), self.data().batch().len());
         // PFCOUNT caches its result in the value, which a reader must not change.
         self.settings.records_counts =

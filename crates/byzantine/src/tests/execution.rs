@@ -112,6 +112,22 @@ fn the_corpus_has_the_digest_of_rules_1() {
     assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
 }
 
+/// A command or option that a released replica refuses would make it diverge. Add those only with
+/// new rules.
+#[test]
+fn rules_1_has_the_commands_and_options_of_its_first_release() {
+    let (allowed, mut digest) = (rules::allowed(), Hasher::new(Domain::State));
+    for spec in allowed.iter().flat_map(|it| std::iter::once(it.spec).chain(it.spec.subs)) {
+        let words = spec.syntax.split(|it: char| !it.is_ascii_alphabetic());
+        let options = BTreeSet::from_iter(words.filter(|it| it.starts_with(char::is_uppercase)));
+        digest.add(format!("{} {} {options:?}", spec.name, spec.arity).as_bytes());
+    }
+    assert_eq!(
+        (allowed.len(), hex(&digest.finish()).as_str()),
+        (165, "7f2278eefcf17aff7bbfe4d5f2bc12329832d25da181e2b2d265c973715259c4")
+    );
+}
+
 #[test]
 fn every_data_command_is_allowed_or_refused_with_a_reason() {
     let refused = rules::REFUSED.iter().flat_map(|(names, _)| names.split(' '));

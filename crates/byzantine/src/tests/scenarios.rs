@@ -9,16 +9,6 @@ use quorate_resp::Proto;
 use std::panic::catch_unwind;
 use std::sync::Arc;
 
-fn quiet() -> World {
-    let mut world = World::new(1, &charter(4, 2));
-    world.clients = 0;
-    world
-}
-
-fn count(world: &World, at: usize, is_it: fn(&Notice) -> bool) -> usize {
-    world.notices.iter().filter(|(whose, notice)| *whose == at && is_it(notice)).count()
-}
-
 /// A replica loses power after each of its first frames, keeping each prefix of the unsynced ones,
 /// alone and together with all others. Another replica equivocates. Half of the runs lose messages,
 /// so that restarts also happen in later rounds and under older locks.
@@ -76,7 +66,7 @@ fn a_replica_catches_up_by_blocks_or_by_the_table_beside_a_liar() {
             world.run_until(5_000, |world| world.executed(2) >= world.executed(0)),
             "under load"
         );
-        assert_eq!(count(&world, 2, |it| matches!(it, Notice::Transferred(_))), transfers);
+        assert_eq!(world.count(2, |it| matches!(it, Notice::Transferred(_))), transfers);
         // Every quorum now needs the replica.
         world.crash(3, 0);
         world.expect_progress(50, 5_000);
@@ -92,7 +82,7 @@ fn a_replica_catches_up_by_blocks_or_by_the_table_beside_a_liar() {
 fn a_replica_with_bad_memory_is_outvoted_notices_it_and_is_repaired() {
     for bug in [None, Some(Bug::StateHashUnchecked)] {
         BUG.set(bug);
-        let mut world = quiet();
+        let mut world = World::quiet();
         assert_eq!(world.call(WRITER, command("SET l:k right"), false), "+OK|");
         world.run(50);
         world.nodes[0].is_corrupt = true;
@@ -101,7 +91,7 @@ fn a_replica_with_bad_memory_is_outvoted_notices_it_and_is_repaired() {
             assert_eq!(world.call(WRITER, command("GET l:k"), false), "$5|right|");
         }
         world.run(2_000);
-        let is_repaired = count(&world, 0, |it| matches!(it, Notice::Transferred(_))) == 1;
+        let is_repaired = world.count(0, |it| matches!(it, Notice::Transferred(_))) == 1;
         assert_eq!(is_repaired, bug.is_none());
         if is_repaired {
             world.crash(1, 0);
@@ -114,14 +104,14 @@ fn a_replica_with_bad_memory_is_outvoted_notices_it_and_is_repaired() {
 #[test]
 fn a_replica_that_goes_back_to_a_checkpoint_does_not_vote_again() {
     let run = || {
-        let mut world = quiet();
+        let mut world = World::quiet();
         (0..20).for_each(|_| drop(world.call(WRITER, command("SET l:k right"), false)));
         world.run(50);
         world.nodes[1].is_corrupt = true;
         world.process(1).corrupt(b"l:k", b"wrong");
         (0..2).for_each(|_| drop(world.call(WRITER, command("GET l:k"), false)));
         let is_back =
-            |world: &World| count(world, 1, |it| matches!(it, Notice::Transferred(_))) == 1;
+            |world: &World| world.count(1, |it| matches!(it, Notice::Transferred(_))) == 1;
         assert!(world.run_until(2_000, is_back));
         // It gets no blocks, and a batch that is due at its old index.
         world.cut.extend([(0, 1), (2, 1), (3, 1)]);
@@ -181,7 +171,7 @@ fn a_quorum_of_operators_replaces_every_replica_in_turn() {
 
 #[test]
 fn a_gateway_does_only_what_the_charter_says() {
-    let mut world = quiet();
+    let mut world = World::quiet();
     let mut call = |id, line: &str| world.call(id, command(line), false);
     assert_eq!(call(APPENDER, "SET l:k 1 NX"), "+OK|");
     assert_eq!(call(APPENDER, "RPUSH l:list a"), ":1|");
@@ -207,7 +197,7 @@ fn a_gateway_does_only_what_the_charter_says() {
 
 #[test]
 fn a_lying_gateway_cannot_have_an_honest_leader_replaced() {
-    let mut world = quiet();
+    let mut world = World::quiet();
     world.run(100);
     let (charter, key, at) = (charter(4, 2), key_of(APPENDER), world.at(APPENDER));
     // The leader gets a batch that is not due yet, and only the others the one that is.
@@ -233,7 +223,7 @@ fn send_vote(world: &mut World, to: &[MemberId], (round, phase): (Round, Phase),
 
 /// Replica 1 misses the proposal, and the liar's prevote makes only replica 2 lock it.
 fn with_a_hidden_lock() -> (World, u64) {
-    let mut world = quiet();
+    let mut world = World::quiet();
     world.run(200);
     world.crash(3, 0);
     world.cut.insert((0, 1));
@@ -259,7 +249,7 @@ fn a_hidden_lock_does_not_cost_the_next_round() {
 
 #[test]
 fn an_idle_space_writes_nothing_even_without_its_leader() {
-    let mut world = quiet();
+    let mut world = World::quiet();
     world.run(500);
     world.crash(0, 0);
     world.break_links(0);
@@ -273,7 +263,7 @@ fn an_idle_space_writes_nothing_even_without_its_leader() {
 
 #[test]
 fn long_replies_take_several_batches() {
-    let mut world = quiet();
+    let mut world = World::quiet();
     assert_eq!(world.call(WRITER, command("SETRANGE l:big 999999 x"), false), ":1000000|");
     let at = world.at(WRITER);
     let tickets: Vec<_> = (0..6).map(|_| world.submit(at, command("GET l:big"), false)).collect();
@@ -283,7 +273,7 @@ fn long_replies_take_several_batches() {
 
 #[test]
 fn exec_fails_if_a_watched_key_has_changed() {
-    let mut world = quiet();
+    let mut world = World::quiet();
     for (between, reply) in [(&["GET l:k"][..], "*1|:1|"), (&["SET l:k 1", "DEL l:k"], "*-1|")] {
         let tokens = world.call(WRITER, Request::Watch(vec![b"l:k"]).encode(Proto::Resp2), false);
         between.iter().for_each(|line| drop(world.call(WRITER + 1, command(line), false)));
@@ -316,7 +306,7 @@ fn a_receipt_needs_only_the_charter_and_no_byte_of_it_can_change() {
 
 #[test]
 fn a_charter_that_would_strand_the_space_is_refused() {
-    let mut world = quiet();
+    let mut world = World::quiet();
     world.run(300);
     type Edit = fn(&mut Charter);
     let cases: [(Edit, &str); 5] = [
@@ -338,7 +328,7 @@ fn a_charter_that_would_strand_the_space_is_refused() {
 
 #[test]
 fn a_larger_charter_waits_until_its_approvers_are_its_quorum() {
-    let (mut world, next) = (quiet(), Charter { version: 2, ..charter(5, 2) });
+    let (mut world, next) = (World::quiet(), Charter { version: 2, ..charter(5, 2) });
     world.run(300);
     for (at, version) in [1, 1, 1, 2].into_iter().enumerate() {
         world.accept(at, &next);
@@ -351,7 +341,7 @@ fn a_larger_charter_waits_until_its_approvers_are_its_quorum() {
 
 #[test]
 fn a_gateway_names_replicas_that_are_down_or_answer_wrongly_even_late() {
-    let mut world = quiet();
+    let mut world = World::quiet();
     world.call(WRITER, command("SET l:k right"), false);
     world.run(50);
     world.nodes[3].is_corrupt = true;

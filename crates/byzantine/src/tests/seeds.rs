@@ -13,6 +13,7 @@ fn run(seed: u64) -> World {
     let mut world = World::new(seed, &charter(replicas, 2));
     world.hop = [(1, 3), (2, 20), (10, 40)][world.below(3) as usize];
     world.sync = [(1, 2), (5, 60)][world.below(2) as usize];
+    world.deletes_in_bulk = seed % 5 == 4;
     let first = world.below(replicas.into());
     for liar in 0..u64::from(replicas - 1) / 3 {
         let lies: Vec<_> = (0..=world.below(3))
@@ -108,6 +109,15 @@ fn liars_and_faults_change_nothing() {
         "{blocks} blocks, {replies} replies, {rounds} further rounds, {transfers} tables transferred"
     );
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn bulk_deletions_scans_and_restarts_find_stale_tombstones() {
+    let seeds = || (4..50).step_by(5);
+    assert_eq!(seeds().find_map(failure), None);
+    BUG.set(Some(Bug::StaleTombstones));
+    assert!(seeds().any(|seed| failure(seed).is_some()));
 }
 
 #[test]

@@ -426,6 +426,14 @@ impl Keyspace {
         self.note_backlog_flushed();
     }
 
+    /// Like [`Keyspace::flushed`], but drops all tombstones at once, as a restart does. Nothing may
+    /// have changed since the flush began.
+    pub fn flushed_without_tombstones(&mut self, mark: Checkpoint) {
+        self.flushed(mark);
+        self.drop_flushed_tombs(&mut { usize::MAX });
+        assert_eq!(self.tombs.count, 0, "shard {} has unflushed tombstones", self.shard);
+    }
+
     /// Drops up to `limit` tombstones that the table has made unnecessary, and subtracts them from it.
     pub(super) fn drop_flushed_tombs(&mut self, limit: &mut usize) {
         let unflushed = self.cycle.dirty() | self.cycle.due();

@@ -3,6 +3,7 @@
 //! ```text
 //! shard 0  entries: blocks and certificates; state: the replica's votes
 //! shard 1  state: format u8 = 1 │ the member's private key, 32
+//! shard 2  state: the block that awaits an audit, u64; absent if none
 //! ```
 //!
 //! The key is in the journal so that it is lost with the votes: a replica that has forgotten them
@@ -13,13 +14,14 @@ use quorate_byzantine::{Frame, Record as SpaceRecord, Restored, last_entry_of};
 use quorate_data::table::Table;
 use quorate_log::{Body, Entry, Record};
 use quorate_storage::journal::{
-    Disk, Journal, JournalError, Options, RecoveredShard, SEGMENT_BYTES_MIN,
+    Disk, Journal, JournalError, Options, Recovered, RecoveredShard, SEGMENT_BYTES_MIN,
 };
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
 const BLOCKS: ShardId = 0;
 const KEY: ShardId = 1;
+const UNAUDITED: ShardId = 2;
 
 /// Buffers the frames of a byzantine space, and writes them together when one needs a sync.
 pub struct SpaceJournal<D> {
@@ -48,40 +50,44 @@ impl<D: Disk> SpaceJournal<D> {
         table: Box<dyn Fn() -> Box<dyn Table> + Send>,
     ) -> Result<(Self, [u8; 32], Restored), String> {
         let options = Options { segment_bytes, prepared_max: 2, id: 0 };
-        let (journal, mut recovered) =
-            Journal::open(disk, options).map_err(|error| match error {
-                JournalError::Rot(_) => {
-                    "its journal is corrupt, so its key must be replaced".into()
-                }
-                error => error.to_string(),
-            })?;
+        let (journal, recovered) = Journal::open(disk, options).map_err(|error| match error {
+            JournalError::Rot(_) => "its journal is corrupt, so its key must be replaced".into(),
+            error => error.to_string(),
+        })?;
         let key =
             recovered.shards.get(&KEY).ok_or("its journal is lost, so its key must be replaced")?;
         let key = key.state.strip_prefix(&[FORMAT]).and_then(|seed| seed.try_into().ok());
         let key = key.ok_or("a newer release has written its journal")?;
-        let RecoveredShard { state, entries } =
-            recovered.shards.remove(&BLOCKS).unwrap_or_default();
-        let entries = entries.into_iter().map(|it| (it.index, Arc::unwrap_or_clone(it.payload)));
-        let state = Some(state).filter(|state| !state.is_empty());
-        let restored = Restored { table, entries: entries.collect(), state };
-        Ok((Self { journal, buffered: Vec::new(), awaited: None }, key, restored))
+        let journal = Self { journal, buffered: Vec::new(), awaited: None };
+        Ok((journal, key, restored(recovered, table)))
+    }
+
+    /// Returns the replica's state without changing any file.
+    pub fn inspect(
+        disk: D,
+        table: Box<dyn Fn() -> Box<dyn Table> + Send>,
+    ) -> Result<Restored, JournalError> {
+        Ok(restored(Journal::inspect(disk)?, table))
     }
 
     /// Buffers a frame.
     pub fn push(&mut self, frame: Frame) {
         self.awaited = frame.sync.then_some(frame.ticket).or(self.awaited);
         for record in frame.records {
-            let body = match record {
+            let (shard, body) = match record {
                 SpaceRecord::Entry(index, bytes) => {
-                    Body::Entry(Entry { term: 0, index, payload: bytes.into() })
+                    (BLOCKS, Body::Entry(Entry { term: 0, index, payload: bytes.into() }))
                 }
-                SpaceRecord::State(bytes) => {
-                    // On a full disk, votes would otherwise pile up.
-                    self.buffered.retain(|it| matches!(it.body, Body::Entry(_)));
-                    Body::State(bytes)
+                SpaceRecord::State(bytes) => (BLOCKS, Body::State(bytes)),
+                SpaceRecord::Unaudited(index) => {
+                    (UNAUDITED, Body::State(index.into_iter().flat_map(u64::to_le_bytes).collect()))
                 }
             };
-            self.buffered.push(Record { shard: BLOCKS, body });
+            if matches!(body, Body::State(_)) {
+                // On a full disk, votes would otherwise pile up.
+                self.buffered.retain(|it| it.shard != shard || matches!(it.body, Body::Entry(_)));
+            }
+            self.buffered.push(Record { shard, body });
         }
     }
 
@@ -106,5 +112,50 @@ impl<D: Disk> SpaceJournal<D> {
     /// Returns the underlying journal.
     pub fn inner(&mut self) -> &mut Journal<D> {
         &mut self.journal
+    }
+}
+
+fn restored(mut recovered: Recovered, table: Box<dyn Fn() -> Box<dyn Table> + Send>) -> Restored {
+    let mut take = |shard| recovered.shards.remove(&shard).unwrap_or_default();
+    let RecoveredShard { state, entries } = take(BLOCKS);
+    let entries = entries.into_iter().map(|it| (it.index, Arc::unwrap_or_clone(it.payload)));
+    Restored {
+        table,
+        entries: entries.collect(),
+        state: Some(state).filter(|state| !state.is_empty()),
+        unaudited: take(UNAUDITED).state.first_chunk().copied().map(u64::from_le_bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_data::table::NoTable;
+    use quorate_storage::journal::MemoryDisk;
+
+    #[test]
+    fn a_pending_audit_outlives_votes_trimming_and_restarts() {
+        let open =
+            |disk| SpaceJournal::open(disk, SEGMENT_BYTES_MIN, Box::new(|| Box::new(NoTable)));
+        let mut disk = SpaceJournal::create(MemoryDisk::default(), 1, &[7; 32]).unwrap();
+        for unaudited in [None, Some(5), Some(9), None] {
+            let (mut journal, ..) = open(disk).unwrap();
+            let mut records = vec![SpaceRecord::Unaudited(unaudited)];
+            for index in 10..20 {
+                records.push(SpaceRecord::State(vec![1]));
+                records
+                    .push(SpaceRecord::Entry(2 * index, vec![0; SEGMENT_BYTES_MIN as usize / 3]));
+                journal.push(Frame {
+                    ticket: index,
+                    records: std::mem::take(&mut records),
+                    sync: true,
+                });
+                journal.write(true).unwrap();
+                journal.trim(index).unwrap();
+            }
+            let (journal, _, restored) = open(journal.journal.into_disk()).unwrap();
+            assert_eq!((restored.unaudited, restored.state), (unaudited, Some(vec![1])));
+            disk = journal.journal.into_disk();
+        }
     }
 }

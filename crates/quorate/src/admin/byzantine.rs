@@ -19,8 +19,8 @@ use quorate_byzantine::Charter;
 use quorate_client::args::At;
 use quorate_client::connection::{Session, ask_any};
 use quorate_client::survey::Survey;
-use quorate_server::byzantine::charter_file;
 use quorate_server::byzantine::directory::LocalMember;
+use quorate_server::byzantine::{charter_file, export};
 use std::time::Duration;
 
 pub(super) use create::create;
@@ -42,7 +42,13 @@ pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
         }
         ByzantineVerb::Charter { name } => ask(at, &["CHARTER", name]),
         ByzantineVerb::Verify { charter, receipt } => verify::verify(charter, receipt.as_deref()),
-        ByzantineVerb::Export { name, file } => local::export(at, name, file),
+        ByzantineVerb::Export { file, .. } if file.as_os_str() == "-" => {
+            Err("an export cannot go to standard output; name a file".into())
+        }
+        ByzantineVerb::Export { name, file, data: Some(data), block } => {
+            export::from_files(data, name, *block, file)
+        }
+        ByzantineVerb::Export { name, file, .. } => local::export(at, name, file),
         ByzantineVerb::Forget { name, yes } => {
             for_each_node(at, |at| local::forget(at, name, *yes))
         }

@@ -65,6 +65,12 @@ pub(crate) enum ByzantineVerb {
         name: String,
         /// The file to write
         file: PathBuf,
+        /// Read the data directory of a stopped node, and print the file's SHA-256
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
+        /// With --data: export the state after this block [default: the last one]
+        #[arg(long, value_name = "N", requires = "data")]
+        block: Option<u64>,
     },
     /// Delete the key and data of a byzantine space from the node on this machine, or each in --at
     Forget {

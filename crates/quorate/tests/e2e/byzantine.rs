@@ -1,6 +1,7 @@
 //! Byzantine spaces on real processes.
 
 mod load;
+mod recovery;
 
 use crate::support::byzantine::{GATEWAY, Ledger};
 use crate::support::members::{Place, token, wait_until_healthy};

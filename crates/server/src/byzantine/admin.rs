@@ -2,7 +2,7 @@
 
 use super::directory::{self, ACCEPT, CHARTER, EXPORT, FORGET, LocalMember};
 use super::thread::{self, Input};
-use super::{Spaces, charter_file, links};
+use super::{Spaces, charter_file, export, links};
 use crate::clock::Clock;
 use crate::datadir::write_file;
 use crate::membership::Client;
@@ -12,7 +12,7 @@ use quorate_byzantine::{Charter, Participant};
 use quorate_node::byzantine::Verb;
 use quorate_node::cluster::reserved::BYZANTINE_SPACES_MAX;
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,8 +22,6 @@ use std::thread::JoinHandle;
 /// Suggested ports start here and end in the client port's last three digits, so that the nodes of
 /// one machine get different ones.
 const FIRST_PORT: u16 = 19_000;
-
-const EXPORT_CHUNK_BYTES: usize = 1 << 20;
 
 pub(super) struct Admin {
     spaces: Arc<Spaces>,
@@ -151,22 +149,15 @@ impl Admin {
     /// Returns a summary of the file.
     fn export(&self, name: &str) -> Result<String, String> {
         let export = self.call(name, |it| it.export())?;
-        let export = export.ok_or("this node is only a gateway, or is still fetching the data")?;
+        let export = export.ok_or(
+            "this node is only a gateway, or is still fetching the data; to export what its files \
+             hold, stop it and use --data",
+        )?;
+        let state = export.rebuild().map_err(export::explain)?;
         let (now, path) = (Clock::start().now().wall, self.root.join(name).join(EXPORT));
-        let mut file = rdb_file::create(&path).map_err(|error| self.failed(&error))?;
-        let mut write =
-            |bytes: Vec<u8>| file.write_all(&bytes).map_err(|error| self.failed(&error));
-        let (mut rdb, mut keys) = (rdb_file::writer(now / 1000), 0);
-        rdb.database(0, 0);
-        let index = export.for_each_key(|entry| {
-            if entry.is_live(now) {
-                rdb.key(0, entry);
-                keys += 1;
-            }
-            if rdb.len() < EXPORT_CHUNK_BYTES { Ok(()) } else { write(rdb.take()) }
-        })?;
-        write(rdb.finish())?;
-        Ok(format!("{} as of block {index}", quorate_client::terminal::count(keys, "key")))
+        let written =
+            rdb_file::create(&path).and_then(|file| export::write_rdb(&state, now, &file));
+        Ok(written.map_err(|error| self.failed(&error))?.0)
     }
 
     fn start(&mut self, charter: Charter) -> Result<(), String> {

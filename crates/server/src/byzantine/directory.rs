@@ -6,6 +6,7 @@
 //!   charter.toml  the accepted charter
 //!   journal/      the private key, votes and blocks
 //!   store/        the table
+//!   store.damaged/  an unreadable table, until another has replaced it
 //!   accept.toml   written by `quorate space accept`
 //!   forget        written by `quorate space forget`
 //!   export.rdb    fetched by `quorate space export`
@@ -30,6 +31,7 @@ pub(crate) const ROOT: &str = "byzantine";
 pub(super) const CHARTER: &str = "charter.toml";
 pub(super) const JOURNAL: &str = "journal";
 pub(super) const STORE: &str = "store";
+pub(super) const DAMAGED_STORE: &str = "store.damaged";
 const MEMBER: &str = "member.json";
 
 /// The charter that the node is asked to accept.

@@ -2,13 +2,14 @@
 //! node's replica, but not its gateway.
 
 use super::THREAD_PREFIX;
-use super::directory::{self, JOURNAL, STORE};
+use super::directory::{self, DAMAGED_STORE, JOURNAL, STORE};
 use super::thread::{Input, Sender as Inputs};
 use crate::serve::spawn;
 use quorate_base::Index;
 use quorate_byzantine::{Event, Frame, Restored};
 use quorate_data::table::Flush;
 use quorate_drivers::byzantine::SpaceJournal;
+use quorate_storage::durable;
 use quorate_storage::journal::{FileDisk, JournalError};
 use quorate_storage::store::{Store, StoreError, StoreOptions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +22,8 @@ use std::time::Duration;
 const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// The table is read only at startup and for snapshots.
-const STORE_OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, open_files_max: 16 };
+pub(super) const STORE_OPTIONS: StoreOptions =
+    StoreOptions { cache_bytes: 1 << 20, open_files_max: 16 };
 
 /// The idle time after which the journal is marked, and the interval of retries on a full disk.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -48,7 +50,8 @@ impl Disk {
         directory: &Path,
         inputs: &Inputs,
     ) -> Result<(Self, [u8; 32], Restored), String> {
-        let store = Arc::new(open_store(&directory.join(STORE))?);
+        let damaged = directory.join(DAMAGED_STORE);
+        let store = Arc::new(open_store(&directory.join(STORE), &damaged)?);
         let [read, written, compacted] = [(); 3].map(|()| Arc::clone(&store));
         let disk = FileDisk::open(&directory.join(JOURNAL), true);
         let disk = disk.map_err(|error| format!("cannot open its journal: {error}"))?;
@@ -60,7 +63,7 @@ impl Disk {
         let threads = [
             start("journal", inputs, move |inputs| write_journal(file, &tasks, inputs)),
             start("store", inputs, move |inputs| {
-                write_table(&written, &due, (&trims, &wake), inputs)
+                write_table((&written, &damaged), &due, (&trims, &wake), inputs)
             }),
             start("compact", inputs, move |inputs| compact(&compacted, &woken, inputs)),
         ];
@@ -83,13 +86,19 @@ impl Drop for Joined {
     }
 }
 
-/// Replaces a corrupt table with an empty one: the other replicas have the data.
-fn open_store(path: &Path) -> Result<Store, String> {
+/// Moves a corrupt table to `damaged`, and starts with an empty one.
+fn open_store(path: &Path, damaged: &Path) -> Result<Store, String> {
     let mut opened = Store::open(path, STORE_OPTIONS);
     if let Err(StoreError::Damaged { what, .. }) = &opened {
-        tracing::error!(path = %path.display(), "discarding a corrupt table: {what}");
-        directory::remove(path)
-            .map_err(|error| format!("cannot delete its corrupt table: {error}"))?;
+        tracing::error!(path = %path.display(), "setting a corrupt table aside: {what}");
+        // While an earlier one exists, its successor has no data.
+        let moved = if damaged.exists() {
+            directory::remove(path)
+        } else {
+            std::fs::rename(path, damaged)
+                .and_then(|()| durable::sync_dir(&path.with_file_name("")))
+        };
+        moved.map_err(|error| format!("cannot move its corrupt table: {error}"))?;
         opened = Store::open(path, STORE_OPTIONS);
     }
     opened.map_err(|error| error.to_string())
@@ -144,7 +153,7 @@ fn write_journal(
 }
 
 fn write_table(
-    store: &Store,
+    (store, damaged): (&Store, &Path),
     flushes: &Receiver<Flush>,
     (journal, compaction): (&Sender<JournalTask>, &SyncSender<()>),
     inputs: &Inputs,
@@ -168,6 +177,10 @@ fn write_table(
         let _ = inputs.send(Input::Event(Event::Flushed(checkpoint)));
         let _ = journal.send(JournalTask::Trim(checkpoint.applied));
         let _ = compaction.try_send(());
+        if checkpoint.applied > 0 && damaged.exists() {
+            // After a failure, the next checkpoint tries again.
+            let _ = std::fs::remove_dir_all(damaged);
+        }
     }
     Ok(())
 }

@@ -235,12 +235,18 @@ fn log(charter: &Charter, notice: Notice) {
     let name = |id| charter.members.get(&id).map_or("?", |member| &member.name);
     match notice {
         Notice::Lied(id, what) => tracing::warn!(space, "member '{}' {what}", name(id)),
-        Notice::Diverged(index) => {
-            tracing::error!(
-                space,
-                index,
-                "this replica's data differs from the quorum's; fetching theirs"
-            );
+        Notice::Diverged(index) => tracing::error!(
+            space,
+            index,
+            "this replica's data differs from the quorum's; it keeps its files until it has theirs"
+        ),
+        Notice::Adopted(index) => tracing::warn!(
+            space,
+            index,
+            "adopted the quorum's state hash after a SCAN; the data is compared at the next checkpoint"
+        ),
+        Notice::Audited(index) => {
+            tracing::info!(space, index, "the data equals that of other replicas")
         }
         Notice::Transferred(index) => tracing::info!(space, index, "installed a snapshot"),
         Notice::Charter(version) => tracing::info!(space, version, "a new charter is in effect"),

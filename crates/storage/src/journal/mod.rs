@@ -198,6 +198,11 @@ impl<D: Disk> Journal<D> {
         recover::open(disk, options)
     }
 
+    /// Returns the contents of the journal on `disk` without changing any file.
+    pub fn inspect(disk: D) -> Result<Recovered, JournalError> {
+        recover::inspect(disk)
+    }
+
     /// Appends `records` as one atomic frame. With `sync` they and all earlier frames are durable
     /// on return, otherwise after the next sync. An empty state is a tombstone, which discards the
     /// shard's earlier states and entries.

@@ -54,19 +54,25 @@ pub(super) fn open<D: Disk>(
     mut disk: D,
     options: Options,
 ) -> Result<(Journal<D>, Recovered), JournalError> {
-    let segments = disk.list().map_err(|e| io_error(&disk, "listing the segments of", 0, e))?;
-    let segments: BTreeMap<u64, u64> = segments.into_iter().collect();
-    let mut reading = Reading {
-        disk: &disk,
-        segments: &segments,
-        ledger: Ledger::default(),
-        extents: Extents::default(),
-        recovered: Recovered::default(),
-        window: Vec::new(),
-    };
+    let segments = list(&mut disk)?;
+    let mut reading = Reading::new(&disk, &segments);
     let newest = reading.read()?;
     let Reading { ledger, extents, recovered, .. } = reading;
     finish(disk, options, &segments, newest, ledger, extents, recovered)
+}
+
+/// See [`Journal::inspect`].
+pub(super) fn inspect<D: Disk>(mut disk: D) -> Result<Recovered, JournalError> {
+    let segments = list(&mut disk)?;
+    let mut reading = Reading::new(&disk, &segments);
+    reading.read()?;
+    Ok(reading.recovered)
+}
+
+/// Returns the size of each segment, by number.
+fn list<D: Disk>(disk: &mut D) -> Result<BTreeMap<u64, u64>, JournalError> {
+    let segments = disk.list().map_err(|e| io_error(disk, "listing the segments of", 0, e))?;
+    Ok(segments.into_iter().collect())
 }
 
 /// A segment, read through a sliding window.
@@ -227,6 +233,11 @@ struct Reading<'a, D> {
 }
 
 impl<'a, D: Disk> Reading<'a, D> {
+    fn new(disk: &'a D, segments: &'a BTreeMap<u64, u64>) -> Self {
+        let (ledger, extents, recovered, window) = Default::default();
+        Self { disk, segments, ledger, extents, recovered, window }
+    }
+
     /// Reads and validates the journal. Returns `None` if no segment was ever started. The newest
     /// segment is read twice, because its last frame names the oldest.
     fn read(&mut self) -> Result<Option<Newest>, JournalError> {

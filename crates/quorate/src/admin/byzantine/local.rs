@@ -94,9 +94,6 @@ pub(super) fn forget(at: &At, name: &str, is_confirmed: bool) -> Result<String, 
 
 pub(super) fn export(at: &At, name: &str, path: &Path) -> Result<String, String> {
     let failed = |error: io::Error| format!("cannot write {}: {error}", path.display());
-    if path == Path::new("-") {
-        return Err("an export cannot go to standard output; name a file".into());
-    }
     rdb_file::check_replaceable(path).map_err(failed)?;
     let (source, unfinished) = (find(at, name)?.directory.join(EXPORT), rdb_file::unfinished(path));
     let mut file = rdb_file::create(&unfinished).map_err(failed)?;

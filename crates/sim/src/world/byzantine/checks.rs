@@ -66,7 +66,8 @@ impl World {
                 }
                 return;
             }
-            Notice::Executed(..) | Notice::Leader(_) => return,
+            Notice::Executed(..) | Notice::Leader(_) | Notice::Audited(_) => return,
+            Notice::Adopted(_) => ("byzantine state hashes adopted", true),
             Notice::Round(..) => ("byzantine rounds after the first", false),
             Notice::Transferred(_) => ("byzantine snapshots", false),
             Notice::Diverged(_) => ("byzantine replicas that found their data corrupt", true),

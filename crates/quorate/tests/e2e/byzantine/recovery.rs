@@ -1,0 +1,206 @@
+//! Restarts and upgrades after a `SCAN`, and exports from the files of stopped replicas.
+
+use super::check;
+use crate::support::byzantine::{GATEWAY, Ledger};
+use crate::support::members::Place;
+use crate::support::node::Launch;
+use crate::support::{Client, Node, eventually, free_address, released};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const ADOPTED: &str = "adopted the quorum's state hash";
+const AUDITED: &str = "the data equals that of other replicas";
+const DIVERGED: &str = "differs from the quorum's";
+
+/// Starts a space whose members all run release c345f54.
+fn released_ledger() -> Ledger {
+    let place = Place::new();
+    let nodes = (0..=GATEWAY).map(|at| {
+        let (name, peer) = (format!("m{at}"), free_address().to_string());
+        let launch = Launch::new(&place.data(&name), &["--name", &name, "--peer-listen", &peer]);
+        Node::launch(free_address(), Launch { program: released("c345f54"), ..launch })
+    });
+    let it = Ledger { nodes: nodes.collect(), place };
+    it.create("l:", |_| free_address());
+    it
+}
+
+fn upgrade(node: &mut Node) {
+    node.kill();
+    node.launch.program = Launch::new(&node.launch.data, &[]).program;
+    node.start_again();
+}
+
+/// Writes enough for the replicas to take a checkpoint.
+fn checkpoint(client: &mut Client) {
+    let set = format!("SET l:filler {}", "x".repeat(700_000));
+    for line in [&set, &set, &set, &set, "DEL l:filler"] {
+        // On a busy machine, a large write may outlast the gateway's timeout.
+        eventually("a write", || (!client.line(line).is_error()).then_some(()));
+    }
+}
+
+/// Leaves 1,000 keys, and a checkpoint that has deleted 2,000.
+fn delete_many(client: &mut Client) {
+    check(
+        client,
+        &String::from_iter(
+            ["MSET".into()].into_iter().chain((0..3_000).map(|n| format!(" l:{n} v"))),
+        ),
+        "OK",
+    );
+    checkpoint(client);
+    check(
+        client,
+        &String::from_iter(["DEL".into()].into_iter().chain((0..2_000).map(|n| format!(" l:{n}")))),
+        "2000",
+    );
+    checkpoint(client);
+}
+
+fn scan_and_write(client: &mut Client) {
+    assert!(!client.line("SCAN 0 MATCH l:*").is_error());
+    check(client, "SET l:balance 100", "OK");
+}
+
+fn expect_all_data(it: &Ledger) {
+    eventually("the space", || (it.client().line("GET l:balance").text() == "100").then_some(()));
+    assert_eq!(it.client().line("KEYS l:*").items().len(), 1_001);
+}
+
+fn wait_for_log(node: &Node, text: &str) {
+    eventually(text, || node.stderr().contains(text).then_some(()));
+}
+
+fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths =
+        fs::read_dir(directory).expect("a directory").map(|it| it.expect("an entry").path());
+    let read = |path: PathBuf| match fs::read(&path) {
+        Ok(bytes) => BTreeMap::from([(path, bytes)]),
+        Err(_) => files_in(&path),
+    };
+    paths.flat_map(read).collect()
+}
+
+#[test]
+#[ignore = "long"]
+fn a_scan_after_many_deletions_survives_restarts() {
+    let mut it = Ledger::start("l:", &[]);
+    delete_many(&mut it.client());
+    scan_and_write(&mut it.client());
+    for at in 0..GATEWAY {
+        it.nodes[at].kill();
+        it.nodes[at].start_again();
+        expect_all_data(&it);
+    }
+    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok m3=ok");
+    for log in it.nodes.iter().map(Node::stderr) {
+        assert!(!log.contains(DIVERGED) && !log.contains(ADOPTED), "{log}");
+    }
+}
+
+#[test]
+#[ignore = "needs the releases"]
+fn an_upgrade_revives_a_space_that_a_scan_has_stopped() {
+    let mut it = released_ledger();
+    delete_many(&mut it.client());
+    scan_and_write(&mut it.client());
+    // These blocks make the earlier decisions durable.
+    check(&mut it.client(), "GET l:balance", "100");
+    check(&mut it.client(), "GET l:balance", "100");
+    it.nodes[..GATEWAY].iter_mut().for_each(|node| drop(node.terminate()));
+    it.nodes[..GATEWAY].iter_mut().for_each(Node::start_again);
+    eventually("the space to stop", || {
+        (it.nodes.iter().filter(|node| node.stderr().contains(DIVERGED)).count() > 1).then_some(())
+    });
+    it.nodes.iter_mut().for_each(upgrade);
+    expect_all_data(&it);
+    checkpoint(&mut it.client());
+    it.nodes[..GATEWAY].iter().for_each(|node| wait_for_log(node, AUDITED));
+    expect_all_data(&it);
+}
+
+#[test]
+#[ignore = "needs the releases"]
+fn mixed_releases_serve_scans_and_roll_back() {
+    let mut it = released_ledger();
+    delete_many(&mut it.client());
+    // With two of each release, neither state hash has a quorum.
+    for at in 0..2 {
+        scan_and_write(&mut it.client());
+        upgrade(&mut it.nodes[at]);
+        wait_for_log(&it.nodes[at], ADOPTED);
+        scan_and_write(&mut it.client());
+        expect_all_data(&it);
+    }
+    checkpoint(&mut it.client());
+    it.nodes[..2].iter().for_each(|node| wait_for_log(node, AUDITED));
+    it.nodes[0].kill();
+    it.nodes[0].launch.program = released("c345f54");
+    it.nodes[0].start_again();
+    // Every quorum now needs the replica that was rolled back.
+    it.nodes[3].kill();
+    expect_all_data(&it);
+    assert!(it.nodes.iter().all(|node| !node.stderr().contains(DIVERGED)));
+}
+
+#[test]
+fn operators_resume_from_exports_of_stopped_replicas() {
+    let mut it = Ledger::start("l:", &[]);
+    // Without the fourth replica, the others take part in every block.
+    it.nodes[3].kill();
+    for line in ["MSET l:a 1 l:b 2 l:c 3", "HSET l:h f v", "EXPIREAT l:h 9000000000", "INCR l:a"] {
+        assert!(!it.client().line(line).is_error());
+    }
+    it.fails("space export ledger 0.rdb --data m0", "a running node uses");
+    it.nodes[..3].iter_mut().for_each(|node| drop(node.kill()));
+    let before = files_in(&it.place.data("m0/byzantine"));
+    let export = |at: usize, options: &str| {
+        let output = it.ok(&format!("space export ledger {at}.rdb --data m{at}{options}"));
+        let file = fs::read(it.place.data(&format!("{at}.rdb"))).expect("the export");
+        let field = |name| output.split(name).nth(1).and_then(|it| it.lines().next()).expect(name);
+        let block: u64 = field("as of block ").parse().expect("a number");
+        (block, field("SHA-256 ").to_owned(), file)
+    };
+    let (block, digest, file) = export(0, "");
+    assert_eq!(export(1, ""), (block, digest.clone(), file));
+    assert_ne!(export(2, &format!(" --block {}", block - 1)).1, digest);
+    assert_ne!(export(3, "").1, digest);
+    assert!(files_in(&it.place.data("m0/byzantine")) == before);
+    it.fails("space export ledger 2.rdb --data m2 --block 999", "only blocks 0 to");
+    it.fails("space export other 2.rdb --data m2", "no table");
+    fs::remove_dir_all(it.place.data("m2/byzantine/ledger/journal")).expect("it exists");
+    it.fails("space export ledger 2.rdb --data m2", "--block 0 exports the table alone");
+    assert_eq!(export(2, " --block 0").0, 0);
+
+    it.nodes[..GATEWAY].iter_mut().for_each(Node::start_again);
+    it.ok("space forget ledger --yes --at @0,@1,@2,@3,@4");
+    it.create("l:", |_| free_address());
+    it.ok("import 0.rdb --at @4");
+    check(&mut it.client(), "GET l:a", "2");
+    check(&mut it.client(), "EXPIRETIME l:h", "9000000000");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_corrupt_table_is_kept_until_it_is_replaced() {
+    let mut it = Ledger::start("l:", &[]);
+    checkpoint(&mut it.client());
+    it.nodes[..GATEWAY].iter_mut().for_each(|node| drop(node.kill()));
+    let [store, damaged] =
+        ["store", "store.damaged"].map(|name| it.place.data("m0/byzantine/ledger").join(name));
+    fs::write(store.join("0/pointer"), "corrupt").expect("a file of ours");
+    // Otherwise the replica would rebuild the checkpoint from its journal at once.
+    let journal = it.place.data("m0/byzantine/ledger/journal");
+    fs::rename(&journal, it.place.data("journal")).expect("a directory of ours");
+    it.nodes[0].start_again();
+    wait_for_log(&it.nodes[0], "a byzantine space stops");
+    assert_eq!(fs::read(damaged.join("0/pointer")).expect("it was kept"), b"corrupt");
+    it.nodes[0].kill();
+    fs::remove_dir_all(&journal).expect("a directory of ours");
+    fs::rename(it.place.data("journal"), &journal).expect("a directory of ours");
+    it.nodes[..GATEWAY].iter_mut().for_each(Node::start_again);
+    checkpoint(&mut it.client());
+    eventually("the replacement", || (!damaged.exists()).then_some(()));
+}
