@@ -33,6 +33,8 @@ pub(crate) struct ByzantinePlan {
     pub(crate) first_gateway: usize,
     /// The faulty replicas and their lies. One without lies has corrupt memory and tables instead.
     pub(crate) faulty: BTreeMap<usize, Vec<Lie>>,
+    /// A gateway also creates, deletes and scans many keys.
+    pub(crate) deletes_in_bulk: bool,
     /// A charter that replaces a faulty replica, and from when operators accept it.
     pub(crate) next: Option<(Micros, Charter)>,
 }
@@ -65,7 +67,7 @@ impl ByzantinePlan {
             next.members.extend([member(prefix, (replicas, "spare".into(), true, false))]);
             (between(prng, 0, options.faults_us), next)
         });
-        Self { load, charter, first_gateway, faulty, next }
+        Self { load, charter, first_gateway, faulty, deletes_in_bulk: prng.below(4) == 0, next }
     }
 
     /// Keeps honest clocks within the fault model.

@@ -25,6 +25,9 @@ use std::sync::Arc;
 
 const SEGMENT_BYTES: u64 = 128 << 10;
 
+/// The ticket of requests whose replies no client awaits.
+const NO_CLIENT: u64 = 0;
+
 /// The members of the world's byzantine space, by machine.
 #[derive(Default)]
 pub(crate) struct Members {
@@ -174,6 +177,7 @@ impl World {
             Due::Tick => {
                 self.plan_byzantine(node, Participant::TICK_MS * MILLISECOND, Due::Tick);
                 self.operate_byzantine(node);
+                self.delete_in_bulk(node);
                 None
             }
             Due::Synced(ticket) => {
@@ -207,6 +211,7 @@ impl World {
                 }
                 Effect::Persist(frame) => self.member_process(node).journal.push(frame),
                 Effect::Flush(flush) => self.plan_disk(node, 10, Due::Flushed(Box::new(flush))),
+                Effect::Reply { ticket: NO_CLIENT, .. } => {}
                 Effect::Reply { ticket, reply } => {
                     let client = self.member_process(node).waiting.remove(&ticket);
                     let (worker, conn, slot) = client.expect("a request gets one reply");

@@ -16,6 +16,7 @@ fn lies_are_detected_and_change_nothing() {
         "lies detected",
         "charter changes",
         "byzantine snapshots",
+        "byzantine bulk commands",
         "byzantine replicas that found their data corrupt",
     ] {
         assert!(stats.faults.contains_key(event), "no seed has {event}");

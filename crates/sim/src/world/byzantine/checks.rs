@@ -1,15 +1,20 @@
 //! The operator of a seeded run with a byzantine space, and the invariants of its honest members. The
 //! load checks what clients see.
 
+use super::NO_CLIENT;
 use crate::chance::ppm;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::NoteKind;
 use crate::world::World;
-use quorate_byzantine::{MemberId, Notice};
+use quorate_byzantine::{MemberId, Notice, Request};
 use quorate_data::table::{Table as _, read_pairs};
+use quorate_resp::Proto;
 
 /// How long honest replicas may take to catch up after the last fault.
 const CATCH_UP_US_MAX: Micros = 60 * SECOND;
+
+/// More keys than the end of a flush drops tombstones.
+const BULK_KEYS: usize = 550;
 
 impl World {
     /// Gives the planned members their charter and their lies.
@@ -54,6 +59,26 @@ impl World {
                 self.add_byzantine_member(*new as usize, next.clone());
             }
         }
+    }
+
+    /// Sometimes creates or deletes many keys, and scans, so that replies depend on tombstones.
+    pub(super) fn delete_in_bulk(&mut self, node: usize) {
+        let plan = self.shape.byzantine.as_ref();
+        let plan = plan.filter(|it| it.deletes_in_bulk && it.first_gateway == node && !self.healed);
+        let (Some(plan), Some(process)) = (plan, self.byzantine.process(node)) else { return };
+        let (prefix, machine) = (plan.charter.prefix.escape_ascii(), &mut self.machines[node]);
+        let keys = |value: &str| {
+            String::from_iter((0..BULK_KEYS).map(|n| format!(" {prefix}~{n}{value}")))
+        };
+        let line = match machine.prng.below(12) {
+            0 => format!("MSET{}", keys(" v")),
+            1 => format!("DEL{}", keys("")),
+            _ => "SCAN 0".into(),
+        };
+        let request = Request::Command(line.split(' ').map(str::as_bytes).collect());
+        let now = machine.clock.read(self.now);
+        process.participant.submit(now, NO_CLIENT, request.encode(Proto::Resp2), false);
+        *self.happened.entry("byzantine bulk commands").or_default() += 1;
     }
 
     pub(super) fn check_notice(&mut self, node: usize, notice: Notice) {
