@@ -130,6 +130,21 @@ fn is_within(name: &str, outer: &str) -> bool {
     name.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
 }
 
+/// Whether a rule names an action or a subcommand of `SENTINEL`. Older releases have no such
+/// entries, and would ignore the rule even if it forbids something.
+pub(crate) fn is_action_rule(rule: &[u8]) -> bool {
+    match rule {
+        [b'(', selector @ .., b')'] => selector.split(|byte| *byte == b' ').any(names_action),
+        rule => names_action(rule),
+    }
+}
+
+fn names_action(word: &[u8]) -> bool {
+    let [b'+' | b'-', name @ ..] = word else { return false };
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    name.starts_with("sentinel|") || name.matches('|').count() > 1
+}
+
 impl Default for Users {
     /// One user, who needs no password and may do everything.
     fn default() -> Self {
@@ -211,6 +226,11 @@ impl Change {
         rules.iter().any(|rule| rule.to_ascii_lowercase().starts_with(STALE))
     }
 
+    /// See [`is_action_rule`].
+    pub(crate) fn has_action_rule(&self) -> bool {
+        matches!(self, Self::Set(_, rules) if rules.iter().any(|rule| is_action_rule(rule)))
+    }
+
     /// Applies the change; on an error nothing has changed.
     pub(crate) fn apply(self, users: &mut Users) -> Result<(), String> {
         match self {
@@ -260,15 +280,6 @@ impl User {
     /// Whether the user can log in with this password.
     pub(crate) fn accepts(&self, password: &[u8]) -> bool {
         self.enabled && (self.any_password || self.digests.contains(&digest(password)))
-    }
-
-    /// Whether a rule names an entry that releases before [`ACTION_RULES_LEVEL`] lack. They would
-    /// ignore the rule, even if it forbids something.
-    ///
-    /// [`ACTION_RULES_LEVEL`]: crate::cluster::ACTION_RULES_LEVEL
-    pub(crate) fn has_action_rules(&self) -> bool {
-        let mut rules = self.selectors.iter().flat_map(|selector| &selector.commands);
-        rules.any(|rule| rule.what.starts_with("sentinel|") || rule.what.matches('|').count() > 1)
     }
 
     /// Applies one rule.

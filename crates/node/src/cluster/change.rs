@@ -13,6 +13,7 @@ use super::{
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
+use crate::users::is_action_rule;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
@@ -735,7 +736,8 @@ fn admit(
     // A standalone node may have had such rules before it founded a cluster of a lower level.
     if candidate.level < ACTION_RULES_LEVEL
         && let Some(definitions) = Definitions::decode(&map.functions.1)
-        && let Some(user) = definitions.users.iter().find(|user| user.has_action_rules())
+        && let Some(user) =
+            definitions.users.iter().find(|user| user.rules().iter().any(|it| is_action_rule(it)))
     {
         return Err(format!(
             "ERR the ACL rules of user '{}' need feature level {ACTION_RULES_LEVEL}; install a \

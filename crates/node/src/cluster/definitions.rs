@@ -16,8 +16,8 @@
 
 use crate::cluster::swaps::Swaps;
 use crate::cluster::{
-    DATABASES_LEVEL, EVENTS_LEVEL, LOCALITY_LEVEL, SOURCE_LEVEL, SWAP_LEVEL, TOGETHER_LEVEL,
-    USERS_LEVEL,
+    ACTION_RULES_LEVEL, DATABASES_LEVEL, EVENTS_LEVEL, LOCALITY_LEVEL, SOURCE_LEVEL, SWAP_LEVEL,
+    TOGETHER_LEVEL, USERS_LEVEL,
 };
 use crate::script::libraries::{self, Libraries};
 use crate::users::{self, Users};
@@ -282,6 +282,7 @@ impl Change {
             Some(&(BEGIN_SWAP | END_SWAPS)) => SWAP_LEVEL,
             Some(&FOLLOW) => SOURCE_LEVEL,
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
+                Some(change) if change.has_action_rule() => ACTION_RULES_LEVEL,
                 Some(change) if change.sets_staleness() => LOCALITY_LEVEL,
                 _ => USERS_LEVEL,
             },

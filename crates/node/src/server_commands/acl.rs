@@ -2,8 +2,7 @@
 
 use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::change::NOT_YET;
-use crate::cluster::{ACTION_RULES_LEVEL, definitions};
+use crate::cluster::definitions;
 use crate::protocol::event::{Control, Effect};
 use crate::users::rights::{Access, Denied};
 use crate::users::{Change, DEFAULT, KeyPattern, Selector, User, digest};
@@ -169,7 +168,7 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
 }
 
 impl Worker {
-    /// Checks that every command and category in the rules exists, on all nodes.
+    /// Checks that every command and category in the rules exists.
     fn check_rules(&self, user: &User) -> Result<(), String> {
         for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
             let known = match rule.what.strip_prefix('@') {
@@ -189,9 +188,6 @@ impl Worker {
                     rule.what
                 ));
             }
-        }
-        if user.has_action_rules() && !self.topology.all_know(&self.links, ACTION_RULES_LEVEL) {
-            return Err(NOT_YET.into());
         }
         Ok(())
     }

@@ -81,7 +81,10 @@ fn rules_for_actions_reach_no_older_release() {
     let mut cluster = cluster_at(ACTION_RULES_LEVEL - 1);
     check(&mut cluster, 1, "ACL SETUSER a +quorate|space +sentinel", "+OK|");
     for rule in ["-quorate|space|drop", "-sentinel|masters", "(+quorate|byzantine|omit)"] {
-        check(&mut cluster, 1, &format!("ACL SETUSER a {rule}"), &format!("-{NOT_YET}|"));
+        // Also where the rule has no effect, as a concurrent change could give it one.
+        for user in ["a", "new"] {
+            check(&mut cluster, 1, &format!("ACL SETUSER {user} {rule}"), &format!("-{NOT_YET}|"));
+        }
     }
 
     let mut first = Node::with_durability(1, SHARDS, Durability::Sync);
