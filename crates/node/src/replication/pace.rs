@@ -43,7 +43,8 @@ pub(crate) fn update(shards: &mut Shards, topology: &Topology, links: &Links, sh
     let preferred = map.and_then(|map| map.leader_region(shard));
     let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());
     shards[shard].log.set_proximity(&|node| Proximity {
-        round_trip_ms: links.round_trip_ms(node).filter(|_| is_supported).unwrap_or(0),
+        round_trip_ms: links.round_trip_ms(node).unwrap_or(0),
         is_preferred: preferred.is_some() && region_of(node) == preferred,
+        has_fixed_pace: !is_supported,
     });
 }

@@ -12,7 +12,7 @@ const VOTE: [u8; 11] = [3, 0, 2, 1, 1, 0, 0, 0, 0, 0, 0];
 const PROMISE_MS: Millis = 4 * ELECTION_MS;
 
 pub(super) fn set_round_trip(log: &mut RaftLog, round_trip_ms: Millis) {
-    log.set_proximity(&|_| Proximity { round_trip_ms, is_preferred: false });
+    log.set_proximity(&|_| Proximity { round_trip_ms, ..Proximity::default() });
 }
 
 fn voter(id: NodeId, restored: Restored) -> RaftLog {
