@@ -27,12 +27,11 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, adopted, delete_effect, event_effect, set_effect};
 use crate::keyspace::events::Classes;
 use crate::keyspace::requests::RequestId;
-use crate::place::place_hash;
+use crate::place::{Part, place_hash};
 use crate::table::TableError;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
 const FORMAT: u8 = 1;
 
@@ -326,10 +325,10 @@ impl Keyspace {
         self.transactions.locks.get(key).copied()
     }
 
-    /// Whether a key in this range of places is locked. The range must not migrate while one is.
-    pub fn is_locked_within(&self, places: &RangeInclusive<u64>) -> bool {
+    /// Whether a key of `part` is locked. The part must not migrate while one is.
+    pub fn is_locked_within(&self, part: &Part) -> bool {
         let seed = self.index.seed();
-        self.transactions.locks.keys().any(|key| places.contains(&place_hash(seed, key)))
+        self.transactions.locks.keys().any(|key| part.contains(place_hash(seed, key), key))
     }
 
     /// Whether `bytes` more fit within [`PREPARED_BYTES_MAX`].
@@ -434,7 +433,11 @@ mod tests {
         assert_eq!(reply, Foreseen::Count(1));
         keyspace.hold(ID, vec![b"b".to_vec(), b"a".to_vec()], effects);
         assert!(keyspace.is_locked(b"a") && keyspace.is_locked(b"b") && !keyspace.is_locked(b"c"));
-        assert!(keyspace.is_locked_within(&(0..=u64::MAX)) && !keyspace.is_locked_within(&(0..=0)));
+        let is_locked = |prefix: &str, last| {
+            keyspace.is_locked_within(&Part { prefix: prefix.into(), first: 0, last })
+        };
+        assert!(is_locked("", 16_383) && is_locked("a", 16_383));
+        assert!(!is_locked("", 0) && !is_locked("c", 16_383));
         keyspace.take_batch();
         h.now += 10;
         let keyspace = begin(&mut h, 3);

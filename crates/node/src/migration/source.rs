@@ -43,14 +43,16 @@
 //! seal. A value that is repeatedly overwritten is sent once, after the seal. Pieces grow only if a
 //! migration would otherwise never finish (`source/pace.rs`).
 
+mod lock_drain;
 mod pace;
 mod worker;
 
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::PendingRequest;
+use lock_drain::LockDrain;
 use pace::Pace;
 use quorate_base::{Index, Millis};
-use quorate_data::place::Migration;
+use quorate_data::place::{Migration, Part};
 use quorate_resp::Proto;
 
 /// After this many rounds without a new minimum of pending changes, the source seals regardless.
@@ -95,6 +97,7 @@ pub(crate) struct OutgoingMigration {
     asked: Millis,
     /// The target has enough replicas.
     ready: bool,
+    drain: LockDrain,
     /// The index of the seal, which was proposed at `sealed_at`.
     sealed: Option<Index>,
     sealed_at: Millis,
@@ -127,4 +130,12 @@ pub(crate) struct Moves {
     rests_until: Millis,
     /// A `MayFound` request is in flight.
     pub(crate) asks: bool,
+}
+
+impl Moves {
+    /// Returns the keys that new transactions may not lock, because a seal waits for their locks.
+    pub(crate) fn draining(&self, now: Millis) -> Option<&Part> {
+        let outgoing = self.outgoing.as_ref().filter(|it| it.drain.is_active(now))?;
+        Some(&outgoing.migration.part)
+    }
 }

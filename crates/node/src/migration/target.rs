@@ -84,10 +84,10 @@ impl Worker {
             return Ok(false);
         }
         let whose = self.migrator().whose(shard, body);
-        if whose != Whose::Ours
+        if (whose != Whose::Ours || self.migrator().delays_seal(shard, body))
             && matches!(body, Body::Look { .. } | Body::Prepare { .. } | Body::Decide { .. })
         {
-            // The transaction was split by an older map, and other shards already have their parts.
+            // It cannot wait or follow its keys, because other shards already have their parts.
             self.shards.touch(&mut self.turn, shard);
             self.finish(asked, Done { reply: vec![MOVED], changed: false, observed: 0 });
             return Ok(false);
@@ -392,6 +392,20 @@ impl Migrator<'_> {
             });
         });
         whose.unwrap_or(Whose::Ours)
+    }
+
+    /// Whether this is a new transaction that would lock keys whose seal waits for other locks.
+    fn delays_seal(&self, shard: ShardId, body: &Body) -> bool {
+        let Body::Prepare { id, .. } = body else { return false };
+        let replica = self.shards[shard].replica.as_ref();
+        let Some(part) = replica.and_then(|it| it.moves.draining(self.turn.now.mono)) else {
+            return false;
+        };
+        let (map, mut is_migrating) = (self.shards.db.map(), false);
+        self.commands.for_each_key(body, |key| {
+            is_migrating |= part.contains(map.place(key).hash, key);
+        });
+        is_migrating && self.shards.db.get(shard).is_some_and(|it| !it.is_prepared(*id))
     }
 
     /// Corrects the shards of a script's command by local ownership. In a cluster a script is

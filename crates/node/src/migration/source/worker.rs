@@ -1,6 +1,6 @@
 //! The worker's side of `source.rs`.
 
-use super::{AGAIN, OPENED, Pace, ParkedRequest, READY, TAKEN};
+use super::{AGAIN, LockDrain, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
 use crate::cluster::{Change, EVENTUAL_PIECES_LEVEL, PIECES_LEVEL, SpaceKind};
 use crate::maintenance::read_ahead::Reader;
@@ -117,6 +117,7 @@ impl Worker {
                 waits: false,
                 asked: 0,
                 ready: false,
+                drain: LockDrain::default(),
                 sealed: None,
                 sealed_at: 0,
             };
@@ -222,8 +223,7 @@ impl Worker {
             outgoing.rounds += 1;
         }
         let enough = is_last || is_copied && outgoing.rounds > ROUNDS_MAX;
-        let places = outgoing.migration.part.places();
-        let locked = self.shards.db.shard(shard).is_locked_within(&(places.start..=places.end - 1));
+        let locked = self.shards.db.shard(shard).is_locked_within(&outgoing.migration.part);
         // A transaction that is prepared here must be resolved here.
         let locked = locked && !active(Mutation::SealLocked);
         // The target will refuse such a piece, so a seal would only hold up clients.
@@ -231,11 +231,14 @@ impl Worker {
             SpaceKind::Strong => false,
             SpaceKind::Eventual => first_unmergeable(&items).is_some(),
         };
-        let may_seal = is_ready
+        let is_due = enough
+            && is_ready
             && !is_blocked
-            && !locked
             && self.eventual_view().are_replicas_ready(&outgoing.migration);
-        let (sealed, seals) = (outgoing.sealed.is_some(), enough && may_seal);
+        if is_due && locked {
+            outgoing.drain.on_locked(self.turn.now.mono, self.links.farthest_ms());
+        }
+        let (sealed, seals) = (outgoing.sealed.is_some(), is_due && !locked);
         let (attempt, now) = (outgoing.attempt, self.turn.now.mono);
         // Until it may seal, the source polls the target's readiness.
         let idle =
