@@ -19,7 +19,7 @@ use crate::protocol::message::TransactionRequest;
 use crate::protocol::parts::members_of;
 use crate::protocol::plan::{Division, Rider, Whole};
 use crate::protocol::replies;
-use crate::protocol::request::{InternalRequest, Origin};
+use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::script::functions::user_of_call;
 use crate::worker::Worker;
 use crate::worker::command::Command;
@@ -146,15 +146,14 @@ impl Worker {
         self.turn.mark(RarePath::ScriptsTogether);
         let until = all.iter().map(|what| what.until).max().expect("there are several");
         let mut shared = Whole { coordinator: Some(line), ..Whole::default() };
-        for TransactionRequest { origin, proto, division, until, .. } in all {
-            let whole = division.whole.expect("a script has a read set");
-            shared.commands.extend(whole.commands);
-            shared.more.extend(whole.more);
-            shared.riders.push(Rider { origin, proto, until });
+        for &TransactionRequest { origin, proto, ref division, until, .. } in &all {
+            let whole = division.whole.as_ref().expect("a script has a read set");
+            shared.commands.extend_from_slice(&whole.commands);
+            shared.more.extend(whole.more.iter().cloned());
+            shared.riders.push(Rider { origin, proto, until, more: whole.more.clone() });
         }
         let internal = InternalRequest::Nothing;
         let origin = Origin::InternalRequest { worker: self.id, internal };
-        let riders = shared.riders.clone();
         match self.driver().plan_read_set(shared) {
             Ok(division) => self.begin_transaction(TransactionRequest::new(
                 origin,
@@ -162,9 +161,9 @@ impl Worker {
                 division,
                 until,
             )),
-            Err(text) => {
-                let refused = riders.iter().map(|rider| (rider.origin, replies::error(&text)));
-                self.turn.replies.extend(refused);
+            // A rule that rejects the batch may admit some or all of its scripts.
+            Err(_) => {
+                self.driver().retry_alone(line, all);
                 self.cluster.transactions.lines.free.push(line);
             }
         }
@@ -199,29 +198,34 @@ impl Driver<'_> {
 
     /// Distributes a batch's replies, or requeues its scripts individually.
     pub(crate) fn answer_riders(&mut self, transaction: Transaction, reply: &[u8]) {
-        let mut alone = self.part_riders(transaction.what);
+        let batch = transaction.what.division.whole.expect("a script has a read set");
         let all = members_of(reply);
         let mut rest = all.map_or(&[][..], |(_, members)| members);
-        alone.iter().for_each(|what| self.transactions.note_end(what.origin));
         let is_known = all.is_some() || reply.starts_with(b"-UNKNOWN");
-        let now = self.turn.now.mono;
         let has_member_ids = self.topology.all_know(self.links, MEMBER_IDS_LEVEL);
-        let answered = alone.extract_if(.., |what| is_known || now >= what.until);
-        for (member, what) in answered.enumerate() {
-            let own = unknown_for_member(&self.turn.request_ids, reply, member);
-            let own = own
-                .filter(|_| has_member_ids)
-                .unwrap_or_else(|| take_value(&mut rest).ok().flatten().unwrap_or(reply).to_vec());
-            self.turn.replies.push((what.origin, own));
+        let mut retries = Vec::new();
+        for (member, (args, rider)) in batch.commands.into_iter().zip(batch.riders).enumerate() {
+            self.transactions.note_end(rider.origin);
+            // Planning may fail, so it is only for scripts that have not executed.
+            if is_known || self.turn.now.mono >= rider.until {
+                let own = take_value(&mut rest).ok().flatten().unwrap_or(reply);
+                let unknown = unknown_for_member(&self.turn.request_ids, reply, member);
+                let own = unknown.filter(|_| has_member_ids).unwrap_or_else(|| own.to_vec());
+                self.turn.replies.push((rider.origin, own));
+            } else {
+                retries.extend(self.plan_alone(args, rider, batch.coordinator));
+            }
         }
-        // At the front, to preserve pipeline order.
-        if let Some(waiting) = transaction.line.and_then(|line| self.line(line)) {
-            alone.into_iter().rev().for_each(|what| waiting.push_front(what));
-        }
+        self.retry_alone(transaction.line.expect("a batch heads its queue"), retries);
     }
 
-    fn line(&mut self, line: ShardId) -> Option<&mut VecDeque<TransactionRequest>> {
-        self.transactions.lines.waiting.get_mut(&line)
+    /// Requeues scripts to run individually; at the front, to preserve pipeline order.
+    fn retry_alone(&mut self, line: ShardId, scripts: Vec<TransactionRequest>) {
+        let Some(waiting) = self.transactions.lines.waiting.get_mut(&line) else { return };
+        for mut what in scripts.into_iter().rev() {
+            what.division.whole.as_mut().expect("a script has a read set").is_alone = true;
+            waiting.push_front(what);
+        }
     }
 
     /// Replans a transaction whose keys have migrated, and everything queued behind it.
@@ -246,19 +250,30 @@ impl Driver<'_> {
         shards.next() == Some(line) && shards.any(|shard| shard != line)
     }
 
-    /// Splits a batch into one transaction per script.
-    pub(crate) fn part_riders(&mut self, what: TransactionRequest) -> Vec<TransactionRequest> {
-        let whole = what.division.whole.expect("a script has a read set");
-        let mut alone = Vec::new();
-        for (args, Rider { origin, proto, until }) in whole.commands.into_iter().zip(whole.riders) {
-            let (more, coordinator) = (whole.more.clone(), whole.coordinator);
-            let commands = vec![args];
-            let one = Whole { commands, more, coordinator, is_alone: true, ..Whole::default() };
-            match self.plan_read_set(one) {
-                Ok(division) => alone.push(TransactionRequest::new(origin, proto, division, until)),
-                Err(text) => self.turn.replies.push((origin, replies::error(&text))),
+    /// Splits a batch that has not executed into one transaction per script.
+    fn part_riders(&mut self, what: TransactionRequest) -> Vec<TransactionRequest> {
+        let batch = what.division.whole.expect("a script has a read set");
+        let scripts = batch.commands.into_iter().zip(batch.riders);
+        scripts
+            .filter_map(|(args, rider)| self.plan_alone(args, rider, batch.coordinator))
+            .collect()
+    }
+
+    /// Plans one script of a batch without the others' keys, or rejects it.
+    fn plan_alone(
+        &mut self,
+        args: Args,
+        Rider { origin, proto, until, more }: Rider,
+        coordinator: Option<ShardId>,
+    ) -> Option<TransactionRequest> {
+        let commands = vec![args];
+        let one = Whole { commands, more, coordinator, is_alone: true, ..Whole::default() };
+        match self.plan_read_set(one) {
+            Ok(division) => Some(TransactionRequest::new(origin, proto, division, until)),
+            Err(text) => {
+                self.turn.replies.push((origin, replies::error(&text)));
+                None
             }
         }
-        alone
     }
 }

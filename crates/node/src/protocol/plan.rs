@@ -205,11 +205,13 @@ pub(crate) struct Chance {
 }
 
 /// The client of a script that shares a transaction with others.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Rider {
     pub(crate) origin: Origin,
     pub(crate) proto: Proto,
     pub(crate) until: Millis,
+    /// The part of [`Whole::more`] that its script had before it joined.
+    pub(crate) more: BTreeSet<Vec<u8>>,
 }
 
 /// A command or transaction divided among shards.

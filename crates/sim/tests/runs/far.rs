@@ -49,3 +49,25 @@ fn leaders_stay_long_enough_for_a_backup() {
 fn the_final_reads_follow_abandoned_transactions() {
     check([1059], &far());
 }
+
+fn reshaping(load: &'static str) -> Options {
+    Options { grows: true, reshapes: true, load: Some(load), ..far() }
+}
+
+#[test]
+#[ignore = "long"]
+fn overlapping_transactions_do_not_starve_a_migration() {
+    check([4_410_458, 4_410_710], &reshaping("backups"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_new_rule_does_not_reject_a_script_that_has_committed() {
+    check([4_410_613], &reshaping("residency"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_far_cluster_that_lost_its_leader_completes_its_upgrade() {
+    check([4_410_375], &reshaping("residency"));
+}
