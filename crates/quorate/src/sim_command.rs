@@ -6,7 +6,7 @@ use quorate_base::text::shell_quote;
 use quorate_client::args::Consensus;
 use quorate_client::progress;
 use quorate_node::cluster::elections::name_of;
-use quorate_sim::{EventualLoad, Kind, Options, Outcome, SECOND, Stats, load, page, run_seed};
+use quorate_sim::{Kind, Options, Outcome, SECOND, Stats, combinations, page, run_seed};
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -39,6 +39,12 @@ struct Shared {
 
 /// Runs `quorate sim`.
 pub(crate) fn sim(args: &SimArgs) -> ExitCode {
+    if args.list_modes {
+        // `cargo xtask hunt` reads these lines.
+        let line = |options: &Options| format!("quorate sim{}\n", options.mode_flags());
+        print!("{}", String::from_iter(combinations().iter().map(line)));
+        return ExitCode::SUCCESS;
+    }
     let options = match options(args) {
         Ok(options) => options,
         Err(problem) => {
@@ -79,11 +85,11 @@ pub(crate) fn sim(args: &SimArgs) -> ExitCode {
         );
     }
     match shared.failure.into_inner().expect("the lock is not poisoned") {
-        Some(outcome) => failed(args, &outcome),
+        Some(outcome) => failed(args, &options, &outcome),
         None => {
             say("1;32", &format!("Sound: {done} of {done} seeds passed all checks."));
             match shared.drawn.into_inner().expect("the lock is not poisoned") {
-                Some(outcome) if !draw(args, &outcome, &command(args, outcome.seed)) => {
+                Some(outcome) if !draw(args, &outcome, &command(args, &options, outcome.seed)) => {
                     return ExitCode::from(2);
                 }
                 None if args.html.is_some() => {
@@ -97,21 +103,7 @@ pub(crate) fn sim(args: &SimArgs) -> ExitCode {
 }
 
 fn options(args: &SimArgs) -> Result<Options, String> {
-    let load = match args.load.as_deref() {
-        None => None,
-        Some(name) => {
-            let names: &[&'static str] = if args.eventual {
-                &EventualLoad::NAMES
-            } else if args.byzantine {
-                &quorate_sim::BYZANTINE_LOADS.map(|(name, _)| name)
-            } else {
-                &load::NAMES
-            };
-            let known = names.iter().copied().find(|known| *known == name);
-            let names = names.join(", ");
-            Some(known.ok_or_else(|| format!("there is no load {name:?}; there are {names}"))?)
-        }
-    };
+    let modes = modes(args)?;
     let kinds = match &args.faults {
         Some(names) if names.as_slice() == ["none"] => Vec::new(),
         Some(names) => {
@@ -119,10 +111,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         }
         None => Kind::ALL.to_vec(),
     };
-    let grows = args.grow || args.reshape || args.eventual || load == Some("equivalence");
-    if grows && args.copies {
-        return Err("--copies needs a static cluster, but this load adds nodes".into());
-    }
+    let grows = modes.grows;
     let most = quorate_sim::NODES_MAX;
     let least = if args.byzantine { 4 } else { 1 + usize::from(grows) };
     if args.nodes.is_some_and(|nodes| !(least..=most).contains(&nodes)) {
@@ -148,26 +137,38 @@ fn options(args: &SimArgs) -> Result<Options, String> {
     if args.at.is_some_and(|at| at.is_nan() || at < 0.0) {
         return Err("--at must be a non-negative number of seconds".into());
     }
-    let defaults = Options::default();
     Ok(Options {
         nodes: args.nodes,
         workers: args.workers,
         shards: args.shards,
         faults_us: args.seconds.max(1) * SECOND,
         kinds,
-        grows,
-        eventual: args.eventual,
-        reshapes: args.reshape,
-        copies: args.copies,
-        byzantine: args.byzantine,
-        far: args.far,
         elections: args.consensus.map(Consensus::rule),
-        load,
-        shrink_max: if args.no_shrink { 0 } else { defaults.shrink_max },
+        shrink_max: if args.no_shrink { 0 } else { modes.shrink_max },
         records_story: args.seed.is_some() && args.html.is_some(),
         focus: args.at.map(|seconds| (seconds * SECOND as f64) as u64),
-        ..defaults
+        ..modes
     })
+}
+
+/// Returns the default options with the modes and the load of `args`.
+fn modes(args: &SimArgs) -> Result<Options, String> {
+    let mut modes = Options {
+        grows: args.grow,
+        reshapes: args.reshape,
+        copies: args.copies,
+        eventual: args.eventual,
+        byzantine: args.byzantine,
+        far: args.far,
+        ..Options::default()
+    };
+    if let Some(name) = &args.load {
+        let loads = modes.loads();
+        let unknown = || format!("there is no load {name:?}; there are {}", loads.join(", "));
+        modes.load = Some(loads.iter().find(|known| *known == name).ok_or_else(unknown)?);
+    }
+    modes.grows = modes.needs_growth();
+    modes.conflict().map_or(Ok(modes), |conflict| Err(conflict.to_string()))
 }
 
 fn run_seeds(
@@ -258,34 +259,23 @@ fn report_rare_paths(reached: &Reached) {
 }
 
 /// Returns the command that reproduces a seed.
-fn command(args: &SimArgs, seed: u64) -> String {
+fn command(args: &SimArgs, options: &Options, seed: u64) -> String {
     let mut command = format!("quorate sim --seed {seed} --seconds {}", args.seconds);
-    let options = [
+    let values = [
         ("nodes", args.nodes.map(|nodes| nodes.to_string())),
         ("workers", args.workers.map(|workers| workers.to_string())),
         ("shards", args.shards.map(|shards| shards.to_string())),
         ("consensus", args.consensus.map(|c| name_of(c.rule()).to_owned())),
-        ("load", args.load.clone()),
         ("faults", args.faults.as_ref().map(|names| names.join(","))),
     ];
-    for (name, value) in options {
+    for (name, value) in values {
         command +=
             &value.map_or(String::new(), |value| format!(" --{name} {}", shell_quote(&value)));
     }
-    for (name, is_given) in [
-        ("grow", args.grow),
-        ("reshape", args.reshape),
-        ("copies", args.copies),
-        ("eventual", args.eventual),
-        ("byzantine", args.byzantine),
-        ("far", args.far),
-    ] {
-        command += &if is_given { format!(" --{name}") } else { String::new() };
-    }
-    command
+    command + &options.mode_flags()
 }
 
-fn failed(args: &SimArgs, outcome: &Outcome) -> ExitCode {
+fn failed(args: &SimArgs, options: &Options, outcome: &Outcome) -> ExitCode {
     let failure = outcome.failure.as_ref().expect("the caller has seen one");
     let seed = outcome.seed;
     // `cargo xtask hunt` reads this line.
@@ -299,7 +289,7 @@ fn failed(args: &SimArgs, outcome: &Outcome) -> ExitCode {
     failure.faults.iter().for_each(|fault| println!("  {fault}"));
     println!("\nThe last events of that run:");
     failure.last_notes(LAST_EVENTS).for_each(|note| println!("  {note}"));
-    let command = command(args, seed);
+    let command = command(args, options, seed);
     draw(args, outcome, &command);
     println!("Run it again: {command}\nPlease report it, with this command and the release.");
     ExitCode::FAILURE
@@ -339,7 +329,8 @@ fn coloured(colour: &str, text: &str) -> String {
 mod tests {
     use super::*;
     use crate::cli::{Cli, Command};
-    use clap::Parser as _;
+    use clap::{CommandFactory as _, Parser as _};
+    use std::collections::BTreeSet;
 
     fn args(line: &str) -> SimArgs {
         let words = ["quorate", "sim"].into_iter().chain(line.split_whitespace());
@@ -364,6 +355,17 @@ mod tests {
             "--minutes 0",
             "--load nothing",
             "--load equivalence --copies",
+            "--load residency --copies",
+            "--load residency --faults rot",
+            "--copies --grow",
+            "--copies --reshape",
+            "--copies --eventual",
+            "--byzantine --grow",
+            "--byzantine --reshape",
+            "--byzantine --eventual",
+            "--byzantine --copies",
+            "--byzantine --load queues",
+            "--eventual --load lists",
             "--seed 1 --html a.html --at nan",
         ] {
             assert!(options(&args(line)).is_err(), "{line}");
@@ -372,6 +374,32 @@ mod tests {
         {
             assert!(options(&args(line)).is_ok(), "{line}");
         }
+    }
+
+    #[test]
+    fn the_list_has_each_accepted_combination_of_switches_and_load_once() {
+        let cli = Cli::command();
+        let switches = cli.find_subcommand("sim").unwrap().get_arguments();
+        let switches = switches.filter(|it| !it.get_action().takes_values());
+        let switches = switches.filter_map(clap::Arg::get_long);
+        let mut lines = vec![String::new()];
+        for switch in switches.filter(|it| !["no-shrink", "list-modes"].contains(it)) {
+            lines.extend(lines.clone().iter().map(|line| format!("{line} --{switch}")));
+        }
+        let mut accepted = BTreeSet::new();
+        for mut args in lines.iter().map(|line| args(line)) {
+            let Ok(modes) = options(&args) else { continue };
+            accepted.insert(format!("{modes:?}"));
+            for load in modes.loads() {
+                args.load = Some(load.into());
+                accepted.extend(options(&args).map(|options| format!("{options:?}")));
+            }
+        }
+        let lines = Vec::from_iter(combinations().iter().map(Options::mode_flags));
+        let listed = lines.iter().map(|line| format!("{:?}", options(&args(line)).unwrap()));
+        assert_eq!(BTreeSet::from_iter(listed), accepted);
+        assert_eq!(lines.len(), accepted.len());
+        assert!(lines.contains(&" --far --reshape --load backups".to_owned()));
     }
 
     #[test]
@@ -386,7 +414,8 @@ mod tests {
         for given in
             ["--nodes 3 --load lists --faults crash,disk --seconds 8 --reshape", "--eventual"]
         {
-            let again = command(&args(&format!("{given} --from 5 --seeds 9 --jobs 1")), 7);
+            let sweep = args(&format!("{given} --from 5 --seeds 9 --jobs 1"));
+            let again = command(&sweep, &options(&sweep).unwrap(), 7);
             let words = again.strip_prefix("quorate sim ").expect("it runs the simulator");
             let (first, second) = (options(&args(given)), options(&args(words)));
             assert_eq!(format!("{first:?}"), format!("{second:?}"));

@@ -11,7 +11,7 @@ use quorate_byzantine::{Access, Charter, Lie, Member, MemberId, Profile, RULES, 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The loads that run in a byzantine space, each with the prefix of its keys.
-pub const BYZANTINE_LOADS: [(&str, &str); 7] = [
+pub(crate) const BYZANTINE_LOADS: [(&str, &str); 7] = [
     ("registers", "register:"),
     ("counters", "counter:"),
     ("lists", "list:"),

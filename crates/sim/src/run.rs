@@ -47,7 +47,7 @@ pub struct Options {
     pub far: bool,
     /// How shards elect their leaders.
     pub elections: Option<ElectionRule>,
-    /// The workload, one of [`crate::load::NAMES`], or of [`EventualLoad::NAMES`] in an eventual space.
+    /// The workload, one of [`Options::loads`].
     pub load: Option<&'static str>,
     /// How often a failing run is repeated with fewer faults.
     pub shrink_max: usize,
@@ -175,8 +175,7 @@ pub struct Failure {
 
 /// Runs a seed. On failure, shrinks the fault schedule and records the story of the shrunk run.
 pub fn run_seed(seed: u64, options: &Options) -> Outcome {
-    // Databases, users and rules need a cluster that nodes can join.
-    let grows = options.grows || matches!(options.load, Some("equivalence" | "residency"));
+    let grows = options.grows || options.has_growing_load();
     let nodes = match options.load {
         Some("residency") => {
             Some(options.nodes.unwrap_or(RULE_NODES + seed as usize % 2).max(RULE_NODES))

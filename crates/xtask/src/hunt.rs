@@ -3,6 +3,7 @@
 //! This file chooses the runs and sums them up. Each run is a process of its own
 //! (`hunt/simulator.rs`), so a crash or a hang costs one seed and not the hunt.
 
+mod modes;
 mod simulator;
 #[cfg(test)]
 mod tests;
@@ -14,46 +15,31 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Args, value_parser};
+use quorate_base::Prng;
 
 use crate::bench::root;
 use crate::{Outcome, release_binary};
+use modes::Mode;
 use simulator::Simulator;
 
 pub(crate) const LONG_ABOUT: &str = "\
-Runs fresh seeds of the simulator's modes in turn, continuing after failures, crashes and hangs. \
-For each failure, the summary gives the `quorate sim` command that reproduces and shrinks it.
+Runs fresh seeds of each combination in `quorate sim --list-modes` in turn, continuing after \
+failures, crashes and hangs. For each failure, the summary gives the `quorate sim` command that \
+reproduces and shrinks it.
+
+In --modes, `far-reshape/backups` is `--far --reshape --load backups`, `far-reshape` lets the seed \
+choose the load, and `default` has no flags. `*` stands for all modes or all loads, as in \
+`*/backups`, and `strong` for everything without --eventual.
 
 A seed may behave differently in later commits, so the binary is kept in target/hunt/ with the \
 output of the failed runs.
 
 Exit code: 0 if every seed passed, otherwise 1.";
 
-const MODES: &[Mode] = &[
-    Mode { name: "default", flags: "" },
-    Mode { name: "grow", flags: "--grow" },
-    Mode { name: "reshape", flags: "--reshape" },
-    Mode { name: "copies", flags: "--copies" },
-    Mode { name: "far", flags: "--far" },
-    Mode { name: "far-reshape", flags: "--far --reshape" },
-    Mode { name: "equivalence", flags: "--grow --load equivalence" },
-    Mode { name: "equivalence-reshape", flags: "--reshape --load equivalence" },
-    Mode { name: "stale", flags: "--load stale" },
-    Mode { name: "jobs", flags: "--load jobs --reshape" },
-    Mode { name: "cold", flags: "--load cold --reshape" },
-    Mode { name: "feeds", flags: "--load feeds --reshape" },
-    Mode { name: "residency", flags: "--load residency --reshape" },
-    Mode { name: "byzantine", flags: "--byzantine" },
-    Mode { name: "stale-reshape", flags: "--far --reshape --load stale" },
-    Mode { name: "eventual", flags: "--eventual" },
-    Mode { name: "eventual-reshape", flags: "--eventual --reshape" },
-    Mode { name: "eventual-collections", flags: "--eventual --reshape --load collections" },
-    Mode { name: "eventual-far", flags: "--eventual --far" },
-];
-
-/// In `--modes`: every mode without `--eventual`.
-const STRONG: &str = "strong";
+/// The distance between the fresh seeds of two modes. A seed draws much the same cluster and faults
+/// in all modes, so sharing seeds would test few of those.
+const SEED_STRIDE: u64 = 1_000_000;
 
 /// The options of `cargo xtask hunt`.
 #[derive(Args)]
@@ -65,11 +51,11 @@ pub(crate) struct HuntArgs {
     /// Run at most this many seeds of each mode
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     seeds: Option<u64>,
-    /// The first seed of each mode [default: a fresh one]
+    /// The first seed of each mode [default: a fresh one for each]
     #[arg(long, value_name = "SEED")]
     from: Option<u64>,
-    /// The modes to run, separated by commas; `strong` is all but the eventual ones [default: all]
-    #[arg(long, value_delimiter = ',', value_parser = mode_names())]
+    /// The modes to run, separated by commas [default: all]
+    #[arg(long, value_delimiter = ',')]
     modes: Vec<String>,
     /// Simulated seconds with faults in each run
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
@@ -88,12 +74,15 @@ pub(crate) struct HuntArgs {
 /// Hunts and prints the summary. A failed seed is an error.
 pub(crate) fn run(args: &HuntArgs) -> Outcome<()> {
     let binary = args.binary.clone().map_or_else(|| release_binary(true), Ok)?;
-    let plan = Plan::new(args);
-    let directory = root().join(format!("target/hunt/{}-{}", plan.from, std::process::id()));
+    let from = first_seed(args);
+    let directory = root().join(format!("target/hunt/{from}-{}", std::process::id()));
     let simulator = Simulator::install(&binary, directory, args.timeout_minutes)?;
+    let modes =
+        modes::select(&args.modes, simulator.modes()).inspect_err(|_| simulator.remove())?;
+    let plan = Plan::new(args, modes, from);
     let cores = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let jobs = args.jobs.unwrap_or_else(cores);
-    eprintln!("hunting from seed {}, {jobs} at a time", plan.from);
+    eprintln!("hunting in {} modes from seed {from}, {jobs} at a time", plan.modes.len());
     let started = Instant::now();
     let has_time = || args.minutes.is_none_or(|limit| started.elapsed() < limit);
     let summary = hunt(&plan, jobs, has_time, |run| simulator.run(run));
@@ -106,23 +95,14 @@ pub(crate) fn run(args: &HuntArgs) -> Outcome<()> {
     summary.outcome()
 }
 
-/// A way to run the simulator.
-#[derive(Debug, PartialEq, Eq)]
-struct Mode {
-    name: &'static str,
-    /// Arguments of `quorate sim`, separated by spaces.
-    flags: &'static str,
+fn first_seed(args: &HuntArgs) -> u64 {
+    args.from.unwrap_or_else(|| RandomState::new().hash_one(0) >> 24)
 }
 
-impl Mode {
-    fn is_selected_by(&self, name: &str) -> bool {
-        name == self.name || (name == STRONG && !self.flags.contains("--eventual"))
-    }
-}
-
-/// The runs of a hunt, in order.
+/// The runs of a hunt.
 struct Plan {
-    modes: Vec<&'static Mode>,
+    /// Each with its first seed.
+    modes: Vec<(Mode, u64)>,
     from: u64,
     /// For each mode.
     seeds: u64,
@@ -130,45 +110,45 @@ struct Plan {
 }
 
 impl Plan {
-    fn new(args: &HuntArgs) -> Self {
-        let is_selected = |mode: &&Mode| {
-            args.modes.is_empty() || args.modes.iter().any(|name| mode.is_selected_by(name))
-        };
-        Self {
-            modes: MODES.iter().filter(is_selected).collect(),
-            from: args.from.unwrap_or_else(|| RandomState::new().hash_one(0) >> 24),
-            seeds: args.seeds.unwrap_or(u64::MAX),
-            seconds: args.seconds,
-        }
+    fn new(args: &HuntArgs, modes: Vec<Mode>, from: u64) -> Self {
+        let stride = if args.from.is_some() { 0 } else { SEED_STRIDE };
+        let modes = modes.into_iter().zip(0..).map(|(mode, nth)| (mode, from + nth * stride));
+        let seeds = args.seeds.unwrap_or(u64::MAX);
+        Self { modes: modes.collect(), from, seeds, seconds: args.seconds }
     }
 
-    /// Every mode runs a seed before any runs the next, so a time limit treats them alike.
-    fn runs(&self) -> impl Iterator<Item = Run> + Send {
-        let seeds = (0..self.seeds).map_while(|nth| self.from.checked_add(nth));
-        seeds.flat_map(move |seed| {
-            self.modes.iter().map(move |mode| Run { mode, seed, seconds: self.seconds })
-        })
+    /// Every mode runs a seed before any runs the next, in a shuffled order, so a time limit treats
+    /// them alike even if it ends the first round.
+    fn runs(&self) -> impl Iterator<Item = Run<'_>> + Send {
+        let (mut order, mut prng) = (Vec::from_iter(&self.modes), Prng::new(self.from));
+        order.sort_by_cached_key(|_| prng.next_u64());
+        let runs = (0..self.seeds).flat_map(move |nth| {
+            order.clone().into_iter().map(move |(mode, first)| {
+                Some(Run { mode, seed: first.checked_add(nth)?, seconds: self.seconds })
+            })
+        });
+        runs.map_while(std::convert::identity)
     }
 }
 
 /// One seed of one mode. It displays as the command that repeats it.
 #[derive(Clone, Copy, Debug)]
-struct Run {
-    mode: &'static Mode,
+struct Run<'a> {
+    mode: &'a Mode,
     seed: u64,
     seconds: u64,
 }
 
-impl Run {
+impl Run<'_> {
     /// The arguments of `quorate`.
     fn args(&self) -> Vec<String> {
         let Self { mode, seed, seconds } = self;
-        let line = format!("sim --seed {seed} --seconds {seconds} {}", mode.flags);
+        let line = format!("sim --seed {seed} --seconds {seconds} {}", mode.flags());
         line.split_whitespace().map(str::to_owned).collect()
     }
 }
 
-impl fmt::Display for Run {
+impl fmt::Display for Run<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "quorate {}", self.args().join(" "))
     }
@@ -187,8 +167,8 @@ fn hunt(
     plan: &Plan,
     jobs: NonZeroUsize,
     has_time: impl Fn() -> bool + Sync,
-    execute: impl Fn(Run) -> Outcome<Verdict> + Sync,
-) -> Summary {
+    execute: impl Fn(Run<'_>) -> Outcome<Verdict> + Sync,
+) -> Summary<'_> {
     const UNPOISONED: &str = "no thread panics while it holds the lock";
     let shared = Mutex::new((plan.runs(), Summary::new(plan)));
     let next = || {
@@ -210,27 +190,27 @@ fn hunt(
         }
     });
     let (_, mut summary) = shared.into_inner().expect(UNPOISONED);
-    summary.failures.sort_by_key(|(run, _)| (run.mode.name, run.seed));
+    summary.failures.sort_by_key(|(run, _)| (run.mode, run.seed));
     summary
 }
 
 /// The results of a hunt.
-struct Summary {
+struct Summary<'a> {
     from: u64,
     /// How many seeds each mode has run.
-    counts: Vec<(&'static Mode, u64)>,
-    failures: Vec<(Run, String)>,
+    counts: Vec<(&'a Mode, u64)>,
+    failures: Vec<(Run<'a>, String)>,
     /// Why the hunt ended early.
     error: Option<String>,
 }
 
-impl Summary {
-    fn new(plan: &Plan) -> Self {
-        let counts = plan.modes.iter().map(|mode| (*mode, 0)).collect();
+impl<'a> Summary<'a> {
+    fn new(plan: &'a Plan) -> Self {
+        let counts = plan.modes.iter().map(|(mode, _)| (mode, 0)).collect();
         Self { from: plan.from, counts, failures: Vec::new(), error: None }
     }
 
-    fn record(&mut self, run: Run, result: Outcome<Verdict>) {
+    fn record(&mut self, run: Run<'a>, result: Outcome<Verdict>) {
         match result {
             Ok(Verdict::Passed) => {}
             Ok(Verdict::Failed(what)) => self.failures.push((run, what)),
@@ -257,20 +237,21 @@ impl Summary {
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "Seeds from {}:\n\n{:<20} {:>8} {:>8}", self.from, "mode", "run", "failed")?;
+        let width = self.counts.iter().map(|(mode, _)| mode.name().len()).fold(20, usize::max);
+        writeln!(
+            f,
+            "Seeds from {}:\n\n{:<width$} {:>8} {:>8}",
+            self.from, "mode", "run", "failed"
+        )?;
         for (mode, count) in &self.counts {
             let failed = self.failures.iter().filter(|(run, _)| run.mode == *mode).count();
-            writeln!(f, "{:<20} {count:>8} {failed:>8}", mode.name)?;
+            writeln!(f, "{:<width$} {count:>8} {failed:>8}", mode.name())?;
         }
-        writeln!(f, "{:<20} {:>8} {:>8}", "total", self.total(), self.failures.len())?;
+        writeln!(f, "{:<width$} {:>8} {:>8}", "total", self.total(), self.failures.len())?;
         self.failures.iter().try_for_each(|(run, what)| writeln!(f, "\n{run}\n    {what}"))
     }
-}
-
-fn mode_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(MODES.iter().map(|mode| mode.name).chain([STRONG]))
 }
 
 fn minutes(text: &str) -> Result<Duration, &'static str> {

@@ -66,13 +66,13 @@ pub(crate) struct SimArgs {
     #[arg(long)]
     pub(crate) reshape: bool,
     /// Like --grow, with the keys in an eventual space, to which --shards applies
-    #[arg(long, conflicts_with = "copies")]
+    #[arg(long)]
     pub(crate) eventual: bool,
     /// Put the keys in a byzantine space, whose replicas lie, have corrupt memory, and are replaced
-    #[arg(long, conflicts_with_all = ["grow", "reshape", "eventual", "copies"])]
+    #[arg(long)]
     pub(crate) byzantine: bool,
     /// Start clones of nodes alongside the originals, as when testing a backup
-    #[arg(long, conflicts_with_all = ["grow", "reshape"])]
+    #[arg(long)]
     pub(crate) copies: bool,
     /// Put regions up to 200 ms apart one way, on narrow links that lose packets
     #[arg(long)]
@@ -111,6 +111,9 @@ pub(crate) struct SimArgs {
     /// Second at which the diagram of a passing run starts [default: its last fault]
     #[arg(long, value_name = "SECONDS", requires_all = ["html", "seed"], value_parser = seconds)]
     pub(crate) at: Option<f64>,
+    /// Print a command for each valid combination of modes and load, and run nothing
+    #[arg(long, exclusive = true)]
+    pub(crate) list_modes: bool,
 }
 
 fn fault_seconds(text: &str) -> Result<u64, String> {

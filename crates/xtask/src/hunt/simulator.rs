@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{Run, Verdict};
+use super::{Mode, Run, Verdict};
 use crate::Outcome;
 
 /// How often a run is checked for having ended.
@@ -21,28 +21,36 @@ const BINARY: &str = "quorate";
 /// Releases up to `8da1496` do not know this flag, and always shrink.
 const NO_SHRINK: &str = "--no-shrink";
 
+/// Releases up to `c345f54` do not know this flag.
+const LIST_MODES: &str = "--list-modes";
+
 /// A binary and the directory for the output of its runs.
 pub(super) struct Simulator {
     directory: PathBuf,
     can_skip_shrinking: bool,
+    modes: Option<Vec<Mode>>,
     timeout: Duration,
 }
 
 impl Simulator {
     /// Copies `binary` into `directory`, so that a build during the hunt does not replace it.
     pub(super) fn install(binary: &Path, directory: PathBuf, timeout: Duration) -> Outcome<Self> {
-        let mut simulator = Self { directory, can_skip_shrinking: false, timeout };
-        let help = simulator.copy_and_read_help(binary).map_err(|error| {
+        let mut simulator = Self { directory, can_skip_shrinking: false, modes: None, timeout };
+        simulator.copy_and_inspect(binary).map_err(|error| {
             simulator.remove();
             format!("cannot use {}: {error}", binary.display())
         })?;
-        simulator.can_skip_shrinking = help.contains(NO_SHRINK);
         Ok(simulator)
     }
 
+    /// The binary's combinations of modes and load, if it can list them.
+    pub(super) fn modes(&self) -> Option<&[Mode]> {
+        self.modes.as_deref()
+    }
+
     /// Runs a seed. If it fails, its log and diagram stay in the subdirectory of its mode.
-    pub(super) fn run(&self, run: Run) -> Outcome<Verdict> {
-        let directory = self.directory.join(run.mode.name);
+    pub(super) fn run(&self, run: Run<'_>) -> Outcome<Verdict> {
+        let directory = self.directory.join(run.mode.name());
         fs::create_dir_all(&directory).map_err(|e| format!("{}: {e}", directory.display()))?;
         let mut command = Command::new(self.directory.join(BINARY));
         command.args(run.args()).args(self.can_skip_shrinking.then_some(NO_SHRINK));
@@ -59,17 +67,25 @@ impl Simulator {
         let _ = fs::remove_dir_all(&self.directory);
     }
 
-    fn copy_and_read_help(&self, binary: &Path) -> io::Result<String> {
-        let copy = self.directory.join(BINARY);
+    fn copy_and_inspect(&mut self, binary: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        fs::copy(binary, &copy)?;
-        let output = Command::new(copy).args(["sim", "--help"]).output()?;
-        let help = String::from_utf8_lossy(&output.stdout).into_owned();
-        if help.contains("--seed") {
-            Ok(help)
-        } else {
-            Err(io::Error::other("it has no simulator"))
+        fs::copy(binary, self.directory.join(BINARY))?;
+        let help = self.output_of("--help")?;
+        if !help.contains("--seed") {
+            return Err(io::Error::other("it has no simulator"));
         }
+        self.can_skip_shrinking = help.contains(NO_SHRINK);
+        if help.contains(LIST_MODES) {
+            let modes = Mode::parse_list(&self.output_of(LIST_MODES)?);
+            self.modes =
+                Some(modes.ok_or_else(|| io::Error::other("its list of modes is invalid"))?);
+        }
+        Ok(())
+    }
+
+    fn output_of(&self, flag: &str) -> io::Result<String> {
+        let output = Command::new(self.directory.join(BINARY)).args(["sim", flag]).output()?;
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -16,7 +17,8 @@ fn parse(line: &str) -> Option<HuntArgs> {
 }
 
 fn plan(line: &str) -> Plan {
-    Plan::new(&parse(line).unwrap())
+    let args = parse(line).unwrap();
+    Plan::new(&args, modes::select(&args.modes, None).unwrap(), first_seed(&args))
 }
 
 fn failed(what: &str) -> Outcome<Verdict> {
@@ -32,15 +34,9 @@ fn run_script(script: &str, timeout: Duration) -> (Outcome<Verdict>, bool) {
 
 #[test]
 fn a_hunt_needs_a_bound_and_valid_options() {
-    for line in [
-        "",
-        "--minutes 0",
-        "--minutes nan",
-        "--minutes inf",
-        "--seeds 0",
-        "--seeds 1 --jobs 0",
-        "--seeds 1 --modes nothing",
-    ] {
+    for line in
+        ["", "--minutes 0", "--minutes nan", "--minutes inf", "--seeds 0", "--seeds 1 --jobs 0"]
+    {
         assert!(parse(line).is_none(), "{line}");
     }
     assert_eq!(parse("--minutes 0.5 --seeds 3").unwrap().minutes, Some(Duration::from_secs(30)));
@@ -49,8 +45,10 @@ fn a_hunt_needs_a_bound_and_valid_options() {
 #[test]
 fn modes_take_turns() {
     let plan = plan("--seeds 2 --from 7 --seconds 5 --modes eventual-reshape,default");
+    let mut runs = Vec::from_iter(plan.runs().map(|run| run.to_string()));
+    runs.chunks_mut(2).for_each(<[String]>::sort);
     assert_eq!(
-        plan.runs().map(|run| run.to_string()).collect::<Vec<_>>(),
+        runs,
         [
             "quorate sim --seed 7 --seconds 5",
             "quorate sim --seed 7 --seconds 5 --eventual --reshape",
@@ -61,25 +59,24 @@ fn modes_take_turns() {
 }
 
 #[test]
-fn strong_selects_all_modes_but_the_eventual_ones() {
-    assert_eq!(plan("--seeds 1").modes.len(), MODES.len());
-    let strong = plan("--seeds 1 --modes strong,grow").modes;
-    for mode in MODES {
-        let times = strong.iter().filter(|selected| **selected == mode).count();
-        assert_eq!(times, usize::from(!mode.name.starts_with("eventual")), "{mode:?}");
-    }
+fn short_hunts_reach_every_mode() {
+    let first =
+        |from| plan(&format!("--seeds 1 --from {from}")).runs().next().unwrap().mode.clone();
+    assert_eq!(BTreeSet::from_iter((0..300).map(first)).len(), plan("--seeds 1").modes.len());
 }
 
 #[test]
-fn seeds_are_fresh_and_end_with_the_largest() {
-    assert_ne!(plan("--seeds 1").from, plan("--seeds 1").from);
+fn modes_share_no_fresh_seed_and_end_with_the_largest() {
+    let fresh = plan("--seeds 50");
+    assert_eq!(BTreeSet::from_iter(fresh.runs().map(|run| run.seed)).len(), 50 * fresh.modes.len());
+    assert_ne!(first_seed(&parse("--seeds 1").unwrap()), first_seed(&parse("--seeds 1").unwrap()));
     assert_eq!(plan(&format!("--minutes 1 --modes grow --from {}", u64::MAX)).runs().count(), 1);
 }
 
 #[test]
 fn a_hunt_continues_after_failures_and_lists_them() {
     let plan = plan("--seeds 5 --from 10 --modes default,grow");
-    let execute = |run: Run| match (run.mode.name, run.seed) {
+    let execute = |run: Run<'_>| match (run.mode.name(), run.seed) {
         ("grow", 10) => failed("replicas differ"),
         ("grow", 13) => failed("hang"),
         _ => Ok(Verdict::Passed),
@@ -106,21 +103,23 @@ quorate sim --seed 13 --seconds 10 --grow
 #[test]
 fn no_run_starts_after_the_time_limit() {
     let runs = AtomicU32::new(0);
-    let execute = |_| {
+    let execute = |_: Run<'_>| {
         runs.fetch_add(1, Ordering::Relaxed);
         Ok(Verdict::Passed)
     };
     let has_time = || runs.load(Ordering::Relaxed) < 4;
-    let summary = hunt(&plan("--minutes 1"), ONE_JOB, has_time, execute);
+    let plan = plan("--minutes 1");
+    let summary = hunt(&plan, ONE_JOB, has_time, execute);
     assert_eq!((summary.total(), summary.outcome()), (4, Ok(())));
-    assert!(hunt(&plan("--minutes 1"), ONE_JOB, || false, execute).outcome().is_err());
+    assert!(hunt(&plan, ONE_JOB, || false, execute).outcome().is_err());
 }
 
 #[test]
 fn a_simulator_that_cannot_run_ends_the_hunt_and_earlier_failures_are_kept() {
     let execute =
-        |run: Run| if run.seed == 1 { failed("lost") } else { Err("no such load".into()) };
-    let summary = hunt(&plan("--seeds 9 --from 1 --modes grow"), ONE_JOB, || true, execute);
+        |run: Run<'_>| if run.seed == 1 { failed("lost") } else { Err("no such load".into()) };
+    let plan = plan("--seeds 9 --from 1 --modes grow");
+    let summary = hunt(&plan, ONE_JOB, || true, execute);
     assert_eq!((summary.total(), summary.failures.len()), (1, 1));
     let error = "cannot run `quorate sim --seed 2 --seconds 10 --grow`: no such load";
     assert_eq!(summary.outcome(), Err(error.into()));
