@@ -312,7 +312,7 @@ impl Db {
                 *bytes += key.len();
             }
             if *bytes > READ_SET_BYTES_MAX {
-                return Err(Error::text(READ_SET_TOO_LARGE));
+                return Err(Error::failure(READ_SET_TOO_LARGE));
             }
             if self.shards[self.map.place(key).shard as usize].is_none() {
                 return Ok(None);
@@ -335,7 +335,7 @@ impl Db {
             return Ok(());
         }
         if keyspace.eventual().is_some() {
-            return Err(Error::text(UNESCAPED_EVENTUAL));
+            return Err(Error::failure(UNESCAPED_EVENTUAL));
         }
         Ok(keyspace.rename((place, plain), (place, key))?)
     }

@@ -26,6 +26,8 @@ pub enum Error {
     TooLong,
     /// A command-specific message, including its prefix.
     Text(Cow<'static, str>),
+    /// Like `Text`, for a limit or restriction that Redis does not have.
+    Failure(Cow<'static, str>),
     /// The store could not be read; says where and why.
     Store(TableError),
 }
@@ -39,6 +41,17 @@ impl Error {
     /// Like [`Error::text`], for a message built at run time.
     pub fn owned(text: String) -> Self {
         Self::Text(Cow::Owned(text))
+    }
+
+    /// Like [`Error::text`], for a failure of the server.
+    pub const fn failure(text: &'static str) -> Self {
+        Self::Failure(Cow::Borrowed(text))
+    }
+
+    /// Whether the server failed to execute a command that Redis would have executed. That aborts the
+    /// enclosing transaction or script, whereas a command's own error is merely its reply.
+    pub fn is_failure(&self) -> bool {
+        matches!(self, Self::Failure(_) | Self::Store(_))
     }
 }
 
@@ -59,7 +72,7 @@ impl fmt::Display for Error {
             Self::TooLong => {
                 f.write_str("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
             }
-            Self::Text(text) => f.write_str(text),
+            Self::Text(text) | Self::Failure(text) => f.write_str(text),
             Self::Store(error) => write!(f, "ERR the store failed: {error}"),
         }
     }

@@ -409,36 +409,36 @@ impl Harness {
         let (now, index) = (self.now, self.index);
         for keyspace in self.db.iter_mut() {
             keyspace.begin_batch(index, now);
-            keyspace.prepare_undo();
+            keyspace.begin_savepoint();
         }
         for args in commands {
             self.execute(args, true, &mut Vec::new());
         }
-        for keyspace in self.db.iter_mut() {
-            let undone = keyspace.undo().expect("the table can be read");
-            assert!(undone, "FLUSHALL cannot be taken back");
-        }
+        self.db.iter_mut().for_each(Keyspace::roll_back);
         self.finish_batches();
     }
 
     /// Prepares commands as a distributed transaction. Returns its id in each shard.
     pub fn prepare(&mut self, commands: &[&[&[u8]]]) -> Vec<TransactionId> {
         let (now, index) = (self.now, self.index);
-        let mut trials = Vec::new();
+        let mut parts = Vec::new();
         for shard in 0..self.tables.len() as ShardId {
             let keys = commands.iter().flat_map(|args| self.keys_in(shard, args)).collect();
             let keyspace = self.db.shard(shard);
             keyspace.begin_batch(index, now);
-            trials.push(keyspace.begin_trial(keys).expect("the table can be read"));
+            keyspace.begin_savepoint();
+            parts.push(keys);
         }
         for args in commands {
             self.execute(args, true, &mut Vec::new());
         }
         let request = RequestId { session: 1, number: index };
         let mut ids = Vec::new();
-        for (trial, keyspace) in trials.into_iter().zip(self.db.iter_mut()) {
+        for (keys, keyspace) in parts.into_iter().zip(self.db.iter_mut()) {
             let id = TransactionId { coordinator: keyspace.shard(), request };
-            trial.hold(keyspace, id).expect("the table can be read");
+            let effects = keyspace.tentative_effects();
+            keyspace.roll_back();
+            keyspace.hold(id, keys, effects);
             ids.push(id);
         }
         self.finish_batches();

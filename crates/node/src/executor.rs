@@ -26,11 +26,11 @@ use quorate_data::{Ctx, Db, Error, Spec};
 use quorate_resp::{Proto, Reply};
 
 /// Bytes of effects in one transaction, which must fit a journal frame.
-/// At the bound: its further writes get an error.
+/// At the bound: a further write aborts it.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 512 << 20 };
 
-pub(crate) const TRANSACTION_TOO_LARGE: &[u8] =
-    b"ERR The transaction has changed too much already: split it into smaller ones";
+pub(crate) const TRANSACTION_TOO_LARGE: Error =
+    Error::failure("ERR The transaction has changed too much already: split it into smaller ones");
 
 /// One invocation of a command.
 #[derive(Clone, Copy)]

@@ -14,6 +14,8 @@ pub enum Stop {
     Instructions,
     /// It reached the time limit.
     Time,
+    /// It reached the memory limit.
+    Memory,
     /// The host aborted it.
     Host,
 }

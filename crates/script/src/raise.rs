@@ -8,6 +8,9 @@ use crate::meter::Stop;
 use mlua::{Error, Lua, LuaString, MultiValue, Value};
 use std::fmt;
 
+/// The error value of a failed allocation.
+pub(crate) const NO_MEMORY: &str = "not enough memory";
+
 /// An error of a native function.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Raised {
@@ -64,12 +67,31 @@ pub(crate) fn raised(error: &Error) -> Option<&Raised> {
     }
 }
 
+/// Whether a caught error is a failed allocation. Lua's `pcall` reveals that only by this string.
+pub(crate) fn is_out_of_memory(value: &Value) -> bool {
+    match value {
+        Value::String(text) => *text == NO_MEMORY,
+        Value::Error(error) => is_memory_error(error),
+        _ => false,
+    }
+}
+
+/// Whether an allocation failed within a native function.
+pub(crate) fn is_memory_error(error: &Error) -> bool {
+    match error {
+        Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => {
+            is_memory_error(cause)
+        }
+        other => matches!(other, Error::MemoryError(_)),
+    }
+}
+
 /// The text of an error of the engine itself.
 pub(crate) fn engine_text(error: &Error) -> String {
     match error {
         Error::CallbackError { cause, .. } => engine_text(cause),
         Error::WithContext { cause, .. } => engine_text(cause),
-        Error::MemoryError(_) => "not enough memory".into(),
+        Error::MemoryError(_) => NO_MEMORY.into(),
         Error::RuntimeError(text) => text.clone(),
         Error::SyntaxError { message, .. } => message.clone(),
         other => other.to_string(),

@@ -23,7 +23,7 @@ use crate::value::entry::{Entry, Kind};
 use crate::{Db, Error, parse};
 use quorate_base::Millis;
 
-const TOO_LARGE: Error = Error::text(
+const TOO_LARGE: Error = Error::failure(
     "OOM this command needs more of a collection than fits in the node's memory; use a command \
      for fewer elements, or raise the memory setting",
 );
@@ -35,9 +35,6 @@ type Check = fn(&Probe<'_>) -> Result<(), Gap>;
 enum Demand {
     /// No elements.
     Record(Depth),
-    /// The record, and everything if this says that the command discards the value at that time and
-    /// a rollback would need it.
-    Discard(Depth, fn(&[&[u8]], Millis) -> bool),
     /// For `keys|try`: a small value, or the preview of a big one. Its commands have their own demands.
     Tried,
     /// Part of a collection of this type.
@@ -61,15 +58,11 @@ impl Demand {
         let is_sub = |name| args.get(1).is_some_and(|sub| parse::is_word(sub, name));
         match spec.name {
             "get" | "mget" | "persist" | "delifeq" | "object" => Self::Record(Depth::Value),
-            "expire" | "pexpire" => Self::Discard(Depth::Value, |args, _| is_due(args, 0)),
-            "expireat" => Self::Discard(Depth::Value, |args, now| is_due(args, now / 1_000)),
-            "pexpireat" => Self::Discard(Depth::Value, is_due),
-            "restore" => Self::Discard(Depth::Value, |_, _| true),
-            "set" if has(3, "get") || has(3, "ifeq") => Self::Record(Depth::Value),
-            "set" if has(3, "nx") => Self::Record(Depth::Head),
-            "set" | "setex" | "psetex" | "mset" | "del" | "unlink" => {
-                Self::Discard(Depth::Head, |_, _| true)
+            "expire" | "pexpire" | "expireat" | "pexpireat" | "restore" => {
+                Self::Record(Depth::Value)
             }
+            "set" if has(3, "get") || has(3, "ifeq") => Self::Record(Depth::Value),
+            "set" | "setex" | "psetex" | "mset" | "del" | "unlink" => Self::Record(Depth::Head),
             "setnx" | "msetnx" | "exists" | "type" | "touch" | "ttl" | "pttl" | "expiretime"
             | "pexpiretime" | "xlen" | "keys|type" | "keys|await" => Self::Record(Depth::Head),
             "keys|try" if remote_key::accepts_preview(args) => Self::Tried,
@@ -145,41 +138,31 @@ impl Demand {
     }
 }
 
-/// Whether the time of an `EXPIRE` is at most `limit`.
-fn is_due(args: &[&[u8]], limit: u64) -> bool {
-    parse::integer(args[2]).is_some_and(|time| time <= limit as i64)
-}
-
-/// How a command will run. A rollback needs the values that it discards. A script that can be repeated
-/// after a miss needs no big collections in advance.
+/// How a command will run. A script that can be repeated after a miss needs no big collections in
+/// advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
-    /// It is rolled back only if an undo log is active already.
+    /// A script cannot be repeated.
     Final,
-    /// Like `Final`, outside a transaction, where a script can be repeated.
+    /// Outside a transaction, where a script can be repeated.
     Alone,
-    /// In a script or a trial.
-    Tentative,
-    /// Like `Tentative`, in or as a script that can be repeated.
-    Repeated,
+    /// Like `Final`, as a command of a running script.
+    InScript,
 }
 
 /// One key of a command, in a shard that is not resident.
 struct Use<'a> {
-    spec: &'a Spec,
     args: &'a [&'a [u8]],
     at: usize,
     place: u64,
     demand: Demand,
     settings: &'a Settings,
-    execution: Execution,
     now: Millis,
 }
 
 impl<'a> Use<'a> {
     fn new(
         db: &mut Db,
-        spec: &'a Spec,
         demand: Demand,
         args: &'a [&'a [u8]],
         at: usize,
@@ -187,7 +170,7 @@ impl<'a> Use<'a> {
     ) -> Option<Self> {
         let (place, now) =
             db.cold(args.get(at)?).map(|(place, keyspace)| (place, keyspace.now()))?;
-        Some(Self { spec, args, at, place, demand, settings, execution: Execution::Final, now })
+        Some(Self { args, at, place, demand, settings, now })
     }
 
     /// Returns the next read, or the error for a command that needs too much.
@@ -195,24 +178,8 @@ impl<'a> Use<'a> {
         let Self { args, at, place, settings, .. } = *self;
         let (key, keyspace) = (args[at], db.keyspace_of(args[at]));
         let within = |gap| keyspace.within(place, key, gap, settings.load_bytes_max);
-        let is_kept = || match self.execution {
-            Execution::Final | Execution::Alone => keyspace.would_relog(place, key),
-            Execution::Tentative | Execution::Repeated => keyspace.would_restore(place, key),
-        };
-        let is_expired = || {
-            keyspace.index.get(place, key).is_some_and(|it| !it.is_live(keyspace.expired_until()))
-        };
         let gap = match self.demand {
-            // Any write discards an expired value, which a rollback restores in an eventual shard.
-            Demand::Record(_) | Demand::Discard(..) | Demand::Part(..) | Demand::Most(..)
-                if self.spec.is(flag::WRITE) && is_kept() && is_expired() =>
-            {
-                keyspace.gap(place, key, Depth::Elements)
-            }
-            Demand::Discard(_, discards) if is_kept() && discards(args, keyspace.now()) => {
-                keyspace.gap(place, key, Depth::Elements)
-            }
-            Demand::Record(depth) | Demand::Discard(depth, _) => keyspace.gap(place, key, depth),
+            Demand::Record(depth) => keyspace.gap(place, key, depth),
             Demand::Small if self.partial_kind(db, false).is_some() => {
                 keyspace.gap(place, key, Depth::Elements)
             }
@@ -277,7 +244,7 @@ impl<'a> Use<'a> {
             (Ok(None), Demand::Tried) => {
                 let waits = remote_key::calls(self.args).map(|call| {
                     let (args, demand) = (&call.args, Demand::of(call.spec, &call.args));
-                    Use { spec: call.spec, args, at: call.key_at, demand, ..*self }.request(db)
+                    Use { args, at: call.key_at, demand, ..*self }.request(db)
                 });
                 waits.max().unwrap_or_default()
             }
@@ -299,13 +266,13 @@ pub fn request(
     }
     let demand = match execution {
         _ if !spec.is(flag::SCRIPT) => Demand::of(spec, args),
-        Execution::Alone | Execution::Repeated if !spec.is(flag::FUNCTION) => Demand::Small,
+        Execution::Alone if !spec.is(flag::FUNCTION) => Demand::Small,
         _ => Demand::Optional,
     };
     let mut longest = (Wait::No, None);
     for at in key_positions(spec, args) {
-        let Some(used) = Use::new(db, spec, demand, args, at, settings) else { continue };
-        let wait = Use { execution, ..used }.request(db);
+        let Some(used) = Use::new(db, demand, args, at, settings) else { continue };
+        let wait = used.request(db);
         if wait != Wait::No {
             longest = longest.max((wait, Some(at)));
         }
@@ -363,7 +330,7 @@ pub fn set_pinned(db: &mut Db, key: &[u8], is_pinned: bool) {
 pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
     let (demand, mut partial) = (Demand::of(spec, args), KeyPositions::new());
     for at in key_positions(spec, args) {
-        let Some(used) = Use::new(ctx.db, spec, demand, args, at, ctx.settings) else { continue };
+        let Some(used) = Use::new(ctx.db, demand, args, at, ctx.settings) else { continue };
         let used = Use { now: ctx.now, ..used };
         while let Some(gap) = used.gap(ctx.db)? {
             // Steps give the size limit a chance to apply.

@@ -230,7 +230,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         && let Some(why) =
             ctx.db.is_merged(key).then_some(UNMERGEABLE).or(ctx.settings.field_ttl_refusal)
     {
-        return Err(Error::text(why));
+        return Err(Error::failure(why));
     }
     let base = if options.absolute { 0 } else { ctx.now };
     let expiry = (ttl > 0).then(|| ttl.saturating_add(base).min(i64::MAX as u64));

@@ -22,11 +22,12 @@ impl Settings {
         if bytes <= self.command_bytes_max {
             return Ok(());
         }
-        Err(Error::owned(format!(
+        let text = format!(
             "ERR The command would change {bytes} bytes, but the limit is {}; nothing was \
              changed. Split it into smaller commands",
             self.command_bytes_max
-        )))
+        );
+        Err(Error::Failure(text.into()))
     }
 
     /// Fails if removing these elements of `coll` would log too much.

@@ -4,12 +4,11 @@
 use super::coll_mut::CollMut;
 use super::field_expiry::first_field_expiry;
 use super::flush::record_key;
-use super::loading::Parts;
 use super::lookup::Depth;
-use super::undo::Note;
+use super::undo::{Moved, Note, Overwritten};
 use super::{
     CHANGE_BYTES_MAX, DELETION_CELLS, EXPIRE_BYTES_MAX, Expiry, Keyspace, MUCH_DELETED_BYTES,
-    Tombs, generation, stored_generation,
+    generation, stored_generation,
 };
 use crate::table::TableError;
 use crate::types::string::EMBEDDED_BYTES_MAX;
@@ -47,8 +46,7 @@ impl Keyspace {
             let dirty = self.cycle.dirty();
             let (flags, before) = (entry.flags(), entry.bytes());
             if let Some(undo) = &mut self.undo {
-                let old = entry.value().expect("a plain string has a value");
-                undo.push(Note::Whole(Entry::string(key, old, 0, None, entry.is_raw(), 0)));
+                undo.push(Note::Whole(entry.clone()));
             }
             let accessed = self.uses.used(now, entry.accessed());
             entry.replace_plain(value, version, raw, accessed, flags & STORED | dirty);
@@ -177,7 +175,8 @@ impl Keyspace {
         }
         if let Some(undo) = &mut self.undo {
             let entry = self.index.get(place, key).expect("the caller loaded the key");
-            undo.push(patched(entry, offset, data.len()));
+            let note = if undo.is_exact() { overwritten } else { patched };
+            undo.push(note(entry, offset, data.len()));
         }
         self.change(place, key, |entry| {
             entry.patch(offset, data);
@@ -194,13 +193,13 @@ impl Keyspace {
 
     pub(crate) fn place_expiry(&mut self, place: u64, key: &[u8], expiry: Option<Millis>) {
         let version = self.bump_within(key);
-        let mut old = None;
+        let (mut old, mut old_version) = (None, 0);
         self.change(place, key, |entry| {
-            old = entry.expiry();
+            (old, old_version) = (entry.expiry(), entry.version());
             entry.set_expiry(expiry);
             entry.set_version(version);
         });
-        self.note(|| Note::Expiry { key: key.into(), expiry: old });
+        self.note(|| Note::Expiry { key: key.into(), expiry: old, version: old_version });
         self.move_expiry(place, old, expiry);
     }
 
@@ -247,7 +246,7 @@ impl Keyspace {
         } else {
             self.bump(key)
         };
-        self.deletions[place as usize % DELETION_CELLS] = version;
+        self.note_deletion(place, version);
         self.keys = self.keys.checked_sub(1).unwrap_or_else(|| {
             // The count came from the table, so an underflow means corruption.
             self.fail("the key count");
@@ -286,69 +285,14 @@ impl Keyspace {
             }
             Some(old)
         };
-        // In an eventual shard a rollback also restores an expired key, since other replicas may
-        // keep it.
-        let notes_expired = !because_expired || self.recorder.replica().is_some();
         if let Some(undo) = &mut self.undo
             && let Some(old) =
-                old.take_if(|old| notes_expired && (undo.exact || !old.is_left_empty()))
+                old.take_if(|old| undo.is_exact() || !because_expired && !old.is_left_empty())
         {
             undo.push(Note::Whole(old));
         }
         self.move_expiry(place, expiry, None);
         old
-    }
-
-    /// Drops every key.
-    pub(crate) fn clear(&mut self) {
-        if self.keys == 0 {
-            // The deletions that emptied the shard may not be committed yet.
-            self.observe_all();
-            return;
-        }
-        self.recorder.clear();
-        self.place_clear();
-    }
-
-    pub(crate) fn place_clear(&mut self) {
-        self.note_cleared();
-        self.notify_cleared();
-        if !self.ownership.is_plain() {
-            self.ownership.on_cleared();
-            self.ownership_changed = true;
-        }
-        let version = self.recorder.bump();
-        self.deletions.fill(version);
-        self.garbage.add(std::mem::take(&mut self.expiries).into_iter());
-        self.garbage.add(std::mem::take(&mut self.field_expiries).into_places());
-        self.detach_index();
-        self.fetching.forget_all();
-        self.listings = Default::default();
-        self.dirty.clear();
-        self.dead.clear();
-        (self.keys, self.dirty_bytes) = (0, 0);
-        (self.entry_bytes, self.tombs) = (0, Tombs::default());
-        self.parts = Parts::default();
-        self.cleared = true;
-        // Until the flush of this clear, memory alone holds what exists.
-        (self.resident, self.load_from) = (true, None);
-        if let Some(tombs) = &mut self.flushing {
-            tombs.clear();
-        }
-    }
-
-    /// Notifies the waiters and watchers of keys that are about to be cleared.
-    fn notify_cleared(&mut self) {
-        let now = self.expired_until();
-        self.interest.cleared();
-        for key in self.interest.keys() {
-            let place = crate::place::place_hash(self.index.seed(), &key);
-            // Assume that an unreadable key exists.
-            let unknown = self.load_record(place, &key, Depth::Head).is_err();
-            if unknown || self.index.get(place, &key).is_some_and(|entry| entry.is_live(now)) {
-                self.interest.changed(&key);
-            }
-        }
     }
 
     /// Moves the entry of `from` to `to` within this shard, replacing what `to` held.
@@ -370,9 +314,9 @@ impl Keyspace {
         (from_place, from): (u64, &[u8]),
         (to_place, to): (u64, &[u8]),
     ) {
-        self.note(|| Note::Renamed { from: from.into(), to: to.into() });
         self.capture_whole(from_place, from);
         self.capture_whole(to_place, to);
+        self.note_rename(from_place, from, to);
         self.interest.note(from);
         let version = self.bump(to);
         let dirty = self.cycle.dirty();
@@ -391,7 +335,7 @@ impl Keyspace {
         }
         self.entry_bytes -= moved.bytes();
         self.bury(from_place, dead);
-        self.deletions[from_place as usize % DELETION_CELLS] = version;
+        self.note_deletion(from_place, version);
         match &mut moved {
             Entry::Coll(coll) => {
                 coll.key = to.into();
@@ -415,6 +359,26 @@ impl Keyspace {
         self.dirty_bytes += moved.bytes();
         self.entry_bytes += moved.bytes();
         self.index.insert(to_place, moved);
+    }
+
+    /// Appends a rename to the undo log, if one is active.
+    fn note_rename(&mut self, from_place: u64, from: &[u8], to: &[u8]) {
+        let Some(undo) = &mut self.undo else { return };
+        match self.index.get(from_place, from).expect("the caller loaded the key") {
+            _ if !undo.is_exact() => undo.push(Note::Renamed { from: from.into(), to: to.into() }),
+            Entry::Coll(coll) => undo.push(Note::Moved(Box::new(Moved {
+                from: from.into(),
+                to: to.into(),
+                flags: coll.flags,
+                version: coll.version,
+                generation: coll.generation,
+                removed: coll.removed().to_vec(),
+            }))),
+            string @ Entry::Flat(_) => {
+                undo.push(Note::Whole(string.clone()));
+                undo.push(Note::Absent(to.into()));
+            }
+        }
     }
 
     /// Opens a collection for changes; the guard creates it at the first change if it is absent
@@ -513,6 +477,15 @@ impl Keyspace {
         self.recorder.bump()
     }
 
+    /// Records the version at which a key ceased to exist.
+    fn note_deletion(&mut self, place: u64, version: u64) {
+        let cell = place as usize % DELETION_CELLS;
+        let version = std::mem::replace(&mut self.deletions[cell], version);
+        if self.has_savepoint() {
+            self.note(|| Note::Deletion { cell, version });
+        }
+    }
+
     /// Adds an entry that is about to change to the flush being built, if it is still due. Elements
     /// are handled separately.
     #[inline]
@@ -604,7 +577,20 @@ impl Keyspace {
     }
 }
 
-/// Returns the undo record for a patch of `len` bytes.
+/// Returns a savepoint's note for a patch of `len` bytes.
+fn overwritten(entry: &Entry, offset: usize, len: usize) -> Note {
+    let value = entry.value().expect("only strings are patched");
+    Note::Overwritten(Box::new(Overwritten {
+        key: entry.key().into(),
+        offset,
+        bytes: value.get(offset..value.len().min(offset + len)).unwrap_or_default().to_vec(),
+        len: value.len(),
+        is_raw: entry.is_raw(),
+        version: entry.version(),
+    }))
+}
+
+/// Returns a logged rollback's note for a patch of `len` bytes.
 fn patched(entry: &Entry, offset: usize, len: usize) -> Note {
     let key = entry.key();
     let value = entry.value().expect("only strings are patched");

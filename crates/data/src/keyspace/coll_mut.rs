@@ -323,6 +323,7 @@ impl<'a> CollMut<'a> {
                 encoding: coll.encoding,
                 aux: coll.aux().to_vec(),
                 expiry: (coll.expiry != 0).then_some(coll.expiry),
+                version: coll.version,
             })),
         });
         self.keyspace.recorder.inherits((coll.expiry != 0).then_some(coll.expiry));

@@ -22,7 +22,7 @@
 //! 14 SETTLED   transaction │ committed u8
 //! 15 DECIDED   session u64 │ number varint │ shards
 //! 16 FORGOTTEN count varint │ count × ( session u64 │ number varint )
-//! 17 VERSIONS  count varint │ count × ( key │ version varint )   versions after a rollback
+//! 17 VERSIONS  count varint │ count × ( key │ version varint )   after a rollback; only read
 //! 18 OWNERSHIP record                          migration state, see `keyspace/slot_ownership.rs`
 //! 19 EVENT     tagged name │ key               a keyspace event that the leader publishes
 //! 20 ADDED     amount │ before                 the SET or PUT that follows is a sum
@@ -242,9 +242,19 @@ impl Recorder {
         }
     }
 
-    /// Truncates the batch to `bytes`.
-    pub(crate) fn truncate(&mut self, bytes: usize) {
+    /// Returns the number of the last change.
+    pub(crate) fn operation(&self) -> u32 {
+        self.operation
+    }
+
+    /// Returns to an earlier length of the batch and number of the last change.
+    pub(crate) fn rewind(&mut self, bytes: usize, operation: u32) {
         self.batch.truncate(bytes);
+        self.operation = operation;
+        if bytes == 0 {
+            // Nobody takes an empty batch, so its buffer would linger.
+            self.batch = Vec::new();
+        }
     }
 
     /// Suspends or resumes recording. Returns the previous setting.
@@ -469,19 +479,6 @@ impl Recorder {
         let Some(out) = self.start(FORGOTTEN) else { return };
         put_varint(out, ids.len() as u64);
         ids.iter().for_each(|id| prepared::put_request(out, *id));
-    }
-
-    pub(crate) fn versions(&mut self, versions: &[(Vec<u8>, u64)]) {
-        if self.replica.is_some() {
-            // Versions are local to each eventual replica.
-            return;
-        }
-        let Some(out) = self.start(VERSIONS) else { return };
-        put_varint(out, versions.len() as u64);
-        for (key, version) in versions {
-            put_bytes(out, key);
-            put_varint(out, *version);
-        }
     }
 }
 

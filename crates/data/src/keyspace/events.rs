@@ -170,6 +170,10 @@ impl Noted {
         self.events.len()
     }
 
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.events.truncate(len);
+    }
+
     /// Removes and returns the events after the first `len`, except `expired`, which is not rolled
     /// back.
     pub(crate) fn take_back(&mut self, len: usize) -> Vec<Event> {

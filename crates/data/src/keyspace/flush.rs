@@ -407,11 +407,11 @@ impl Keyspace {
         self.build_flush(usize::MAX).expect("a flush without a limit completes")
     }
 
-    /// Empties the index. A flush that is being built goes on with the old one.
-    pub(super) fn detach_index(&mut self) {
+    /// Disposes of a cleared index. A flush that is being built goes on with it.
+    pub(super) fn retire_index(&mut self, index: KeyIndex) {
         match &mut self.flush_builder {
-            Some(FlushBuilder { detached: old @ None, .. }) => *old = Some(self.index.take()),
-            _ => self.garbage.add_index(self.index.take()),
+            Some(FlushBuilder { detached: old @ None, .. }) => *old = Some(index),
+            _ => self.garbage.add_index(index),
         }
         self.flushed_tombs.clear();
     }

@@ -87,14 +87,9 @@ impl Keyspace {
     }
 
     /// Whether undoing a deletion of `key` would write all of its value again.
-    pub(crate) fn would_relog(&self, place: u64, key: &[u8]) -> bool {
-        self.undo.as_ref().is_some_and(|undo| !undo.exact) && self.would_restore(place, key)
-    }
-
-    /// Whether a rollback of a deletion would bring `key` back.
-    pub(crate) fn would_restore(&self, place: u64, key: &[u8]) -> bool {
-        let is_restored = |it: &Entry| self.eventual.is_some() || it.is_live(self.expired_until());
-        self.index.get(place, key).is_some_and(is_restored)
+    fn would_relog(&self, place: u64, key: &[u8]) -> bool {
+        self.undo.as_ref().is_some_and(|undo| !undo.is_exact())
+            && self.index.get(place, key).is_some_and(|it| it.is_live(self.expired_until()))
     }
 
     #[inline]

@@ -24,7 +24,7 @@
 //! recorded on.
 
 use crate::keyspace::Keyspace;
-use crate::keyspace::effects::{HEADER_BYTES, adopted, delete_effect, event_effect, set_effect};
+use crate::keyspace::effects::{adopted, delete_effect, set_effect};
 use crate::keyspace::events::Classes;
 use crate::keyspace::requests::RequestId;
 use crate::place::{Part, place_hash};
@@ -57,36 +57,11 @@ pub enum Foreseen {
     Count(i64),
 }
 
-/// The predicted reply and effects of a command; `None` if it needs a [`Trial`].
+/// The predicted reply and effects of a command; `None` if it must be tried in a savepoint.
 pub type Foresight = Result<Option<(Foreseen, Vec<u8>)>, TableError>;
 
 /// Computes a command's effects without executing it.
 pub type Foresee = fn(&mut Keyspace, &[&[u8]]) -> Foresight;
-
-/// A tentative execution that captures effects and is then rolled back.
-#[derive(Debug)]
-pub struct Trial {
-    /// The keys, with the versions that they had.
-    versions: Vec<(Vec<u8>, u64)>,
-    /// Where its effects begin in the batch.
-    from: usize,
-}
-
-impl Trial {
-    /// Rolls the trial back, stores its effects as a prepared transaction and locks the keys.
-    pub fn hold(self, keyspace: &mut Keyspace, id: TransactionId) -> Result<(), TableError> {
-        let mut effects = keyspace.recorder.batch().get(self.from..).unwrap_or_default().to_vec();
-        keyspace.take_tried_events().iter().for_each(|event| event_effect(&mut effects, event));
-        keyspace.undo()?;
-        if !effects.is_empty() {
-            // Hide the trial from blocked commands and WATCH.
-            keyspace.interest().take_ready();
-            keyspace.restore_versions(&self.versions);
-        }
-        keyspace.hold(id, self.versions.into_iter().map(|(key, _)| key).collect(), effects);
-        Ok(())
-    }
-}
 
 /// A prepared transaction.
 #[derive(Debug, PartialEq, Eq)]
@@ -215,19 +190,6 @@ impl Prepared {
 
 impl Keyspace {
     // --- participant -------------------------------------------------------------------------
-
-    /// Starts a tentative execution, which [`Trial::hold`] ends. Commands may touch only `keys`.
-    pub fn begin_trial(&mut self, mut keys: Vec<Vec<u8>>) -> Result<Trial, TableError> {
-        keys.sort_unstable();
-        keys.dedup();
-        let mut versions = Vec::with_capacity(keys.len());
-        for key in keys {
-            let (_, version) = self.watch_token(&key)?;
-            versions.push((key, version));
-        }
-        self.prepare_undo();
-        Ok(Trial { versions, from: self.recorder.batch().len().max(HEADER_BYTES) })
-    }
 
     /// DEL and UNLINK.
     pub(crate) fn foresee_deletion(&mut self, args: &[&[u8]]) -> Foresight {

@@ -17,6 +17,17 @@ pub struct Interest {
     changes: Option<Changes>,
     /// The writing client, if it uses `NOLOOP`.
     author: Option<Author>,
+    savepoint: Option<Savepoint>,
+}
+
+/// What hides the changes of a rolled back transaction from the observers.
+#[derive(Debug)]
+struct Savepoint {
+    /// The watched key of each change that was counted since.
+    counted: Vec<Box<[u8]>>,
+    ready: usize,
+    /// The lengths of [`Changes::keys`] and [`Changes::own`].
+    invalidations: (usize, usize),
 }
 
 /// Node and id of a `NOLOOP` client, which gets no invalidations for its own writes.
@@ -107,7 +118,7 @@ impl Interest {
         }
     }
 
-    /// All keys are about to be dropped.
+    /// All keys were dropped.
     pub(crate) fn cleared(&mut self) {
         if let Some(tracker) = &mut self.tracker {
             tracker.cleared = true;
@@ -168,15 +179,32 @@ impl Interest {
         self.keys.get(key).is_none_or(|i| i.changed != token)
     }
 
-    /// How many changes of a watched key were seen.
-    pub(crate) fn changes_seen(&self, key: &[u8]) -> Option<u64> {
-        self.keys.get(key).filter(|interested| interested.watchers > 0).map(|i| i.changed)
+    /// Starts recording what [`Interest::roll_back`] must revert.
+    pub(super) fn begin_savepoint(&mut self) {
+        let invalidations =
+            self.changes.as_ref().map_or((0, 0), |it| (it.keys.len(), it.own.len()));
+        self.savepoint =
+            Some(Savepoint { counted: Vec::new(), ready: self.ready.len(), invalidations });
     }
 
-    /// Resets a key's change counter to a value from [`Interest::changes_seen`].
-    pub(crate) fn hide_changes(&mut self, key: &[u8], changed: u64) {
-        if let Some(interested) = self.keys.get_mut(key) {
-            interested.changed = changed;
+    /// Ends the savepoint, if there is one.
+    pub(super) fn keep(&mut self) {
+        self.savepoint = None;
+    }
+
+    /// Forgets the changes since the savepoint. A migration sends their keys again, which is
+    /// harmless.
+    pub(super) fn roll_back(&mut self) {
+        let savepoint = self.savepoint.take().expect("a savepoint is open");
+        for key in savepoint.counted {
+            if let Some(interested) = self.keys.get_mut(&key) {
+                interested.changed -= 1;
+            }
+        }
+        self.ready.truncate(savepoint.ready);
+        if let Some(changes) = &mut self.changes {
+            changes.keys.truncate(savepoint.invalidations.0);
+            changes.own.truncate(savepoint.invalidations.1);
         }
     }
 
@@ -209,6 +237,9 @@ impl Interest {
     fn notify(&mut self, key: &[u8]) {
         let Some(interested) = self.keys.get_mut(key) else { return };
         interested.changed += 1;
+        if let Some(savepoint) = self.savepoint.as_mut().filter(|_| interested.watchers > 0) {
+            savepoint.counted.push(key.into());
+        }
         if interested.waiters > 0 {
             self.ready.push(key.to_vec());
         }

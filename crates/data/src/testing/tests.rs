@@ -440,7 +440,7 @@ fn malformed_entries_are_rejected() {
     assert_eq!(keyspace.replay(2, b""), Ok(()));
 }
 
-/// Strips versions and generations, which a rollback changes and clients cannot see.
+/// Strips versions and generations, which clients cannot see.
 fn visible(dump: Dump) -> Vec<KeyDump> {
     let same = |mut key: KeyDump| {
         key.version = 0;
@@ -459,7 +459,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn a_rollback_restores_the_visible_state(
+    fn a_rollback_leaves_no_trace(
         before in prop::collection::vec((0..COMMANDS.len(), 0usize..32, any::<[u8; 6]>()), 0..12),
         undone in prop::collection::vec((0..COMMANDS.len(), 0usize..32, any::<[u8; 6]>()), 1..12),
         flush in any::<bool>(),
@@ -475,23 +475,21 @@ proptest! {
                 h.db.shard(shard).flushed(flush.mark);
             }
         }
-        // Remove expired keys, so that lazy expiry makes no difference.
         h.now += 50;
-        for shard in 0..SHARDS {
-            h.expire_due(shard, 10_000);
-        }
-        let held: Vec<_> = h.db.iter_mut().map(|shard| visible(dump(shard))).collect();
-        let undone: Vec<Vec<Vec<u8>>> = undone
-            .into_iter()
-            .map(|(family, line, picks)| command(family, line, picks))
-            .filter(|args| args[0] != b"FLUSHALL")
-            .collect();
+        let held: Vec<_> = h.db.iter_mut().map(dump).collect();
+        let undone: Vec<Vec<Vec<u8>>> =
+            undone.into_iter().map(|(family, line, picks)| command(family, line, picks)).collect();
         let undone: Vec<Vec<&[u8]>> = undone.iter().map(|args| slices(args)).collect();
         let undone: Vec<&[&[u8]]> = undone.iter().map(Vec::as_slice).collect();
         h.run_and_undo(&undone);
-        let holds: Vec<_> = h.db.iter_mut().map(|shard| visible(dump(shard))).collect();
-        prop_assert_eq!(held, holds);
+        prop_assert!(h.batches.iter().all(Vec::is_empty));
+        prop_assert_eq!(&held, &h.db.iter_mut().map(dump).collect::<Vec<_>>());
         h.check_replica();
+        for shard in 0..SHARDS {
+            let flush = h.db.shard(shard).flush_now(h.index - 1, 1);
+            h.tables[shard as usize].apply(&flush);
+        }
+        prop_assert_eq!(held, open(&h.tables).iter_mut().map(dump).collect::<Vec<_>>());
     }
 }
 

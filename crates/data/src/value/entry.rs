@@ -103,7 +103,7 @@ const VERSION: usize = 5;
 const EXPIRY: usize = 13;
 
 /// A key with its value.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Entry {
     /// A string or a tombstone, laid out as the module says.
     Flat(Box<[u8]>),
@@ -465,6 +465,19 @@ impl Entry {
             *bytes = grown.into_boxed_slice();
         }
         bytes[from..to].copy_from_slice(data);
+    }
+
+    /// Shortens a string's value to `len` bytes. Returns whether it was longer.
+    pub(crate) fn truncate(&mut self, len: usize) -> bool {
+        let Self::Flat(bytes) = self else { unreachable!("only strings are truncated") };
+        let end = key_range(bytes).1 + len;
+        let is_longer = bytes.len() > end;
+        if is_longer {
+            let mut shortened = std::mem::take(bytes).into_vec();
+            shortened.truncate(end);
+            *bytes = shortened.into_boxed_slice();
+        }
+        is_longer
     }
 
     /// About how many bytes of memory the key takes in all.

@@ -2,28 +2,29 @@
 //!
 //! A transaction holds the shards of all its keys while it executes, so nothing comes between its
 //! commands; what they change reaches the journal in one frame, so a crash keeps all of it or
-//! nothing.
+//! nothing. A failure of the server aborts it without effect (`worker/atomic_unit.rs`).
 
 use crate::byzantine;
 use crate::clients::conn::{Conn, Watched};
 use crate::clients::job::Work;
 use crate::clients::{key_names, memory};
 use crate::cluster::ESCAPE_LEVEL;
-use crate::executor::Mode;
+use crate::executor::{Call, Mode};
 use crate::notify::tracking::worker::changes_tracking;
 use crate::protocol::request::Args;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
 use crate::shards::lending::Release;
 use crate::users::rights::Access;
 use crate::worker::Worker;
+use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
+use crate::worker::execute::Dependencies;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::ShardId;
-use quorate_data::Spec;
-use quorate_data::command::{KeyUse, Keys, flag};
-use quorate_data::database;
+use quorate_data::command::{Channels, KeyUse, Keys, flag};
+use quorate_data::{Error, Spec, database};
 
 const QUICK: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE | flag::FAST | flag::ALLOW_BUSY;
 
@@ -220,10 +221,34 @@ impl Worker {
             conn.reply().null_array();
             return;
         }
-        conn.reply().array(multi.queued.len());
+        let (start, proto) = (conn.output.mark(), conn.proto);
         conn.in_exec = true;
+        if let Err(failure) = self.run_queued(conn, &multi.queued, shards) {
+            self.unit.roll_back(&mut self.shards.db);
+            (conn.selected, conn.proto) = (multi.began_in, proto);
+            conn.output.buffer().truncate(start);
+            conn.error(&abort_text(true, &failure));
+        }
+        conn.in_exec = false;
+        conn.end_caching_mark();
+    }
+
+    /// Executes the commands and writes the reply. A failure leaves the atomic unit open.
+    fn run_queued(
+        &mut self,
+        conn: &mut Conn,
+        queued: &[(Command, Args)],
+        shards: &[ShardId],
+    ) -> Result<(), Error> {
+        let (start, mut dependencies) = (conn.output.mark(), Dependencies::new());
+        conn.reply().array(queued.len());
+        // Only data commands can fail, so the unit ends with the last one.
+        let last = queued.iter().rposition(|(command, _)| matches!(command, Command::Data(_)));
+        if last.is_some() {
+            self.unit.begin();
+        }
         let mut may_track_now = false;
-        for (command, args) in &multi.queued {
+        for (at, (command, args)) in queued.iter().enumerate() {
             let args = args.slices();
             may_track_now |= changes_tracking(*command);
             if may_track_now {
@@ -237,14 +262,23 @@ impl Worker {
                     // needs more.
                     list.retain(|shard| shards.contains(shard));
                     let mode = Mode { in_transaction: true, ..Mode::default() };
-                    let proto = conn.proto;
-                    self.execute(&mut conn.output, proto, spec, &args, &list, mode);
+                    let (proto, now) = (conn.proto, self.turn.now.wall);
+                    let call = Call { spec, args: &args, shards: &list, proto, now, mode };
+                    self.execute_in_unit(&mut conn.output, &call, &mut dependencies)?;
+                }
+                Command::Server(spec)
+                    if spec.channels == Channels::Published && self.unit.is_open() =>
+                {
+                    conn.reply().int(self.publish_at_commit(spec, &args));
                 }
                 Command::Server(spec) => self.run_server_command(conn, spec, &args),
             }
+            if last == Some(at) {
+                self.commit_unit();
+                self.hold_reply(&mut conn.output, start, &dependencies);
+            }
         }
-        conn.in_exec = false;
-        conn.end_caching_mark();
+        Ok(())
     }
 
     /// Watches keys whose shards are here.

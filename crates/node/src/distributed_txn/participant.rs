@@ -10,10 +10,12 @@ use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
+use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
 use quorate_base::mutation::NodeGuard;
+use quorate_data::Error;
 use quorate_data::command::Split;
 use quorate_data::prepared::{Foreseen, Foresight, TransactionId};
 use quorate_data::requests::RequestState;
@@ -37,7 +39,11 @@ impl Worker {
         if done.reply.starts_with(b"-") {
             return done;
         }
-        let (replies, read) = self.run_commands(shard, proto, commands);
+        let (replies, read) = match self.run_commands(shard, proto, commands) {
+            Ok(executed) => executed,
+            Err(failure) => return Done { reply: replies::error(&failure.to_string()), ..done },
+        };
+        self.commit_unit();
         let mut reply = vec![LOOKED];
         put_bytes(&mut reply, &done.reply[1..]);
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
@@ -67,7 +73,7 @@ impl Worker {
             return refused(replies::error(&text));
         }
         if let Err(problem) = self.participant().drop_expired(shard, part) {
-            return refused(replies::error(&quorate_data::Error::from(problem).to_string()));
+            return refused(replies::error(&Error::from(problem).to_string()));
         }
         let keys = self.commands.keys_of_part(part);
         if keys.is_empty() {
@@ -75,9 +81,7 @@ impl Worker {
         }
         let replies = match self.try_part(shard, proto, id, exec, part, keys) {
             Ok(replies) => replies,
-            Err(problem) => {
-                return refused(replies::error(&quorate_data::Error::from(problem).to_string()));
-            }
+            Err(failure) => return refused(replies::error(&abort_text(exec, &failure))),
         };
         let round_trip_ms = self.links.farthest_ms();
         self.participant().expect_settling(asked, id, round_trip_ms);
@@ -94,7 +98,7 @@ impl Worker {
         exec: bool,
         part: &Part,
         keys: Vec<Vec<u8>>,
-    ) -> Result<Vec<Vec<u8>>, TableError> {
+    ) -> Result<Vec<Vec<u8>>, Error> {
         if let ([only], false) = (&part.commands[..], exec)
             && let Some((foreseen, effects)) = self.participant().foresee(shard, only)?
         {
@@ -109,9 +113,10 @@ impl Worker {
             self.shards.db.shard(shard).hold(id, keys, effects);
             return Ok(vec![reply]);
         }
-        let trial = self.shards.db.shard(shard).begin_trial(keys)?;
-        let (replies, _) = self.run_commands(shard, proto, &part.commands);
-        trial.hold(self.shards.db.shard(shard), id)?;
+        let (replies, _) = self.run_commands(shard, proto, &part.commands)?;
+        let effects = self.shards.db.shard(shard).tentative_effects();
+        self.unit.roll_back(&mut self.shards.db);
+        self.shards.db.shard(shard).hold(id, keys, effects);
         Ok(replies)
     }
 
@@ -154,15 +159,15 @@ impl Worker {
             Reply::new(&mut reply, proto).null_array();
             return refused(reply);
         }
-        if let Err(text) = self.check_part(shard, part) {
-            // Never recorded as a reply, or `QUORATE OUTCOME` would call it executed.
-            let reply = replies::error(&text);
-            return if given { refused(reply) } else { Err(reply) };
-        }
-        if let Err(problem) = self.participant().drop_expired(shard, part) {
-            return Err(replies::error(&quorate_data::Error::from(problem).to_string()));
-        }
-        let (own, done) = self.run_commands(shard, proto, &part.commands);
+        // Never recorded as a reply, or `QUORATE OUTCOME` would call it executed.
+        let rejection = |text: &str| {
+            let reply = replies::error(text);
+            if given { [&[REFUSED], &reply[..]].concat() } else { reply }
+        };
+        let aborted = |failure: Error| rejection(&abort_text(plan.exec && !given, &failure));
+        self.check_part(shard, part).map_err(|text| rejection(&text))?;
+        self.participant().drop_expired(shard, part).map_err(|problem| aborted(problem.into()))?;
+        let (own, done) = self.run_commands(shard, proto, &part.commands).map_err(aborted)?;
         if let (Some(reply), Some(args)) = (own.first(), part.commands.first())
             && (!plan.exec || args.first() == ADOPT)
         {
@@ -170,14 +175,17 @@ impl Worker {
                 self.commands.get(args.first()).is_some_and(|c| c.split() == Split::AllOrNone);
             let none = is_all_or_none && reply == b":0\r\n";
             if none || reply.starts_with(b"-") {
+                self.unit.roll_back(&mut self.shards.db);
                 return refused(reply.clone());
             }
         }
         let others: Vec<ShardId> = replies.keys().copied().collect();
         replies.insert(shard, own);
+        let reply = plan.compose(&replies, proto);
+        self.commit_with_reply(asked, &reply).map_err(aborted)?;
         self.shards.db.shard(shard).decide(id, others);
         self.participant().expect_settled(shard, id);
-        Ok(Done { reply: plan.compose(&replies, proto), changed: true, observed: done.observed })
+        Ok(Done { reply, changed: true, observed: done.observed })
     }
 
     /// Applies or discards a prepared transaction and releases its locks.

@@ -47,6 +47,7 @@ use crate::protocol::replies;
 use crate::protocol::request::Args;
 use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
+use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
 use crate::worker::routing::CROSS_SLOT;
 use crate::worker::routing::has_key_patterns;
@@ -58,7 +59,7 @@ use quorate_data::command::flag;
 use quorate_data::db::READ_SET_TOO_LARGE;
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
-use quorate_data::{Db, Spec};
+use quorate_data::{Db, Error, Spec};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,6 +114,10 @@ pub(crate) struct ActiveReadSet {
     has_ended_script: bool,
     /// Set if the command blocks.
     again: Option<Again>,
+    /// The failure of a piece of the running command (`remote_key.rs`).
+    pub(crate) failed_piece: Option<Error>,
+    /// The first failure of the server in an execution that is not speculative.
+    failure: Option<Error>,
 }
 
 impl std::fmt::Debug for ActiveReadSet {
@@ -138,6 +143,8 @@ struct Executed {
     later: Vec<Args>,
     /// If set, the execution was speculative and must be repeated.
     lacks: Option<MissingInputs>,
+    /// If set, the commands are aborted.
+    failure: Option<Error>,
     again: Option<Again>,
 }
 
@@ -267,6 +274,9 @@ impl Worker {
             return end(replies::error(INVALID));
         };
         let division = &mut transaction.what.division;
+        if let Some(failure) = &executed.failure {
+            return end(replies::error(&abort_text(division.is_exec(), failure)));
+        }
         if division.whole.as_ref().is_some_and(|all| executed.replies.len() < all.commands.len()) {
             return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
         }
@@ -374,6 +384,8 @@ impl Worker {
             later_before_script: 0,
             has_ended_script: false,
             again: None,
+            failed_piece: None,
+            failure: None,
         });
         let real = self.turn.override_chance(chance);
         // A full disk here does not limit effects that the shards' leaders record; they check theirs.
@@ -405,6 +417,11 @@ impl Worker {
                 ended.insert(at, reply.clone());
             }
             replies.push(reply);
+            // Each script of a batch is an atomic unit of its own, and has rolled itself back.
+            read_set.failure.take_if(|_| !whole.riders.is_empty());
+            if read_set.failure.is_some() {
+                break;
+            }
         }
         if !whole.riders.is_empty() {
             self.cluster.transactions.lines.learn(&stopwatch);
@@ -424,7 +441,8 @@ impl Worker {
             let shard = self.shards.db.map().place(&key).shard;
             effects.entry(shard).or_default().extend(remote.effects);
         }
-        Some(Executed { replies, effects, later: read_set.later, lacks, again: read_set.again })
+        let ActiveReadSet { later, failure, again, .. } = read_set;
+        Some(Executed { replies, effects, later, lacks, failure, again })
     }
 
     /// Executes a data command on the read set. Defers a server command and returns its index.
@@ -452,18 +470,18 @@ impl Worker {
             true => self.run_call(&call, &mut reply),
             false => self.run_on_read_set(&call, &mut reply),
         };
+        self.driver().note_referred();
+        let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
         match done {
-            Ok(block) => {
-                let again = block.map(|block| (owned(&args, &block), block));
-                self.cluster.transactions.read_set.as_mut().expect("a read set is active").again =
-                    again;
+            Ok(block) => read_set.again = block.map(|block| (owned(&args, &block), block)),
+            Err(error) => {
+                executor::refuse(&mut reply, 0, proto, &error);
+                read_set.failure = Some(error).filter(|it| it.is_failure() && !read_set.is_guess());
             }
-            Err(error) => executor::refuse(&mut reply, 0, proto, &error),
         }
         if !reply.is_empty() {
             self.note_call(spec, &args, &reply, None);
         }
-        self.driver().note_referred();
         Ok(reply)
     }
 

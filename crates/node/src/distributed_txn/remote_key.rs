@@ -45,7 +45,8 @@ const SMALL_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 32 << 10 };
 pub(crate) struct RemoteKey {
     /// The commands that the shard has tried, with their replies and effects.
     pub(crate) asked: Vec<Vec<u8>>,
-    pub(crate) replies: Vec<Vec<u8>>,
+    /// An error stands for a failure of the server.
+    pub(crate) replies: Vec<Result<Vec<u8>, Error>>,
     pub(crate) effects: Vec<u8>,
     /// The commands of the current run.
     pub(crate) done: Vec<Vec<u8>>,
@@ -57,11 +58,11 @@ pub(crate) struct RemoteKey {
 
 impl RemoteKey {
     /// Records the next command, and returns its reply if the shard has tried it.
-    fn reply_to(&mut self, command: Vec<u8>) -> Option<&[u8]> {
+    fn reply_to(&mut self, command: Vec<u8>) -> Option<&Result<Vec<u8>, Error>> {
         let at = self.done.len();
         self.is_guess |= self.asked.get(at) != Some(&command);
         self.done.push(command);
-        if self.is_guess { None } else { self.replies.get(at).map(Vec::as_slice) }
+        if self.is_guess { None } else { self.replies.get(at) }
     }
 
     /// Whether exactly what the shard has tried was executed.
@@ -93,6 +94,16 @@ impl Worker {
         call: &Call<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
+        let result = self.run_whole_or_in_pieces(call, out);
+        let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
+        read_set.failed_piece.take().map_or(result, Err)
+    }
+
+    fn run_whole_or_in_pieces(
+        &mut self,
+        call: &Call<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Block>, Error> {
         if needs_whole_keyspace(call.spec, call.args) {
             return listings::run(self, call, out).map(|()| None);
         }
@@ -107,7 +118,8 @@ impl Worker {
         if is_on_one_key(spec, args) {
             let remote = read_set.remote.get_mut(key).expect("it was just seen");
             match remote.reply_to(encode(args, call.proto)) {
-                Some(reply) => out.extend_from_slice(reply),
+                Some(Ok(reply)) => out.extend_from_slice(reply),
+                Some(Err(failure)) => return Err(failure.clone()),
                 None => return self.run_data_call(call, out),
             }
         } else if let Some(halves) = spec.halve.and_then(|halve| halve(args)) {
@@ -143,14 +155,19 @@ impl Worker {
         Ok(None)
     }
 
-    /// Executes one piece of a decomposed command and returns its reply.
+    /// Executes one piece of a decomposed command and returns its reply. A failure of the server
+    /// fails the whole command.
     pub(crate) fn run_piece(&mut self, call: &Call<'_>, args: &[&[u8]]) -> Vec<u8> {
         let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
             unreachable!("commands decompose into known data commands")
         };
         let mut reply = Vec::new();
-        if let Err(error) = self.run_on_read_set(&Call { spec, args, ..*call }, &mut reply) {
+        if let Err(error) = self.run_whole_or_in_pieces(&Call { spec, args, ..*call }, &mut reply) {
             executor::refuse(&mut reply, 0, call.proto, &error);
+            if error.is_failure() {
+                let read_set = self.cluster.transactions.read_set.as_mut();
+                read_set.expect("a read set is active").failed_piece.get_or_insert(error);
+            }
         }
         reply
     }

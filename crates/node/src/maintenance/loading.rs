@@ -124,7 +124,7 @@ impl Loader<'_> {
         calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
         watched: &[&[u8]],
     ) -> Wait {
-        if execution != Execution::Tentative
+        if execution != Execution::InScript
             && calls.iter().any(|(spec, _)| spec.name == "randomkey")
         {
             // It reads on until it finds a live key, so the shards must know the time.

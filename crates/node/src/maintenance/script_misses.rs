@@ -66,7 +66,7 @@ impl Misses {
 
     /// A script that keeps missing gets its declared keys whole, if they fit.
     pub(super) fn execution(&self) -> Execution {
-        if self.attempts < ATTEMPTS_MAX / 2 { Execution::Repeated } else { Execution::Tentative }
+        if self.attempts < ATTEMPTS_MAX / 2 { Execution::Alone } else { Execution::Final }
     }
 
     pub(crate) fn end_attempt(&mut self, changed_bytes: usize) {

@@ -3,7 +3,6 @@
 //! Scripts from `SCRIPT LOAD` and from `EVAL` are bounded separately. Neither are stored on disk.
 
 use crate::maintenance::script_misses::Misses;
-use crate::protocol::request::Args;
 use crate::script::reach::Reaches;
 use quorate_base::ShardId;
 use quorate_script::header::Flags;
@@ -37,8 +36,6 @@ pub(crate) struct Scripts {
     /// In a cluster: keys of other shards with which the last script must be retried. `None` if the
     /// caller cannot retry.
     pub(crate) wanted: Option<BTreeSet<Vec<u8>>>,
-    /// While a script may still roll its transaction back: the `PUBLISH` commands that wait for the end.
-    pub(crate) deferred_messages: Option<Vec<Args>>,
     /// Which scripts and functions are known to use undeclared keys of other shards.
     pub(super) reaches: Reaches,
     /// The retry also needs the shards of other databases.

@@ -135,21 +135,22 @@ fn a_turn_that_changes_much_becomes_several_frames() {
 }
 
 #[test]
-fn a_transaction_is_one_frame_and_ends_changing_when_it_is_too_long() {
-    let mut node = Node::new(1);
-    node.manual_sync = true;
-    let client = node.client();
-    let sets: String = (0..3).map(|n| format!("SETRANGE k{n} 5000000 x\r\n")).collect();
-    node.feed(
-        client,
-        format!("SETRANGE a 2000000 x\r\nMULTI\r\n{sets}GET z\r\nEXEC\r\n").as_bytes(),
-    );
-    assert_eq!(node.unsynced(), 2);
-    node.sync();
-    let reply = node.text(client);
-    let (_, reply) = reply.split_once("*4|").expect("the transaction executed");
-    assert!(reply.starts_with(":5000001|:5000001|-ERR The transaction"), "{reply}");
-    assert!(reply.ends_with("|$-1|"), "{reply}");
+fn a_transaction_is_one_frame_or_none_if_it_is_too_long() {
+    let too_long = "-EXECABORT Transaction discarded because of: ERR The transaction has changed";
+    for (writes, frames, expected) in [(2, 2, "*3|:5000001|:5000001|$-1|"), (3, 1, too_long)] {
+        let mut node = Node::new(1);
+        node.manual_sync = true;
+        let client = node.client();
+        let sets: String = (0..writes).map(|n| format!("SETRANGE k{n} 5000000 x\r\n")).collect();
+        node.feed(
+            client,
+            format!("SETRANGE a 2000000 x\r\nMULTI\r\n{sets}GET z\r\nEXEC\r\n").as_bytes(),
+        );
+        assert_eq!(node.unsynced(), frames);
+        node.sync();
+        let reply = node.text(client);
+        assert!(reply.contains(&format!("+QUEUED|{expected}")), "{reply}");
+    }
 }
 
 #[test]
@@ -167,7 +168,8 @@ fn a_copy_that_no_frame_could_hold_is_refused() {
     }
     let refused = node.run(client, &format!("COPY {here} {there}"));
     let transaction = format!("MULTI\r\nCOPY {here} {there}\r\nGET {there}\r\nEXEC");
-    node.check(client, &transaction, &format!("+OK|+QUEUED|+QUEUED|*2|{refused}$-1|"));
+    let aborted = format!("-EXECABORT Transaction discarded because of: {}", &refused[1..]);
+    node.check(client, &transaction, &format!("+OK|+QUEUED|+QUEUED|{aborted}"));
     node.restart();
     let client = node.client();
     node.check(client, &format!("STRLEN {here}"), ":20001|");

@@ -18,7 +18,7 @@ fn fields() -> String {
 
 impl Node {
     /// Writes everything to the tables.
-    fn flush_all(&mut self) {
+    pub(super) fn flush_all(&mut self) {
         for shard in 0..self.tables.len() as ShardId {
             let worker = super::home(shard, self.config.workers);
             self.turn(worker, vec![Event::FlushWanted { shard }]);

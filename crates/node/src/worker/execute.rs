@@ -15,16 +15,19 @@ use crate::shards::Trace;
 use crate::stats::calls::{Called, Caller};
 use crate::worker::dispatch::{Command, ShardList};
 use crate::worker::{TURN_BYTES_MAX, Worker};
-use quorate_base::ShardId;
+use quorate_base::{Index, ShardId};
 use quorate_data::command::{Block, flag};
 use quorate_data::commands::in_database;
 use quorate_data::events::Classes;
 use quorate_data::keyspace::LookUps;
 use quorate_data::{Error, Spec, database};
-use quorate_resp::{Proto, Reply};
+use quorate_resp::Proto;
 use smallvec::SmallVec;
 
 type SmallCounts = SmallVec<[usize; 4]>;
+
+/// The uncommitted log entries that a reply depends on.
+pub(crate) type Dependencies = SmallVec<[(ShardId, Index); 4]>;
 
 impl Worker {
     /// Executes a command all of whose shards are free.
@@ -67,44 +70,67 @@ impl Worker {
         shards: &[ShardId],
         mode: Mode,
     ) -> Option<Block> {
-        if !mode.in_transaction {
-            self.bound_turn();
-        } else if self.turn.changed_bytes >= TRANSACTION_BYTES_MAX && spec.flags & flag::WRITES != 0
-        {
-            Reply::new(output.buffer(), proto).error(TRANSACTION_TOO_LARGE);
-            self.metrics.count_error(TRANSACTION_TOO_LARGE);
-            return None;
+        self.bound_turn();
+        let (start, mut dependencies) = (output.mark(), Dependencies::new());
+        let call = Call { spec, args, shards, proto, now: self.turn.now.wall, mode };
+        let result = self.execute_unheld(output, &call, &mut dependencies);
+        self.hold_reply(output, start, &dependencies);
+        result.unwrap_or_default()
+    }
+
+    /// Executes a command of the open atomic unit. Fails if that must be aborted.
+    pub(crate) fn execute_in_unit(
+        &mut self,
+        output: &mut Output,
+        call: &Call<'_>,
+        dependencies: &mut Dependencies,
+    ) -> Result<(), Error> {
+        if self.turn.changed_bytes >= TRANSACTION_BYTES_MAX && call.spec.flags & flag::WRITES != 0 {
+            return Err(TRANSACTION_TOO_LARGE);
         }
+        call.shards.iter().for_each(|&shard| self.unit.enlist(&mut self.shards.db, shard));
+        match self.execute_unheld(output, call, dependencies) {
+            Err(error) if error.is_failure() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Executes a command and writes its reply, also for an error. The caller must hold the reply.
+    #[inline]
+    fn execute_unheld(
+        &mut self,
+        output: &mut Output,
+        call: &Call<'_>,
+        dependencies: &mut Dependencies,
+    ) -> Result<Option<Block>, Error> {
+        let Call { spec, args, shards, proto, .. } = *call;
         for &shard in shards {
             self.shards.touch(&mut self.turn, shard);
         }
         let start = output.mark();
         let before: SmallCounts = shards.iter().map(|&s| self.shards.batch_bytes(s)).collect();
-        let now = self.turn.now.wall;
-        let call = Call { spec, args, shards, proto, now, mode };
-        let mut blocked = None;
         let author = output.client.filter(|client| self.notifications.tracking.is_spared(*client));
         let before_it = self.shards.db.change_for(author.map(|client| (self.links.node, client)));
-        let result = self.run_call(&call, output.buffer());
+        let result = self.run_call(call, output.buffer());
         self.shards.db.change_for(before_it);
-        match result {
-            _ if self.scripts.is_taken_back() => output.buffer().truncate(start),
-            Ok(block) => blocked = block,
-            Err(error) => executor::refuse(output.buffer(), start, proto, &error),
-        }
-        if blocked.is_none() && !self.scripts.is_taken_back() {
+        if self.scripts.is_taken_back() {
+            output.buffer().truncate(start);
+        } else if !matches!(result, Ok(Some(_))) {
+            if let Err(error) = &result {
+                executor::refuse(output.buffer(), start, proto, error);
+            }
             let caller = Caller::Owner(output.owner);
             self.note_call(spec, args, &output.buffer()[start..], Some(caller));
         }
         for (&shard, &before) in shards.iter().zip(&before) {
-            self.hold_reply(output, start, shard, before);
+            self.note_use(shard, before, dependencies);
         }
         if spec.flags & flag::SCRIPT != 0 {
             for (shard, before) in std::mem::take(&mut self.scripts.widened) {
-                self.hold_reply(output, start, shard, before);
+                self.note_use(shard, before, dependencies);
             }
         }
-        blocked
+        result
     }
 
     /// Begins another turn if this one has changed so much that its frame would grow too long.
@@ -121,21 +147,34 @@ impl Worker {
         }
     }
 
-    /// Makes a reply wait for what the command changed in `shard`, or for what it read there.
+    /// Adds what a command changed or read in `shard` to its reply's dependencies, and wakes the
+    /// clients that wait for its changes.
     #[inline]
-    fn hold_reply(&mut self, output: &mut Output, start: usize, shard: ShardId, before: usize) {
+    fn note_use(&mut self, shard: ShardId, before: usize, dependencies: &mut Dependencies) {
         let Trace { changed, observed } = self.shards.trace(&mut self.turn, shard, before);
         let latest = self.shards.latest_index(shard);
         let index = if changed { latest } else { observed.min(latest) };
-        let slot = &mut self.shards.logs[shard];
-        if index > self.shards.commits[shard as usize] && output.hold(start, shard, index) {
-            let owner = output.owner;
-            if slot.waiting.back() != Some(&(index, owner)) {
-                slot.waiting.push_back((index, owner));
-            }
+        if index > self.shards.commits[shard as usize] && !dependencies.contains(&(shard, index)) {
+            dependencies.push((shard, index));
         }
         if changed {
             self.wake_waiters(shard);
+        }
+    }
+
+    /// Holds the output from `start` until `dependencies` commit.
+    #[inline]
+    pub(crate) fn hold_reply(
+        &mut self,
+        output: &mut Output,
+        start: usize,
+        dependencies: &Dependencies,
+    ) {
+        for &(shard, index) in dependencies {
+            let waiting = &mut self.shards.logs[shard].waiting;
+            if output.hold(start, shard, index) && waiting.back() != Some(&(index, output.owner)) {
+                waiting.push_back((index, output.owner));
+            }
         }
     }
 
@@ -149,6 +188,21 @@ impl Worker {
         mode: Mode,
         caller: Option<Caller>,
     ) -> (Done, Option<Block>) {
+        let (done, result) = self.try_in(shard, proto, spec, args, mode, caller);
+        (done, result.unwrap_or_default())
+    }
+
+    /// Like [`Self::execute_in`], but also returns the error that it has replied with.
+    #[inline]
+    pub(crate) fn try_in(
+        &mut self,
+        shard: ShardId,
+        proto: Proto,
+        spec: &Spec,
+        args: &[&[u8]],
+        mode: Mode,
+        caller: Option<Caller>,
+    ) -> (Done, Result<Option<Block>, Error>) {
         self.shards.touch(&mut self.turn, shard);
         self.shards.sample_keys(shard, spec, args);
         let before = self.shards.batch_bytes(shard);
@@ -158,15 +212,14 @@ impl Worker {
         let mut reply = Vec::new();
         let result = self.run_call(&call, &mut reply);
         self.shards.db.pin(pinned);
-        let blocked = result.unwrap_or_else(|error| {
-            executor::refuse(&mut reply, 0, proto, &error);
-            None
-        });
-        if blocked.is_none() && !self.scripts.is_taken_back() {
+        if let Err(error) = &result {
+            executor::refuse(&mut reply, 0, proto, error);
+        }
+        if !matches!(result, Ok(Some(_))) && !self.scripts.is_taken_back() {
             self.note_call(spec, args, &reply, caller);
         }
         let Trace { changed, observed } = self.shards.trace(&mut self.turn, shard, before);
-        (Done { reply, changed, observed }, blocked)
+        (Done { reply, changed, observed }, result)
     }
 
     /// Executes a command or script on the current data, which may be a read set, and appends the
@@ -193,7 +246,7 @@ impl Worker {
         let reads = call.spec.flags & flag::READONLY != 0;
         if self.topology.has_eventual && !reads {
             self.check_mergeable(call.spec, call.args, call.shards)
-                .map_err(|text| Error::Text(text.into()))?;
+                .map_err(|text| Error::Failure(text.into()))?;
         }
         if self.topology.in_cluster() {
             let is_known = self.topology.all_know(&self.links, FIELD_TTL_LEVEL);

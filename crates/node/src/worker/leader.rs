@@ -12,10 +12,10 @@ use crate::cluster::SpaceKind;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
+use crate::protocol::peer::Address;
 use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
-use crate::protocol::peer::{Address, MESSAGE_BATCH_BYTES_MAX};
-use crate::protocol::replies;
+use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::scheduler::origins;
@@ -23,6 +23,7 @@ use crate::script::functions;
 use crate::stats::calls::Caller;
 use crate::turn::Turn;
 use crate::worker::Worker;
+use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
 use crate::worker::dispatch::READ_ONLY;
 use quorate_base::codec::put_varint;
@@ -30,13 +31,13 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
-use quorate_data::command::{Channels, Keys, flag};
+use quorate_data::Error;
+use quorate_data::command::{Channels, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_resp::{Proto, Reply};
-use std::collections::BTreeSet;
 
-/// The maximum framing overhead of a reply to a remote gateway.
-const ANSWER_BYTES: usize = 64;
+/// Nodes of different versions know different commands.
+const UNKNOWN_COMMAND: &str = "ERR the leader of this shard does not know this command";
 
 impl Worker {
     /// Handles a request from another node's gateway.
@@ -195,10 +196,13 @@ impl Worker {
             Body::Exec { watched, commands } => match self.check_commands(&commands) {
                 Ok(()) => {
                     self.expect_wanted(&asked, commands.iter().map(Args::first));
-                    let done = self.run_transaction(shard, proto, &watched, &commands);
-                    match self.scripts.take_wanted() {
-                        Some(wanted) => self.give_script_back(asked, &wanted),
-                        None => self.finish(asked, done),
+                    let done = self.run_transaction(asked, proto, &watched, &commands);
+                    match (self.scripts.take_wanted(), done) {
+                        (Some(wanted), _) => self.give_script_back(asked, &wanted),
+                        (None, Ok(done)) => self.finish(asked, done),
+                        (None, Err(failure)) => {
+                            self.refuse_part(asked, replies::error(&abort_text(true, &failure)));
+                        }
                     }
                 }
                 Err(why) => {
@@ -318,9 +322,7 @@ impl Worker {
             return self.finish(asked, done);
         }
         let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
-            // Nodes of different versions know different commands.
-            let text = "ERR the leader of this shard does not know this command";
-            return self.hold_answer(asked, 0, 0, replies::error(text));
+            return self.hold_answer(asked, 0, 0, replies::error(UNKNOWN_COMMAND));
         };
         if spec.flags & flag::WRITE != 0
             && let Err(text) =
@@ -333,7 +335,7 @@ impl Worker {
             self.expect_wanted(&asked, std::iter::once(args[0]));
         }
         let mode = Mode { may_miss: true, ..Mode::default() };
-        let (done, block) = self.execute_in(asked.shard, proto, spec, &args, mode, caller);
+        let (done, result) = self.try_in(asked.shard, proto, spec, &args, mode, caller);
         if let Some(wanted) = self.scripts.take_wanted() {
             return self.give_script_back(asked, &wanted);
         } else if std::mem::take(&mut self.scripts.wants_data) {
@@ -341,8 +343,11 @@ impl Worker {
                 self.serve_body(asked, proto, body);
             }
             return self.wake_waiters(asked.shard);
+        } else if spec.is(flag::SCRIPT) && result.as_ref().is_err_and(Error::is_failure) {
+            // `QUORATE OUTCOME` must not call an aborted script executed.
+            return self.refuse_part(asked, done.reply);
         }
-        let Some(block) = block else { return self.finish(asked, done) };
+        let Ok(Some(block)) = result else { return self.finish(asked, done) };
         if done.changed {
             // Earlier waiters on the key see the change first.
             self.wake_waiters(asked.shard);
@@ -395,55 +400,40 @@ impl Worker {
 
     fn run_transaction(
         &mut self,
-        shard: ShardId,
+        asked: PendingRequest,
         proto: Proto,
         watched: &[(Vec<u8>, bool, u64)],
         commands: &[Args],
-    ) -> Done {
+    ) -> Result<Done, Error> {
+        let shard = asked.shard;
         self.shards.touch(&mut self.turn, shard);
         let changed = self.has_watched_changed(shard, watched);
         let observed = self.shards.db.shard(shard).observed();
         let mut reply = Vec::new();
         if changed {
             Reply::new(&mut reply, proto).null_array();
-            return Done { reply, changed: false, observed };
+            return Ok(Done { reply, changed: false, observed });
         }
-        let may_be_taken_back = self.scripts.wanted.is_some();
-        let mut versions = Vec::new();
-        if may_be_taken_back {
-            let keyspace = self.shards.db.shard(shard);
-            let mut version = |key: &[u8]| keyspace.watch_token(key).unwrap_or_default().1;
-            let own = commands.iter().flat_map(|args| match self.commands.get(args.first()) {
-                Some(Command::Data(spec)) if spec.is(flag::WRITE) => keys_of(spec, &args.slices()),
-                _ => Vec::new(),
-            });
-            let keys: BTreeSet<Vec<u8>> =
-                watched.iter().map(|(key, ..)| key.clone()).chain(own).collect();
-            versions.extend(keys.into_iter().map(|key| {
-                let version = version(&key);
-                (key, version)
-            }));
-            keyspace.prepare_undo();
-            self.scripts.deferred_messages = Some(Vec::new());
-        }
-        let (replies, done) = self.run_commands(shard, proto, commands);
-        let messages = self.scripts.deferred_messages.take().unwrap_or_default();
-        if self.scripts.is_taken_back() {
-            // If the rollback fails, another replica takes over.
-            let keyspace = self.shards.db.shard(shard);
-            let is_undone = keyspace.undo().unwrap_or(false);
-            if is_undone && done.changed && !versions.is_empty() {
-                // The transaction will be retried, so the rollback must not break WATCH.
-                keyspace.restore_versions(&versions);
-            }
-        } else if may_be_taken_back {
-            self.shards.db.shard(shard).keep();
-            self.run_commands(shard, proto, &messages);
-        }
+        let (replies, done) = self.run_commands(shard, proto, commands)?;
         Reply::new(&mut reply, proto).array(commands.len());
         replies.iter().for_each(|answer| reply.extend_from_slice(answer));
+        self.commit_with_reply(asked, &reply)?;
         let read = if NodeGuard::ExecAwaitsCommit.is_on() { done.observed } else { 0 };
-        Done { reply, observed: read.max(observed), ..done }
+        Ok(Done { reply, observed: read.max(observed), ..done })
+    }
+
+    /// Commits the open atomic unit, or rolls it back if its reply cannot reach the client.
+    pub(crate) fn commit_with_reply(
+        &mut self,
+        asked: PendingRequest,
+        reply: &[u8],
+    ) -> Result<(), Error> {
+        if matches!(asked.reply_to, ReplyTo::Peer { .. }) && reply.len() >= PEER_REPLY_BYTES_MAX {
+            self.unit.roll_back(&mut self.shards.db);
+            return Err(Error::failure(replies::TOO_LONG));
+        }
+        self.commit_unit();
+        Ok(())
     }
 
     /// Whether a key has changed since WATCH. The answer depends on what was read.
@@ -457,13 +447,26 @@ impl Worker {
         })
     }
 
-    /// Executes a transaction's commands. Returns their replies and the combined result.
+    /// Executes commands as an atomic unit, which the caller must close unless this fails. Returns
+    /// their replies and the combined result.
     pub(crate) fn run_commands(
         &mut self,
         shard: ShardId,
         proto: Proto,
         commands: &[Args],
-    ) -> (Vec<Vec<u8>>, Done) {
+    ) -> Result<(Vec<Vec<u8>>, Done), Error> {
+        self.unit.begin();
+        self.unit.enlist(&mut self.shards.db, shard);
+        self.run_in_unit(shard, proto, commands)
+            .inspect_err(|_| self.unit.roll_back(&mut self.shards.db))
+    }
+
+    fn run_in_unit(
+        &mut self,
+        shard: ShardId,
+        proto: Proto,
+        commands: &[Args],
+    ) -> Result<(Vec<Vec<u8>>, Done), Error> {
         let mut all = Done { reply: Vec::new(), changed: false, observed: 0 };
         let mut replies = Vec::with_capacity(commands.len());
         let start = self.turn.changed_bytes;
@@ -471,36 +474,33 @@ impl Worker {
         (conn.proto, conn.in_exec) = (proto, true);
         for args in commands {
             let args = args.slices();
-            match self.commands.get(args[0]) {
-                Some(Command::Data(spec))
-                    if spec.flags & flag::WRITES == 0
-                        || self.turn.changed_bytes - start < TRANSACTION_BYTES_MAX =>
-                {
+            match self.commands.get(args[0]).ok_or(Error::failure(UNKNOWN_COMMAND))? {
+                Command::Data(spec) => {
+                    if spec.flags & flag::WRITES != 0
+                        && self.turn.changed_bytes - start >= TRANSACTION_BYTES_MAX
+                    {
+                        return Err(TRANSACTION_TOO_LARGE);
+                    }
                     let mode = Mode { in_transaction: true, ..Mode::default() };
-                    let (done, _) = self.execute_in(shard, proto, spec, &args, mode, None);
+                    let (done, result) = self.try_in(shard, proto, spec, &args, mode, None);
+                    if let Some(failure) = result.err().filter(Error::is_failure) {
+                        return Err(failure);
+                    }
                     replies.push(done.reply);
                     all.changed |= done.changed;
                     all.observed = all.observed.max(done.observed);
                 }
-                Some(Command::Server(spec)) => {
-                    match &mut self.scripts.deferred_messages {
-                        Some(deferred) if spec.channels == Channels::Published => {
-                            deferred.push(Args::new(&args));
-                            let sharded = matches!(spec.keys, Keys::Range { .. });
-                            conn.reply().int(self.count_receivers(sharded, &args));
-                        }
-                        _ => self.run_server_command(&mut conn, spec, &args),
+                Command::Server(spec) => {
+                    if spec.channels == Channels::Published {
+                        conn.reply().int(self.publish_at_commit(spec, &args));
+                    } else {
+                        self.run_server_command(&mut conn, spec, &args);
                     }
                     replies.push(conn.output.take(|_| Index::MAX));
                 }
-                _ => {
-                    let mut reply = Vec::new();
-                    Reply::new(&mut reply, proto).error(TRANSACTION_TOO_LARGE);
-                    replies.push(reply);
-                }
             }
         }
-        (replies, all)
+        Ok((replies, all))
     }
 
     pub(crate) fn read_tokens(&mut self, shard: ShardId, keys: &Args) -> Done {
@@ -513,7 +513,7 @@ impl Worker {
                     put_varint(&mut reply, token);
                 }
                 Err(problem) => {
-                    reply = replies::error(&quorate_data::Error::from(problem).to_string());
+                    reply = replies::error(&Error::from(problem).to_string());
                     break;
                 }
             }
@@ -623,7 +623,7 @@ impl Worker {
             ReplyTo::Peer { node, link, ticket } => {
                 if self.links.session(node) == Some(link) {
                     self.replicator().send_seen(shard, node, link);
-                    let fits = reply.len() < MESSAGE_BATCH_BYTES_MAX - ANSWER_BYTES;
+                    let fits = reply.len() < PEER_REPLY_BYTES_MAX;
                     let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
                     let message =
                         self.stale_reader().answer_message(shard, (node, link), ticket, reply);

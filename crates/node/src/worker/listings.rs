@@ -142,7 +142,9 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
     }
     let is_all = matches!(call.spec.keys, Keys::Everywhere);
     if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
-        rules.check_all_keys((!is_all).then_some(selected)).map_err(Error::owned)?;
+        rules
+            .check_all_keys((!is_all).then_some(selected))
+            .map_err(|text| Error::Failure(text.into()))?;
     }
     let Some(Command::Data(del)) = worker.commands.get(b"del") else { unreachable!("DEL exists") };
     for database in 0..database::DATABASES {

@@ -149,7 +149,6 @@ pub(super) fn multi_popped(it: &Probe<'_>) -> Result<(), Gap> {
 pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     match it.rank_range(2, 3)? {
         Some((from, to)) => it.ends(from, it.members() - to),
-        None if it.keyspace.would_relog(it.place, it.args[it.at]) => Err(gap_to_whole(it.coll)),
         None => Ok(()),
     }
 }

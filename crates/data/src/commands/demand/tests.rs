@@ -142,9 +142,8 @@ fn compare(seed: u64, commands: &str) {
         // Its reads are overtaken by the next commands.
         leader.request(&words(&other));
         if prng.below(20) == 0 {
-            [&mut warm, &mut leader.harness]
-                .into_iter()
-                .for_each(|it| it.run_and_undo(&[&args, &words(&other)]));
+            warm.run_and_undo(&[]);
+            leader.harness.run_and_undo(&[&args, &words(&other)]);
         } else {
             let is_prefetched = prng.below(4) > 0;
             while is_prefetched && leader.request(&args) != Wait::No {
@@ -352,14 +351,19 @@ fn the_undo_log_reads_no_elements_that_others_imply() {
 }
 
 #[test]
-fn a_script_cannot_delete_what_its_rollback_could_not_hold() {
-    let mut cold = stored(true);
+fn a_rollback_restores_collections_that_were_never_loaded() {
+    let (mut cold, mut untouched) = (stored(true), stored(true));
     cold.harness.settings.load_bytes_max = 30_000;
-    cold.harness.db.shard(0).prepare_undo();
-    for line in ["DEL h", "SET s 1", "LTRIM l 1 0", "EXPIRE z 0", "PEXPIREAT z 1"] {
-        assert!(cold.run(line).contains("OOM this command needs more"), "{line}");
+    let lines =
+        ["HDEL h f1", "DEL h", "SET s 1", "LTRIM l 1 0", "EXPIRE z 0", "FLUSHALL", "SET h 1"];
+    for count in 1..=lines.len() {
+        let lines = Vec::from_iter(lines[..count].iter().map(|line| words(line)));
+        cold.harness.run_and_undo(&Vec::from_iter(lines.iter().map(Vec::as_slice)));
+        assert!(cold.harness.db.shard(0).held_bytes() < 10_000, "{count}");
     }
-    cold.harness.check("EXPIRE z 100", ":1|");
+    cold.flush();
+    cold.harness.db.shard(0).unload();
+    assert_eq!(dump(cold.harness.db.shard(0)), dump(untouched.harness.db.shard(0)));
 }
 
 #[test]

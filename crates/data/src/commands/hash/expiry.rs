@@ -201,7 +201,7 @@ struct Change {
 impl Change {
     fn new(ctx: &Ctx<'_>, ttl: Ttl) -> Result<Self, Error> {
         let is_past = match (ttl, ctx.settings.field_ttl_refusal) {
-            (Ttl::Until(_), Some(why)) => return Err(Error::text(why)),
+            (Ttl::Until(_), Some(why)) => return Err(Error::failure(why)),
             (Ttl::Until(at), None) => ctx.db.is_past(at, ctx.now),
             _ => false,
         };

@@ -29,7 +29,7 @@ use quorate_base::hash::hash64;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;
 
-pub(crate) const MALFORMED: Error = Error::text("ERR invalid effects from another node");
+pub(crate) const MALFORMED: Error = Error::failure("ERR invalid effects from another node");
 
 /// The commands that a coordinator sends to shards. They trust their caller, so scripts must not
 /// call them.
@@ -55,7 +55,7 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     for key in &args[1..] {
         let bytes = ctx.db.entry(key)?.map_or(0, Entry::logged_bytes);
         if copied.len() + bytes > READ_SET_BYTES_MAX {
-            return Err(Error::text(READ_SET_TOO_LARGE));
+            return Err(Error::failure(READ_SET_TOO_LARGE));
         }
         ctx.db.migrate_key(shard, key, &mut copied)?;
     }

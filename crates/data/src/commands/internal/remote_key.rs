@@ -8,14 +8,17 @@
 //!
 //! command  protocol u8 │ argument …
 //! reply    time u64 │ 0 whole u8 │ item
-//!          time u64 │ 1 remote u8 │ item │ effects │ reply …
+//!          time u64 │ 1 remote u8 │ item │ effects │ reply … │ [failures]
+//! failures the positions of the replies that are failures of the server, as varints
 //! ```
 //!
 //! Items are encoded as in `db/migration.rs`; byte strings have a varint length. A preview holds
-//! both ends of a list, so that the coordinator can predict replies. Other types have none.
+//! both ends of a list, so that the coordinator can predict replies. Other types have none. A command
+//! may be speculative, so only the coordinator knows whether its failure counts. Older coordinators
+//! ignore `failures`.
 //!
 //! The entry is lent to a temporary keyspace without watchers or a log. The commands execute there
-//! with an undo log (`keyspace/undo.rs`), and the restored entry is returned, so neither the shard
+//! in a savepoint (`keyspace/savepoint.rs`), and the restored entry is returned, so neither the shard
 //! nor its replicas see a change. The effects are valid while the key's version is unchanged.
 
 use crate::command::{Ctx, KeyPositions, Keys, Spec, flag};
@@ -27,13 +30,12 @@ use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, event_effect};
-use crate::keyspace::field_expiry::first_field_expiry;
 use crate::place::place_hash;
 use crate::settings::Settings;
 use crate::table::NoTable;
 use crate::value::Value;
 use crate::value::entry::{Coll, Entry, Kind};
-use quorate_base::codec::{Reader, put_bytes};
+use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Millis, Prng};
 use quorate_resp::{Proto, Reply};
 
@@ -68,13 +70,22 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Ok(());
     };
     let (now, mut prng) = (number(now)?, Prng::new(number(seed)?));
-    let mut replies = Vec::new();
+    let (mut replies, mut failures) = (Vec::new(), Vec::new());
     let settings = ctx.settings;
     let (effects, preview) = ctx.db.on_its_own(key, now, |db| {
-        for command in commands {
-            put_bytes(&mut replies, &execute(db, (now, &mut prng, settings), key, command)?);
+        for (at, command) in commands.iter().enumerate() {
+            let call = Call::decode(key, command).ok_or(MALFORMED)?;
+            let mut reply = Vec::new();
+            if let Err(error) = execute(db, (now, &mut prng, settings), &call, &mut reply) {
+                reply.clear();
+                Reply::new(&mut reply, call.proto).error(error.to_string().as_bytes());
+                if error.is_failure() {
+                    put_varint(&mut failures, at as u64);
+                }
+            }
+            put_bytes(&mut replies, &reply);
             if replies.len() > READ_SET_BYTES_MAX {
-                return Err(Error::text(READ_SET_TOO_LARGE));
+                return Err(Error::failure(READ_SET_TOO_LARGE));
             }
         }
         db.preview(key)
@@ -83,6 +94,9 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     put_bytes(&mut out, &preview);
     put_bytes(&mut out, &effects);
     out.extend(replies);
+    if !failures.is_empty() {
+        put_bytes(&mut out, &failures);
+    }
     ctx.reply.bulk(&out);
     Ok(())
 }
@@ -143,30 +157,24 @@ pub(crate) fn accepts_preview(args: &[&[u8]]) -> bool {
     number(args[2]).is_ok_and(|max| max < READ_SET_BYTES_MAX as u64)
 }
 
-/// Executes an encoded command, which may use only `key`, and returns its reply.
+/// Executes a command. The caller writes the reply for an error.
 fn execute(
     db: &mut Db,
     (now, prng, settings): (Millis, &mut Prng, &Settings),
-    key: &[u8],
-    command: &[u8],
-) -> Result<Vec<u8>, Error> {
-    let Call { proto, spec, args, .. } = Call::decode(key, command).ok_or(MALFORMED)?;
-    let mut reply = Vec::new();
+    call: &Call<'_>,
+    reply: &mut Vec<u8>,
+) -> Result<(), Error> {
     let mut ctx = Ctx {
         db,
         prng,
-        reply: Reply::new(&mut reply, proto),
+        reply: Reply::new(reply, call.proto),
         settings,
         now,
         in_transaction: true,
         retried: false,
         blocked: None,
     };
-    if let Err(error) = demand::run(&mut ctx, spec, &args) {
-        reply.clear();
-        Reply::new(&mut reply, proto).error(error.to_string().as_bytes());
-    }
-    Ok(reply)
+    demand::run(&mut ctx, call.spec, &call.args)
 }
 
 impl Db {
@@ -195,9 +203,10 @@ impl Db {
         let lent = is_there.then(|| keyspace.lend(place, key));
         let facts = lent.as_ref().map(Facts::of);
         if let Some(entry) = lent {
-            own.insert_lent(place, entry);
+            own.put_entry(place, entry);
+            own.keys = 1;
         }
-        own.prepare_exact_undo();
+        own.begin_savepoint();
         let rest = self.swap_shard(Box::new(own));
         let result = act(self);
         let mut own = self.swap_shard(rest);
@@ -205,7 +214,7 @@ impl Db {
         effects.drain(..HEADER_BYTES.min(effects.len()));
         let touched = !effects.is_empty();
         own.take_events().iter().for_each(|event| event_effect(&mut effects, event));
-        let restored = own.with_partial_values(Keyspace::undo_exactly);
+        own.roll_back();
         if let Some(facts) = facts {
             let entry = own.index.remove(place, key).expect("what was lent was given back");
             self.shard(shard).take_back(place, entry, &facts, touched);
@@ -213,7 +222,6 @@ impl Db {
         if let Some(error) = own.take_damage() {
             return Err(self.shard(shard).table.fail(error).into());
         }
-        restored?;
         Ok((effects, result?))
     }
 
@@ -274,16 +282,6 @@ impl Keyspace {
         let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
         self.parts.remove(entry);
         std::mem::replace(entry, Entry::placeholder())
-    }
-
-    /// Inserts a lent entry as this keyspace's only key.
-    pub(crate) fn insert_lent(&mut self, place: u64, entry: Entry) {
-        self.keys = 1;
-        self.field_expiries.update(place, None, first_field_expiry(&entry));
-        self.parts.add(&entry);
-        self.entry_bytes += entry.bytes();
-        self.move_expiry(place, None, entry.expiry());
-        self.index.insert(place, entry);
     }
 
     /// Puts a lent entry back. If it was changed and rolled back, it is marked dirty.

@@ -298,8 +298,7 @@ impl World {
         let count = 1 + self.prng.below(5).saturating_sub(2);
         let lines: Vec<String> = (0..count).map(|_| self.draw()).collect();
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
-        let is_undone =
-            self.prng.below(12) == 0 && !lines.iter().any(|line| line.starts_with("FLUSH"));
+        let is_undone = self.prng.below(12) == 0;
         let now = self.replicas[me].harness.now;
         self.outcome.commands += lines.len();
         let context = self.replicas[me].eventual().seen().clone();

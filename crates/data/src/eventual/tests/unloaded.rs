@@ -100,7 +100,7 @@ fn compare(seed: u64) {
                 sent.extend(batch);
             }
             5 => {
-                let is_undone = prng.below(2) == 0 && !context.contains("FLUSH");
+                let is_undone = prng.below(2) == 0;
                 let lines = lines.each_ref().map(String::as_str);
                 cold.execute(&lines, is_undone);
                 sent.extend(warm.execute(&lines, is_undone));

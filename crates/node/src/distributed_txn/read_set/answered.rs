@@ -7,6 +7,7 @@ use crate::protocol::plan::{Division, Whole};
 use crate::protocol::replies;
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
+use quorate_data::Error;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::remote_key::{REMOTE, WHOLE};
 use std::collections::BTreeMap;
@@ -76,8 +77,8 @@ impl FetchedKeys {
             REMOTE => {
                 self.add(shard, *time, reader.bytes()?);
                 let effects = reader.bytes()?.to_vec();
-                let asked = args.get(5..).unwrap_or_default().iter().map(|c| c.to_vec()).collect();
-                let replies = std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect();
+                let asked = Vec::from_iter(args.iter().skip(5).map(|command| command.to_vec()));
+                let replies = tried_replies(&mut reader, asked.len())?;
                 let remote = RemoteKey { asked, replies, effects, ..RemoteKey::default() };
                 self.remote.insert(args.get(1)?.to_vec(), remote);
             }
@@ -90,6 +91,19 @@ impl FetchedKeys {
     fn lacks_bulky(&self, whole: &Whole) -> bool {
         whole.bulky.iter().any(|key| self.remote.contains_key(key))
     }
+}
+
+/// Decodes the replies of `count` commands on a remote key, and which of them are failures.
+fn tried_replies(reader: &mut Reader<'_>, count: usize) -> Option<Vec<Result<Vec<u8>, Error>>> {
+    let replies = std::iter::from_fn(|| reader.bytes()).take(count);
+    let mut replies = Vec::from_iter(replies.map(|reply| Ok(reply.to_vec())));
+    let mut failures = Reader::new(reader.bytes().unwrap_or_default());
+    while !failures.is_empty() {
+        let reply = replies.get_mut(usize::try_from(failures.varint()?).ok()?)?;
+        let text = reply.as_ref().ok()?.strip_prefix(b"-")?.trim_ascii_end();
+        *reply = Err(Error::Failure(String::from_utf8_lossy(text).into_owned().into()));
+    }
+    Some(replies)
 }
 
 impl Division {

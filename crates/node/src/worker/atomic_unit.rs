@@ -1,0 +1,89 @@
+//! The running *atomic unit*: a transaction, a script, or one shard's part of a distributed command.
+//!
+//! A command's own error, such as `WRONGTYPE`, is merely its reply, as in Redis. A failure of the
+//! server ([`Error::is_failure`]) aborts the unit: every shard returns to its savepoint, and no
+//! message is published. Units do not nest. A script within a transaction joins it, so the script's
+//! abort is the transaction's.
+
+use crate::clients::conn::Conn;
+use crate::protocol::request::Args;
+use crate::server_commands::ServerSpec;
+use crate::worker::Worker;
+use quorate_base::{Index, ShardId};
+use quorate_data::command::Keys;
+use quorate_data::{Db, Error};
+
+/// A worker's atomic unit.
+#[derive(Debug, Default)]
+pub(crate) struct AtomicUnit {
+    is_open: bool,
+    /// The shards with a savepoint.
+    shards: Vec<ShardId>,
+    /// The `PUBLISH` commands that wait for the end.
+    messages: Vec<(&'static ServerSpec, Args)>,
+}
+
+impl AtomicUnit {
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Opens the unit, which [`Worker::commit_unit`] or [`AtomicUnit::roll_back`] must close within
+    /// the same step.
+    pub(crate) fn begin(&mut self) {
+        assert!(!self.is_open, "an atomic unit is open already");
+        self.is_open = true;
+    }
+
+    /// Includes a shard, before the unit changes it.
+    #[inline]
+    pub(crate) fn enlist(&mut self, db: &mut Db, shard: ShardId) {
+        assert!(self.is_open, "shard {shard} was enlisted outside an atomic unit");
+        let keyspace = db.shard(shard);
+        if !keyspace.has_savepoint() {
+            keyspace.begin_savepoint();
+            self.shards.push(shard);
+        }
+    }
+
+    /// Closes the unit without effect.
+    pub(crate) fn roll_back(&mut self, db: &mut Db) {
+        self.is_open = false;
+        self.shards.drain(..).for_each(|shard| db.shard(shard).roll_back());
+        self.messages = Vec::new();
+    }
+}
+
+impl Worker {
+    /// Closes the unit, keeps its changes and publishes its messages.
+    pub(crate) fn commit_unit(&mut self) {
+        self.unit.is_open = false;
+        self.unit.shards.drain(..).for_each(|shard| self.shards.db.shard(shard).keep());
+        if self.unit.messages.is_empty() {
+            return;
+        }
+        let mut conn = Conn::new(0, String::new(), String::new(), self.turn.now.mono);
+        conn.in_exec = true;
+        for (spec, args) in std::mem::take(&mut self.unit.messages) {
+            self.run_server_command(&mut conn, spec, &args.slices());
+            conn.output.take(|_| Index::MAX);
+        }
+    }
+
+    /// Defers a `PUBLISH` or `SPUBLISH` until the unit commits. Returns the number of receivers.
+    pub(crate) fn publish_at_commit(&mut self, spec: &'static ServerSpec, args: &[&[u8]]) -> i64 {
+        if !self.driver().publish_later(args) {
+            self.unit.messages.push((spec, Args::new(args)));
+        }
+        let sharded = matches!(spec.keys, Keys::Range { .. });
+        self.count_receivers(sharded, args)
+    }
+}
+
+/// Returns the error text for a unit that `failure` has aborted.
+pub(crate) fn abort_text(is_exec: bool, failure: &Error) -> String {
+    match is_exec {
+        true => format!("EXECABORT Transaction discarded because of: {failure}"),
+        false => failure.to_string(),
+    }
+}
