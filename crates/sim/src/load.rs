@@ -319,7 +319,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
 /// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
-/// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole; listings are current |
+/// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole, aborted ones not at all; listings are current |
 /// | `feeds` | XREAD and XREADGROUP of big streams in several shards, with little memory | no entry is skipped or delivered twice |
 /// | `groups` | XADD; XREADGROUP, waiting or not, XAUTOCLAIM, XACK | every entry is delivered once, and pending until acknowledged |
 /// | `scans` | SET DEL, full SCANs | a scan returns every key present throughout, and none absent throughout |

@@ -3,6 +3,8 @@
 //! An update increments a group's counter and all its members, and renames its token after the new count.
 //! So a rollback that leaves a trace makes the members differ, a repeated update makes the count too high,
 //! and a listing that misses a change has no token, two, or an old one.
+//!
+//! Some requests would wreck a group, but then exceed a limit of the server, which must abort them whole.
 
 use super::players::{Play, Requests};
 use super::wire::{Answer, command};
@@ -23,13 +25,32 @@ const UPDATE: &str = "\
     redis.call('SET', KEYS[1] .. ':token:' .. count, 1) \
     return count";
 
-/// A request's group, and the least count that its reply may show.
-pub(super) struct Tag(usize, u64);
+const WRECK: &str = "\
+    redis.call('INCRBY', KEYS[1], 1000000) \
+    redis.call('SET', KEYS[1] .. ':token:wrecked', 1) \
+    redis.call('DEL', KEYS[1] .. ':member:1') \
+    redis.call('HDEL', KEYS[1] .. ':member:2', 'count') \
+    redis.pcall('RENAME', KEYS[1] .. ':member:3', KEYS[1] .. ':member:4') ";
+
+/// Exceeds a script's memory limit without allocating anything.
+const EXHAUST: &str = "pcall(struct.pack, 'c100000000', '')";
+
+/// One write in this many is aborted.
+const ABORT_EVERY: u64 = 8;
+
+pub(super) enum Tag {
+    /// A request's group, and the least count that its reply may show.
+    Count(usize, u64),
+    /// `MULTI` or a queued command.
+    Queued,
+    Aborted,
+}
 
 #[derive(Default)]
 pub(super) struct Cold {
     /// By group: the highest count in a reply, and the updates that were sent.
     counts: [(u64, u64); GROUPS],
+    writes: u64,
     tally: Tally,
 }
 
@@ -43,25 +64,26 @@ impl Play for Cold {
     fn ask(&mut self, _: usize, _: u64, prng: &mut Prng, requests: &mut Requests<'_, Tag>) {
         let group = prng.below(GROUPS as u64) as usize;
         let (seen, sent) = &mut self.counts[group];
+        let key = format!("{{cold:{group}}}");
         if prng.below(4) == 0 {
-            requests
-                .send(&command!["KEYS", format!("{{cold:{group}}}:token:*")], Tag(group, *seen));
+            let pattern = format!("{key}:token:*");
+            return requests.send(&command!["KEYS", pattern], Tag::Count(group, *seen));
+        }
+        self.writes += 1;
+        if self.writes.is_multiple_of(ABORT_EVERY) {
+            send_aborted(self.writes / ABORT_EVERY, &key, requests);
         } else {
             *sent += 1;
-            requests.send(
-                &command!["EVAL", UPDATE, 1, format!("{{cold:{group}}}")],
-                Tag(group, *seen + 1),
-            );
+            requests.send(&command!["EVAL", UPDATE, 1, key], Tag::Count(group, *seen + 1));
         }
     }
 
-    fn hear(
-        &mut self,
-        _: usize,
-        Tag(group, least): Tag,
-        reply: Reply,
-        _: u64,
-    ) -> Result<(), String> {
+    fn hear(&mut self, _: usize, tag: Tag, reply: Reply, _: u64) -> Result<(), String> {
+        let (group, least) = match (tag, &reply) {
+            (Tag::Count(group, least), _) => (group, least),
+            (Tag::Queued, _) | (Tag::Aborted, Reply::Error(_)) => return Ok(()),
+            (Tag::Aborted, _) => return Err(format!("a failure aborted nothing: {reply:?}")),
+        };
         match Answer::from(reply) {
             Answer::Refused => self.tally.refused += 1,
             Answer::Unknown(_) => self.tally.unknown += 1,
@@ -95,6 +117,23 @@ impl Play for Cold {
     fn tally(&self) -> Tally {
         self.tally
     }
+}
+
+/// Sends, in turn, a script, a transaction on one group, and one that may span shards.
+fn send_aborted(turn: u64, key: &str, requests: &mut Requests<'_, Tag>) {
+    let other = match turn % 3 {
+        0 => {
+            let script = format!("{WRECK}{EXHAUST}");
+            return requests.send(&command!["EVAL", script, 1, key], Tag::Aborted);
+        }
+        1 => key,
+        _ => "{cold:0}",
+    };
+    requests.send(&command!["MULTI"], Tag::Queued);
+    requests.send(&command!["DEL", other], Tag::Queued);
+    requests.send(&command!["EVAL", WRECK, 1, key], Tag::Queued);
+    requests.send(&command!["EVAL", EXHAUST, 1, key], Tag::Queued);
+    requests.send(&command!["EXEC"], Tag::Aborted);
 }
 
 fn count_in(reply: &Reply) -> Option<u64> {

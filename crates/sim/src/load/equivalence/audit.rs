@@ -2,7 +2,7 @@
 
 use super::generator::{Call, DATABASES};
 use super::reference::strings;
-use super::stream::{AUDITOR, Checked, Fate, Stream, is_partial, show};
+use super::stream::{AUDITOR, Checked, Fate, Stream, show};
 use super::table::{members, text};
 use crate::chance::one;
 use crate::load::wire::{Command, command};
@@ -42,14 +42,6 @@ impl Stream {
         self.compare_all(&findings).map(|()| true)
     }
 
-    /// Makes both sides equal again by emptying them.
-    pub(super) async fn start_over(&mut self) -> Checked {
-        for client in self.pairs.keys().copied().collect::<Vec<_>>() {
-            self.hang_up(client).await;
-        }
-        self.insist(0, command!["FLUSHALL"]).await
-    }
-
     /// Learns whether the cluster executed a command, and executes it at the reference if so.
     pub(super) async fn settle(
         &mut self,
@@ -74,7 +66,6 @@ impl Stream {
         };
         match (outcome.first().map(text).as_deref(), outcome.get(1)) {
             (Some("NOT-EXECUTED"), _) => self.count(|tally| &mut tally.outcomes),
-            (Some("EXECUTED"), Some(reply)) if is_partial(call, reply) => self.start_over().await?,
             // The reply to EXEC lacks those of the commands that its own node executes.
             (Some("EXECUTED"), Some(reply)) if !call.is("exec") => {
                 self.count(|tally| &mut tally.outcomes);
@@ -233,7 +224,7 @@ impl Stream {
             }
             let pause = match fate {
                 Fate::Executed(_) | Fate::Different => return Ok(()),
-                Fate::Refused | Fate::Partial => RETRY,
+                Fate::Refused => RETRY,
                 Fate::Unknown(_) => {
                     for client in self.pairs.keys().copied().collect::<Vec<_>>() {
                         self.cluster.hang_up(self.pairs[&client].conn).await;

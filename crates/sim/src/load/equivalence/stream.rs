@@ -6,7 +6,6 @@ use super::differences::is_allowed_refusal;
 use super::generator::{Call, Context, Generator, script_loads};
 use super::messages::Ledger;
 use super::reference::{Reference, Session, strings};
-use super::table::members;
 use crate::chance::{one, ppm};
 use crate::load::wire::{Answer, Command, command};
 use crate::load::{Options, Tally};
@@ -31,9 +30,6 @@ const DEFINITIONS: &str = "acl|setuser acl|deluser config|set function|load func
 /// Commands that change which messages a connection can receive.
 const LISTENING: &str = "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe hello \
                          reset client|tracking exec";
-
-/// Commands that may execute scripts.
-const SCRIPTS: &str = "eval evalsha fcall exec";
 
 /// In the reply to an `EXEC` that a swap has aborted.
 const SWAPPED: &str = "SWAPDB renumbered";
@@ -67,8 +63,6 @@ pub(super) enum Fate {
     Refused,
     /// Neither side did, because of an allowed difference.
     Different,
-    /// A full disk refused some commands of a script, and perhaps not others.
-    Partial,
     /// The cluster may have executed it, and the reference has not. Holds the request id, if any.
     Unknown(Option<String>),
 }
@@ -271,7 +265,6 @@ impl Stream {
         let reply = match self.attempt(client, call).await? {
             Fate::Executed(reply) => Some(reply),
             Fate::Refused | Fate::Different => None,
-            Fate::Partial => self.start_over().await.map(|()| None)?,
             Fate::Unknown(id) => self.settle(client, call, id).await.map(|()| None)?,
         };
         self.check_messages(began).await?;
@@ -293,7 +286,6 @@ impl Stream {
             return Ok(Fate::Refused);
         }
         let fate = match Answer::from(reply.clone()) {
-            _ if is_partial(call, &reply) => Fate::Partial,
             // The reference aborts transactions too.
             Answer::Refused if !is_aborted(&reply) => Fate::Refused,
             Answer::Unknown(id) => {
@@ -457,21 +449,6 @@ impl Stream {
         let reply = reply.map_or("connection closed".into(), |reply| format!("{reply:?}"));
         let (now, call) = (self.cluster.now(), show(&call.args));
         self.history.push_back(format!("{now} µs, client {client}: {call} → {reply:.200}"));
-    }
-}
-
-/// Whether a full disk rejected some commands of a script.
-pub(super) fn is_partial(call: &Call, reply: &Value) -> bool {
-    call.is(SCRIPTS) && reports_full_disk(reply)
-}
-
-fn reports_full_disk(reply: &Value) -> bool {
-    match reply {
-        Value::Error(text) => text.starts_with("MISCONF") && text.contains(" script: "),
-        _ => members(Some(reply)).iter().any(|member| match member {
-            Value::Error(text) => text.starts_with("MISCONF"),
-            _ => reports_full_disk(member),
-        }),
     }
 }
 
