@@ -38,6 +38,7 @@ impl World {
             self.clients.stopping = true;
         }
         self.run_until(end + LAST_MAX + CALM);
+        self.outwait_slow_disks();
         self.check_stability(deposed_at_first);
         self.place_all();
         if self.shape.has_rules {
@@ -66,6 +67,12 @@ impl World {
         if self.violation.is_none() {
             self.compare();
         }
+    }
+
+    /// An operation that began on a slow disk may end long after the fault.
+    fn outwait_slow_disks(&mut self) {
+        let busy_until = self.machines.iter().map(|it| it.disk_fault.busy_until).max();
+        self.run_until(self.now.max(busy_until.unwrap_or(0) + CALM));
     }
 
     /// Stops new requests and waits for all outstanding replies.

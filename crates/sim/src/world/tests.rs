@@ -1,4 +1,4 @@
-//! Situations in which the checks of eventual runs must not raise an alarm.
+//! Situations in which the checks must not raise an alarm.
 
 use super::World;
 use crate::machine::Input;
@@ -43,6 +43,28 @@ fn a_node_owes_no_prompt_reply_while_a_slow_sync_outlasts_its_fault() {
     world.healed = true;
     world.run_until(world.now + 8 * SECOND);
     assert!(world.clients.waiting().next().is_some(), "the sync holds up clients");
+    assert_eq!(world.violation, None);
+}
+
+#[test]
+fn the_final_checks_wait_for_a_slow_sync_that_outlasts_its_fault() {
+    let options = Options {
+        nodes: Some(1),
+        workers: Some(1),
+        shards: Some(1),
+        clients: Some(1),
+        kinds: Vec::new(),
+        ..Options::default()
+    };
+    let mut shape = Shape::draw(0, &options);
+    (shape.relaxed, shape.knobs.sync_us) = (false, 8 * MILLISECOND);
+    let clients = load::Options { clients: shape.clients, ..Default::default() };
+    let load = load::by_name("counters", clients).unwrap();
+    let fault = Fault::DiskSlow { node: 0, factor: 10_000, for_us: SECOND };
+    let faults = vec![Planned { at: SECOND, fault }];
+    let mut world = World::new(0, shape, faults, load, Trace::default());
+    world.run(2 * SECOND);
+    assert!(world.machines[0].disk_fault.busy_until > 40 * SECOND);
     assert_eq!(world.violation, None);
 }
 

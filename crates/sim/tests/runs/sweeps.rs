@@ -600,3 +600,10 @@ fn a_shard_is_not_loaded_again_right_after_unloading() {
     let options = Options { grows: true, faults_us: 10 * SECOND, ..Options::default() };
     assert_sound(&run_seed(888_912_153_647, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_persist_that_outlasts_a_slow_disk_is_not_a_failed_shutdown() {
+    let (load, faults_us) = (Some("waits"), 10 * SECOND);
+    assert_sound(&run_seed(5_900_072, &Options { load, faults_us, ..Options::default() }));
+}
