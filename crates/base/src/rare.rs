@@ -137,6 +137,8 @@ rare_paths! {
         "A migration's source stopped serving the keys.";
     SealLifted, "seal lifted",
         "A new leader unsealed a migration and restarted it.";
+    MigrationCancelled, "migration cancelled",
+        "A shard did its part of cancelling a migration into an eventual space.";
     MigrationAgain, "handover given up",
         "A migration piece was rejected or timed out.";
     MigrationDone, "handover done",

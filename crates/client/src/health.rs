@@ -8,6 +8,7 @@
 //! replicas.rs      missing, lagging and unmovable replicas
 //! locality.rs      voter and reader regions that lack their replicas
 //! residency.rs     residency rules that are stuck or violated
+//! migrations.rs    migrations that a key blocks
 //! prefixes.rs      prefixes that were written as patterns
 //! byzantine.rs     faulty replicas and pending charters of byzantine spaces
 //! eventual.rs      unreachable, lagging and retired eventual replicas; clock skew
@@ -16,6 +17,7 @@
 mod byzantine;
 mod eventual;
 mod locality;
+mod migrations;
 mod nodes;
 mod prefixes;
 mod reachability;
@@ -151,6 +153,7 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
     locality::find(survey, &mut found);
     residency::find(survey, &mut found);
     eventual::find(survey, &mut found);
+    migrations::find(survey, &mut found);
     found.extend(survey.byzantine().iter().flat_map(byzantine_problems));
     found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
     found

@@ -27,6 +27,7 @@ mod string;
 pub mod timeout;
 #[cfg(test)]
 mod twins;
+pub mod unmergeable;
 mod zset;
 
 pub use dump::{dump_libraries, read_libraries};

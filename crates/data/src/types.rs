@@ -18,5 +18,6 @@ pub(crate) mod merge;
 pub(crate) mod set;
 pub(crate) mod stream;
 pub(crate) mod string;
+pub(crate) mod unmergeable;
 pub(crate) mod validate;
 pub(crate) mod zset;

@@ -35,6 +35,7 @@ pub(crate) mod rollout;
 pub(crate) mod swaps;
 #[cfg(test)]
 mod tests;
+pub mod undo;
 
 pub use change::{Candidate, Change};
 
@@ -62,6 +63,9 @@ pub const LEVEL: u32 = 17;
 
 /// A space records that a `*` in its prefix is intended.
 pub(crate) const LITERAL_PREFIX_LEVEL: u32 = 17;
+
+/// Shards can be searched for keys that would block a migration, and a migration can be cancelled.
+pub(crate) const UNDO_LEVEL: u32 = 17;
 
 /// Tables store long values in chunks.
 pub const CHUNKS_LEVEL: u32 = 16;
@@ -228,6 +232,8 @@ pub struct ClusterMap {
     pub last_shard: ShardId,
     /// The migrations in progress.
     pub moving: Vec<Migration>,
+    /// The migrations that are being cancelled, by id.
+    pub cancelling: BTreeMap<u64, undo::CancelStage>,
     /// The last migration id assigned.
     pub last_migration: u64,
     /// The shards that are not founded yet, each with the node that will found it.

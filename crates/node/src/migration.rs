@@ -1,10 +1,14 @@
 //! Online migration of keys between shards.
 //!
 //! ```text
-//! source.rs  the protocol, and the source's side of it
-//! target.rs  the target's side, and the check that a shard owns a request's keys
+//! source.rs    the protocol, and the source's side of it
+//! target.rs    the target's side, and the check that a shard owns a request's keys
+//! precheck.rs  the search for keys that would block a migration
+//! cancel.rs    how both sides cancel one
 //! ```
 
+mod cancel;
+pub(crate) mod precheck;
 pub(crate) mod source;
 pub(crate) mod target;
 

@@ -365,6 +365,14 @@ pub(crate) enum SpaceVerb {
         #[arg(long, conflicts_with = "delete")]
         release: bool,
     },
+    /// Undo a drop that a key blocks, because the parent space is eventual
+    Undrop {
+        /// Space name
+        name: String,
+        /// Confirm that its keys may leave the regions of a strict parent space
+        #[arg(long)]
+        release: bool,
+    },
     #[command(flatten)]
     Byzantine(ByzantineVerb),
 }

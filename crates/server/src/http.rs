@@ -159,6 +159,9 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         count => warnings.push(format!("{count} of {shards} shards have no leader")),
     }
     warnings.extend(without_copy(status));
+    if status.shards.iter().any(|shard| shard.blocked_move.is_some()) {
+        warnings.push("a key blocks a migration into an eventual space".into());
+    }
     for space in status.byzantine.iter().filter(|it| !it.member.is_empty() && !it.available) {
         warnings.push(format!("the byzantine space {} is unavailable", space.name));
     }

@@ -303,6 +303,10 @@ fn request_listing(db: &mut Db, spec: &Spec, args: &[&[u8]]) -> Option<Wait> {
         "cluster|countkeysinslot" | "cluster|getkeysinslot" => {
             db.request_search(0, &Query::Slot(generic::slot(args[1]).ok()?))
         }
+        "space|findblocker" | "space|hasblocker" => {
+            let cursor = crate::parse::int(args[1]).ok()? as u64;
+            db.request_scan(0, cursor, super::unmergeable::PAGE_KEYS_MAX)
+        }
         "randomkey" => db.request_draw(database),
         _ => return None,
     })

@@ -2,6 +2,7 @@
 
 use crate::command::{Ctx, KeyUse, Keys, Spec, Split, flag, has_option};
 use crate::commands::element_scan::KeyWalk;
+use crate::commands::unmergeable;
 use crate::db::scan::place_at;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
@@ -19,8 +20,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
     FLUSHDB, FLUSHALL,
 ];
 
-/// The internal commands behind CLUSTER's slot queries and MOVE.
-pub(super) const INTERNAL: &[Spec] = &[COUNT_IN_SLOT, KEYS_IN_SLOT, MOVE_TO];
+/// The internal commands behind CLUSTER's slot queries, MOVE and the check of an eventual space.
+pub(super) const INTERNAL: &[Spec] =
+    &[COUNT_IN_SLOT, KEYS_IN_SLOT, MOVE_TO, unmergeable::FIND, unmergeable::DETECT];
 
 const SAME_OBJECT: Error = Error::text("ERR source and destination objects are the same");
 const NO_SUCH_DB: Error = Error::text("ERR DB index is out of range");

@@ -19,6 +19,7 @@ use crate::keyspace::migration_reads::Step;
 use crate::place::group;
 use crate::place::{Part, place_hash};
 use crate::types::merge;
+pub use crate::types::unmergeable::Unmergeable;
 use crate::value::Value;
 use crate::value::entry::{Entry, Kind};
 use crate::value::sorted::Sorted;
@@ -426,9 +427,8 @@ pub fn continued_keys(items: &[u8]) -> Vec<Vec<u8>> {
     keys
 }
 
-/// Returns the first key among `items` that no eventual space can take, and what it is and how to
-/// resolve that.
-pub fn first_unmergeable(items: &[u8]) -> Option<(&[u8], &'static str)> {
+/// Returns the first key among `items` that no eventual space can take.
+pub fn first_unmergeable(items: &[u8]) -> Option<(&[u8], Unmergeable)> {
     let mut reader = Reader::new(items);
     std::iter::from_fn(|| item(&mut reader)).find_map(|(key, item)| {
         let (kind, aux) = match &item {
@@ -436,14 +436,7 @@ pub fn first_unmergeable(items: &[u8]) -> Option<(&[u8], &'static str)> {
             Item::Part(part) => (part.kind, part.aux),
             _ => return None,
         };
-        match kind {
-            Kind::Stream => Some((
-                key,
-                "a stream. Delete it, or rename it out of the prefix, keeping its hash slot",
-            )),
-            _ => crate::types::hash::has_ttls(kind, aux)
-                .then_some((key, "a hash with field TTLs. HSET or HDEL those fields")),
-        }
+        Some((key, Unmergeable::of(kind, aux)?))
     })
 }
 

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::fetching::Wait;
 use crate::keyspace::index::SEGMENT_KEYS_MAX;
-use crate::keyspace::listing::Query;
+use crate::keyspace::listing::{Head, Query};
 use crate::parse::glob;
 use crate::place::database::name_in;
 use crate::place::{GROUP_BITS, group, group_start};
@@ -100,6 +100,17 @@ impl Keyspace {
         limit: usize,
         visit: &mut VisitKey<'_>,
     ) -> Result<(usize, Option<u64>), TableError> {
+        self.walk_heads(search, from, limit, |_, name, head| visit(name, head.kind))
+    }
+
+    /// Like [`Keyspace::walk_hidden`], but visits each key's place, name and head.
+    pub(crate) fn walk_heads(
+        &self,
+        search: Option<&Query>,
+        from: u64,
+        limit: usize,
+        mut visit: impl FnMut(u64, &[u8], Head),
+    ) -> Result<(usize, Option<u64>), TableError> {
         let from = group(from) << GROUP_BITS;
         let now = self.expired_until();
         let (stored, stored_next) =
@@ -116,17 +127,15 @@ impl Keyspace {
         }
         // Both memory and table have been read up to this group.
         let known = [stored_next, held_next].into_iter().flatten().min();
-        let mut keys: Vec<(u64, &[u8], Option<Kind>)> = Vec::with_capacity(held.len());
-        keys.extend(
-            held.iter().map(|&(place, entry)| {
-                (place, entry.key(), entry.is_live(now).then(|| entry.kind()))
-            }),
-        );
+        let mut keys: Vec<(u64, &[u8], Option<Head>)> = Vec::with_capacity(held.len());
+        keys.extend(held.iter().map(|&(place, entry)| {
+            (place, entry.key(), entry.is_live(now).then(|| Head::of(entry)))
+        }));
         for key in &stored {
             // Memory wins: it holds a newer value or a tombstone.
             if self.index.get(key.place, &key.name).is_none() {
-                let live = key.expiry.is_none_or(|at| at > now);
-                keys.push((key.place, &key.name, live.then_some(key.kind)));
+                let live = key.head.expiry.is_none_or(|at| at > now);
+                keys.push((key.place, &key.name, live.then_some(key.head)));
             }
         }
         if !stored.is_empty() {
@@ -134,7 +143,7 @@ impl Keyspace {
         }
         let mut looked = 0;
         let mut last = None;
-        for (place, name, kind) in keys {
+        for (place, name, head) in keys {
             if known.is_some_and(|known| group(place) >= group(known)) {
                 break;
             }
@@ -142,8 +151,8 @@ impl Keyspace {
                 return Ok((looked, Some(place)));
             }
             (looked, last) = (looked + 1, Some(place));
-            if let Some(kind) = kind {
-                visit(name, kind);
+            if let Some(head) = head {
+                visit(place, name, head);
             }
         }
         Ok((looked, known))

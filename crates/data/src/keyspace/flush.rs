@@ -19,9 +19,11 @@
 //! own.
 
 use super::lazy_sort::LazySort;
+use super::listing::Head;
 use super::{summary, version_index};
 use crate::eventual::Eventual;
 use crate::keyspace::index::Index as KeyIndex;
+use crate::types::unmergeable::Unmergeable;
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::slot_ownership::SlotOwnership;
@@ -495,11 +497,16 @@ pub(crate) fn split_key(key: &[u8]) -> Option<(u64, u8, &[u8])> {
     (place >> 63 == 0).then_some((place, *tag, name))
 }
 
-/// The type and expiry in a record.
-pub(crate) fn decode_head(record: &[u8]) -> Option<(Kind, Option<Millis>)> {
+/// What a listing needs of a record.
+pub(crate) fn decode_head(record: &[u8]) -> Option<Head> {
     let mut reader = Reader::new(record);
     let (kind, flags, _version) = (Kind::from_tag(reader.u8()?)?, reader.u8()?, reader.u64()?);
-    Some((kind, if flags & EXPIRES != 0 { Some(reader.u64()?) } else { None }))
+    let expiry = if flags & EXPIRES != 0 { Some(reader.u64()?) } else { None };
+    if kind == Kind::String {
+        return Some(Head { kind, expiry, unmergeable: None });
+    }
+    let (_encoding, _generation) = (reader.u8()?, reader.u64()?);
+    Some(Head { kind, expiry, unmergeable: Unmergeable::of(kind, reader.rest()) })
 }
 
 /// The expiry in a record's value.

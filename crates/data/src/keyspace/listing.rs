@@ -10,6 +10,7 @@ use super::flush::{RECORD, decode_head, split_key};
 use crate::parse::glob;
 use crate::place::{HASH_BITS, PLACES, database, group, group_start};
 use crate::table::{Table, TableError};
+use crate::types::unmergeable::Unmergeable;
 use crate::value::entry::{Entry, Kind};
 use quorate_base::Millis;
 use std::cell::Cell;
@@ -46,8 +47,7 @@ const SEARCH_STEP_KEYS: usize = if cfg!(test) { 3 } else { 256 };
 pub(crate) struct StoredKey {
     pub(crate) place: u64,
     pub(crate) name: Vec<u8>,
-    pub(crate) kind: Kind,
-    pub(crate) expiry: Option<Millis>,
+    pub(crate) head: Head,
 }
 
 /// Keys, and the place to resume at.
@@ -87,8 +87,20 @@ pub(super) struct List {
     departed: BTreeMap<(u64, Vec<u8>), Option<Head>>,
 }
 
-/// A key's type and expiry.
-type Head = (Kind, Option<Millis>);
+/// What is known of a key without its value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Head {
+    pub(crate) kind: Kind,
+    pub(crate) expiry: Option<Millis>,
+    pub(crate) unmergeable: Option<Unmergeable>,
+}
+
+impl Head {
+    pub(crate) fn of(entry: &Entry) -> Self {
+        let unmergeable = entry.coll().and_then(|coll| Unmergeable::of(coll.kind(), coll.aux()));
+        Self { kind: entry.kind(), expiry: entry.expiry(), unmergeable }
+    }
+}
 
 impl Query {
     pub(crate) fn all(database: u8) -> Self {
@@ -141,7 +153,7 @@ impl List {
         };
         let places = (from, Vec::new())..(next.unwrap_or(PLACES), Vec::new());
         let departed = self.departed.range(places).filter_map(|((place, name), head)| {
-            head.map(|(kind, expiry)| StoredKey { place: *place, name: name.clone(), kind, expiry })
+            head.map(|head| StoredKey { place: *place, name: name.clone(), head })
         });
         (some.iter().filter(is_current).cloned().chain(departed).collect(), next)
     }
@@ -160,7 +172,7 @@ impl Listings {
     pub(super) fn on_departure(&mut self, place: u64, entry: &Entry) {
         for list in &mut self.0 {
             if list.next.is_none_or(|next| place < next) && list.query.accepts(place, entry.key()) {
-                let head = (!entry.is_tomb()).then(|| (entry.kind(), entry.expiry()));
+                let head = (!entry.is_tomb()).then(|| Head::of(entry));
                 list.departed.insert((place, entry.key().to_vec()), head);
             }
         }
@@ -275,9 +287,7 @@ fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing, TableErro
         }
         match record.map(decode_head) {
             None => removed += 1,
-            Some(Some((kind, expiry))) => {
-                keys.push(StoredKey { place, name: name.into(), kind, expiry });
-            }
+            Some(Some(head)) => keys.push(StoredKey { place, name: name.into(), head }),
             Some(None) => corrupt = Some(String::from_utf8_lossy(name).into_owned()),
         }
         corrupt.is_none()

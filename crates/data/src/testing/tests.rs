@@ -398,7 +398,7 @@ fn check_summaries(mut tables: Vec<TablePairs>) -> Vec<TablePairs> {
             let mut reader = quorate_base::codec::Reader::new(rest);
             let len = reader.varint().unwrap() as usize;
             assert!(len == 0 || len == names.len(), "a summary counts {len} of {}", names.len());
-            let skipped = decode_head(record).unwrap().0.ranked_prefix().0..reader.rest();
+            let skipped = decode_head(record).unwrap().kind.ranked_prefix().0..reader.rest();
             assert!(
                 !names.iter().any(|name| skipped.contains(name)),
                 "an element is below the floor"

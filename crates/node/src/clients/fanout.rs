@@ -4,7 +4,7 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::scan;
 use crate::cluster::{Change, SpaceKind};
 use crate::gateway::REQUEST_MS;
-
+use crate::migration::precheck;
 use crate::protocol::parts::{bulks, members_of, number_of};
 use crate::protocol::peer::answer::RESTART;
 use crate::protocol::peer::message::Body;
@@ -42,6 +42,8 @@ struct Gather {
     must_restart: bool,
     /// What each shard was asked, if any was.
     request: Option<Body>,
+    /// The latest request of each shard that has been asked for a further page.
+    continued: BTreeMap<ShardId, Body>,
 }
 
 /// A fanned-out command and its client.
@@ -172,6 +174,8 @@ pub(crate) enum Scope {
     Slot(u16),
     /// Those of a space.
     Space(SpaceId),
+    /// Those that are searched before keys move into an eventual space.
+    Precheck,
 }
 
 /// How the parts become one reply.
@@ -225,6 +229,16 @@ impl Worker {
         self.begin_gather(conn, how, Scope::Space(space), Args::new(&[command]), then);
     }
 
+    /// Proposes `change` unless the search `command` finds a key that would block it.
+    pub(crate) fn change_without_blockers(
+        &mut self,
+        conn: &mut Conn,
+        command: Args,
+        change: Change,
+    ) {
+        self.begin_gather(conn, How::Sum, Scope::Precheck, command, Some(Box::new(change)));
+    }
+
     pub(crate) fn begin_gather(
         &mut self,
         conn: &mut Conn,
@@ -274,8 +288,11 @@ impl Worker {
                 let space = map.spaces().iter().find(|space| space.id == id);
                 space.map_or(Vec::new(), |space| space.shards().collect())
             }
+            Scope::Precheck => precheck::shards(self.topology.dynamic_map(), &whole.command),
         };
-        if shards.is_empty() {
+        if shards.is_empty() && whole.scope == Scope::Precheck {
+            return self.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
+        } else if shards.is_empty() {
             let text = "ERR the space no longer exists; see `quorate space list`";
             return whole.answer(self, replies::error(text));
         }
@@ -296,6 +313,7 @@ impl Worker {
                         missing: 0,
                         must_restart: false,
                         request: None,
+                        continued: BTreeMap::new(),
                     },
                 );
             }
@@ -319,7 +337,14 @@ impl Worker {
         let (parts, missing, must_restart) = (BTreeMap::new(), shards.len(), false);
         gathers.running.insert(
             gather,
-            Gather { whole, parts, missing, must_restart, request: Some(body.clone()) },
+            Gather {
+                whole,
+                parts,
+                missing,
+                must_restart,
+                request: Some(body.clone()),
+                continued: BTreeMap::new(),
+            },
         );
         for shard in shards {
             let origin = Origin::Gather { worker: self.id, gather, shard };
@@ -340,11 +365,7 @@ impl Worker {
         }
         let gathers = &mut self.cluster.gathers;
         let Some(gather) = gathers.running.get_mut(&number) else { return };
-        if reply.starts_with(b"-LOADING")
-            && let Some(body) = gather.request.clone()
-        {
-            // The shard is still searching its table, which may take longer than a request may wait.
-            gather.whole.until = self.turn.now.mono + 2 * REQUEST_MS;
+        if let Some(body) = gather.next_request(shard, &reply, self.turn.now.mono) {
             let (origin, proto) =
                 (Origin::Gather { worker: self.id, gather: number, shard }, gather.whole.proto);
             return self.request(shard, origin, proto, body);
@@ -436,6 +457,9 @@ fn end_round(worker: &mut Worker, gather: Gather) {
         Phase::Execute if reply == b":0\r\n" || reply.first() == Some(&b'+') => {
             worker.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
         }
+        Phase::Execute if whole.scope == Scope::Precheck => {
+            whole.answer(worker, replies::error(precheck::FOUND_UNNAMED));
+        }
         Phase::Execute => {
             let keys = number_of(&reply).unwrap_or(0);
             let text = format!(
@@ -448,6 +472,21 @@ fn end_round(worker: &mut Worker, gather: Gather) {
 }
 
 impl Gather {
+    /// Returns the next request for a shard whose reply is not final.
+    fn next_request(&mut self, shard: ShardId, reply: &[u8], now: Millis) -> Option<Body> {
+        let last = self.continued.get(&shard).or(self.request.as_ref())?;
+        if reply.starts_with(b"-LOADING") {
+            // The shard is still searching its table, which may take longer than a request may wait.
+            self.whole.until = now + 2 * REQUEST_MS;
+            return Some(last.clone());
+        } else if self.whole.scope != Scope::Precheck {
+            return None;
+        }
+        let next = precheck::next_request(last, reply)?;
+        self.continued.insert(shard, next.clone());
+        Some(next)
+    }
+
     /// Combines the replies. [`How::Any`] searches from part `start`.
     fn conclude(self, start: usize) -> Vec<u8> {
         let mut parts: Vec<Vec<u8>> = self.parts.into_values().collect();

@@ -6,10 +6,11 @@ use super::ledger::LedgerRequest;
 use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
+use super::undo::UndoChange;
 use super::{
     ACTION_RULES_LEVEL, BYZANTINE_LEVEL, ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL,
     ELECTIONS_LEVEL, EVENTUAL_LEVEL, LITERAL_PREFIX_LEVEL, LOCALITY_LEVEL, Member, RESIDENCY_LEVEL,
-    SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, elections,
+    SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, UNDO_LEVEL, elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -179,6 +180,8 @@ pub enum Change {
     Ca(CaChange),
     /// Concerns residency rules.
     Residency(ResidencyChange),
+    /// Concerns the undo of a change of spaces.
+    Undo(UndoChange),
     /// Reads or extends the residency ledger; `ledger/store.rs` executes it.
     Ledger(LedgerRequest),
     /// Reserves the name and prefix of a byzantine space.
@@ -232,6 +235,10 @@ impl Change {
             }
             Self::ReplicaSet { shard, epoch, change } => {
                 put_numbers(out, 48, [u64::from(*shard), *epoch]);
+                change.encode(out);
+            }
+            Self::Undo(change) => {
+                out.push(71);
                 change.encode(out);
             }
             Self::Ledger(request) => {
@@ -430,6 +437,7 @@ impl Change {
             50 => Self::DiscardSpace(text(reader)?),
             54 => Self::SetOrigin { shard: id(reader)?, region: text(reader)? },
             56 => Self::Residency(ResidencyChange::decode(reader)?),
+            71 => Self::Undo(UndoChange::decode(reader)?),
             60 => Self::Ledger(LedgerRequest::decode(reader)?),
             61 => Self::Reserve(text(reader)?, reader.bytes()?.to_vec()),
             62 => Self::Unreserve(text(reader)?),
@@ -505,6 +513,7 @@ impl Change {
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => ROTATION_LEVEL,
+            Self::Undo(_) => UNDO_LEVEL,
             Self::Reserve(..) | Self::Unreserve(_) | Self::SetByzantineMember(..) => {
                 BYZANTINE_LEVEL
             }
@@ -560,6 +569,7 @@ impl Change {
         if let Some(instead) = residency::isolate_released(old, &new) {
             (new, answer) = (instead, residency::POSTPONED);
         }
+        new.advance_undos();
         new.check_follower()?;
         new.check_reserved()?;
         ca::advance(&mut new);
@@ -665,6 +675,7 @@ impl Change {
             Self::DropSpace(name) => return map.drop_space(name, Disposal::Keep),
             Self::DiscardSpace(name) => return map.drop_space(name, Disposal::Discard),
             Self::Residency(change) => return change.apply(map),
+            Self::Undo(change) => change.apply(map)?,
             Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
             Self::Merge { left, right } => return map.merge(*left, *right),
             Self::MigrationComplete(id) => {

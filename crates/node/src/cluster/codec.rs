@@ -121,6 +121,11 @@ impl ClusterMap {
             put(&mut out, 25, &bytes);
         }
         self.byzantine_members.iter().for_each(|node| put_number(&mut out, 26, *node));
+        for (migration, stage) in &self.cancelling {
+            let mut bytes = vec![*stage as u8];
+            put_varint(&mut bytes, *migration);
+            put(&mut out, 30, &bytes);
+        }
         if self.functions.0 > 0 {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, self.functions.0);
@@ -183,6 +188,11 @@ impl ClusterMap {
                 25 => {
                     let mut reader = Reader::new(bytes);
                     map.reserved.insert(text(reader.bytes()?)?, reader.rest().to_vec());
+                }
+                30 => {
+                    let mut reader = Reader::new(bytes);
+                    let stage = super::undo::CancelStage::from_number(reader.u8()?)?;
+                    map.cancelling.insert(reader.varint()?, stage);
                 }
                 40 => {
                     let mut reader = Reader::new(bytes);

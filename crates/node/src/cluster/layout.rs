@@ -14,11 +14,13 @@
 //! A dropped space migrates its keys back in the same way, and stays listed until it is done. A
 //! shard that belongs to no space and no migration is *over*: nodes delete their replicas of it.
 //!
-//! A shard takes part in one such change at a time; a conflicting change is rejected.
+//! A shard takes part in one such change at a time; a conflicting change is rejected. `undo.rs`
+//! has the exception.
 
 use super::locality::NewLocality;
 use super::replica_sets::ReplicaSet;
 use super::residency::{Disposal, NewResidency};
+use super::undo::CancelStage;
 use super::{ClusterMap, Space, SpaceKind};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -211,13 +213,13 @@ impl ClusterMap {
         self.moving.iter().any(|migration| migration.from == shard || migration.to == shard)
     }
 
-    fn add_migration(&mut self, from: ShardId, to: ShardId, part: Part) {
+    pub(super) fn add_migration(&mut self, from: ShardId, to: ShardId, part: Part) {
         self.last_migration += 1;
         self.moving.push(Migration { id: self.last_migration, from, to, part, done: false });
     }
 
     /// Adds a migration for each slot range in which a shard of `from` overlaps a shard of `to`.
-    fn add_migrations(&mut self, prefix: &[u8], from: &SpaceShards, to: &SpaceShards) {
+    pub(super) fn add_migrations(&mut self, prefix: &[u8], from: &SpaceShards, to: &SpaceShards) {
         // Between two boundaries, both source and target are constant.
         let cuts: BTreeSet<u16> =
             from.ranges().chain(to.ranges()).map(|(first, _)| first).collect();
@@ -230,7 +232,7 @@ impl ClusterMap {
 
     /// Returns the index of the enclosing space: the one with the longest proper prefix of
     /// `prefix`.
-    fn around(&self, prefix: &[u8]) -> usize {
+    pub(super) fn around(&self, prefix: &[u8]) -> usize {
         let around = |(_, space): &(usize, &Space)| {
             space.prefix.len() < prefix.len() && prefix.starts_with(&space.prefix)
         };
@@ -250,7 +252,7 @@ impl ClusterMap {
         ))
     }
 
-    fn find_space(&self, name: &str) -> Result<usize, String> {
+    pub(super) fn find_space(&self, name: &str) -> Result<usize, String> {
         let found = self.spaces.iter().position(|space| space.name == name);
         found.ok_or_else(|| format!("ERR no space '{name}'; `quorate space list` shows all spaces"))
     }
@@ -478,7 +480,9 @@ impl ClusterMap {
 
     pub(super) fn drop_space(&mut self, name: &str, disposal: Disposal) -> Result<i64, String> {
         let at = self.find_space(name)?;
-        if self.spaces[at].leaving {
+        if self.is_undropping(&self.spaces[at]) {
+            self.check_at_rest(&self.spaces[at])?;
+        } else if self.spaces[at].leaving {
             return Ok(0);
         }
         let space = self.spaces[at].clone();
@@ -494,13 +498,19 @@ impl ClusterMap {
             ));
         }
         let around = self.spaces[self.around(&space.prefix)].clone();
-        self.check_at_rest(&space)?;
-        self.check_at_rest(&around)?;
+        // Deleting the space's keys would miss those that have not arrived.
+        let is_undo = disposal != Disposal::Discard && self.cancel_migrations(&around, &space);
+        if !is_undo {
+            self.check_at_rest(&space)?;
+            self.check_at_rest(&around)?;
+        }
         self.spaces[at].leaving = true;
         self.spaces[at].discards =
             disposal == Disposal::Discard && space.kind == SpaceKind::Eventual;
         self.merge_rules((at, self.around(&space.prefix)), disposal)?;
-        self.add_migrations(&space.prefix, &space.places(), &around.places());
+        if !is_undo {
+            self.add_migrations(&space.prefix, &space.places(), &around.places());
+        }
         Ok(0)
     }
 
@@ -554,7 +564,8 @@ impl ClusterMap {
     fn space_at_rest(&self, shard: ShardId) -> Result<usize, String> {
         let at = self.spaces.iter().position(|space| space.places().has(shard));
         let at = at.ok_or_else(|| format!("ERR no space has shard {shard}"))?;
-        if self.is_moving(shard) || self.spaces[at].leaving {
+        let is_undoing = self.cancelling_in(&self.spaces[at]).next().is_some();
+        if self.is_moving(shard) || self.spaces[at].leaving || is_undoing {
             return Err(format!("TRYAGAIN shard {shard} is migrating keys"));
         }
         Ok(at)
@@ -563,6 +574,11 @@ impl ClusterMap {
     /// Records that a migration is complete.
     pub(super) fn complete_migration(&mut self, id: u64) {
         let Some(at) = self.moving.iter().position(|migration| migration.id == id) else { return };
+        if self.cancelling.contains_key(&id) {
+            // The undo brings these keys back.
+            self.moving[at].done = true;
+            return;
+        }
         let from = self.moving[at].from;
         let leaving = self.spaces.iter().find(|space| space.leaving && space.places().has(from));
         let Some(space) = leaving.map(Space::places) else {
@@ -637,6 +653,9 @@ impl ClusterMap {
         }
         for at in renamed {
             self.last_migration += 1;
+            if self.cancelling.remove(&self.moving[at].id).is_some() {
+                self.cancelling.insert(self.last_migration, CancelStage::StoppingSource);
+            }
             self.moving[at].id = self.last_migration;
         }
         Ok(i64::from(new))

@@ -294,6 +294,21 @@ impl ClusterMap {
         Ok(())
     }
 
+    /// Adjusts both rules before keys return from the space `around` to the space `at`.
+    pub(super) fn separate_rules(&mut self, (at, around): (usize, usize)) {
+        let [space, parent] =
+            self.spaces.get_disjoint_mut([at, around]).expect("no space encloses itself");
+        if let Some(rule) = &mut space.residency
+            && !(parent.is_enforced() && parent.is_confined_to(&space.regions))
+        {
+            rule.fence.clear();
+            rule.begin(Stage::Moving);
+        }
+        if let Some(rule) = &mut parent.residency {
+            rule.is_isolated = false;
+        }
+    }
+
     /// Whether the map assigns `node` a replica of the shard.
     fn assigns(&self, shard: ShardId, node: NodeId) -> bool {
         self.founders.get(&shard) == Some(&node)
@@ -387,7 +402,7 @@ fn check_nodes(old: &ClusterMap, new: &ClusterMap, space: &Space) -> Result<(), 
     Ok(())
 }
 
-fn needs_release(space: &Space, alternative: &str) -> String {
+pub(super) fn needs_release(space: &Space, alternative: &str) -> String {
     format!(
         "RESIDENCY this would let keys of the strict space '{}' leave {}; confirm with --release \
          (RELEASE yes){alternative}",

@@ -47,13 +47,16 @@ mod lock_drain;
 mod pace;
 mod worker;
 
+use super::cancel::Fence;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::PendingRequest;
 use lock_drain::LockDrain;
 use pace::Pace;
-use quorate_base::{Index, Millis};
+use quorate_base::{Index, Millis, ShardId};
+use quorate_data::db::migration::Unmergeable;
 use quorate_data::place::{Migration, Part};
 use quorate_resp::Proto;
+use std::collections::BTreeMap;
 
 /// After this many rounds without a new minimum of pending changes, the source seals regardless.
 const ROUNDS_MAX: u32 = 8;
@@ -62,7 +65,7 @@ const ROUNDS_MAX: u32 = 8;
 /// At the bound: the rest waits until clients are served.
 const DROP_KEYS_MAX: usize = 500;
 
-/// The retry interval for reporting a completed migration to the meta group.
+/// The retry interval for reporting a completed or cancelled migration to the meta group.
 const REPEAT_MS: Millis = 2_000;
 
 /// The leader seals keys only after it has known of the migration for this long. By then the other
@@ -130,12 +133,32 @@ pub(crate) struct Moves {
     rests_until: Millis,
     /// A `MayFound` request is in flight.
     pub(crate) asks: bool,
+    /// The key at which attempts fail.
+    pub(crate) blocker: Option<Blocker>,
+    /// By migration id.
+    fences: BTreeMap<u64, Fence>,
 }
 
 impl Moves {
+    /// Whether an attempt of this migration is in progress.
+    fn is_sending(&self, id: u64) -> bool {
+        self.outgoing.as_ref().is_some_and(|outgoing| outgoing.migration.id == id)
+    }
+
     /// Returns the keys that new transactions may not lock, because a seal waits for their locks.
     pub(crate) fn draining(&self, now: Millis) -> Option<&Part> {
         let outgoing = self.outgoing.as_ref().filter(|it| it.drain.is_active(now))?;
         Some(&outgoing.migration.part)
     }
+}
+
+/// A key that the eventual target of a migration rejects.
+#[derive(Debug)]
+pub(crate) struct Blocker {
+    pub(crate) migration: u64,
+    pub(crate) target: ShardId,
+    pub(crate) what: Unmergeable,
+    /// The wall-clock time at which this leader first met it.
+    pub(crate) since: Millis,
+    place: u64,
 }

@@ -1,4 +1,4 @@
-//! `QUORATE SPACE`: lists, creates, alters and drops spaces.
+//! `QUORATE SPACE`: lists, creates, alters and drops spaces, and undoes a blocked drop.
 
 use crate::byzantine;
 use crate::clients::conn::Conn;
@@ -6,8 +6,10 @@ use crate::cluster::known::KnownMap;
 use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use crate::cluster::locality::{Leaders, NewLocality, parse_readers, parse_stale};
 use crate::cluster::residency::{NewResidency, ResidencyChange};
+use crate::cluster::undo::UndoChange;
 use crate::cluster::{Change, DISCARD_LEVEL, SpaceKind, elections, regions};
 use crate::config::Durability;
+use crate::migration::precheck;
 use crate::protocol::event::Effect;
 use crate::server_commands::config::size;
 use crate::worker::Worker;
@@ -36,7 +38,8 @@ pub(super) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE na
                      [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
                      [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes] \
                      [LITERAL yes] \
-                     and DROP name [KEEP [strong|eventual] [RELEASE yes]|DELETE]";
+                     and DROP name [KEEP [strong|eventual] [RELEASE yes]|DELETE], \
+                     which UNDROP name [RELEASE yes] undoes if a key blocks it";
 
 /// `QUORATE SPACE verb …`.
 pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -61,6 +64,7 @@ pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             }
         }
         [name, how @ ..] if is_word(verb, "drop") => drop_space(worker, conn, name, how),
+        [name, how @ ..] if is_word(verb, "undrop") => undrop(worker, conn, name, how),
         _ => conn.error(USAGE),
     }
 }
@@ -311,12 +315,27 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     }
 }
 
+fn undrop(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
+    let releases = match how {
+        [] => false,
+        [word, value] if is_word(word, "release") && is_word(value, "yes") => true,
+        _ => return conn.error(USAGE),
+    };
+    change(worker, conn, Change::Undo(UndoChange::Undrop { name: name_of(name), releases }));
+}
+
 fn change(worker: &mut Worker, conn: &mut Conn, mut change: Change) {
     if let Some(map) = worker.topology.cluster_map() {
         if let Err(text) = change.check_rule_prefix(map) {
             return conn.error(&text);
         }
         change.omit_unknown_confirmation(map);
+        // `ask_meta` refuses a change in a transaction.
+        if let Some(search) =
+            precheck::command(map, worker.topology.node(), &change).filter(|_| !conn.in_exec)
+        {
+            return worker.change_without_blockers(conn, search, change);
+        }
     }
     if worker.topology.in_cluster() {
         return worker.ask_meta(conn, change, false);

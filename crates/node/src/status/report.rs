@@ -439,6 +439,20 @@ pub struct ShardStatus {
     pub resident: bool,
     /// Commands executed here since the node started.
     pub commands: u64,
+    /// On the leader: a key blocks the migration of keys to an eventual space.
+    pub blocked_move: Option<BlockedMoveStatus>,
+}
+
+/// A blocked migration. Only the node's log names the key, since a status may be shown to anyone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockedMoveStatus {
+    /// The eventual space.
+    pub space: SpaceId,
+    /// `a stream` or `a hash with field TTLs`.
+    pub key_is: String,
+    /// The wall-clock time at which this leader first met the key.
+    pub since_ms: Millis,
 }
 
 /// A replica of an eventual shard.

@@ -660,10 +660,7 @@ fn the_space_of_a_lone_node_gets_replicas_when_others_join() {
 fn a_stream_that_blocks_a_migration_holds_up_no_client_and_can_be_renamed() {
     let mut cluster = three();
     ask(&mut cluster, 0, "XADD m:x 1 f v");
-    assert!(
-        ask(&mut cluster, 0, "QUORATE SPACE CREATE m PREFIX m: SHARDS 1 CONSISTENCY eventual")
-            .starts_with(':')
-    );
+    super::blocked_moves::create_unchecked(&mut cluster, 1);
     for _ in 0..20 {
         cluster.advance(330);
         at_once(&mut cluster, 0, "EXISTS m:x {m:x}", ":1|");

@@ -2,12 +2,14 @@
 
 use super::Worker;
 use crate::cluster::SpaceKind;
+use crate::cluster::known::KnownMap;
 use crate::gateway::REQUEST_MS;
 use crate::protocol::ids::Time;
 use crate::replication::replica::Phase;
 use crate::shards::shard::{Shard, log_kind};
 use crate::status::{
-    BackupStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus, WorkerStatus,
+    BackupStatus, BlockedMoveStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus,
+    WorkerStatus,
 };
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -138,8 +140,17 @@ impl Worker {
             memory_bytes: keyspace.memory_bytes() as u64,
             resident: keyspace.resident(),
             commands: shard.commands,
+            blocked_move: map.and_then(|map| blocked_move(map, shard)),
         })
     }
+}
+
+fn blocked_move(map: &KnownMap, shard: &Shard) -> Option<BlockedMoveStatus> {
+    let blocker = shard.replica.as_ref()?.moves.blocker.as_ref()?;
+    let is_wanted =
+        map.is_migrating(blocker.migration) && !map.cancelling.contains_key(&blocker.migration);
+    let space = map.space_of(blocker.target).filter(|_| is_wanted)?.id;
+    Some(BlockedMoveStatus { space, key_is: blocker.what.name().into(), since_ms: blocker.since })
 }
 
 fn shards_that(worker: &Worker, test: fn(&Worker, &Shard) -> bool) -> Vec<ShardId> {

@@ -23,6 +23,9 @@ use std::time::{Duration, Instant};
 /// How long an answer may take: keys may have to be counted, or deleted.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// How long a node may search for keys that an eventual space cannot hold.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3_600);
+
 /// How long a change waits for an earlier one, and the pause between retries.
 const SETTLING_PATIENCE: Duration = Duration::from_secs(300);
 const SETTLING_PAUSE: Duration = Duration::from_millis(200);
@@ -121,6 +124,11 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 why.replace("DROP name KEEP to", "--keep to")
                     .replace("DROP name DELETE", "--delete")
             })
+        }
+        SpaceVerb::Undrop { name, release } => {
+            let mut words = vec!["UNDROP".to_owned(), name.clone()];
+            words.extend(["RELEASE", "yes"].map(String::from).into_iter().filter(|_| *release));
+            change(args, &words, format!("space '{name}' stays; its keys are returning"))
         }
     };
     end(done.map(|text| text.trim_end().to_owned()))
@@ -305,8 +313,10 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
 
 /// Asks the first of the nodes that answers.
 fn ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, String> {
+    let searches = matches!(words, ["DROP", _, "KEEP", "eventual", ..])
+        || words.windows(2).any(|pair| pair == ["CONSISTENCY", "eventual"]);
     let words = [&["QUORATE", "SPACE"], words].concat();
-    ask_any(&args.at, &words, PATIENCE)
+    ask_any(&args.at, &words, if searches { SEARCH_TIMEOUT } else { PATIENCE })
 }
 
 /// Sends a change, retrying until earlier migrations have finished.
@@ -343,6 +353,11 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
                 return Err(
                     "that node runs a release without strict spaces; upgrade all nodes first"
                         .into(),
+                );
+            }
+            Err(why) if words[0] == "UNDROP" && why.contains("QUORATE SPACE has LIST") => {
+                return Err(
+                    "that node runs a release without undrop; upgrade all nodes first".into()
                 );
             }
             Err(why) if lacks_literal(&why, &words) => {

@@ -226,3 +226,15 @@ fn an_unreachable_replica_is_retired_and_removed_only_with_consent() {
     wait_for_status(&nodes[0], "\nlikes 2 0 ");
     wait_for_value(&nodes[1], "like:11", &value);
 }
+
+#[test]
+fn a_space_over_a_stream_is_refused() {
+    let (_turn, place) = (alone(), Place::new());
+    let node = place.start("a", &[]);
+    succeed(&node, "cluster init");
+    wait_until_healthy(&node);
+    assert!(!node.client().line("XADD like:log 1 f v").is_error());
+    assert!(fail(&node, CREATE).contains("the key \"like:log\" is a stream"));
+    assert!(fail(&node, "space undrop default").contains("is not being dropped"));
+    assert_eq!(node.client().line("XADD like:log 2 f v").text(), "2-0");
+}

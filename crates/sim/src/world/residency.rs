@@ -12,6 +12,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::prng::Prng;
 use quorate_node::cluster::layout::{AlteredSpace, NewSpace};
 use quorate_node::cluster::residency::{NewResidency, ResidencyChange};
+use quorate_node::cluster::undo::UndoChange;
 use quorate_node::cluster::{Change, ClusterMap, Space, SpaceKind};
 
 /// What the cluster has promised so far.
@@ -159,6 +160,9 @@ fn draw_change(prng: &mut Prng, map: &ClusterMap) -> Change {
     let (name, regions) = (space.name.clone(), Some(regions));
     match prng.below(8) {
         0 => Change::DropSpace(name),
+        3 if space.leaving => {
+            Change::Undo(UndoChange::Undrop { name, releases: residency.releases })
+        }
         1 => Change::DiscardSpace(name),
         2 => Change::Residency(ResidencyChange::ReleaseAndDrop(name)),
         _ => Change::AlterSpace(Box::new(AlteredSpace {

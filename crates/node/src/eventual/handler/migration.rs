@@ -16,6 +16,7 @@
 //! has merged the seal but not its removal blocks these keys, until it hears from the others.
 
 use crate::cluster::replica_sets::ReplicaSet;
+use crate::cluster::undo::CancelStage;
 use crate::eventual::delivery::PieceSender;
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::protocol::event::Effect;
@@ -167,7 +168,7 @@ impl EventualView<'_> {
     }
 
     /// Whether the roster is current and the shard has no retired replica.
-    fn is_at_rest(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_at_rest(&self, shard: ShardId) -> bool {
         let epoch = self.shards.merged(shard).roster().epoch();
         self.shards
             .eventual(shard)
@@ -176,9 +177,12 @@ impl EventualView<'_> {
 }
 
 impl Replicator<'_> {
-    /// Whether to accept a piece. `Begin` is always accepted, because its reply shows the source
-    /// whether its keys are already served here.
+    /// Whether to accept a piece. Unless the migration may be cancelled, `Begin` is always accepted,
+    /// because its reply shows the source whether its keys are already served here.
     fn admits(&mut self, shard: ShardId, delivery: &Delivery) -> bool {
+        if self.may_be_cancelled(shard, delivery.id) {
+            return false;
+        }
         let attempt = (delivery.attempt, self.shards.merged(shard).roster().epoch());
         let (now, is_at_rest) = (self.turn.now.mono, self.eventual_view().is_at_rest(shard));
         let share = self.shards.db.shard(shard).ownership().share(delivery.id);
@@ -195,12 +199,22 @@ impl Replicator<'_> {
         if now >= deliveries.warns_at {
             deliveries.warns_at = now + REPEAT_MS;
             self.turn.effects.push(Effect::Notice(format!(
-                "keys cannot migrate to shard {shard}, which belongs to an eventual space: the \
-                 key \"{}\" is {what}",
-                key[..key.len().min(200)].escape_ascii()
+                "keys cannot migrate to shard {shard}, which belongs to an eventual space: {}",
+                what.describe(key)
             )));
         }
         false
+    }
+
+    /// Whether the source has stopped a migration to this shard, or the map is too old to tell. A
+    /// deposed leader of the source may still send pieces.
+    fn may_be_cancelled(&mut self, shard: ShardId, id: u64) -> bool {
+        let ownership = self.shards.db.shard(shard).ownership();
+        ownership.share(id).is_some_and(|share| share.role == Role::Left)
+            || self.topology.cluster_map().is_some_and(|map| {
+                map.version < ownership.floor
+                    || map.cancelling.get(&id).is_some_and(|it| *it != CancelStage::StoppingSource)
+            })
     }
 
     /// Acknowledges the pieces that all replicas have.

@@ -1,14 +1,17 @@
-//! The worker's side of `source.rs`.
+//! The worker's side of `source.rs` and `cancel.rs`.
 
-use super::{AGAIN, LockDrain, OPENED, Pace, ParkedRequest, READY, TAKEN};
+use super::{AGAIN, Blocker, LockDrain, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
+use crate::cluster::undo::{CancelStage, UndoChange};
 use crate::cluster::{Change, EVENTUAL_PIECES_LEVEL, PIECES_LEVEL, SpaceKind};
 use crate::maintenance::read_ahead::Reader;
 use crate::membership::members::LOOK_MS;
 use crate::migration::Migrator;
+use crate::migration::cancel::Fence;
 use crate::migration::source::{
     DROP_KEYS_MAX, NOTICE_MS, OutgoingMigration, REPEAT_MS, REST_MS, ROUNDS_MAX,
 };
+use crate::protocol::event::Effect;
 use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::message::{Message, Requested};
 use crate::protocol::peer::delivery::{Delivery, Piece};
@@ -83,6 +86,7 @@ impl Worker {
         if !ownership.is_plain() {
             self.conclude_migrations(shard);
         }
+        self.tick_cancellations(shard);
         let outgoing = self.shards.replica(shard).moves.outgoing.as_ref();
         if let Some(id) = outgoing.filter(|g| g.sealed.is_none()).map(|g| g.migration.id)
             && self.shards.db.map().moving().iter().all(|migration| migration.id != id)
@@ -229,7 +233,10 @@ impl Worker {
         // The target will refuse such a piece, so a seal would only hold up clients.
         let is_blocked = match self.topology.kind(outgoing.migration.to) {
             SpaceKind::Strong => false,
-            SpaceKind::Eventual => first_unmergeable(&items).is_some(),
+            SpaceKind::Eventual => {
+                let copied_until = outgoing.from.unwrap_or(u64::MAX);
+                self.migrator().find_blocker(&outgoing.migration, &items, copied_until)
+            }
         };
         let is_due = enough
             && is_ready
@@ -456,13 +463,93 @@ impl Worker {
             self.migrator().hurry(shard);
         }
     }
+
+    /// Advances the cancellations that wait for a shard which this node leads.
+    fn tick_cancellations(&mut self, shard: ShardId) {
+        let Some(map) = self.topology.shared_map() else { return };
+        if map.cancelling.is_empty() {
+            return self.shards.replica(shard).moves.fences.clear();
+        }
+        for migration in map.moving.iter().filter(|it| !it.done) {
+            let (id, now) = (migration.id, self.turn.now.mono);
+            let share = self.shards.db.shard(shard).ownership().share(id).cloned();
+            let stage = match map.cancelling.get(&id) {
+                Some(stage @ CancelStage::StoppingSource)
+                    if migration.from == shard && share.is_none() =>
+                {
+                    *stage
+                }
+                // A retired replica may have accepted pieces that the others have yet to merge.
+                Some(stage @ CancelStage::ClearingTarget)
+                    if migration.to == shard && self.eventual_view().is_at_rest(shard) =>
+                {
+                    *stage
+                }
+                _ => continue,
+            };
+            let Some(fence) = self.shards.replica(shard).moves.fences.get(&id).copied() else {
+                self.fence_migration(shard, id, share, map.version);
+                continue;
+            };
+            if now >= fence.confirms_at && self.eventual_view().is_agreed(shard, fence.index) {
+                let fence = Fence { confirms_at: now + REPEAT_MS, ..fence };
+                self.shards.replica(shard).moves.fences.insert(id, fence);
+                self.submit_change(Change::Undo(UndoChange::Confirm { migration: id, stage }));
+            }
+        }
+    }
+
+    /// `received` is the target's share. Its keys stay hidden until they are deleted, like those that
+    /// have migrated away.
+    fn fence_migration(&mut self, shard: ShardId, id: u64, received: Option<Share>, version: u64) {
+        self.turn.mark(RarePath::MigrationCancelled);
+        if self.shards.replica(shard).moves.is_sending(id) {
+            self.migrator().end_attempt(shard);
+        }
+        self.migrator().change_ownership(shard, |ownership| {
+            ownership.floor = ownership.floor.max(version);
+            if let Some(share) = received {
+                ownership.put(Share { role: Role::Left, ..share });
+            }
+        });
+        let fence = Fence { index: self.shards.latest_index(shard), confirms_at: 0 };
+        self.shards.replica(shard).moves.fences.insert(id, fence);
+    }
 }
 
 impl Migrator<'_> {
     /// Clears the leader-only migration state.
     pub(crate) fn stop_migrating(&mut self, shard: ShardId) {
-        self.shards.replica(shard).moves.parked.clear();
+        let moves = &mut self.shards.replica(shard).moves;
+        moves.parked.clear();
+        moves.fences.clear();
+        moves.blocker = None;
         self.end_attempt(shard);
+    }
+
+    /// Returns whether a piece has a key that its eventual target rejects. Remembers that key until
+    /// an attempt gets past it.
+    fn find_blocker(&mut self, migration: &Migration, items: &[u8], copied_until: u64) -> bool {
+        let shard = migration.from;
+        let Some((key, what)) = first_unmergeable(items) else {
+            // A big value may follow the piece that has passed its place.
+            let tracker = self.shards.db.shard(shard).interest().tracker();
+            if !tracker.is_some_and(|tracker| tracker.is_unfinished()) {
+                self.shards.replica(shard).moves.blocker.take_if(|it| it.place < copied_until);
+            }
+            return false;
+        };
+        let place = self.shards.db.map().place(key).hash;
+        let blocker = &mut self.shards.replica(shard).moves.blocker;
+        if blocker.as_ref().is_none_or(|it| (it.migration, it.place) != (migration.id, place)) {
+            let (target, since) = (migration.to, self.turn.now.wall);
+            *blocker = Some(Blocker { migration: migration.id, target, what, since, place });
+            self.turn.effects.push(Effect::Notice(format!(
+                "keys cannot migrate from shard {shard} to an eventual space: {}",
+                what.describe(key)
+            )));
+        }
+        true
     }
 
     /// Abandons the current attempt. Its seal, if any, stays in place.
@@ -482,7 +569,8 @@ impl Migrator<'_> {
         }
         let moving = self.shards.db.map().moving().iter();
         let own = moving.filter(|h| h.from == shard && !h.done && ownership.share(h.id).is_none());
-        own.min_by_key(|migration| migration.id).cloned()
+        let cancelling = &self.topology.cluster_map()?.cancelling;
+        own.filter(|it| !cancelling.contains_key(&it.id)).min_by_key(|it| it.id).cloned()
     }
 
     /// Returns the index of this turn's entry.

@@ -70,6 +70,7 @@ pub(super) const SPACE: &[ServerSpec] = &[
     admin("drop", space, "Drops a space."),
     admin("list", space, "Lists the spaces."),
     admin("show", space, "Describes a space."),
+    admin("undrop", space, "Undoes a drop that a key blocks."),
 ];
 
 const fn admin(name: &'static str, run: Run, summary: &'static str) -> ServerSpec {

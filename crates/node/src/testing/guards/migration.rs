@@ -1,12 +1,14 @@
-//! The guards of migrations. Every scenario merges the shard `SOURCE` into `TARGET`.
+//! The guards of migrations. Most scenarios merge the shard `SOURCE` into `TARGET`.
 
 use super::network::{Lane, Network};
 use super::without;
 use crate::cluster::Change;
+use crate::cluster::undo::CancelStage;
 use crate::membership::members::LOOK_MS;
 use crate::protocol::event::Event;
 use crate::protocol::peer::delivery::Piece;
 use crate::protocol::peer::message::{Body, PeerMessage, Request};
+use crate::testing::blocked_moves::create_unchecked;
 use crate::testing::distributed_txn::key_in;
 use crate::testing::layout::{cluster_of, reached};
 use quorate_base::ShardId;
@@ -153,6 +155,31 @@ fn a_leader_with_an_old_map_does_not_serve_keys_that_have_moved() {
     }
     assert_eq!(scenario(), "$3|old|");
     assert_eq!(without(NodeGuard::MapFloor, scenario), "$-1|");
+}
+
+#[test]
+fn a_leader_with_an_old_map_does_not_resume_a_cancelled_migration() {
+    let (mut net, _) = network();
+    let stream = (0..).map(|n| format!("m:{n}")).find(|key| {
+        net.cluster.nodes[A].workers[0].shards.db.map().place(key.as_bytes()).shard == SOURCE
+    });
+    net.check(A, &format!("XADD {} 1 f v", stream.unwrap()), "$3|1-0|");
+    create_unchecked(&mut net.cluster, 1);
+    net.run_until(|net| {
+        net.cluster.nodes[A].workers[0].shards.replica(SOURCE).moves.blocker.is_some()
+    });
+    // C replicates the source through A, but gets no further cluster map.
+    net.delay(B, C, Lane::All);
+    net.check(A, "QUORATE SPACE DROP m KEEP strong", ":0|");
+    net.run_until(|net| {
+        let map = net.cluster.nodes[B].map().unwrap();
+        let mut ids = map.moving.iter().filter(|it| it.from == SOURCE).map(|it| it.id);
+        ids.any(|id| map.cancelling[&id] != CancelStage::StoppingSource)
+    });
+    net.elect(SOURCE, C);
+    net.advance(2 * LOOK_MS);
+    assert!(net.cluster.nodes[C].map().unwrap().cancelling.is_empty());
+    assert!(net.cluster.nodes[C].workers[0].shards.replica(SOURCE).moves.outgoing.is_none());
 }
 
 /// A cluster with one key in the source, whose value is `old`.

@@ -1,0 +1,74 @@
+//! Internal commands that search a shard for keys which no eventual space can hold.
+//!
+//! ```text
+//! NAME cursor prefix [excluded prefix …]
+//! ```
+//!
+//! Each call examines one page of keys, without loading any value. If it finds none, it replies with
+//! the next cursor, which is 0 at the end.
+
+use crate::command::{Ctx, Keys, Spec, Split, flag};
+use crate::db::scan::{cursor_at, place_at};
+use crate::error::Error;
+use crate::parse;
+use crate::place::{PLACES, database};
+use crate::types::unmergeable::Unmergeable;
+
+/// Keys that one call examines.
+/// At the bound: the caller continues with the next call.
+pub(crate) const PAGE_KEYS_MAX: usize = 1_024;
+
+/// Replies with an error that names the key.
+pub const FIND: Spec = Spec::read("space|findblocker", -3, Keys::All, find).with(flag::INTERNAL);
+
+/// Replies with -1, which a node outside the shard's regions may see.
+pub const DETECT: Spec =
+    Spec::read("space|hasblocker", -3, Keys::All, detect).split(Split::Same).with(flag::INTERNAL);
+
+enum Page {
+    Found(Vec<u8>, Unmergeable),
+    Next(u64),
+}
+
+fn find(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    match search(ctx, args)? {
+        Page::Found(key, what) => {
+            let text = format!(
+                "ERR an eventual space cannot hold all these keys: {}",
+                what.describe(&key)
+            );
+            ctx.reply.error(text.as_bytes());
+        }
+        Page::Next(cursor) => ctx.reply.int(cursor as i64),
+    }
+    Ok(())
+}
+
+fn detect(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let reply = match search(ctx, args)? {
+        Page::Found(..) => -1,
+        Page::Next(cursor) => cursor as i64,
+    };
+    ctx.reply.int(reply);
+    Ok(())
+}
+
+fn search(ctx: &Ctx<'_>, args: &[&[u8]]) -> Result<Page, Error> {
+    let from = place_at(parse::int(args[1])? as u64).unwrap_or(0);
+    let shard = ctx.db.only().ok_or(Error::text("ERR this command runs on one shard"))?;
+    let keyspace = ctx.db.get(shard).expect("the pinned shard is present");
+    keyspace.observe_all();
+    let mut found = None;
+    // Keys that a migration hides have not arrived yet, or are searched at their new shard.
+    let (_, next) = keyspace.walk_heads(None, from, PAGE_KEYS_MAX, |place, key, head| {
+        let name = database::unescape(key);
+        if let (None, Some(what)) = (&found, head.unmergeable)
+            && name.starts_with(args[2])
+            && !args[3..].iter().any(|nested| name.starts_with(nested))
+            && !keyspace.ownership().hides(place, key)
+        {
+            found = Some(Page::Found(name.to_vec(), what));
+        }
+    })?;
+    Ok(found.unwrap_or(Page::Next(cursor_at(next.unwrap_or(PLACES)))))
+}
