@@ -4,6 +4,7 @@ use crate::args::{At, Secured};
 use crate::certificates::{self, TlsError};
 use crate::dial::connect_now;
 use crate::environment;
+use crate::server::{self, Server};
 use quorate_resp::{ReplyDecoder, Value as Reply, write_request};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
@@ -17,22 +18,43 @@ use std::time::Duration;
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
 
-/// The start of the reason given for a node that hangs.
-const ACCEPTED: &str = "it accepted the connection";
-/// The start of the reason given for a port that answers in another protocol, such as HTTP.
-pub(crate) const NOT_RESP: &str = "the port does not speak the Redis protocol";
-
 /// The longest reply, and the size of one read.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 const READ_BYTES: usize = 64 << 10;
 
-/// Why a node's status is unavailable.
+/// Why a server gave no usable reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Silence {
     /// The reason, worded for the user.
     pub why: String,
-    /// A server is running at the address, but did not provide a status.
-    pub refuses: bool,
+    /// The kind of failure.
+    pub cause: Cause,
+}
+
+/// The kinds of [`Silence`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// Nothing accepts the connection, or nothing replies in time.
+    Unreachable,
+    /// The port speaks another protocol, such as HTTP.
+    NotResp,
+    /// The server is Redis or another product that speaks its protocol.
+    NotQuorate,
+    /// The user or the password is wrong.
+    LoginRejected,
+    /// A running server failed the request in another way.
+    Refused,
+}
+
+impl Silence {
+    pub(crate) fn new(cause: Cause, why: impl Into<String>) -> Self {
+        Self { why: why.into(), cause }
+    }
+
+    /// Whether a server is running at the address.
+    pub fn refuses(&self) -> bool {
+        self.cause != Cause::Unreachable
+    }
 }
 
 impl std::fmt::Display for Silence {
@@ -41,54 +63,29 @@ impl std::fmt::Display for Silence {
     }
 }
 
-/// Fetches the status of the node at `address` (`HOST:PORT`).
-pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
-    let socket = connect(address).map_err(|why| Silence { why, refuses: false })?;
-    let reply = speak(at, address, socket, &["QUORATE", "STATUS"], ANSWER_PATIENCE);
-    let why = match reply {
-        Ok(Ok(status @ Value::Object(_))) => return Ok(status),
-        Ok(Ok(_)) => "invalid answer".into(),
-        Ok(Err(error)) if error.starts_with("NOPERM") => {
-            format!("the user may not run QUORATE STATUS: {error}")
-        }
-        Ok(Err(error)) => {
-            format!(
-                "QUORATE STATUS failed, so the server is an older release or not Quorate: {error}"
-            )
-        }
-        Err(why) => why,
-    };
-    let refuses = !why.starts_with(ACCEPTED);
-    Err(Silence { why, refuses })
+impl From<Silence> for String {
+    fn from(silence: Silence) -> Self {
+        silence.why
+    }
 }
 
-const LOGIN_REJECTED: &str = "authentication failed: check QUORATE_PASSWORD, and QUORATE_USER \
-                              unless you use the default user";
-
-/// Formats the failure at each address. A node that rejects the login is running, so `--at` is
-/// suggested only if none did.
-fn describe_failures(failed: &[(&str, String)]) -> String {
-    let mut parts = Vec::new();
-    for (node, why) in failed {
-        let lead = if why == LOGIN_REJECTED { "cannot log in to" } else { "no answer from" };
-        parts.push(format!("{lead} {node}: {why}"));
-    }
-    if failed.iter().all(|(_, why)| why != LOGIN_REJECTED) {
-        parts.push("specify a running node with --at HOST:PORT".to_owned());
-    }
-    parts.join("; ")
+/// Fetches the status of the node at `address` (`HOST:PORT`).
+pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
+    let why = match request(at, address, &["QUORATE", "STATUS"], ANSWER_PATIENCE)? {
+        Ok(status @ Value::Object(_)) => return Ok(status),
+        Ok(_) => "invalid answer".into(),
+        Err(error) if error.starts_with("NOPERM") => {
+            format!("the user may not run QUORATE STATUS: {error}")
+        }
+        Err(error) => format!("QUORATE STATUS failed: {error}"),
+    };
+    Err(Silence::new(Cause::Refused, why))
 }
 
 /// Sends a command to each node of `at` until one replies.
 pub fn ask_any(at: &At, args: &[&str], patience: Duration) -> Result<Value, String> {
-    let mut failed = Vec::new();
-    for node in &at.nodes {
-        match command(at, node, args, patience) {
-            Ok(reply) => return reply.map_err(|error| error.trim_start_matches("ERR ").to_owned()),
-            Err(why) => failed.push((node.as_str(), why)),
-        }
-    }
-    Err(describe_failures(&failed))
+    try_each(at, |address| request(at, address, args, patience))?
+        .map_err(|error| error.trim_start_matches("ERR ").to_owned())
 }
 
 /// Sends a command to the node at `address`. The outer error is a connection failure, and the inner
@@ -99,62 +96,38 @@ pub fn command(
     args: &[&str],
     patience: Duration,
 ) -> Result<Result<Value, String>, String> {
-    speak(at, address, connect(address)?, args, patience)
+    Ok(request(at, address, args, patience)?)
 }
 
-fn speak(
+fn request(
     at: &At,
     address: &str,
-    socket: TcpStream,
     args: &[&str],
     patience: Duration,
-) -> Result<Result<Value, String>, String> {
-    socket
-        .set_read_timeout(Some(patience))
-        .and_then(|()| socket.set_write_timeout(Some(patience)))
-        .map_err(|error| error.to_string())?;
-    match tls(at, address)? {
-        Some(connection) => converse(StreamOwned::new(connection, socket), args, patience),
-        None => converse(socket, args, patience),
+) -> Result<Result<Value, String>, Silence> {
+    Session::log_in(at, address, patience)?.call(args).map(to_json)
+}
+
+/// Returns the first success among the addresses of `at`, or the failure at each. A node that
+/// rejects the login is running, so `--at` is suggested only if none did.
+fn try_each<T>(at: &At, attempt: impl Fn(&str) -> Result<T, Silence>) -> Result<T, String> {
+    let (mut parts, mut has_found_node) = (Vec::new(), false);
+    for address in &at.nodes {
+        let Silence { why, cause } = match attempt(address) {
+            Ok(result) => return Ok(result),
+            Err(silence) => silence,
+        };
+        has_found_node |= cause == Cause::LoginRejected;
+        parts.push(match cause {
+            Cause::LoginRejected => format!("cannot log in to {address}: {why}"),
+            Cause::NotQuorate => why,
+            _ => format!("no answer from {address}: {why}"),
+        });
     }
-}
-
-fn converse(
-    mut stream: impl Read + Write,
-    args: &[&str],
-    patience: Duration,
-) -> Result<Result<Value, String>, String> {
-    let failed = |error| trouble(&error, patience);
-    let mut question = greeting();
-    write_request(&mut question, args);
-    stream.write_all(&question).and_then(|()| stream.flush()).map_err(failed)?;
-    let mut replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
-    welcome(read(&mut stream, &mut replies).map_err(failed)?)?;
-    read(&mut stream, &mut replies).map_err(failed)
-}
-
-/// Encodes `HELLO`, with credentials if they are set.
-fn greeting() -> Vec<u8> {
-    let login = login();
-    let mut hello = vec!["HELLO", "3"];
-    hello.extend(login.iter().flat_map(|(user, password)| ["AUTH", user, password]));
-    let mut greeting = Vec::new();
-    write_request(&mut greeting, &hello);
-    greeting
-}
-
-/// Checks the reply to `HELLO`.
-fn welcome(reply: Result<Value, String>) -> Result<(), String> {
-    match reply {
-        Ok(_) => Ok(()),
-        Err(error) if error.starts_with("NOAUTH") || error.starts_with("WRONGPASS") => {
-            Err(LOGIN_REJECTED.into())
-        }
-        Err(error) if error.contains("only TLS") => {
-            Err("it accepts only TLS: use --tls, or --cacert FILE".into())
-        }
-        Err(error) => Err(format!("it rejected the connection: {error}")),
+    if !has_found_node {
+        parts.push("specify a running node with --at HOST:PORT".to_owned());
     }
+    Err(parts.join("; "))
 }
 
 /// A TCP or TLS stream.
@@ -162,68 +135,125 @@ trait Stream: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Stream for S {}
 
-/// A connection for many commands.
+/// A connection for many commands. If the server does not know `QUORATE`, the request that finds
+/// this out fails with the name of the server.
 pub struct Session {
     stream: Box<dyn Stream>,
     replies: ReplyDecoder,
     patience: Duration,
+    server: Server,
 }
 
 impl Session {
     /// Connects to the first node of `at` that answers, with a timeout for each reply.
     pub fn open(at: &At, patience: Duration) -> Result<Self, String> {
-        let mut failed = Vec::new();
-        for node in &at.nodes {
-            match Self::connect(at, node, patience) {
-                Ok(session) => return Ok(session),
-                Err(why) => failed.push((node.as_str(), why)),
-            }
-        }
-        Err(describe_failures(&failed))
+        try_each(at, |address| Self::log_in(at, address, patience))
     }
 
     /// Connects to `address` with the TLS options of `at`.
     pub fn connect(at: &At, address: &str, patience: Duration) -> Result<Self, String> {
-        let socket = connect(address)?;
-        let timeout = Some(ANSWER_PATIENCE.max(patience));
-        socket
-            .set_read_timeout(timeout)
-            .and_then(|()| socket.set_write_timeout(timeout))
-            .and_then(|()| socket.set_nodelay(true))
-            .map_err(|error| error.to_string())?;
-        let stream: Box<dyn Stream> = match tls(at, address)? {
-            Some(connection) => Box::new(StreamOwned::new(connection, socket)),
-            None => Box::new(socket),
-        };
-        let mut session = Self { stream, replies: ReplyDecoder::new(ANSWER_BYTES_MAX), patience };
-        session.send(&greeting())?;
-        welcome(session.receive()?)?;
-        Ok(session)
+        Ok(Self::log_in(at, address, patience)?)
     }
 
     /// Wraps a socket that needs neither TLS nor a login.
     pub fn over(socket: TcpStream, patience: Duration) -> Result<Self, String> {
         socket.set_read_timeout(Some(patience)).map_err(|error| error.to_string())?;
-        let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
-        Ok(Self { stream: Box::new(socket), replies, patience })
+        Ok(Self::new(Box::new(socket), "this node", patience))
+    }
+
+    /// Asks the server what it is. Requests that are not `QUORATE` commands work on Redis too, so
+    /// a subcommand calls this before it sends any that write.
+    pub fn identify(&mut self) -> Result<&Server, String> {
+        match self.call(&["INFO", "server"])? {
+            Reply::Bulk(info) => self.server.on_info(&String::from_utf8_lossy(&info)),
+            // The user may lack INFO. Redis reports an unknown command before it checks rights.
+            _ => match self.call(&["QUORATE", "HELP"]) {
+                Err(silence) if silence.cause != Cause::NotQuorate => return Err(silence.why),
+                _ => {}
+            },
+        }
+        Ok(&self.server)
     }
 
     /// Sends requests.
     pub fn send(&mut self, requests: &[u8]) -> Result<(), String> {
-        let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
-        sent.map_err(|error| trouble(&error, self.patience))
+        Ok(self.write(requests)?)
     }
 
     /// Reads the next reply, preserving binary data.
     pub fn receive_value(&mut self) -> Result<Reply, String> {
-        let reply = read_value(&mut self.stream, &mut self.replies);
-        reply.map_err(|error| trouble(&error, self.patience))
+        Ok(self.read()?)
     }
 
     /// Reads the next reply as JSON; an error reply is the inner error.
     pub fn receive(&mut self) -> Result<Result<Value, String>, String> {
-        let reply = read(&mut self.stream, &mut self.replies);
-        reply.map_err(|error| trouble(&error, self.patience))
+        self.receive_value().map(to_json)
+    }
+
+    fn new(stream: Box<dyn Stream>, address: &str, patience: Duration) -> Self {
+        let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
+        Self { stream, replies, patience, server: Server::at(address) }
+    }
+
+    /// Waits for the reply to `HELLO`: a command sent behind a failed login would run as the
+    /// default user.
+    fn log_in(at: &At, address: &str, patience: Duration) -> Result<Self, Silence> {
+        let socket = connect(address).map_err(|why| Silence::new(Cause::Unreachable, why))?;
+        let refused = |why| Silence::new(Cause::Refused, why);
+        let patience = ANSWER_PATIENCE.max(patience);
+        socket
+            .set_read_timeout(Some(patience))
+            .and_then(|()| socket.set_write_timeout(Some(patience)))
+            .and_then(|()| socket.set_nodelay(true))
+            .map_err(|error| refused(error.to_string()))?;
+        let stream: Box<dyn Stream> = match tls(at, address).map_err(refused)? {
+            Some(connection) => Box::new(StreamOwned::new(connection, socket)),
+            None => Box::new(socket),
+        };
+        let mut session = Self::new(stream, address, patience);
+        let login = login();
+        let mut hello = vec!["HELLO", "3"];
+        hello.extend(login.iter().flat_map(|(user, password)| ["AUTH", user, password]));
+        let reply = to_json(session.call(&hello)?).map_err(|error| describe_rejection(&error))?;
+        session.server.on_hello(&reply);
+        Ok(session)
+    }
+
+    fn call(&mut self, args: &[&str]) -> Result<Reply, Silence> {
+        let mut request = Vec::new();
+        write_request(&mut request, args);
+        self.write(&request)?;
+        self.read()
+    }
+
+    fn write(&mut self, requests: &[u8]) -> Result<(), Silence> {
+        let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
+        sent.map_err(|error| describe_io_error(&error, self.patience))
+    }
+
+    fn read(&mut self) -> Result<Reply, Silence> {
+        let reply = read_value(&mut self.stream, &mut self.replies)
+            .map_err(|error| describe_io_error(&error, self.patience))?;
+        match &reply {
+            Reply::Error(error) if server::rules_out_quorate(error) => {
+                self.server.mark_foreign();
+                Err(Silence::new(Cause::NotQuorate, self.server.to_string()))
+            }
+            _ => Ok(reply),
+        }
+    }
+}
+
+/// Describes an error reply to `HELLO`.
+fn describe_rejection(error: &str) -> Silence {
+    if error.starts_with("NOAUTH") || error.starts_with("WRONGPASS") {
+        let why = "authentication failed: check QUORATE_PASSWORD, and QUORATE_USER unless you use \
+                   the default user";
+        Silence::new(Cause::LoginRejected, why)
+    } else if error.contains("only TLS") {
+        Silence::new(Cause::Refused, "it accepts only TLS: use --tls, or --cacert FILE")
+    } else {
+        Silence::new(Cause::Refused, format!("it rejected the connection: {error}"))
     }
 }
 
@@ -277,7 +307,7 @@ fn tls(at: &At, address: &str) -> Result<Option<ClientConnection>, String> {
 }
 
 /// Describes an I/O error for the user.
-fn trouble(error: &Error, patience: Duration) -> String {
+fn describe_io_error(error: &Error, patience: Duration) -> Silence {
     use rustls::{AlertDescription, CertificateError, Error as Tls};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Tls>());
     let text = match (cause, error.kind()) {
@@ -293,26 +323,20 @@ fn trouble(error: &Error, patience: Duration) -> String {
         (Some(Tls::InvalidMessage(_)), _) => {
             "it replied in plain text: TLS is off, or it has too many clients"
         }
-        (Some(_), _) => return format!("TLS failed: {error}"),
+        (Some(_), _) => &format!("TLS failed: {error}"),
         (None, ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
             let seconds = patience.as_secs();
-            return format!("{ACCEPTED} but did not answer in {seconds} s");
+            let why = format!("it accepted the connection but did not answer in {seconds} s");
+            return Silence::new(Cause::Unreachable, why);
         }
         (None, ErrorKind::UnexpectedEof) => "it closed the connection without an answer",
         (None, ErrorKind::InvalidData) => {
-            return format!("{NOT_RESP}: {error}");
+            let why = format!("the port does not speak the Redis protocol: {error}");
+            return Silence::new(Cause::NotResp, why);
         }
-        (None, _) => return error.to_string(),
+        (None, _) => &error.to_string(),
     };
-    text.into()
-}
-
-/// Reads one reply; an error reply is the inner error.
-fn read(
-    stream: &mut impl Read,
-    replies: &mut ReplyDecoder,
-) -> Result<Result<Value, String>, Error> {
-    read_value(stream, replies).map(to_json)
+    Silence::new(Cause::Refused, text)
 }
 
 fn read_value(stream: &mut impl Read, replies: &mut ReplyDecoder) -> Result<Reply, Error> {
@@ -362,7 +386,7 @@ mod tests {
     use serde_json::json;
 
     fn decode(text: &str) -> Result<Result<Value, String>, Error> {
-        read(&mut text.as_bytes(), &mut ReplyDecoder::new(ANSWER_BYTES_MAX))
+        read_value(&mut text.as_bytes(), &mut ReplyDecoder::new(ANSWER_BYTES_MAX)).map(to_json)
     }
 
     #[test]

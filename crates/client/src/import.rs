@@ -72,7 +72,8 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
         );
     }
     // Connect first, so that a wrong address fails before a long file is read.
-    let mut writer = Writer::open(&args.at, (args.replace, args.keep), report)?;
+    let mut writer =
+        Writer::open(&args.at, args.is_address_named, (args.replace, args.keep), report)?;
     let rules = writer.rules()?;
     let mut source = Source::open(&args.file)?;
     if source.bytes().is_some() {

@@ -326,7 +326,7 @@ fn ask(at: &At, node: u64, address: Option<String>) -> Asked {
 }
 
 fn silence(why: String) -> Silence {
-    Silence { why, refuses: false }
+    Silence::new(connection::Cause::Unreachable, why)
 }
 
 /// Returns the numbers of the nodes that answered.

@@ -21,6 +21,10 @@ mod status;
 mod top;
 
 use quorate_base::text::printable_lines;
+use quorate_client::args::At;
+use quorate_client::connection::Session;
+use std::io::IsTerminal as _;
+use std::time::Duration;
 
 pub(crate) use cluster::{cluster, node};
 pub(crate) use drain::wait_until_empty;
@@ -28,6 +32,18 @@ pub(crate) use recover::recover;
 pub(crate) use spaces::space;
 pub(crate) use status::{node_list, status};
 pub(crate) use top::top;
+
+/// Tells a person at a terminal which node a subcommand will change. Scripts see no extra line, and
+/// the subcommand itself reports a server that it cannot use.
+pub(crate) fn name_target(at: &At) {
+    if std::io::stderr().is_terminal()
+        && let Ok(mut session) = Session::open(at, Duration::from_secs(3))
+        && let Ok(server) = session.identify()
+        && !server.is_foreign()
+    {
+        eprintln!("target: {server}");
+    }
+}
 
 /// Prints a subcommand's result and returns its exit code.
 pub(crate) fn end(result: Result<String, String>) -> std::process::ExitCode {

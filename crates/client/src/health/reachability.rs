@@ -2,7 +2,7 @@
 
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
-use crate::connection::{NOT_RESP, Silence};
+use crate::connection::{Cause, Silence};
 use crate::survey::{Asked, Led, Survey, numbers};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
@@ -33,7 +33,7 @@ pub(super) fn lacks_leaders(survey: &Survey) -> bool {
 /// Returns the nodes that neither the survey nor any peer can reach.
 fn away(survey: &Survey) -> Vec<NodeId> {
     let is_away = |asked: &&Asked| {
-        matches!(&asked.answer, Err(silence) if !silence.refuses) && !survey.is_linked(asked.node)
+        matches!(&asked.answer, Err(silence) if !silence.refuses()) && !survey.is_linked(asked.node)
     };
     survey.nodes.iter().filter(is_away).map(|asked| asked.node).collect()
 }
@@ -126,16 +126,20 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
 }
 
 /// Reports a node that returned no status.
-fn silent(survey: &Survey, asked: &Asked, Silence { why, refuses }: &Silence) -> Problem {
+fn silent(survey: &Survey, asked: &Asked, Silence { why, cause }: &Silence) -> Problem {
     let (node, own) = (asked.node, &[asked.node][..]);
     let address = asked.address.as_deref().map_or(String::new(), |a| format!(" at {a}"));
-    if why.starts_with(NOT_RESP) {
+    if *cause == Cause::NotQuorate {
+        let advice = "give the client address of a Quorate node with --at HOST:PORT";
+        return Problem::new(Degraded, own, why.clone(), advice);
+    }
+    if *cause == Cause::NotResp {
         let what = format!("cannot get the status{address}: {why}");
         let advice =
             "use the node's client port (--listen, 6379 by default), not its HTTP or peer port";
         return Problem::new(Degraded, own, what, advice);
     }
-    if *refuses {
+    if *cause != Cause::Unreachable {
         let name = if node == 0 { "a node".into() } else { called(own) };
         let what = format!("{name} runs{address} but did not report its status: {why}");
         let advice = if why.contains("max number of clients") {

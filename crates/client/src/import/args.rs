@@ -24,6 +24,9 @@ pub struct ImportArgs {
     /// The target.
     #[command(flatten)]
     pub at: At,
+    /// Whether `--at` was on the command line, rather than the default or `QUORATE_AT`.
+    #[arg(skip)]
+    pub is_address_named: bool,
     /// The RDB file, or - for standard input. A pipe cannot be checked before it is imported
     #[arg(value_name = "FILE")]
     pub(super) file: PathBuf,

@@ -46,6 +46,8 @@ const FATAL: [&str; 7] = [
 /// Restores keys into a node, and reports those that it refuses.
 pub struct Writer<'a> {
     session: Session,
+    /// The target is Redis or the like.
+    is_foreign: bool,
     report: &'a mut Report,
     replace: bool,
     /// Do not report existing keys as skipped.
@@ -82,15 +84,29 @@ struct Request {
 }
 
 impl<'a> Writer<'a> {
-    /// Connects to the first node of `at` that answers. Without `replace`, existing keys are kept,
-    /// and reported unless `is_silent`.
+    /// Connects to the first server of `at` that answers, and names it on standard error. One that
+    /// is not Quorate is refused unless the command line named the address: during a migration,
+    /// the default address is the Redis in production.
+    ///
+    /// Without `replace`, existing keys are kept, and reported unless `is_silent`.
     pub fn open(
         at: &At,
+        is_address_named: bool,
         (replace, is_silent): (bool, bool),
         report: &'a mut Report,
     ) -> Result<Self, String> {
+        let mut session = Session::open(at, PATIENCE)?;
+        let server = session.identify()?;
+        let is_foreign = server.is_foreign();
+        if is_foreign && !is_address_named {
+            return Err(format!(
+                "{server}, so nothing was written; name the target with --at HOST:PORT"
+            ));
+        }
+        eprintln!("target: {server}");
         Ok(Self {
-            session: Session::open(at, PATIENCE)?,
+            session,
+            is_foreign,
             report,
             replace,
             keep: is_silent,
@@ -107,7 +123,12 @@ impl<'a> Writer<'a> {
 
     /// Asks for the node's residency rules. Nothing may have been written yet.
     pub fn rules(&mut self) -> Result<Rules, String> {
-        Rules::ask(&mut self.session)
+        if self.is_foreign { Ok(Rules::default()) } else { Rules::ask(&mut self.session) }
+    }
+
+    /// Whether the target is not Quorate.
+    pub fn is_foreign(&self) -> bool {
+        self.is_foreign
     }
 
     /// Waits for all answers.

@@ -1,7 +1,7 @@
 //! Sample statuses and surveys, shared with the tests of other crates.
 
 use super::{Answer, Asked, Survey};
-use crate::connection::Silence;
+use crate::connection::{Cause, Silence};
 use quorate_node::status::NodeStatus;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 pub fn survey(answers: &[Value]) -> Survey {
     let asked = |(node, raw): (u64, &Value)| {
         let answer = match raw.as_str() {
-            Some(why) => Err(Silence { refuses: why.starts_with("it "), why: why.to_owned() }),
+            Some(why) if why.starts_with("it ") => Err(Silence::new(Cause::Refused, why)),
+            Some(why) => Err(Silence::new(Cause::Unreachable, why)),
             None => Ok(Answer {
                 facts: NodeStatus::deserialize(raw).expect("a valid status"),
                 raw: raw.clone(),

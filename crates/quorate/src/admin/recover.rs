@@ -107,7 +107,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
             }
             // The node is running and may have the newest replicas.
             (Err(silence), _)
-                if asked.node != 0 && (silence.refuses || survey.is_linked(asked.node)) =>
+                if asked.node != 0 && (silence.refuses() || survey.is_linked(asked.node)) =>
             {
                 return Err(format!(
                     "{} is running and must answer before recovery can start: {silence}",

@@ -1,12 +1,13 @@
 //! Reads the command line, with the rules that hold for all options alike: an empty variable is
 //! unset, paths may begin with `~`, keywords have any case, and addresses of nodes become `HOST:PORT`.
 
-use super::{Cli, Command, help};
+use super::{Cli, ClusterVerb, Command, NodeVerb, SpaceVerb, help};
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{Arg, CommandFactory as _, FromArgMatches as _};
 use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
-use quorate_client::args::Secured;
+use quorate_client::args::{At, Secured};
 use quorate_client::environment;
 use std::any::TypeId;
 use std::ffi::OsString;
@@ -20,6 +21,10 @@ impl Cli {
         let command = help::with_layout(Self::command(), help::width());
         let matches = with_common_rules(command).try_get_matches_from(words)?;
         let mut cli = Self::from_arg_matches(&matches)?;
+        if let (Command::Import(args), Some((_, given))) = (&mut cli.command, matches.subcommand())
+        {
+            args.is_address_named = given.value_source("nodes") == Some(ValueSource::CommandLine);
+        }
         // Not a value parser: the message of one would repeat a URL's password.
         cli.command
             .normalize_addresses()
@@ -45,6 +50,26 @@ fn with_common_rules(command: clap::Command) -> clap::Command {
 }
 
 impl Command {
+    /// Returns the nodes of a subcommand that reconfigures their cluster.
+    pub(crate) fn reconfigured_nodes(&self) -> Option<&At> {
+        use SpaceVerb::{Alter, Create, Drop};
+        match self {
+            Self::Cluster(args) => {
+                let reads =
+                    matches!(args.verb, ClusterVerb::Status { .. } | ClusterVerb::Explain { .. });
+                (!reads).then_some(&args.at)
+            }
+            Self::Node(args) if !matches!(args.verb, NodeVerb::List) => Some(&args.at),
+            Self::Recover(args) => Some(&args.at),
+            Self::Space(args)
+                if matches!(args.verb, Create { .. } | Alter { .. } | Drop { .. }) =>
+            {
+                Some(&args.at)
+            }
+            _ => None,
+        }
+    }
+
     fn normalize_addresses(&mut self) -> Result<(), String> {
         let at = match self {
             Self::Status(args) => &mut args.at,

@@ -49,7 +49,7 @@ pub(super) fn copy_keys(
     }
     let mut report = Report::default();
     // Connect first, so that a wrong address fails before a long restore.
-    let mut writer = Writer::open(&at, (args.replace, false), &mut report)?;
+    let mut writer = Writer::open(&at, true, (args.replace, false), &mut report)?;
     let (trial, mut client) = Trial::start(moment)?;
     let target_rules = writer.rules()?;
     let Value::Bulk(numbers) = client.ask(&ASK_NUMBERS)? else {
@@ -71,7 +71,10 @@ pub(super) fn copy_keys(
             let source = number_of(database, &client.ask(&ASK_NUMBERS)?);
             let source = source.ok_or("the restored node does not list its databases")?;
             // Older releases lack the command, and the user may lack the permission.
-            let target = call(&mut Session::open(&at, PATIENCE)?, &ASK_NUMBERS)?;
+            let target = match writer.is_foreign() {
+                true => Value::Null,
+                false => call(&mut Session::open(&at, PATIENCE)?, &ASK_NUMBERS)?,
+            };
             vec![(source, number_of(database, &target).unwrap_or(source))]
         }
         None => trial.databases(&mut client)?.into_iter().map(|number| (number, number)).collect(),

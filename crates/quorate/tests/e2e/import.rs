@@ -37,6 +37,69 @@ fn file(things: &[&[u8]]) -> (TempDir, PathBuf) {
     (dir, path)
 }
 
+/// A file with the string `k`.
+fn one_key() -> (TempDir, PathBuf) {
+    file(&[b"\x00\x01k\x01v"])
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn redis_is_written_to_only_if_the_command_line_names_it() {
+    let (redis, (dir, dump)) = (Redis::start(), one_key());
+    let (address, dump) = (redis.address.to_string(), dump.to_str().unwrap());
+    redis.client().line("ACL SETUSER writer on nopass ~* +restore");
+    let run = |user: &str, args: &[&str]| {
+        let login = [("QUORATE_AT", &*address), ("QUORATE_USER", user), ("QUORATE_PASSWORD", "")];
+        said(&quorate().envs(login).args(args).output().unwrap())
+    };
+    let names_redis = |text: &str| {
+        text.contains(&format!("{address} is Redis 7.")) && text.contains("not Quorate")
+    };
+    let backup = dir.path().join("backup");
+    for args in [
+        &["import", dump][..],
+        &["import", dump, "--replace"],
+        &["status"],
+        &["cluster", "token"],
+        &["space", "create", "s", "--prefix", "s:"],
+        &["residency", "test", "s"],
+        &["backup", "create", backup.to_str().unwrap()],
+    ] {
+        for user in ["default", "writer"] {
+            let (code, text) = run(user, args);
+            assert!(code == 1 && names_redis(&text), "{user} {args:?}: {text}");
+        }
+    }
+    assert_eq!(redis.client().line("DBSIZE").number(), Some(0));
+
+    let (code, text) = run("default", &["import", dump, "--at", &address]);
+    assert!(code == 0 && names_redis(&text), "{text}");
+    assert_eq!(redis.client().line("GET k").text(), "v");
+}
+
+#[test]
+fn an_import_names_its_target_and_needs_no_right_to_identify_it() {
+    let ((_data, node), (_dir, dump)) = (node(), one_key());
+    let address = node.address.to_string();
+    node.client().line("ACL SETUSER writer on nopass ~* +restore");
+    for (user, product) in [("writer", "Quorate\n"), ("default", "Quorate 0.")] {
+        let login = [("QUORATE_AT", &*address), ("QUORATE_USER", user), ("QUORATE_PASSWORD", "")];
+        let (code, text) = said(&quorate().envs(login).arg("import").arg(&dump).output().unwrap());
+        assert!(code == 0 && text.contains(&format!("target: {address} is {product}")), "{text}");
+        assert_eq!(node.client().line("DEL k").number(), Some(1));
+    }
+}
+
+#[test]
+fn a_subcommand_whose_login_fails_changes_nothing() {
+    let (_data, node) = node();
+    let login = [("QUORATE_USER", "nobody"), ("QUORATE_PASSWORD", "wrong")];
+    let args = ["cluster", "init", "--at", &node.address.to_string()];
+    let (code, text) = said(&quorate().envs(login).args(args).output().unwrap());
+    assert!(code == 1 && text.contains("cannot log in"), "{text}");
+    assert_eq!(said(&quorate().args(args).output().unwrap()).0, 0, "it was still standalone");
+}
+
 #[test]
 #[ignore = "needs redis-server"]
 fn a_file_from_redis_is_imported() {
