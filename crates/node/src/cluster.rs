@@ -26,6 +26,8 @@ pub mod ledger;
 mod literal;
 pub mod locality;
 pub mod regions;
+#[cfg(test)]
+mod released;
 pub mod replaced;
 pub mod replica_sets;
 pub mod reserved;

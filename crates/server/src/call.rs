@@ -11,6 +11,9 @@
 //! Calls and links share a port. The TLS handshake selects between them (`tls.rs`), so calls are
 //! never in plain text.
 
+#[cfg(test)]
+mod released;
+
 use crate::membership;
 use crate::wire::Wire;
 use quorate_base::codec::{Reader, put_bytes, put_varint};

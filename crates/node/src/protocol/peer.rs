@@ -22,6 +22,8 @@ pub(crate) mod inquiry;
 pub(crate) mod message;
 pub(crate) mod placement;
 pub mod proof;
+#[cfg(test)]
+mod released;
 pub(crate) mod scope;
 pub(crate) mod stale;
 

@@ -9,8 +9,8 @@ use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_placement::Action;
 
-#[test]
-fn messages_round_trip_and_a_truncated_one_is_rejected() {
+/// Messages whose encoding must be complete to decode. `released.rs` pins their bytes.
+pub(in crate::protocol::peer) fn samples() -> Vec<PeerMessage> {
     let id = RequestId { session: 1 << 60, number: 300 };
     let args = Args::new(&[b"SET", b"k", b""]);
     let request = |body| {
@@ -32,7 +32,7 @@ fn messages_round_trip_and_a_truncated_one_is_rejected() {
     let order = |action| PeerMessage::Order(Order { shard: 9, epoch: 300, action });
     let mark = Checkpoint { applied: 5, term: 2, keys: 1 };
     let pairs = vec![(b"k".to_vec(), b"v".to_vec())];
-    let messages = [
+    vec![
         request(Body::Command(args.clone())),
         request(Body::Part { map: 300, args: args.clone() }),
         request(Body::Deliver(Box::new(Delivery {
@@ -142,8 +142,12 @@ fn messages_round_trip_and_a_truncated_one_is_rejected() {
         order(Action::Replace { old: 2, new: 4 }),
         order(Action::Transfer { from: 2, to: 3 }),
         order(Action::Remove { node: 300 }),
-    ];
-    for message in messages {
+    ]
+}
+
+#[test]
+fn messages_round_trip_and_a_truncated_one_is_rejected() {
+    for message in samples() {
         let bytes = message.encode();
         for len in 0..bytes.len() {
             let cut = PeerMessage::decode(&bytes[..len]);
