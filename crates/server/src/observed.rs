@@ -239,6 +239,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")] // Other systems have no /proc, and report none of this.
     fn this_process_takes_memory() {
         assert!(process_bytes().is_some_and(|bytes| bytes > 1 << 20));
         assert!(kib_of("/proc/meminfo", "MemTotal:") > process_bytes());

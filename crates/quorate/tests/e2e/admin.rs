@@ -99,7 +99,10 @@ const SHAPE: &[(&str, &str)] = &[
     ("/nodes/0/status/load/commands_per_second", "number"),
     ("/nodes/0/status/load/recent_latency/count", "number"),
     ("/nodes/0/status/memory/data_bytes", "number"),
-    ("/nodes/0/status/memory/process_bytes", "number"),
+    (
+        "/nodes/0/status/memory/process_bytes",
+        if cfg!(target_os = "linux") { "number" } else { "null" },
+    ),
     ("/nodes/0/status/journal/bytes", "number"),
     ("/nodes/0/status/journal/sync_latency/p99_us", "number"),
     ("/nodes/0/status/disk/free_bytes", "number"),

@@ -12,6 +12,7 @@
 
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
+use std::process::Command;
 
 /// The smallest budget for data.
 pub(crate) const BYTES_MIN: u64 = 16 << 20;
@@ -192,7 +193,14 @@ fn machine_bytes(root: &Path) -> u64 {
     let kilobytes = text.lines().find_map(|line| {
         line.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
     });
-    kilobytes.map_or(2 << 30, |kb| kb << 10)
+    kilobytes.map(|kb| kb << 10).or_else(mac_bytes).unwrap_or(2 << 30)
+}
+
+/// Asks `sysctl`, since the system call would need unsafe code.
+fn mac_bytes() -> Option<u64> {
+    let run = || Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok();
+    let output = cfg!(target_os = "macos").then(run)??;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }
 
 #[cfg(test)]

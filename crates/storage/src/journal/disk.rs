@@ -4,7 +4,7 @@ use super::frame::BLOCK_BYTES;
 use crate::durable;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Storage for numbered, fixed-length segments.
@@ -122,7 +122,7 @@ const ZEROED_BYTES_MAX: u64 = if cfg!(test) { 128 * 1024 } else { 64 * 1024 * 10
 
 impl FileDisk {
     /// Opens `directory`, creating it if missing. With `direct`, synced writes use direct I/O if
-    /// the file system supports it; otherwise they are a write and an fdatasync.
+    /// the system supports it; otherwise they are a write and a [`File::sync_data`].
     pub fn open(directory: &Path, direct: bool) -> io::Result<Self> {
         durable::create_dir_all(directory)?;
         let mut disk = Self { directory: directory.to_owned(), direct: false, open: None };
@@ -147,9 +147,8 @@ impl FileDisk {
         let path = self.directory.join(UNFINISHED);
         let block = aligned_zeros();
         let block = &block[block.as_ptr().align_offset(BLOCK_BYTES)..][..BLOCK_BYTES];
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).custom_flags(direct_flags());
-        let works = options.open(&path).and_then(|file| file.write_all_at(block, 0)).is_ok();
+        let file = open_direct(OpenOptions::new().create(true).truncate(true), &path);
+        let works = file.and_then(|file| file.write_all_at(block, 0)).is_ok();
         // If this fails, `list` removes the file.
         let _ = fs::remove_file(&path);
         works
@@ -159,9 +158,8 @@ impl FileDisk {
         if self.open.as_ref().is_none_or(|open| open.number != number) {
             let path = self.path(number);
             let cached = OpenOptions::new().write(true).open(&path)?;
-            let mut options = OpenOptions::new();
-            options.write(true).custom_flags(direct_flags());
-            let direct = if self.direct { Some(options.open(&path)?) } else { None };
+            let direct =
+                self.direct.then(|| open_direct(&mut OpenOptions::new(), &path)).transpose()?;
             self.open = Some(OpenSegment { number, cached, direct });
         }
         Ok(self.open.as_ref().expect("opened above"))
@@ -304,16 +302,20 @@ fn drop_cached(_file: &File) -> io::Result<()> {
     Ok(())
 }
 
+/// Opens a file whose writes bypass the page cache and are durable on return.
 #[cfg(target_os = "linux")]
-fn direct_flags() -> i32 {
+fn open_direct(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     use rustix::fs::OFlags;
-    (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed()
+    use std::os::unix::fs::OpenOptionsExt as _;
+    let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
+    options.write(true).custom_flags(flags).open(path)
 }
 
-/// Without direct writes a synced one is still durable on return.
+/// On macOS `O_DSYNC` leaves a write in the drive's cache. Only `F_FULLFSYNC` flushes that, and
+/// [`File::sync_data`] uses it.
 #[cfg(not(target_os = "linux"))]
-fn direct_flags() -> i32 {
-    rustix::fs::OFlags::DSYNC.bits() as i32
+fn open_direct(_options: &mut OpenOptions, _path: &Path) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 fn aligned_zeros() -> Vec<u8> {

@@ -931,6 +931,7 @@ fn persists_continue_without_compactions_up_to_the_run_limit() {
 }
 
 #[test]
+#[cfg(target_os = "linux")] // It lists open files in /proc.
 fn removing_an_old_generation_needs_no_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());

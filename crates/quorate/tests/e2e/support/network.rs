@@ -9,9 +9,7 @@
 //! Needs root and `ip`. Addresses are of 198.18.0.0/15, which is meant for tests.
 
 use super::nodes::{NODES, Place};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
-use std::os::fd::AsFd as _;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -142,11 +140,22 @@ impl Drop for Network {
 pub(crate) fn within<T: Send>(namespace: &str, function: impl FnOnce() -> T + Send) -> T {
     let namespace = File::open(format!("/run/netns/{namespace}")).expect("the namespace is there");
     let run = || {
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
-            .expect("its creator can enter a namespace");
+        enter(&namespace).expect("its creator can enter a namespace");
         function()
     };
     std::thread::scope(|scope| scope.spawn(run).join().expect("the function does not panic"))
+}
+
+#[cfg(target_os = "linux")]
+fn enter(namespace: &File) -> std::io::Result<()> {
+    use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+    use std::os::fd::AsFd as _;
+    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn enter(_namespace: &File) -> std::io::Result<()> {
+    Err(std::io::Error::other("network namespaces exist only on Linux"))
 }
 
 fn ip(line: &str) -> Result<(), String> {
