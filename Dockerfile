@@ -8,7 +8,11 @@ ARG QUORATE_BUILD_COMMIT
 RUN cargo build --release --locked --bin quorate
 
 FROM debian:bookworm-slim
-RUN useradd --system --user-group --no-create-home quorate \
+# Backups to S3 trust the system's certificate authorities.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates \
+    && rm --recursive /var/lib/apt/lists/* \
+    && useradd --system --user-group --no-create-home quorate \
     && install --directory --owner quorate --group quorate --mode 700 /data
 COPY --from=build /source/target/release/quorate /usr/local/bin/quorate
 USER quorate
