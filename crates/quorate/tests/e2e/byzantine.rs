@@ -74,7 +74,7 @@ fn a_cluster_gets_a_space_in_two_commands_and_ends_it() {
 
 #[test]
 #[ignore = "needs the releases"]
-fn a_release_without_byzantine_spaces_rejects_a_members_directory() {
+fn release_8da1496_rejects_a_members_directory() {
     let mut it = Ledger::start("l:", &[]);
     it.nodes[GATEWAY].terminate();
     let (mut old, address) = (quorate_in(None, "timeout".as_ref()), free_address().to_string());

@@ -15,13 +15,13 @@ fn start_released(place: &Place, name: &str, join: &[&str]) -> Node {
 
 #[test]
 #[ignore = "needs the released binaries"]
-fn a_map_that_sort_replaced_is_repaired_by_the_upgrade() {
+fn a_map_that_sort_replaced_in_8da1496_is_repaired_by_the_upgrade() {
     overwrite_and_upgrade("list", 1);
 }
 
 #[test]
 #[ignore = "needs the released binaries"]
-fn a_map_that_sort_deleted_is_repaired_by_the_upgrade() {
+fn a_map_that_sort_deleted_in_8da1496_is_repaired_by_the_upgrade() {
     overwrite_and_upgrade("missing", 0);
 }
 

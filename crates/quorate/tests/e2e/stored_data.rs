@@ -27,11 +27,18 @@ fn data_of_an_older_release_opens_whole_after_a_kill() {
 
 #[test]
 #[ignore = "needs the released binaries"]
-fn data_of_each_release_opens_whole() {
+fn data_of_releases_591f9c0_and_8da1496_opens_whole() {
     for commit in ["591f9c0", "8da1496"] {
         check(Some(&released(commit)), Node::terminate);
         check(Some(&released(commit)), Node::kill);
     }
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn data_of_release_c345f54_opens_whole() {
+    check(Some(&released("c345f54")), Node::terminate);
+    check(Some(&released("c345f54")), Node::kill);
 }
 
 /// Release 591f9c0 had no databases, so it stored these names like any other.

@@ -71,6 +71,12 @@ fn a_cluster_is_upgraded_from_release_8da1496() {
     upgrade(Some(&released("8da1496")));
 }
 
+#[test]
+#[ignore = "needs the released binaries"]
+fn a_cluster_is_upgraded_from_release_c345f54() {
+    upgrade(Some(&released("c345f54")));
+}
+
 fn upgrade(release: Option<&Path>) {
     let (place, seed) = (Place::new(), seed());
     let first = Upgraded::start(&place, "a", &[], release);

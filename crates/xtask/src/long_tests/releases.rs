@@ -8,18 +8,22 @@ use super::cargo;
 use crate::bench::root;
 use crate::{Outcome, succeed};
 
-/// See "What is released stays" in `CONTRIBUTING.md`.
-const RELEASES: [&str; 2] =
-    ["591f9c0b52abb55f0d94deb6537fc0b5fbc72a1a", "8da14966dc39db7b194e632f0c289cf1d19607ee"];
+/// See "Backward compatibility" in `CONTRIBUTING.md`.
+const RELEASES: [&str; 3] = [
+    "591f9c0b52abb55f0d94deb6537fc0b5fbc72a1a",
+    "8da14966dc39db7b194e632f0c289cf1d19607ee",
+    "c345f54a0e0bbfe6d2938a6966a297d0f04a8de7",
+];
 
-/// Builds the releases that were not built before. Returns the directory that has
+/// Builds the releases that these tests need, unless they were built before. A test has the short
+/// commit of each release that it runs in its name. Returns the directory that has
 /// `SHORT_COMMIT/quorate` for each.
-pub(super) fn build() -> Outcome<PathBuf> {
+pub(super) fn build(tests: &[String]) -> Outcome<PathBuf> {
     let dir = root().join("target/releases");
     for commit in RELEASES {
         let short = &commit[..7];
         let binary = dir.join(short).join("quorate");
-        if !binary.is_file() {
+        if tests.iter().any(|test| test.contains(short)) && !binary.is_file() {
             build_one(commit, &binary, &dir.join("build"))
                 .map_err(|why| format!("release {short} cannot be built: {why}"))?;
         }
