@@ -27,7 +27,8 @@ pub(crate) fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
 /// The documents with their lines outside of code blocks.
 fn documents() -> BTreeMap<PathBuf, Vec<String>> {
     let root = root();
-    let top = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(|name| root.join(name));
+    let top = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"]
+        .map(|name| root.join(name));
     let text = |path: PathBuf| {
         let mut in_code = false;
         let lines = read(&path).lines().map(str::to_owned).collect::<Vec<_>>().into_iter();
