@@ -1,5 +1,6 @@
 //! The arguments, origin and reply address of a request.
 
+use crate::protocol::peer::message::Cancel;
 use crate::{ConnId, WorkerId};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -169,6 +170,9 @@ pub(crate) struct PendingRequest {
     pub(crate) authority: u64,
     /// How many `SWAPDB`s the gateway knew of when it accepted the request; see `clients/swap.rs`.
     pub(crate) swaps_known: u64,
+    /// A cancellation that arrived during a leadership transfer, when it could not be answered. If
+    /// the transfer fails, the request is answered accordingly instead of executing.
+    pub(crate) cancelled: Option<Cancel>,
 }
 
 /// The gateway and ticket that a reply goes to.

@@ -210,6 +210,34 @@ fn a_pop_that_waits_for_a_lock_stops_when_its_client_leaves() {
 }
 
 #[test]
+fn a_pop_stays_cancelled_when_a_leadership_transfer_fails() {
+    for is_locked in [true, false] {
+        let mut scene = Scene::new(1, [0, 1]);
+        let leader = scene.cluster.leader(1).unwrap();
+        let absent = 3 - leader - scene.at;
+        if is_locked {
+            scene.ask("RPUSH {b} x");
+            scene.lock(1, 1);
+        }
+        let client = scene.send("BLPOP {b} 0", 0);
+        scene.cluster.advance(110);
+        if !is_locked {
+            scene.cluster.crash(absent);
+        }
+        let worker = &mut scene.cluster.nodes[leader].workers[0];
+        worker.shards[1].log.transfer(absent as u64 + 1);
+        assert!(!worker.shards.may_execute(1), "the transfer has begun");
+        scene.leave(client, Exit::Close);
+        if !is_locked {
+            scene.send("RPUSH {b} x", 0);
+        }
+        scene.cluster.advance(3_000);
+        assert_eq!(scene.cluster.leader(1), Some(leader), "the transfer has failed");
+        assert_eq!(scene.ask("LLEN {b}"), ":1|", "locked: {is_locked}");
+    }
+}
+
+#[test]
 fn a_pop_that_waits_for_a_leader_stops_when_its_client_leaves() {
     for exit in [Exit::Close, Exit::Unblock] {
         for line in ["BLPOP {b} 0", "BLPOP {a} {b} 0"] {

@@ -174,8 +174,15 @@ impl Worker {
                     request;
                 let author = author.map(|client| (self.links.node, client));
                 let reply_to = ReplyTo::Here(ticket);
-                let asked =
-                    PendingRequest { shard, reply_to, name, author, authority, swaps_known };
+                let asked = PendingRequest {
+                    shard,
+                    reply_to,
+                    name,
+                    author,
+                    authority,
+                    swaps_known,
+                    cancelled: None,
+                };
                 if let Err(why) = self.serve_sent(asked, proto, body) {
                     self.refused(shard, None, round, ticket, why);
                 }

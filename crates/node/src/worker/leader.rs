@@ -58,7 +58,15 @@ impl Worker {
         entry.1 = round;
         let reply_to = ReplyTo::Peer { node, link, ticket };
         let author = author.map(|client| (node, client));
-        let asked = PendingRequest { shard, reply_to, name, author, authority, swaps_known };
+        let asked = PendingRequest {
+            shard,
+            reply_to,
+            name,
+            author,
+            authority,
+            swaps_known,
+            cancelled: None,
+        };
         let Err(why) = self.serve_sent(asked, proto, body) else { return };
         self.shards.replica(shard).rounds.insert(node, (link, round + 1));
         let message = PeerMessage::Refused { round, ticket, why };
@@ -160,6 +168,9 @@ impl Worker {
 
     /// Executes a request that has passed the locks.
     pub(crate) fn carry_out_request(&mut self, asked: PendingRequest, proto: Proto, body: Body) {
+        if let Some(how) = asked.cancelled {
+            return self.answer_ended_wait(asked, replies::cancelled(how, proto));
+        }
         let shard = asked.shard;
         match self.is_ours(asked, proto, &body) {
             Ok(true) => {}
@@ -367,6 +378,14 @@ impl Worker {
     /// Retries a blocked request.
     pub(crate) fn run_asked(&mut self, job: Job, asked: PendingRequest) {
         let Some(mut job) = self.put_off(asked.shard, job) else { return };
+        if let Some(how) = asked.cancelled {
+            let keys = job.keys.clone();
+            self.unregister(&mut job);
+            self.release_shards_of(&job.shards, job.id);
+            self.answer_ended_wait(asked, replies::cancelled(how, job.proto));
+            // The element that woke it is for the next waiter.
+            return keys.iter().for_each(|key| self.wake_waiters_for(asked.shard, key));
+        }
         let Work::Command { command: Command::Data(spec), args } = &job.work else {
             unreachable!("only commands wait")
         };
@@ -662,6 +681,11 @@ impl Worker {
         self.cancel_waiters(shard, by, how);
         self.withdraw_offers(shard, by);
         for job in self.jobs.jobs_asked(shard, |asked| by(&asked.reply_to)) {
+            if let Some(Job { origin: Origin::PendingRequest(asked), .. }) =
+                self.jobs.by_id.get_mut(&job)
+            {
+                asked.cancelled = Some(how);
+            }
             match how {
                 Cancel::Gone => self.cancel(job),
                 Cancel::TimeOut => self.give_up(job, None),
