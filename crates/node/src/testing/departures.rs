@@ -6,6 +6,7 @@ use super::waiting::nobody_waits;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::testing::Node;
 use quorate_base::{Millis, ShardId};
+use quorate_data::Keyspace;
 
 /// The setup, a command that consumes from `{b}`, and a read that shows whether it has.
 const POPS: &[(&str, &str, &str)] = &[
@@ -102,7 +103,7 @@ impl Scene {
         self.cluster.nodes[gateway].feed(client, line.as_bytes());
         let is_locked = |cluster: &Cluster| {
             let mut workers = cluster.nodes[leader].workers.iter();
-            workers.any(|worker| worker.shards.db.get(shard).is_some_and(|it| it.has_locks()))
+            workers.any(|worker| worker.shards.db.get(shard).is_some_and(Keyspace::has_locks))
         };
         while !is_locked(&self.cluster) {
             assert!(self.cluster.deliver_one(), "nothing is locked");
@@ -129,7 +130,7 @@ fn consumed_after_exits(scene: &mut Scene, pop: (&str, &str, &str), exit: Exit) 
         match exit {
             Exit::Close => assert_eq!(!reply.is_empty(), has_consumed, "{case}"),
             Exit::Unblock => {
-                assert!(!reply.is_empty() && (reply != "*-1|") == has_consumed, "{case}")
+                assert!(!reply.is_empty() && (reply != "*-1|") == has_consumed, "{case}");
             }
             Exit::Timeout => assert!(has_consumed && reply != "*-1|", "{case}"),
             Exit::Reset | Exit::Kill => {}

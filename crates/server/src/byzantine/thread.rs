@@ -246,7 +246,7 @@ fn log(charter: &Charter, notice: Notice) {
             "adopted the quorum's state hash after a SCAN; the data is compared at the next checkpoint"
         ),
         Notice::Audited(index) => {
-            tracing::info!(space, index, "the data equals that of other replicas")
+            tracing::info!(space, index, "the data equals that of other replicas");
         }
         Notice::Transferred(index) => tracing::info!(space, index, "installed a snapshot"),
         Notice::Charter(version) => tracing::info!(space, version, "a new charter is in effect"),

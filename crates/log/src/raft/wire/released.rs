@@ -18,7 +18,7 @@ fn raft_messages_have_the_bytes_of_release_c345f54() {
             MessageType::MsgAppend => message.entries.push(engine_entry(5, 2)),
             MessageType::MsgAppendResponse => message.reject = true,
             MessageType::MsgReadIndex => {
-                (message.term, message.entries) = (0, vec![question].into())
+                (message.term, message.entries) = (0, vec![question].into());
             }
             MessageType::MsgReadIndexResp => message.entries.push(question),
             _ => {}

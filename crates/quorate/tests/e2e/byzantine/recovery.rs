@@ -102,7 +102,7 @@ fn a_scan_after_many_deletions_survives_restarts() {
 
 #[test]
 #[ignore = "needs the releases"]
-fn an_upgrade_revives_a_space_that_a_scan_has_stopped() {
+fn an_upgrade_from_c345f54_revives_a_space_that_a_scan_has_stopped() {
     let mut it = released_ledger();
     delete_many(&mut it.client());
     scan_and_write(&mut it.client());
@@ -123,7 +123,7 @@ fn an_upgrade_revives_a_space_that_a_scan_has_stopped() {
 
 #[test]
 #[ignore = "needs the releases"]
-fn mixed_releases_serve_scans_and_roll_back() {
+fn replicas_beside_c345f54_serve_scans_and_roll_back() {
     let mut it = released_ledger();
     delete_many(&mut it.client());
     // With two of each release, neither state hash has a quorum.
