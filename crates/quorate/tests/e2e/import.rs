@@ -295,7 +295,8 @@ fn the_check_reports_what_the_import_does() {
         b"\xfe\x14\x00\x03old\x01v",
     ]);
     let (checked, imported) = (import(&node, &path, &["--check"]), import(&node, &path, &[]));
-    assert_eq!(checked, (3, format!("can be {}", imported.1)));
+    let (report, _target) = imported.1.split_once("target: ").unwrap();
+    assert_eq!(checked, (3, format!("can be {report}")));
     for part in
         ["imported: 2 keys", "outside its keys: 1\n    HEUhgZpeB", "malformed", "old (db 20)"]
     {

@@ -206,7 +206,7 @@ fn nothing_is_left_of_what_was_stopped() {
         }
         stream.write_all(b"+OK\r\n").expect("it listens");
     };
-    read_until(b"HELLO");
+    [&b"HELLO"[..], b"INFO", b"HELP"].into_iter().for_each(&mut read_until);
     let is_empty = || std::fs::read_dir(dir("scratch")).expect("ours").next().is_none();
     eventually("it restores", || (!is_empty()).then_some(()));
     kill_process(Pid::from_child(&child), Signal::TERM).expect("a child of ours");
