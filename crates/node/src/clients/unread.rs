@@ -16,7 +16,7 @@
 //!
 //! Each worker counts its own clients and broadcasts significant changes.
 
-use crate::clients::conn::{BACKLOG_BYTES_MAX, Conn, Parked};
+use crate::clients::conn::{BACKLOG_BYTES_MAX, BLOCKED_BACKLOG_BYTES_MAX, Conn, Parked};
 use crate::config::Config;
 use crate::protocol::event::Effect;
 use crate::protocol::ids::{ConnId, WorkerId};
@@ -99,7 +99,10 @@ impl Unread {
             UNREAD_BYTES_MAX.min(self.client_max)
         };
         let full = conn.is_full();
-        conn.paused = full || conn.backlog.len() > BACKLOG_BYTES_MAX;
+        let backlog = conn.backlog.len();
+        conn.paused = full
+            || backlog > BACKLOG_BYTES_MAX
+                && (backlog > BLOCKED_BACKLOG_BYTES_MAX || !conn.is_blocking());
         if bytes > conn.unread_max {
             self.full.insert(conn.id);
         } else if !self.full.is_empty() {

@@ -105,6 +105,10 @@ impl Worker {
                 asked.push((shard, crate::distributed_txn::driver::args_of(&args)));
             }
         }
+        drop(command);
+        // Blocking may have brought the deadline forward.
+        let due = transaction.what.limits.and_then(|limits| limits.next_limit(self.turn.now.mono));
+        self.cluster.transactions.set_due(number, transaction, due);
         self.cluster.transactions.rounds += 1;
         let round = self.cluster.transactions.rounds;
         let shards = asked.iter().map(|(shard, _)| *shard).collect();

@@ -1,6 +1,7 @@
 //! What limits the life of a blocking command: its timeout and its client.
 //!
-//! The *deadline* ends all waiting, for an element or for a lock, but not the first attempt. The
+//! The *deadline* ends all waiting, for an element or for a lock, but not the first attempt. It is
+//! the timeout, or [`CONTENTION_MS`] if that is later and the keys were never found empty. The
 //! *cutoff* is set when the client leaves. From then on nothing is consumed for it.
 
 use crate::protocol::peer::message::Cancel;
@@ -13,9 +14,15 @@ use quorate_data::{Spec, timeout};
 /// At the bound: once the timeout has passed, the reply is nil.
 const ATTEMPTS_MIN: u8 = 2;
 
+/// How long a cross-shard blocking command with a shorter timeout competes for its keys. Clients take
+/// nil for an empty queue, but their read timeouts are only a few seconds longer than the command's.
+/// At the bound: the reply is nil, although the keys may have elements.
+pub(crate) const CONTENTION_MS: Millis = 3_000;
+
 /// The limits of a blocking command that runs as a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitLimits {
+    timeout_at: Millis,
     deadline: Millis,
     cutoff: Millis,
     attempts_left: u8,
@@ -25,13 +32,21 @@ pub(crate) struct WaitLimits {
 impl WaitLimits {
     /// A timeout of 0 never passes.
     pub(crate) fn new(now: Millis, timeout_ms: Millis) -> Self {
-        let deadline = if timeout_ms == 0 { Millis::MAX } else { now.saturating_add(timeout_ms) };
-        Self { deadline, cutoff: Millis::MAX, attempts_left: ATTEMPTS_MIN, has_blocked: false }
+        let timeout_at = if timeout_ms == 0 { Millis::MAX } else { now.saturating_add(timeout_ms) };
+        let deadline = timeout_at.max(now + CONTENTION_MS);
+        Self {
+            timeout_at,
+            deadline,
+            cutoff: Millis::MAX,
+            attempts_left: ATTEMPTS_MIN,
+            has_blocked: false,
+        }
     }
 
     /// Records that the command has found nothing.
     pub(crate) fn on_blocked(&mut self) {
         (self.has_blocked, self.attempts_left) = (true, 0);
+        self.deadline = self.deadline.min(self.timeout_at);
     }
 
     /// Records an attempt that lost a conflict.

@@ -3,6 +3,8 @@
 use super::cluster::Cluster;
 use super::distributed_txn::{SHARDS, cluster, is_at_rest, key_in};
 use super::waiting::nobody_waits;
+use crate::clients::conn::BACKLOG_BYTES_MAX;
+use crate::protocol::blocking::CONTENTION_MS;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::testing::Node;
 use quorate_base::{Millis, ShardId};
@@ -319,7 +321,7 @@ fn the_timeout_includes_the_wait_for_earlier_commands_that_do_not_block() {
 /// Workers fetch jobs as Sidekiq does with two queues, more of them than the lock of the first
 /// queue can serve within their timeout.
 #[test]
-fn contending_pops_end_near_their_timeout_and_lose_nothing() {
+fn contending_pops_end_in_time_and_lose_nothing() {
     const JOBS: usize = 100;
     let mut scene = Scene::new(1, [0, 1]);
     scene.ask(&format!("RPUSH {{b}}{}", " job".repeat(JOBS)));
@@ -330,15 +332,16 @@ fn contending_pops_end_near_their_timeout_and_lose_nothing() {
     let line = scene.named("BRPOP {a} {b} 1\r\n", 0);
     let mut clients: Vec<_> = (0..25).map(|_| (scene.send(line.trim_end(), 0), 0)).collect();
     let mut received = Vec::new();
-    for now in (20..=9_000).step_by(20) {
+    for now in (20..=11_000).step_by(20) {
         scene.cluster.advance(20);
         clients.retain_mut(|(client, sent_at)| {
-            assert!(now - *sent_at < 3_000, "no reply to a pop sent at {sent_at}");
+            assert!(now - *sent_at < CONTENTION_MS + 2_000, "no reply to a pop sent at {sent_at}");
             let reply = scene.node().text(*client);
             if reply.is_empty() {
                 return true;
             }
-            assert!(reply.ends_with("|job|") || reply == "*-1|", "{reply}");
+            let is_overdue = now - *sent_at >= CONTENTION_MS;
+            assert!(reply.ends_with("|job|") || reply == "*-1|" && is_overdue, "{reply}");
             received.extend(reply.ends_with("|job|").then_some(now));
             *sent_at = now;
             let goes_on = now < 6_000;
@@ -408,6 +411,15 @@ fn a_half_closed_pipeline_executes_as_in_redis_on_one_node() {
             node.check(admin, "EXISTS before after", written);
         }
     }
+}
+
+#[test]
+fn a_blocked_client_is_read_until_its_input_ends() {
+    let mut node = Node::new(1);
+    let client = node.client();
+    node.feed(client, b"BLPOP a 0\r\n");
+    node.feed(client, &b"PING\r\n".repeat(BACKLOG_BYTES_MAX / 4));
+    assert!(node.wants_input(client));
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl Node {
         self.each(|| Event::Throttled { on });
     }
 
-    fn wants_input(&self, conn: ConnId) -> bool {
+    pub(super) fn wants_input(&self, conn: ConnId) -> bool {
         self.workers[usize::from(self.worker_of(conn))].wants_input(conn)
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
     let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
     let Some(cutoff) = conn.cutoff else { return };
     match conn.parked {
-        _ if is_blocking(conn) => return announce(worker, id, cutoff),
+        _ if conn.is_blocking() => return announce(worker, id, cutoff),
         None if conn.backlog.is_empty() && conn.held.is_none() => {}
         Some(Parked::Slot(slot)) if worker.cluster.waits.has_client(id) => {
             conn.output.fill(slot, Vec::new());
@@ -70,7 +70,7 @@ pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
 
 /// Cancels the blocking command of a client whose connection is gone.
 pub(super) fn on_disconnected(worker: &mut Worker, conn: &Conn) {
-    if worker.topology.in_cluster() && is_blocking(conn) {
+    if worker.topology.in_cluster() && conn.is_blocking() {
         announce(worker, conn.id, 0);
     }
 }
@@ -78,17 +78,7 @@ pub(super) fn on_disconnected(worker: &mut Worker, conn: &Conn) {
 /// Whether `reply` says that the blocking command of a client that has left did not execute.
 #[inline]
 pub(super) fn is_cancelled(conn: &Conn, slot: u64, reply: &[u8]) -> bool {
-    conn.cutoff.is_some() && conn.is_parked_on(slot) && is_blocking(conn) && replies::is_nil(reply)
-}
-
-/// Whether the client waits for a blocking command that has been dispatched.
-fn is_blocking(conn: &Conn) -> bool {
-    let (Some(blocking), Some(Command::Data(spec))) = (&conn.blocking, conn.last) else {
-        return false;
-    };
-    matches!(conn.parked, Some(Parked::Job(_) | Parked::Slot(_) | Parked::Soon(_)))
-        && blocking.number == conn.commands
-        && timeout::of(spec, &blocking.args.slices()).is_some()
+    conn.cutoff.is_some() && conn.is_parked_on(slot) && conn.is_blocking() && replies::is_nil(reply)
 }
 
 /// Tells all workers, since any of them may run a part of the command.
