@@ -271,7 +271,14 @@ impl Worker {
                 {
                     conn.reply().int(self.publish_at_commit(spec, &args));
                 }
-                Command::Server(spec) => self.run_server_command(conn, spec, &args),
+                Command::Server(spec) => {
+                    use Channels::{Subscribed, SubscribedPatterns, Unsubscribed};
+                    if matches!(spec.channels, Subscribed | SubscribedPatterns | Unsubscribed) {
+                        // A message goes to the subscribers that its reply has counted.
+                        self.publish_deferred();
+                    }
+                    self.run_server_command(conn, spec, &args);
+                }
             }
             if last == Some(at) {
                 self.commit_unit();

@@ -311,3 +311,14 @@ fn a_failure_of_a_speculative_command_aborts_nothing() {
                 redis.call('LRANGE', KEYS[1], 0, -1) end";
     Bench::cluster([0, 0, 1]).check(&eval(code), ":1|");
 }
+
+#[test]
+fn a_deferred_message_goes_to_the_subscribers_that_it_counted() {
+    let mut node = Node::new(1);
+    let client = node.client();
+    node.run(client, "HELLO 3\r\nSUBSCRIBE old");
+    let lines = "MULTI\r\nPUBLISH old seen\r\nPUBLISH new missed\r\nUNSUBSCRIBE old\r\n\
+        SUBSCRIBE new\r\nSET a 1\r\nEXEC";
+    let replies = node.run(client, lines) + &node.text(client);
+    assert!(replies.contains("|seen|") && !replies.contains("|missed|"), "{replies}");
+}

@@ -59,6 +59,11 @@ impl Worker {
     pub(crate) fn commit_unit(&mut self) {
         self.unit.is_open = false;
         self.unit.shards.drain(..).for_each(|shard| self.shards.db.shard(shard).keep());
+        self.publish_deferred();
+    }
+
+    /// Publishes the unit's messages so far.
+    pub(crate) fn publish_deferred(&mut self) {
         if self.unit.messages.is_empty() {
             return;
         }
