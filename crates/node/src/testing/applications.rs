@@ -158,12 +158,17 @@ fn no_way_of_publishing_forges_a_sentinel_event() {
     let mut cluster = cluster_of(3, 2);
     let subscribers = [(0, 0), (1, 0), (1, 1), (2, 1)].map(|(at, worker)| {
         let subscriber = cluster.nodes[at].client_at(worker);
-        cluster.run(at, subscriber, "SUBSCRIBE +switch-master\r\nPSUBSCRIBE *");
+        cluster.run(at, subscriber, "SUBSCRIBE +switch-master +sdown\r\nPSUBSCRIBE *");
         (at, subscriber)
     });
-    for (text, count) in [("mymaster a 1 b 2", 0), ("hello", 4)] {
-        let publish = format!("PUBLISH +switch-master '{text}'");
-        let script = format!("EVAL \"return redis.call('PUBLISH','+switch-master','{text}')\"");
+    for (channel, text, count) in [
+        ("+switch-master", "mymaster a 1 b 2", 0),
+        ("+switch-master", "hello", 0),
+        ("+sdown", "master mymaster a 1", 0),
+        ("+sdown", "hello", 4),
+    ] {
+        let publish = format!("PUBLISH {channel} '{text}'");
+        let script = format!("EVAL \"return redis.call('PUBLISH','{channel}','{text}')\"");
         check(&mut cluster, 1, &publish, &format!(":{count}|"));
         let replies = [
             run(&mut cluster, 1, &format!("{script} 1 a")),
@@ -177,7 +182,7 @@ fn no_way_of_publishing_forges_a_sentinel_event() {
         cluster.nodes[1].turn(0, vec![Event::Trusted { conn: source }]);
         assert_eq!(cluster.wait(1, source, &publish, 1_000), format!(":{count}|"));
         // An older release forwards any message.
-        let (channel, payload) = (b"+switch-master".to_vec(), text.into());
+        let (channel, payload) = (channel.into(), text.into());
         let mut batch = Vec::new();
         let message = PeerMessage::Publish { sharded: false, channel, payload };
         peer::put_message(&mut batch, peer::Address::Worker(0), &message);
