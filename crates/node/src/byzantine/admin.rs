@@ -84,16 +84,22 @@ fn reserve(worker: &mut Worker, conn: &mut Conn, name: String, prefix: &[u8]) {
             conn.wait_for_last();
             // A disconnection cancels the client's requests at these workers.
             conn.forwarded = (0..worker.config.workers).collect();
+            let database = worker.databases.numbers.inside(0);
             conn.byzantine.reservation =
-                Some(Box::new(Reservation { reply_id, name, prefix: prefix.into() }));
-            scan(worker, (conn.id, reply_id), prefix, 0);
+                Some(Box::new(Reservation { reply_id, name, prefix: prefix.into(), database }));
+            scan(worker, (conn.id, reply_id), (database, prefix), 0);
         }
     }
 }
 
 /// Requests a page of the ordinary keys with `prefix`, whatever the client's rights and scope.
-fn scan(worker: &mut Worker, (conn, slot): (ConnId, u64), prefix: &[u8], cursor: u64) {
-    let name = database::key(worker.databases.numbers.inside(0), b"scan");
+fn scan(
+    worker: &mut Worker,
+    (conn, slot): (ConnId, u64),
+    (database, prefix): (u8, &[u8]),
+    cursor: u64,
+) {
+    let name = database::key(database, b"scan");
     let (cursor, pattern) = (cursor.to_string(), prefix_pattern(prefix));
     let args = [&name[..], cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", SCAN_COUNT];
     if worker.topology.in_cluster() {
@@ -108,22 +114,31 @@ fn scan(worker: &mut Worker, (conn, slot): (ConnId, u64), prefix: &[u8], cursor:
 }
 
 /// Continues a reservation with the reply to [`scan`].
-pub(crate) fn on_page(worker: &mut Worker, id: ConnId, reservation: Box<Reservation>, page: &[u8]) {
+pub(crate) fn on_page(
+    worker: &mut Worker,
+    id: ConnId,
+    mut reservation: Box<Reservation>,
+    page: &[u8],
+) {
     let slot = reservation.reply_id;
+    let is_last_database = reservation.database == 0;
     match (page_of(page), worker.shards.db.map().meta()) {
         (None, _) => worker.on_reply(id, slot, page.to_vec()),
         (Some((_, [_, ..])), _) => worker.on_reply(id, slot, replies::error(HAS_KEYS)),
-        (Some((0, _)), None) => worker.on_reply(id, slot, b"+OK\r\n".to_vec()),
-        (Some((0, _)), Some(meta)) => {
+        (Some((0, _)), None) if is_last_database => worker.on_reply(id, slot, b"+OK\r\n".to_vec()),
+        (Some((0, _)), Some(meta)) if is_last_database => {
             let change = Change::Reserve(reservation.name, reservation.prefix);
             let origin = Origin::Remote { worker: worker.id, conn: id, slot };
             worker.request(meta, origin, Proto::Resp2, Body::Change(Box::new(change)));
         }
         (Some((cursor, _)), _) => {
             let Some(client) = worker.clients.connected.get_mut(&id) else { return };
-            let prefix = reservation.prefix.clone();
+            if cursor == 0 {
+                reservation.database = 0;
+            }
+            let (database, prefix) = (reservation.database, reservation.prefix.clone());
             client.conn.byzantine.reservation = Some(reservation);
-            scan(worker, (id, slot), &prefix, cursor);
+            scan(worker, (id, slot), (database, &prefix), cursor);
         }
     }
 }

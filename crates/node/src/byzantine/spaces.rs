@@ -40,6 +40,9 @@ pub(crate) struct Reservation {
     pub(super) reply_id: u64,
     pub(super) name: String,
     pub(super) prefix: Vec<u8>,
+    /// The database being searched: the one that has number 0, then the one that had it before any
+    /// `SWAPDB`.
+    pub(super) database: u8,
 }
 
 impl Session {

@@ -124,6 +124,11 @@ fn check_reserve(mut run: impl FnMut(&str) -> String, reserved: &str) {
         assert_eq!(run(&format!("GETDEL {key}")), "$4|kept|");
         assert_eq!(run("SWAPDB 0 1"), "+OK|");
     }
+    for line in ["SET h[r]*3 kept", "SWAPDB 0 1"] {
+        assert_eq!(run(line), "+OK|");
+    }
+    assert!(run("QUORATE BYZANTINE RESERVE x h[r]*").starts_with("-ERR keys with this prefix"));
+    assert_eq!([run("SWAPDB 0 1"), run("GETDEL h[r]*3")], ["+OK|", "$4|kept|"]);
     assert_eq!(run("QUORATE BYZANTINE RESERVE x h[r]*"), reserved);
 }
 
