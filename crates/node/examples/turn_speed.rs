@@ -41,6 +41,7 @@ fn main() {
         unread_bytes_total: 4 << 30,
         script_watch: None,
         trust_local: false,
+        level: quorate_node::cluster::LEVEL,
         load_window_ms: LOAD_WINDOW_MS,
         piece_bytes: PIECE_BYTES,
         long_bytes: LONG_BYTES,

@@ -39,6 +39,9 @@ pub struct Config {
     pub script_watch: Option<fn() -> u64>,
     /// Gives local connections full access without authentication, to recover from a lost password.
     pub trust_local: bool,
+    /// The highest feature level to use, which keeps a rollback possible. In a cluster, the map's
+    /// level is at most this.
+    pub level: u32,
     /// The window for measuring shard load; see [`LOAD_WINDOW_MS`].
     pub load_window_ms: Millis,
     /// The size of a migration piece; see [`PIECE_BYTES`].

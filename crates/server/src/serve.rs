@@ -641,6 +641,7 @@ pub(crate) fn node_config(
         unread_bytes_total: memory.unread_bytes(),
         script_watch: Some(watch_ms),
         trust_local: config.trust_local,
+        level: config.level,
         load_window_ms: config.load_window_ms,
         piece_bytes: PIECE_BYTES,
         long_bytes: LONG_BYTES,

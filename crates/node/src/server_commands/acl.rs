@@ -2,10 +2,10 @@
 
 use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::definitions;
+use crate::cluster::{ACTION_RULES_LEVEL, definitions};
 use crate::protocol::event::{Control, Effect};
 use crate::users::rights::{Access, Denied};
-use crate::users::{Change, DEFAULT, KeyPattern, Selector, User, digest};
+use crate::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_data::command::{Spec, flag};
@@ -197,6 +197,12 @@ impl Worker {
         let changed = rules_of(words).and_then(|rules| {
             let user = self.functions.known.definitions.users.changed(name, &rules)?;
             self.check_rules(&user)?;
+            if self.config.level < ACTION_RULES_LEVEL && rules.iter().any(|it| is_action_rule(it)) {
+                return Err(format!(
+                    "ERR rules for actions and SENTINEL subcommands need feature level \
+                     {ACTION_RULES_LEVEL}, and this node runs with a lower --level"
+                ));
+            }
             Ok(rules.iter().map(|rule| without_password(rule)).collect())
         });
         match changed {
