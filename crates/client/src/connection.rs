@@ -18,6 +18,10 @@ use std::time::Duration;
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
 
+/// The wait for the reply to `HELLO`, however long the commands after it may take.
+/// At the bound: the next address is tried.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The longest reply, and the size of one read.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 const READ_BYTES: usize = 64 << 10;
@@ -201,21 +205,26 @@ impl Session {
         let socket = connect(address).map_err(|why| Silence::new(Cause::Unreachable, why))?;
         let refused = |why| Silence::new(Cause::Refused, why);
         let patience = ANSWER_PATIENCE.max(patience);
+        let failed = |error: Error| refused(error.to_string());
+        let login_timeout = patience.min(LOGIN_TIMEOUT);
         socket
-            .set_read_timeout(Some(patience))
+            .set_read_timeout(Some(login_timeout))
             .and_then(|()| socket.set_write_timeout(Some(patience)))
             .and_then(|()| socket.set_nodelay(true))
-            .map_err(|error| refused(error.to_string()))?;
+            .map_err(failed)?;
+        let options = socket.try_clone().map_err(failed)?;
         let stream: Box<dyn Stream> = match tls(at, address).map_err(refused)? {
             Some(connection) => Box::new(StreamOwned::new(connection, socket)),
             None => Box::new(socket),
         };
-        let mut session = Self::new(stream, address, patience);
+        let mut session = Self::new(stream, address, login_timeout);
         let login = login();
         let mut hello = vec!["HELLO", "3"];
         hello.extend(login.iter().flat_map(|(user, password)| ["AUTH", user, password]));
         let reply = to_json(session.call(&hello)?).map_err(|error| describe_rejection(&error))?;
         session.server.on_hello(&reply);
+        options.set_read_timeout(Some(patience)).map_err(failed)?;
+        session.patience = patience;
         Ok(session)
     }
 
