@@ -4,6 +4,7 @@
 //! From [`LITERAL_PREFIX_LEVEL`] on, the operator's confirmation travels with the change and is
 //! stored, so the meta group checks again.
 
+use super::layout::AlteredSpace;
 use super::{Change, ClusterMap, LITERAL_PREFIX_LEVEL, Space};
 use quorate_base::prefix::{self, Wildcard};
 
@@ -52,13 +53,35 @@ impl Change {
         }
     }
 
-    /// Removes the confirmation if some node of `map` could not decode it.
+    /// Removes the confirmation if some node of `map` could not decode it. A change that only
+    /// confirms keeps it, and is refused for its level.
     pub(crate) fn omit_unknown_confirmation(&mut self, map: &ClusterMap) {
         let is_known = map.level >= LITERAL_PREFIX_LEVEL;
         match self {
             Self::CreateSpace(new) => new.has_literal_prefix &= is_known,
-            Self::AlterSpace(altered) => altered.has_literal_prefix &= is_known,
+            Self::AlterSpace(altered) => {
+                let name = altered.name.clone();
+                let only =
+                    AlteredSpace { name, has_literal_prefix: true, ..AlteredSpace::default() };
+                altered.has_literal_prefix &= is_known || **altered == only;
+            }
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_only_confirms_is_not_emptied() {
+        let map = ClusterMap { level: LITERAL_PREFIX_LEVEL - 1, ..ClusterMap::default() };
+        for replicas in [None, Some(3)] {
+            let altered = AlteredSpace { replicas, has_literal_prefix: true, ..Default::default() };
+            let mut change = Change::AlterSpace(Box::new(altered));
+            change.omit_unknown_confirmation(&map);
+            assert_eq!(change.confirms_prefix(), replicas.is_none());
         }
     }
 }

@@ -52,7 +52,8 @@ fn with_common_rules(command: clap::Command) -> clap::Command {
 impl Command {
     /// Returns the nodes of a subcommand that reconfigures their cluster.
     pub(crate) fn reconfigured_nodes(&self) -> Option<&At> {
-        use SpaceVerb::{Alter, Create, Drop};
+        use super::ByzantineVerb::{Accept, Forget};
+        use SpaceVerb::{Alter, Byzantine, Create, Drop, Undrop};
         match self {
             Self::Cluster(args) => {
                 let reads =
@@ -61,11 +62,11 @@ impl Command {
             }
             Self::Node(args) if !matches!(args.verb, NodeVerb::List) => Some(&args.at),
             Self::Recover(args) => Some(&args.at),
-            Self::Space(args)
-                if matches!(args.verb, Create { .. } | Alter { .. } | Drop { .. }) =>
-            {
-                Some(&args.at)
-            }
+            Self::Space(args) => match args.verb {
+                Create { .. } | Alter { .. } | Drop { .. } | Undrop { .. } => Some(&args.at),
+                Byzantine(Accept { .. } | Forget { .. }) => Some(&args.at),
+                _ => None,
+            },
             _ => None,
         }
     }

@@ -2,7 +2,9 @@
 
 use super::{html, text};
 use quorate_client::args::At;
-use quorate_client::connection::ask_any;
+use quorate_client::connection::{Session, ask_any};
+use quorate_client::residency::Rules;
+use quorate_client::terminal::warn;
 use quorate_ledger::Report;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -26,6 +28,8 @@ struct Extent {
 
 pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode, String> {
     let mut extent: Extent = ask(at, &["ATTEST"])?;
+    let rules = Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)?;
+    rules.map.rules().for_each(|(space, _)| warn(space.check_prefix()));
     let started = Instant::now();
     while !extent.awaited.is_empty() && started.elapsed().as_secs() < timeout_s {
         std::thread::sleep(POLL_INTERVAL);
