@@ -49,9 +49,10 @@ const FULL_FLUSH_PARTS: usize = 64;
 /// At the bound: the others wait.
 const FLUSHES_MAX: usize = 2;
 
-/// How long shutdown waits for peers, which may also be stopping, to commit the entries of a flush.
-/// At the bound: unflushed entries stay in the journal.
-const STOP_PATIENCE: Millis = 5_000;
+/// How long shutdown waits for peers, which may also be stopping, to commit the entries of a flush
+/// and to answer blocking commands.
+/// At the bound: unflushed entries stay in the journal, and the clients are disconnected.
+pub(crate) const STOP_PATIENCE: Millis = 5_000;
 
 /// How long shutdown spends flushing shards.
 /// At the bound: unflushed entries stay in the journal.
@@ -632,7 +633,7 @@ pub(crate) struct FlushView<'a> {
 
 impl FlushView<'_> {
     /// Whether shutdown has stopped waiting for peers.
-    fn is_impatient(&self) -> bool {
+    pub(crate) fn is_impatient(&self) -> bool {
         self.topology.in_cluster() && self.stops_for(STOP_PATIENCE)
     }
 

@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::distributed_txn::{SHARDS, cluster, is_at_rest, key_in};
 use super::waiting::nobody_waits;
+use crate::Event;
 use crate::clients::conn::BACKLOG_BYTES_MAX;
 use crate::protocol::blocking::CONTENTION_MS;
 use crate::protocol::ids::{ConnId, WorkerId};
@@ -237,6 +238,40 @@ fn a_pop_stays_cancelled_when_a_leadership_transfer_fails() {
         scene.cluster.advance(3_000);
         assert_eq!(scene.cluster.leader(1), Some(leader), "the transfer has failed");
         assert_eq!(scene.ask("LLEN {b}"), ":1|", "locked: {is_locked}");
+    }
+}
+
+#[test]
+fn a_stopping_node_delivers_or_cancels_the_pops_of_its_clients() {
+    for (line, is_pushed_first) in
+        [("BLPOP {b} 0", false), ("BLPOP {b} 0", true), ("BLPOP {a} {b} 0", true)]
+    {
+        let mut scene = Scene::new(1, [0, 1]);
+        let client = scene.send(line, 0);
+        scene.cluster.advance(200);
+        let (at, leader) = (scene.at, scene.cluster.leader(1).unwrap());
+        let (producer, push) =
+            (scene.cluster.nodes[leader].client(), scene.named("RPUSH {b} x", 0));
+        // The producer's first write opens a session, which would delay the push.
+        scene.cluster.wait(leader, producer, &scene.named("DEL {b}", 0), 1_000);
+        if is_pushed_first {
+            scene.cluster.nodes[leader].run(producer, &push);
+        }
+        scene.node().turn(0, vec![Event::Shutdown]);
+        while !scene.node().workers[0].is_stopped() {
+            scene.cluster.advance_one_hop();
+        }
+        let received = scene.node().text(client);
+        assert!(received.contains("|x|") || !received.starts_with('*'), "{line}: {received}");
+        scene.cluster.crash(at);
+        if !is_pushed_first {
+            scene.cluster.nodes[leader].run(producer, &push);
+        }
+        scene.cluster.advance(3_000);
+        scene.cluster.nodes[leader].text(producer);
+        let left = scene.cluster.wait(leader, producer, &scene.named("LLEN {b}", 0), 5_000);
+        assert_eq!(left, if received.contains("|x|") { ":0|" } else { ":1|" }, "{line}");
+        assert!(line != "BLPOP {b} 0" || received.contains("|x|") == is_pushed_first, "{received}");
     }
 }
 

@@ -12,6 +12,7 @@ use super::Worker;
 use super::command::Command;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{Job, State, Work};
+use crate::maintenance::STOP_PATIENCE;
 use crate::protocol::blocking::Cancellation;
 use crate::protocol::ids::{ConnId, JobId};
 use crate::protocol::message::Message;
@@ -66,6 +67,26 @@ pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
     }
     conn.parked = Some(Parked::Closing);
     worker.clients.activate(id);
+}
+
+/// Ends the blocking commands at a cluster node that stops. Their leaders keep running, and would
+/// otherwise take elements that reach nobody.
+pub(super) fn on_shutdown(worker: &mut Worker) {
+    let cutoff = worker.turn.now.mono + STOP_PATIENCE;
+    let conns = worker.clients.connected.values_mut().map(|client| &mut client.conn);
+    let blocked = conns.filter(|conn| conn.is_blocking()).map(|conn| {
+        conn.cutoff.get_or_insert(cutoff);
+        conn.id
+    });
+    let mut blocked = Vec::from_iter(blocked);
+    blocked.sort_unstable();
+    blocked.into_iter().for_each(|id| close_if_ended(worker, id));
+}
+
+/// Whether a leader may still answer a blocking command with an element.
+pub(super) fn owes_pops(worker: &Worker) -> bool {
+    let mut clients = worker.clients.connected.values();
+    worker.topology.in_cluster() && clients.any(|client| client.conn.is_blocking())
 }
 
 /// Cancels the blocking command of a client whose connection is gone.
