@@ -149,6 +149,8 @@ pub(crate) struct Machine {
     pub(crate) damaged: bool,
     /// Since when the node can serve the eventual space locally (`world/promptness.rs`).
     pub(crate) able_since: Option<Micros>,
+    /// Until when it was entitled to hold its clients after a start (`world/promptness.rs`).
+    pub(crate) held_until: Micros,
     /// The feature level of its release.
     pub(crate) level: u32,
     /// The cluster map on disk; `None` in a static cluster and before joining.
@@ -187,6 +189,7 @@ impl Machine {
             free_space: FreeSpace::default(),
             damaged: false,
             able_since: None,
+            held_until: 0,
             level: shape.level,
             map: None,
             removed: false,
@@ -218,6 +221,7 @@ impl Machine {
             free_space: FreeSpace::default(),
             damaged: false,
             able_since: None,
+            held_until: 0,
             level: self.level,
             map: self.map.clone(),
             removed: false,

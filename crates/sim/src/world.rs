@@ -378,9 +378,11 @@ impl World {
 
     /// Records a violation, which ends the run.
     pub(crate) fn violate(&mut self, what: String) {
-        let at = self.now;
-        self.trace.record(at, || NoteKind::Fault { node: None, what: what.clone() });
-        self.violation.get_or_insert(what);
+        // No event runs after the first violation, so later checks fail for no reason of their own.
+        if self.violation.is_none() {
+            self.trace.record(self.now, || NoteKind::Fault { node: None, what: what.clone() });
+            self.violation = Some(what);
+        }
     }
 
     /// Whether a [`ManualCluster`](crate::manual::ManualCluster) drives this world.

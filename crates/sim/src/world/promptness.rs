@@ -2,11 +2,13 @@
 //! errors, whatever the network does.
 //!
 //! This applies while the node is *able*: its process and disk are healthy, it routes requests to
-//! its local replicas, and no migration is in progress.
+//! its local replicas, and no migration is in progress. A restarted node may first hold its clients
+//! for a bounded time while it fetches the users.
 
 use super::World;
 use crate::load::eventual::TOKEN_MS_MAX;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_node::Admission;
 use quorate_node::config::BACKLOG_BYTES;
 
 /// The time that a node gets to clear its queues after becoming able.
@@ -14,6 +16,9 @@ const WARM_US: Micros = SECOND;
 
 /// How long the answers to a pipeline may take.
 const ANSWER_US_MAX: Micros = TOKEN_MS_MAX * MILLISECOND + 700 * MILLISECOND;
+
+/// How long a restarted node may wait for the users, according to `docs/users.md`.
+const USERS_US_MAX: Micros = 2_500 * MILLISECOND;
 
 impl World {
     /// Updates which nodes are able, and checks that none of their clients has waited too long.
@@ -24,9 +29,13 @@ impl World {
         for node in 0..self.shape.nodes {
             let since = self.machines[node].able_since.unwrap_or(self.now);
             self.machines[node].able_since = self.is_able(node).then_some(since);
+            if self.machines[node].able_since.is_some() && self.is_fetching_users(node) {
+                self.machines[node].held_until = self.now.min(since + USERS_US_MAX);
+            }
         }
         let is_late = |(client, sent_at): &(usize, Micros)| {
-            self.now > sent_at + ANSWER_US_MAX && self.is_owed(*client)
+            let held_until = self.machines[self.clients.last_request(*client).0].held_until;
+            self.now > held_until.max(*sent_at) + ANSWER_US_MAX && self.is_owed(*client)
         };
         let late = self.clients.waiting().find(is_late);
         if let Some((client, sent_at)) = late {
@@ -71,6 +80,11 @@ impl World {
     fn is_owed(&self, client: usize) -> bool {
         let (node, sent_at) = self.clients.last_request(client);
         self.machines[node].able_since.is_some_and(|since| since + WARM_US <= sent_at)
+    }
+
+    fn is_fetching_users(&mut self, node: usize) -> bool {
+        let mut slots = self.machines[node].process.iter_mut().flat_map(|it| &mut it.slots);
+        slots.any(|slot| slot.worker.admission(None) == Admission::Undecided)
     }
 
     fn is_able(&self, node: usize) -> bool {

@@ -86,3 +86,22 @@ fn a_run_ends_only_after_migrated_keys_are_deleted() {
     assert_eq!((0..2).flat_map(|node| world.migrating_at(node)).count(), 0);
     assert_eq!(world.violation, None);
 }
+
+#[test]
+fn a_node_that_restarts_alone_owes_prompt_replies_only_after_its_wait_for_the_users() {
+    let mut world = two_replicas();
+    world.healed = false;
+    let cut = Fault::Cut { pairs: vec![(0, 1), (1, 0)], for_us: 20 * SECOND };
+    let kills = [0, 1].map(|node| Fault::Kill { node, down_us: MILLISECOND });
+    for (nth, fault) in [cut].into_iter().chain(kills).enumerate() {
+        world.faults.push(Planned { at: world.now, fault });
+        world.begin_fault(nth);
+    }
+    world.healed = true;
+    let start = world.now;
+    world.run_until(start + 2_400 * MILLISECOND);
+    let is_overdue = |(_, sent_at)| (SECOND..1_300 * MILLISECOND).contains(&(sent_at - start));
+    assert!(world.clients.waiting().any(is_overdue), "the wait holds up clients");
+    world.run_until(start + 6 * SECOND);
+    assert_eq!(world.violation, None);
+}

@@ -139,3 +139,11 @@ fn replicas_survive_bit_rot() {
         "{stats:?}"
     );
 }
+
+#[test]
+#[ignore = "long"]
+fn a_node_that_restarts_in_a_minority_serves_after_its_wait_for_the_users() {
+    let options = Options { load: Some("cache"), far: true, faults_us: 10 * SECOND, ..options() };
+    let options = Options { grows: true, ..options };
+    run_sound(709378889325, &options);
+}
