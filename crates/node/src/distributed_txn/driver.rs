@@ -26,12 +26,13 @@ use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
-use crate::worker::command::Commands;
+use crate::worker::command::{Command, Commands};
 use crate::worker::listings;
 use crate::worker::routing::{CROSS_SLOT, has_key_patterns};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_data::command::Wait;
 use quorate_data::events::Classes;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
@@ -42,6 +43,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Optimistic attempts of a distributed transaction.
 /// At the bound: the keys are locked.
 pub(crate) const LOOKS_MAX: u32 = 3;
+
+/// The interval between attempts to replan held transactions.
+const REPLAN_MS: Millis = 250;
 
 /// Whether keys exist, and their tokens.
 pub(crate) type Versions = BTreeMap<Vec<u8>, (bool, u64)>;
@@ -60,6 +64,8 @@ pub(crate) struct Transactions {
     pub(crate) behind: Vec<TransactionRequest>,
     pub(crate) departed: Departed,
     pub(crate) parted: Parted,
+    /// When `moved` and `parted` were last replanned.
+    replanned_at: Millis,
     /// Clients whose next transaction may begin.
     pub(crate) ended: Vec<Origin>,
     /// When blocking commands reach their next limit.
@@ -71,6 +77,13 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
+    /// Returns when to replan the held transactions, if there are any. A static cluster has them
+    /// too: a shard returns a resent request whose id it has voided.
+    pub(crate) fn replan_deadline(&self) -> Option<Millis> {
+        let is_holding = !self.moved.is_empty() || !self.parted.is_empty();
+        is_holding.then_some(self.replanned_at + REPLAN_MS)
+    }
+
     /// Sets when a transaction is next checked against its limits.
     pub(crate) fn set_due(
         &mut self,
@@ -220,6 +233,21 @@ impl Division {
             Body::Command(commands.pop().expect("it is one command"))
         };
         (shard, body)
+    }
+}
+
+impl TransactionRequest {
+    /// Returns the reply when no further attempt may begin. Nil tells a stream's reader that it has
+    /// caught up, so a read that has never found its streams empty fails with `why` instead.
+    pub(crate) fn give_up(&self, commands: &Commands, now: Millis, why: &str) -> Vec<u8> {
+        let first = self.division.whole.as_ref().and_then(|whole| whole.commands.first());
+        let command = first.and_then(|args| commands.get(args.first()));
+        let reads = matches!(command, Some(Command::Data(spec)) if spec.wait == Some(Wait::ToRead));
+        if reads && !self.has_blocked() && self.interruption.is_none() && !self.is_cancelled(now) {
+            replies::error(why)
+        } else {
+            self.late_reply(now, why)
+        }
     }
 }
 
@@ -600,7 +628,7 @@ impl Worker {
                 Next::Look | Next::Name if self.driver().is_late(&transaction.what) => {
                     let text = "TRYAGAIN timed out on conflicting commands or unreachable \
                          nodes; the command was not executed";
-                    Next::Answer(transaction.what.late_reply(now, text))
+                    Next::Answer(transaction.what.give_up(&self.commands, now, text))
                 }
                 Next::Execute | Next::Ask(_) | Next::Decide
                     if transaction.what.is_cancelled(now) =>
@@ -672,6 +700,7 @@ impl Worker {
 
     /// Replans transactions that a migration interrupted. Runs periodically and after a map change.
     pub(crate) fn replan_transactions(&mut self) {
+        self.cluster.transactions.replanned_at = self.turn.now.mono;
         self.driver().resume_parted();
         for what in take_in_order(&mut self.cluster.transactions.behind) {
             self.on_transaction(what);
@@ -681,7 +710,8 @@ impl Worker {
             if self.driver().is_late(&what) {
                 let text = "TRYAGAIN keys of this command are migrating to another shard; it \
                      was not executed";
-                self.turn.replies.push((origin, what.late_reply(self.turn.now.mono, text)));
+                let reply = what.give_up(&self.commands, self.turn.now.mono, text);
+                self.turn.replies.push((origin, reply));
                 continue;
             }
             if self.cluster.transactions.departed.precedes(origin) {

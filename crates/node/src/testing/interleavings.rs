@@ -426,6 +426,29 @@ fn a_pipeline_stays_in_order_when_its_session_was_dropped() {
     assert_eq!(cluster.nodes[at].text(clients[at]), "+OK|$1|2|+OK|$1|3|+OK|$1|4|");
 }
 
+/// The leader returns a script that needs another shard's key, and a link failure loses that reply.
+#[test]
+fn a_static_cluster_answers_a_returned_script_that_was_resent() {
+    let mut has_held = false;
+    for batches in 0..8 {
+        let (mut cluster, clients) = super::distributed_txn::cluster(1);
+        let [key, other] = [0, 1].map(|shard| super::distributed_txn::key_in(&cluster, "k", shard));
+        let leader = cluster.leader(0).unwrap();
+        let at = (leader + 1) % 3;
+        assert_eq!(cluster.wait(at, clients[at], &format!("SET {key} 1"), 1_000), "+OK|");
+        let line = format!("EVAL \"return redis.call('INCR', '{other}')\" 1 {key}\r\n");
+        cluster.nodes[at].feed(clients[at], line.as_bytes());
+        (0..batches).for_each(|_| _ = cluster.deliver_one());
+        cluster.cut(at, leader, true);
+        cluster.advance(20);
+        cluster.cut(at, leader, false);
+        cluster.advance(1_000);
+        assert_eq!(cluster.nodes[at].text(clients[at]), ":1|", "after {batches} batches");
+        has_held |= super::distributed_txn::reached(&cluster, RarePath::TransactionMoved) > 0;
+    }
+    assert!(has_held);
+}
+
 /// Uncommitted entries are in no table and would keep the shared journal from being trimmed.
 #[test]
 fn a_shard_without_a_majority_keeps_no_old_segments() {

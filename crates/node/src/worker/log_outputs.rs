@@ -133,6 +133,7 @@ impl Worker {
             slowness,
             dynamic,
             waits,
+            self.cluster.transactions.replan_deadline(),
             surveys,
             self.cluster.rollouts.deadline(),
             self.cluster.inquiries.deadline(),
@@ -172,6 +173,9 @@ impl Worker {
         self.tick_swaps();
         self.answer_early_questions();
         self.tick_dynamic();
+        if self.cluster.transactions.replan_deadline().is_some_and(|at| at <= self.turn.now.mono) {
+            self.replan_transactions();
+        }
         self.check_slowness();
         self.scheduler().check_balance();
     }

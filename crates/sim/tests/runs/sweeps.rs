@@ -373,6 +373,27 @@ fn nothing_is_popped_after_a_timeout_or_a_departure() {
 
 #[test]
 #[ignore = "long"]
+fn a_contended_read_of_streams_with_entries_is_not_nil() {
+    let options =
+        Options { load: Some("feeds"), faults_us: 2 * SECOND, shrink_max: 0, ..Options::default() };
+    let grown = Options { grows: true, ..options.clone() };
+    let reshaped = Options { reshapes: true, ..grown.clone() };
+    assert_sound(&run_seed(709234889326, &options));
+    assert_sound(&run_seed(709294889325, &Options { copies: true, ..options }));
+    assert_sound(&run_seed(709340889325, &grown));
+    assert_sound(&run_seed(709404889325, &reshaped));
+    assert_sound(&run_seed(709436889325, &Options { far: true, ..reshaped }));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_static_cluster_resumes_a_returned_request() {
+    let options = Options { load: Some("cold"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(709233889326, &Options { shrink_max: 0, ..options }));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_popped_job_exists() {
     let options = Options { load: Some("jobs"), faults_us: 10 * SECOND, ..Options::default() };
     let mut stats = Stats::default();

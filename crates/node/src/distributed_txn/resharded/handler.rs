@@ -120,7 +120,7 @@ impl Driver<'_> {
         let is_hopeless =
             |slot: &u64, what: &mut TransactionRequest| Some(*slot) < answered || what.until <= now;
         for (_, what) in kept.extract_if(.., is_hopeless) {
-            self.turn.replies.push((what.origin, what.late_reply(now, OVERTAKEN)));
+            self.turn.replies.push((what.origin, what.give_up(self.commands, now, OVERTAKEN)));
         }
         if let Some(conn) = conn {
             conn.wait_for_all();
