@@ -322,3 +322,16 @@ fn a_deferred_message_goes_to_the_subscribers_that_it_counted() {
     let replies = node.run(client, lines) + &node.text(client);
     assert!(replies.contains("|seen|") && !replies.contains("|missed|"), "{replies}");
 }
+
+#[test]
+fn a_script_may_read_but_not_write_after_its_first_write_was_refused() {
+    let mut node = Node::new(1);
+    let client = node.client();
+    node.check(client, "SET a v", "+OK|");
+    node.disk_full(true);
+    let script =
+        |then| format!("EVAL \"redis.pcall('INCR','b') return redis.call('{then}','a')\" 2 a b");
+    node.check(client, &script("GET"), "$1|v|");
+    assert!(node.run(client, &script("DEL")).starts_with("-MISCONF"));
+    node.check(client, "GET a", "$1|v|");
+}
