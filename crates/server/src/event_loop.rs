@@ -429,7 +429,7 @@ impl Shared {
             sent = match client.writer.try_write(&bytes) {
                 Ok(sent) => sent,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
-                // The next read fails too, and disconnects the client.
+                // The client is gone. The next read ends its input.
                 Err(_) => return,
             };
             if sent == bytes.len() {
@@ -684,9 +684,9 @@ impl Shared {
     ) -> Poll<bool> {
         let mut buffer = self.buffer.borrow_mut();
         let mut read = ReadBuf::new(&mut buffer);
-        if std::task::ready!(Pin::new(reader).poll_read(context, &mut read)).is_err() {
-            return Poll::Ready(false);
-        }
+        // A reset ends the input like any close, which is often its cause: an early reply has reached
+        // the closed socket. The commands that were received still execute.
+        let _ = std::task::ready!(Pin::new(reader).poll_read(context, &mut read));
         if self.outlets.inboxes.len() > 1 {
             // The command may depend on state that another worker has already sent to this one.
             self.catch_up(usize::MAX);

@@ -30,6 +30,24 @@ fn refused(data: &Path, args: &[&str], words: &[&str]) {
 }
 
 #[test]
+fn commands_that_were_received_execute_after_a_reset() {
+    const CLIENTS: i64 = 50;
+    let data = tempfile::TempDir::new().unwrap();
+    let node = crate::support::Node::start(data.path(), &["--workers", "2"]);
+    let transaction = "MULTI\r\nINCR a\r\nINCR b\r\nINCR c\r\nINCR d\r\nEXEC\r\n";
+    for _ in 0..CLIENTS {
+        let mut socket = std::net::TcpStream::connect(node.address).unwrap();
+        std::io::Write::write_all(&mut socket, transaction.repeat(2).as_bytes()).unwrap();
+        // Closing with an unread reply resets the connection.
+        socket.peek(&mut [0]).unwrap();
+    }
+    let expected = (2 * CLIENTS).to_string();
+    crate::support::eventually("all transactions execute", || {
+        (node.client().line("GET a").bytes() == expected.as_bytes()).then_some(())
+    });
+}
+
+#[test]
 fn a_port_that_is_taken_is_named() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = taken.local_addr().expect("it is bound");
