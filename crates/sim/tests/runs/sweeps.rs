@@ -387,6 +387,14 @@ fn a_contended_read_of_streams_with_entries_is_not_nil() {
 
 #[test]
 #[ignore = "long"]
+fn a_read_of_streams_with_entries_is_not_nil_in_a_far_cluster() {
+    let options = Options { load: Some("feeds"), faults_us: 10 * SECOND, ..Options::default() };
+    let options = Options { grows: true, reshapes: true, far: true, shrink_max: 0, ..options };
+    assert_sound(&run_seed(709436889326, &options));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_static_cluster_resumes_a_returned_request() {
     let options = Options { load: Some("cold"), faults_us: 10 * SECOND, ..Options::default() };
     assert_sound(&run_seed(709233889326, &Options { shrink_max: 0, ..options }));
