@@ -339,7 +339,7 @@ fn the_timeout_includes_the_wait_for_earlier_commands_that_do_not_block() {
         ("SET {b} 1\r\nBLPOP {a} other {s}", "+OK|*-1|", 3_000),
         ("MSET {b} 1 other 1\r\nBLPOP {a} {s}", "+OK|*-1|", 3_000),
         ("BLPOP {a} 0.5\r\nBLPOP {a} {s}", "*-1|*-1|", 3_500),
-        ("WAIT 5 500\r\nBLPOP {a} {s}", ":2|*-1|", 3_500),
+        ("SET {b} 1\r\nWAIT 5 500\r\nBLPOP {a} {s}", "+OK|:2|*-1|", 3_500),
     ] {
         let mut scene = Scene::new(1, [0, 1]);
         if ms == 3_000 {
@@ -348,7 +348,7 @@ fn the_timeout_includes_the_wait_for_earlier_commands_that_do_not_block() {
         let client = scene.send(lines, 3_000);
         scene.cluster.advance(ms - 50);
         let first = scene.node().text(client);
-        assert_eq!(first.matches('|').count(), 1, "{lines}: {first}");
+        assert_eq!(Some(&*first), replies.strip_suffix("*-1|"), "{lines}");
         scene.cluster.advance(100);
         assert_eq!(first + &scene.node().text(client), replies, "{lines}");
     }
