@@ -1,12 +1,12 @@
 //! `QUORATE BYZANTINE`, the byzantine cases of `QUORATE SPACE`, and reservations in the cluster map.
 
-use super::spaces::Reservation;
+use super::spaces::{Goal, Search};
 use crate::clients::conn::Conn;
 use crate::clients::fanout::fan_out_for;
 use crate::clients::scan::page_of;
 use crate::cluster::change::NOT_YET;
 use crate::cluster::reserved::{check_apart, check_name};
-use crate::cluster::{BYZANTINE_LEVEL, Change};
+use crate::cluster::{BYZANTINE_LEVEL, Change, definitions};
 use crate::protocol::byzantine::{Space, Task, Verb};
 use crate::protocol::event::Effect;
 use crate::protocol::ids::ConnId;
@@ -28,6 +28,9 @@ pub(crate) const USAGE: &str = "ERR QUORATE BYZANTINE has OMIT, and these subcom
 
 const HAS_KEYS: &str = "ERR keys with this prefix exist, and a byzantine space starts empty; \
                         rename or delete them, or choose another prefix";
+
+const SWAP_HIDES_KEYS: &str = "ERR SWAPDB would hide keys that have the prefix of a byzantine \
+                               space in database 0; rename or delete them first";
 
 /// The `COUNT` of each page in the search for keys with a prefix.
 const SCAN_COUNT: &[u8] = if cfg!(test) { b"1" } else { b"10000" };
@@ -80,16 +83,41 @@ fn reserve(worker: &mut Worker, conn: &mut Conn, name: String, prefix: &[u8]) {
         Ok(()) if { byzantine }.any(|other| other == new) => conn.reply().ok(),
         Ok(()) if !worker.topology.has_level(BYZANTINE_LEVEL) => conn.error(NOT_YET),
         Ok(()) => {
-            let reply_id = conn.output.reserve(0);
-            conn.wait_for_last();
-            // A disconnection cancels the client's requests at these workers.
-            conn.forwarded = (0..worker.config.workers).collect();
-            let database = worker.databases.numbers.inside(0);
-            conn.byzantine.reservation =
-                Some(Box::new(Reservation { reply_id, name, prefix: prefix.into(), database }));
-            scan(worker, (conn.id, reply_id), (database, prefix), 0);
+            // The database that had number 0 before any `SWAPDB` is likely to get it back.
+            let mut places = vec![(0, prefix.to_vec())];
+            places.push((worker.databases.numbers.inside(0), prefix.to_vec()));
+            places.dedup();
+            search(worker, conn, places, Goal::Reserve { name, prefix: prefix.into() });
         }
     }
+}
+
+/// Applies `change`, which swaps two database numbers, unless it would hide keys under the prefix
+/// of a byzantine space.
+pub(crate) fn swap(
+    worker: &mut Worker,
+    conn: &mut Conn,
+    numbers: [u8; 2],
+    change: definitions::Change,
+) {
+    match numbers {
+        [0, other] | [other, 0] if other != 0 && !spaces(worker).is_empty() => {
+            let database = worker.databases.numbers.inside(other);
+            let places = spaces(worker).iter().map(|it| (database, it.prefix.clone())).collect();
+            search(worker, conn, places, Goal::Swap(change));
+        }
+        _ => worker.change_definitions(conn, &change),
+    }
+}
+
+fn search(worker: &mut Worker, conn: &mut Conn, places: Vec<(u8, Vec<u8>)>, goal: Goal) {
+    let reply_id = conn.output.reserve(0);
+    conn.wait_for_last();
+    // A disconnection cancels the client's requests at these workers.
+    conn.forwarded = (0..worker.config.workers).collect();
+    let (database, prefix) = places.last().cloned().expect("a search has a place");
+    conn.byzantine.search = Some(Box::new(Search { reply_id, places, goal }));
+    scan(worker, (conn.id, reply_id), (database, &prefix), 0);
 }
 
 /// Requests a page of the ordinary keys with `prefix`, whatever the client's rights and scope.
@@ -113,32 +141,48 @@ fn scan(
     }
 }
 
-/// Continues a reservation with the reply to [`scan`].
-pub(crate) fn on_page(
-    worker: &mut Worker,
-    id: ConnId,
-    mut reservation: Box<Reservation>,
-    page: &[u8],
-) {
-    let slot = reservation.reply_id;
-    let is_last_database = reservation.database == 0;
-    match (page_of(page), worker.shards.db.map().meta()) {
-        (None, _) => worker.on_reply(id, slot, page.to_vec()),
-        (Some((_, [_, ..])), _) => worker.on_reply(id, slot, replies::error(HAS_KEYS)),
-        (Some((0, _)), None) if is_last_database => worker.on_reply(id, slot, b"+OK\r\n".to_vec()),
-        (Some((0, _)), Some(meta)) if is_last_database => {
-            let change = Change::Reserve(reservation.name, reservation.prefix);
+/// Continues a search with the reply to [`scan`].
+pub(crate) fn on_page(worker: &mut Worker, id: ConnId, mut search: Box<Search>, page: &[u8]) {
+    let slot = search.reply_id;
+    let cursor = match (page_of(page), &search.goal) {
+        (None, _) => return worker.on_reply(id, slot, page.to_vec()),
+        (Some((_, [_, ..])), Goal::Reserve { .. }) => {
+            return worker.on_reply(id, slot, replies::error(HAS_KEYS));
+        }
+        (Some((_, [_, ..])), Goal::Swap(_)) => {
+            return worker.on_reply(id, slot, replies::error(SWAP_HIDES_KEYS));
+        }
+        (Some((cursor, _)), _) => cursor,
+    };
+    if cursor == 0 {
+        search.places.pop();
+    }
+    let Some((database, prefix)) = search.places.last().cloned() else {
+        return finish(worker, (id, slot), search.goal);
+    };
+    let Some(client) = worker.clients.connected.get_mut(&id) else { return };
+    client.conn.byzantine.search = Some(search);
+    scan(worker, (id, slot), (database, &prefix), cursor);
+}
+
+fn finish(worker: &mut Worker, (id, slot): (ConnId, u64), goal: Goal) {
+    match (goal, worker.shards.db.map().meta()) {
+        (Goal::Reserve { .. }, None) => worker.on_reply(id, slot, b"+OK\r\n".to_vec()),
+        (Goal::Reserve { name, prefix }, Some(meta)) => {
+            let change = Change::Reserve(name, prefix);
             let origin = Origin::Remote { worker: worker.id, conn: id, slot };
             worker.request(meta, origin, Proto::Resp2, Body::Change(Box::new(change)));
         }
-        (Some((cursor, _)), _) => {
-            let Some(client) = worker.clients.connected.get_mut(&id) else { return };
-            if cursor == 0 {
-                reservation.database = 0;
+        (Goal::Swap(change), _) => {
+            let Some(mut client) = worker.clients.connected.remove(&id) else { return };
+            let conn = &mut client.conn;
+            conn.output.fill(slot, Vec::new());
+            conn.parked = None;
+            worker.change_definitions(conn, &change);
+            if conn.parked.is_none() {
+                worker.clients.resumed.push(id);
             }
-            let (database, prefix) = (reservation.database, reservation.prefix.clone());
-            client.conn.byzantine.reservation = Some(reservation);
-            scan(worker, (id, slot), (database, &prefix), cursor);
+            worker.put_back(client);
         }
     }
 }

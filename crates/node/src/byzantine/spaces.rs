@@ -1,6 +1,7 @@
 //! The byzantine spaces that a worker knows, and each client's state in them.
 
 use crate::cluster::ClusterMap;
+use crate::cluster::definitions;
 use crate::protocol::byzantine::Space;
 use crate::protocol::request::Args;
 use crate::worker::command::Command;
@@ -31,25 +32,30 @@ pub(crate) struct Session {
     pub(super) awaited: Option<Box<(u64, Awaited)>>,
     /// `QUORATE BYZANTINE OMIT`: commands on all keys skip these spaces.
     pub(super) omits: bool,
-    pub(super) reservation: Option<Box<Reservation>>,
+    pub(super) search: Option<Box<Search>>,
 }
 
-/// A `QUORATE BYZANTINE RESERVE` that is searching for keys with its prefix.
+/// A command that waits for a search of the keys that it would hide under a byzantine prefix.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub(crate) struct Search {
     pub(super) reply_id: u64,
-    pub(super) name: String,
-    pub(super) prefix: Vec<u8>,
-    /// The database being searched: the one that has number 0, then the one that had it before any
-    /// `SWAPDB`.
-    pub(super) database: u8,
+    /// The internal databases and prefixes that remain. The last one is being searched.
+    pub(super) places: Vec<(u8, Vec<u8>)>,
+    pub(super) goal: Goal,
+}
+
+/// What happens if a [`Search`] finds no key.
+#[derive(Debug)]
+pub(super) enum Goal {
+    Reserve { name: String, prefix: Vec<u8> },
+    Swap(definitions::Change),
 }
 
 impl Session {
-    /// Takes the reservation that waits for this reply, if there is one.
+    /// Takes the search that waits for this reply, if there is one.
     #[inline]
-    pub(crate) fn take_reservation(&mut self, reply_id: u64) -> Option<Box<Reservation>> {
-        self.reservation.take_if(|it| it.reply_id == reply_id)
+    pub(crate) fn take_search(&mut self, reply_id: u64) -> Option<Box<Search>> {
+        self.search.take_if(|it| it.reply_id == reply_id)
     }
 }
 

@@ -62,7 +62,9 @@ fn the_space_stays_in_database_0() {
     it.local("SELECT 1\r\nSET l:a other", "+OK|+OK|");
     it.local("MOVE l:a 0", "-CROSSSLOT");
     it.local("COPY l:a l:b DB 0", "-CROSSSLOT");
-    it.local("SWAPDB 0 1\r\nSELECT 0", "+OK|+OK|");
+    it.local("SWAPDB 0 1\r\nSWAPDB 1 0", "first|-ERR SWAPDB would hide keys");
+    it.local("SWAPDB 1 2\r\nSWAPDB 0 0\r\nSWAPDB 0 2", "+OK|+OK|-ERR SWAPDB would hide keys");
+    it.local("SET a 1\r\nSWAPDB 0 1\r\nSELECT 0\r\nGET a", "+OK|+OK|+OK|$1|1|");
     assert_eq!(it.diverted("GET l:a", "$-1|").1, "$-1|");
 }
 
@@ -148,4 +150,10 @@ fn a_cluster_does_not_reserve_a_prefix_that_has_keys() {
     assert_eq!(cluster.run(at, client, "QUORATE SCOPE NODE"), "+OK|");
     check_reserve(|line| cluster.wait(at, client, line, 10_000), ":0|");
     assert!(cluster.wait(at, client, "GET h[r]*1", 1_000).starts_with("-BYZANTINE"));
+
+    let mut run = |line| cluster.wait(at, client, line, 10_000);
+    assert_eq!([run("SELECT 1"), run("MSET h[r]*1 kept marker 1")], ["+OK|", "+OK|"]);
+    assert!(run("SWAPDB 0 1").starts_with("-ERR SWAPDB would hide keys"));
+    assert_eq!([run("GETDEL h[r]*1"), run("SWAPDB 0 1")], ["$4|kept|", "+OK|"]);
+    assert_eq!([run("SELECT 0"), run("GET marker")], ["+OK|", "$1|1|"]);
 }
