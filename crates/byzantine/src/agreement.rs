@@ -123,9 +123,10 @@ impl Agreement {
         self.blocks.retain(|digest, (_, block)| block.index >= next && Some(*digest) == locked);
     }
 
-    /// Returns the index of this replica's last vote.
-    pub(crate) fn voted_index(&self) -> Index {
-        self.vote_state.last().map_or(0, |vote| vote.index)
+    /// Whether this replica once had block `next`, and now lacks it.
+    pub(crate) fn has_lost(&self, next: Index) -> bool {
+        let locked = self.vote_state.lock().and_then(|lock| self.block(&lock.data.block));
+        self.vote_state.proves_loss(next, locked.is_some())
     }
 
     /// Returns the proposer of the current round.

@@ -13,6 +13,8 @@ pub struct Export {
     table: Box<dyn Table>,
     /// The blocks after the table's checkpoint.
     blocks: Vec<Arc<Block>>,
+    /// The last of them, if the replica has lost later ones.
+    lost_after: Option<Index>,
 }
 
 /// The data after one block.
@@ -38,7 +40,7 @@ pub enum ExportError {
         /// The last block in the journal.
         last: Index,
     },
-    /// The replica has voted on later blocks than its files hold.
+    /// The replica once had later blocks than its files hold.
     Incomplete {
         /// The last block that they hold.
         last: Index,
@@ -53,12 +55,19 @@ pub enum ExportError {
 }
 
 impl Export {
-    pub(crate) fn new(table: Box<dyn Table>, blocks: Vec<Arc<Block>>) -> Self {
-        Self { table, blocks }
+    pub(crate) fn new(
+        table: Box<dyn Table>,
+        blocks: Vec<Arc<Block>>,
+        lost_after: Option<Index>,
+    ) -> Self {
+        Self { table, blocks, lost_after }
     }
 
     /// Rebuilds the state in memory.
     pub fn rebuild(self) -> Result<ExportedState, ExportError> {
+        if let Some(last) = self.lost_after {
+            return Err(ExportError::Incomplete { last });
+        }
         ExportedState::replay(open(self.table)?, &self.blocks, None)
     }
 }
@@ -68,13 +77,17 @@ impl ExportedState {
     /// state, provided that the files are complete and contradict no certified hash.
     pub fn recover(restored: &Restored, until: Option<Index>) -> Result<Self, ExportError> {
         let machine = open((restored.table)())?;
-        let log = restored.log(&machine.charter().space, machine.next() - 1);
-        let StoredLog { vote_state, decided, locked } = log.ok_or(ExportError::CorruptVotes)?;
+        let checkpoint = machine.next() - 1;
+        let log = restored.log(&machine.charter().space, checkpoint);
+        let log = log.ok_or(ExportError::CorruptVotes)?;
+        let next = log.last_consecutive(checkpoint) + 1;
+        let StoredLog { vote_state, decided, locked } = log;
         let mut blocks = Vec::from_iter(decided.into_iter().map(|decided| decided.block));
-        let next = machine.next() + blocks.len() as Index;
-        if until.is_none() && vote_state.last().is_some_and(|vote| vote.index > next) {
+        let has_gap = blocks.last().is_some_and(|block| block.index > next);
+        if until.is_none() && (has_gap || vote_state.proves_loss(next, locked.is_some())) {
             return Err(ExportError::Incomplete { last: next - 1 });
         }
+        blocks.retain(|block| block.index < next);
         // A block is acknowledged before its certificate is synced.
         blocks.extend(locked.filter(|block| block.index == next));
         let state = Self::replay(machine, &blocks, until)?;

@@ -64,12 +64,27 @@ pub enum ReplicaState {
     ClockSkew,
     /// It lags.
     Behind,
+    /// It has lost blocks that no reachable replica has. Only the replica itself knows this.
+    Lost,
+}
+
+impl Report {
+    /// Notes that replica `id` has lost the blocks after `last`.
+    pub(crate) fn note_loss(&mut self, id: MemberId, last: Index) {
+        let has_them = |it: &ReplicaReport| it.state != ReplicaState::Down && it.index > last;
+        if !self.replicas.iter().any(|it| it.id != id && has_them(it))
+            && let Some(replica) = self.replicas.iter_mut().find(|it| it.id == id)
+        {
+            (replica.state, replica.index) = (ReplicaState::Lost, last);
+        }
+    }
 }
 
 impl ReplicaState {
     /// Returns the name that `status` shows.
     pub fn name(self) -> &'static str {
-        ["ok", "down", "wrong", "fetching", "other-charter", "clock-skew", "behind"][self as usize]
+        ["ok", "down", "wrong", "fetching", "other-charter", "clock-skew", "behind", "lost"]
+            [self as usize]
     }
 }
 

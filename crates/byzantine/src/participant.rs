@@ -216,7 +216,11 @@ impl Participant {
 
     /// Returns this member's view of the space.
     pub fn report(&self, now: Time) -> Report {
-        self.monitor.report(now.mono, &self.charter())
+        let mut report = self.monitor.report(now.mono, &self.charter());
+        if let Some(last) = self.replica.as_ref().and_then(Replica::lost_after) {
+            report.note_loss(self.me, last);
+        }
+        report
     }
 
     /// Returns how long the gateway has waited for its current answer.

@@ -24,10 +24,18 @@ pub struct Restored {
 /// The decoded journal.
 pub(crate) struct StoredLog {
     pub(crate) vote_state: VoteState,
-    /// The consecutive blocks after the checkpoint.
+    /// The blocks after the checkpoint, in order. There is a gap if the table was lost.
     pub(crate) decided: VecDeque<Certified>,
     /// The block of the vote state's lock.
     pub(crate) locked: Option<Arc<Block>>,
+}
+
+impl StoredLog {
+    /// Returns the last block that follows `checkpoint` without a gap.
+    pub(crate) fn last_consecutive(&self, checkpoint: Index) -> Index {
+        let blocks = self.decided.iter().zip(checkpoint + 1..);
+        checkpoint + blocks.take_while(|(it, index)| it.block.index == *index).count() as Index
+    }
 }
 
 impl Restored {
@@ -39,9 +47,11 @@ impl Restored {
             let batch = |bytes: &[u8]| Batch::decode(space, bytes).map(Arc::new);
             Block::decode(self.entries.get(&(2 * index))?, batch)
         };
-        let decided = (checkpoint + 1..).map_while(|index| {
-            let certificate = Certificate::decode(self.entries.get(&last_entry_of(index))?)?;
-            Some(Certified { certificate, block: block(index)? })
+        let later = self.entries.range(last_entry_of(checkpoint + 1)..);
+        let decided = later.filter(|(at, _)| *at % 2 == 1).filter_map(|(at, bytes)| {
+            let certificate = Certificate::decode(bytes)?;
+            let block = block(at / 2).filter(|block| block.digest == certificate.data.block)?;
+            Some(Certified { certificate, block })
         });
         let locked = vote_state.lock().and_then(|lock| {
             block(lock.data.index).filter(|block| block.digest == lock.data.block)

@@ -28,6 +28,12 @@ impl VoteState {
         self.lock.as_ref()
     }
 
+    /// Whether the votes prove that the replica once had block `next`, which it now lacks.
+    pub(crate) fn proves_loss(&self, next: Index, has_locked_block: bool) -> bool {
+        self.position().0 > next
+            || !has_locked_block && self.lock().is_some_and(|lock| lock.data.index == next)
+    }
+
     pub(crate) fn votes_in(&self, index: Index, round: Round) -> &[VoteData] {
         if self.position() == (index, round) { &self.votes } else { &[] }
     }

@@ -1,6 +1,6 @@
 use super::world::World;
 use super::{WRITER, command, repeated, words};
-use crate::{ExportError, ExportedState, Notice, Request};
+use crate::{ExportError, ExportedState, Notice, ReplicaState, Request};
 use quorate_base::Index;
 use quorate_data::table::Table as _;
 use quorate_resp::Proto;
@@ -250,4 +250,66 @@ fn an_export_has_the_last_acknowledged_block_after_a_power_cut() {
     restored.entries.clear();
     let error = ExportedState::recover(&restored, None).err();
     assert_eq!(error, Some(ExportError::Incomplete { last: first }));
+}
+
+/// Stops all replicas after `increments` blocks beyond a checkpoint, and returns the last block.
+fn stopped_after(increments: usize) -> (World, Index) {
+    let mut world = World::quiet();
+    checkpoint(&mut world);
+    (0..increments).for_each(|_| drop(call(&mut world, "INCR l:n")));
+    world.run(50);
+    let last = world.executed(0);
+    (0..4).for_each(|at| world.crash_after_flushes(at, usize::MAX));
+    (world, last)
+}
+
+fn own_state(world: &mut World, at: usize) -> ReplicaState {
+    let (now, id) = (world.time(at), world.nodes[at].id);
+    world.process(at).report(now).replicas.iter().find(|it| it.id == id).unwrap().state
+}
+
+#[test]
+fn the_last_copy_of_a_block_outlives_the_transfer_of_a_table() {
+    let (mut world, last) = stopped_after(3);
+    world.nodes[0].disk.lose_table();
+    (1..4).for_each(|at| world.nodes[at].disk.lose_blocks(last - 1..));
+    (0..4).for_each(|at| world.start(at));
+    assert!(world.run_until(5_000, |world| (0..4).all(|at| world.executed(at) == last)));
+    assert_eq!((transfers(&world, 0), call(&mut world, "INCR l:n")), (1, ":4|".into()));
+}
+
+#[test]
+fn replicas_report_lost_blocks_and_refuse_exports_until_one_has_them() {
+    // With one lost block, only the lock shows that it existed.
+    for lost in [1, 2] {
+        let (mut world, last) = stopped_after(3);
+        let last = last - lost;
+        for at in 1..4 {
+            world.nodes[at].disk.lose_blocks(last + 1..);
+            world.start(at);
+        }
+        world.run(1_000);
+        for at in 1..4 {
+            assert_eq!(own_state(&mut world, at), ReplicaState::Lost);
+            let running = world.process(at).export().unwrap().rebuild();
+            for refused in [running, export(&world, at, None)] {
+                assert_eq!(refused.err(), Some(ExportError::Incomplete { last }));
+            }
+            assert_eq!(export(&world, at, Some(last)).unwrap().index(), last);
+        }
+        world.start(0);
+        assert_eq!(call(&mut world, "INCR l:n"), ":4|");
+        world.run(1_000);
+        (0..4).for_each(|at| assert_eq!(own_state(&mut world, at), ReplicaState::Ok));
+    }
+}
+
+#[test]
+fn an_export_stops_at_a_gap_in_the_journal() {
+    let (mut world, last) = stopped_after(3);
+    world.nodes[0].disk.lose_blocks(last - 1..last);
+    assert_eq!(export(&world, 0, None).err(), Some(ExportError::Incomplete { last: last - 2 }));
+    let first = checkpoint_of(&world, 0);
+    let error = ExportError::OutOfRange { first, last: last - 2 };
+    assert_eq!(export(&world, 0, Some(last)).err(), Some(error));
 }

@@ -55,6 +55,10 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
                 "start its node, accept the charter there, and open its port; if its disk is \
                        lost, replace it in the charter"
             }
+            "lost" => {
+                "start and upgrade the other replicas. If none has the blocks, keep all directories \
+                 and follow \"Resume a stopped space\" in docs/byzantine.md"
+            }
             "other-charter" => "compare the members' `quorate space charter`",
             "clock-skew" => "synchronise the members' clocks",
             _ => "wait; if it stays behind, check its disk and network",

@@ -17,7 +17,8 @@ pub struct ByzantineSpace {
     pub views: Vec<ByzantineStatus>,
 }
 
-/// A replica in the state that most members see, or as wrong if any has caught it.
+/// A replica in the state that most members see, as wrong if any has caught it, or as lost if it
+/// says so.
 #[derive(Clone, Debug, Serialize)]
 pub struct Replica {
     /// That state.
@@ -57,7 +58,7 @@ fn merge(mut views: Vec<ByzantineStatus>) -> Option<ByzantineSpace> {
         let in_state = |state| reports.clone().filter(move |(_, it)| it.state == state);
         let weight = |state: &&'static str| {
             let count = in_state(*state).count();
-            (*state == "wrong" && count > 0, count)
+            (*state == "lost" && count > 0, *state == "wrong" && count > 0, count)
         };
         let state = ByzantineReplica::STATES.into_iter().max_by_key(weight)?;
         let status = in_state(state).map(|it| it.1).max_by_key(|it| (it.faults, it.index))?.clone();
@@ -69,11 +70,15 @@ fn merge(mut views: Vec<ByzantineStatus>) -> Option<ByzantineSpace> {
 impl Replica {
     /// Describes its state as the end of a sentence, unless that is `ok`.
     pub fn problem(&self) -> Option<String> {
-        let ByzantineReplica { state, address, last_fault, clock_offset_ms, .. } = &self.status;
+        let ByzantineReplica { state, address, index, last_fault, clock_offset_ms, .. } =
+            &self.status;
         Some(match state.as_str() {
             "ok" => return None,
             "wrong" => format!("{last_fault}, according to {}", self.seen_by.join(", ")),
             "down" => format!("is unreachable at {address}"),
+            "lost" => {
+                format!("has lost the blocks after {index}, and no reachable replica has them")
+            }
             "other-charter" => "has accepted a different charter".into(),
             "clock-skew" => format!("has a clock that differs by {} s", clock_offset_ms / 1000),
             _ => "is catching up".into(),

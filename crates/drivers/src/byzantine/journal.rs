@@ -8,6 +8,9 @@
 //!
 //! The key is in the journal so that it is lost with the votes: a replica that has forgotten them
 //! cannot sign contradicting ones.
+//!
+//! A replica that fetches a block again cuts off the later ones by writing it. Their certificates
+//! are still valid, and they may be the last copies, so recovery reads them back.
 
 use quorate_base::{Index, ShardId};
 use quorate_byzantine::{Frame, Record as SpaceRecord, Restored, last_entry_of};
@@ -58,7 +61,10 @@ impl<D: Disk> SpaceJournal<D> {
             recovered.shards.get(&KEY).ok_or("its journal is lost, so its key must be replaced")?;
         let key = key.state.strip_prefix(&[FORMAT]).and_then(|seed| seed.try_into().ok());
         let key = key.ok_or("a newer release has written its journal")?;
-        let journal = Self { journal, buffered: Vec::new(), awaited: None };
+        // Trimming ignores these until they are written again. It follows a flush, and so a sync.
+        let cut_off = recovered.cut_off.get(&BLOCKS).into_iter().flatten();
+        let buffered = cut_off.map(|it| Record { shard: BLOCKS, body: Body::Entry(it.clone()) });
+        let journal = Self { journal, buffered: buffered.collect(), awaited: None };
         Ok((journal, key, restored(recovered, table)))
     }
 
@@ -117,7 +123,8 @@ impl<D: Disk> SpaceJournal<D> {
 
 fn restored(mut recovered: Recovered, table: Box<dyn Fn() -> Box<dyn Table> + Send>) -> Restored {
     let mut take = |shard| recovered.shards.remove(&shard).unwrap_or_default();
-    let RecoveredShard { state, entries } = take(BLOCKS);
+    let RecoveredShard { state, mut entries } = take(BLOCKS);
+    entries.extend(recovered.cut_off.remove(&BLOCKS).unwrap_or_default());
     let entries = entries.into_iter().map(|it| (it.index, Arc::unwrap_or_clone(it.payload)));
     Restored {
         table,
@@ -133,10 +140,37 @@ mod tests {
     use quorate_data::table::NoTable;
     use quorate_storage::journal::MemoryDisk;
 
+    fn open(disk: MemoryDisk) -> Result<(SpaceJournal<MemoryDisk>, [u8; 32], Restored), String> {
+        SpaceJournal::open(disk, SEGMENT_BYTES_MIN, Box::new(|| Box::new(NoTable)))
+    }
+
+    #[test]
+    fn entries_that_were_cut_off_are_read_back_and_outlive_trimming() {
+        let write = |journal: &mut SpaceJournal<_>, indexes: std::ops::Range<u64>, version| {
+            for index in indexes {
+                let bytes = vec![version; SEGMENT_BYTES_MIN as usize / 3];
+                let records = vec![SpaceRecord::Entry(index, bytes)];
+                journal.push(Frame { ticket: index, records, sync: true });
+                journal.write(true).unwrap();
+            }
+        };
+        let versions = |it: Restored| Vec::from_iter(it.entries.range(4..).map(|(_, it)| it[0]));
+        let disk = SpaceJournal::create(MemoryDisk::default(), 1, &[7; 32]).unwrap();
+        let (mut journal, ..) = open(disk).unwrap();
+        write(&mut journal, 2..12, 1);
+        write(&mut journal, 4..10, 2);
+        write(&mut journal, 4..7, 3);
+        for _ in 0..2 {
+            let restored;
+            (journal, _, restored) = open(journal.journal.into_disk()).unwrap();
+            assert_eq!(versions(restored), [3, 3, 3, 2, 2, 2, 1, 1]);
+            journal.write(true).unwrap();
+            journal.trim(1).unwrap();
+        }
+    }
+
     #[test]
     fn a_pending_audit_outlives_votes_trimming_and_restarts() {
-        let open =
-            |disk| SpaceJournal::open(disk, SEGMENT_BYTES_MIN, Box::new(|| Box::new(NoTable)));
         let mut disk = SpaceJournal::create(MemoryDisk::default(), 1, &[7; 32]).unwrap();
         for unaudited in [None, Some(5), Some(9), None] {
             let (mut journal, ..) = open(disk).unwrap();

@@ -82,8 +82,8 @@ pub struct ByzantineRight {
 
 impl ByzantineReplica {
     /// All states, from the best to the worst.
-    pub const STATES: [&str; 7] =
-        ["ok", "behind", "fetching", "clock-skew", "other-charter", "down", "wrong"];
+    pub const STATES: [&str; 8] =
+        ["ok", "behind", "fetching", "clock-skew", "other-charter", "down", "wrong", "lost"];
 }
 
 /// Appends the spaces that the map reserves and that this node does not host.

@@ -99,6 +99,12 @@ fn lost_files_do_not_pass_for_an_empty_space() {
     std::fs::remove_dir_all(it.place.data("m0/byzantine/ledger/store")).expect("it exists");
     it.nodes[0].start_again();
     it.fails("space export ledger all.rdb --at @0", "fetching");
+    it.wait_for_states(0, "m0=lost");
+    for line in ["status --at @0", "space show ledger --at @0"] {
+        let text = Vec::from_iter(it.run(line).1.split_whitespace()).join(" ");
+        assert!(text.contains("has lost the blocks after 0"), "{text}");
+        assert!(text.contains("Resume a stopped space"), "{text}");
+    }
     std::fs::remove_file(it.place.data("m4/byzantine/ledger/charter.toml")).expect("it exists");
     let exit = run_to_end(free_address(), &it.place.data("m4"), &[]);
     assert!(exit.stderr.contains("copy it from another member"), "{}", exit.stderr);

@@ -101,8 +101,8 @@ pub(super) fn explain(error: ExportError) -> String {
             format!("the replica can export only blocks {first} to {last}")
         }
         ExportError::Incomplete { last } => format!(
-            "the replica has lost the blocks after {last}; use another one, or accept the loss with \
-             --data and --block {last}"
+            "the replica has lost the blocks after {last}. Unless it is fetching them, use another \
+             one, or accept the loss with --data and --block {last}"
         ),
         ExportError::Diverged { index, last } => format!(
             "at this replica, the result of block {index} differs from the one that the quorum \

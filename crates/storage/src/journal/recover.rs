@@ -23,6 +23,9 @@ use std::sync::Arc;
 pub struct Recovered {
     /// The shards that have records, counting from each one's last tombstone.
     pub shards: BTreeMap<ShardId, RecoveredShard>,
+    /// The entries beyond a shard's last one, which a write at a lower index has cut off, by index.
+    /// They remain only until their segment is trimmed.
+    pub cut_off: BTreeMap<ShardId, VecDeque<Entry>>,
     /// Recovery statistics.
     pub report: Report,
 }
@@ -480,12 +483,18 @@ impl Recovered {
             Item::Entry { shard, term, index, payload } => {
                 let entries = &mut self.shards.entry(shard).or_default().entries;
                 if entries.last().is_some_and(|last| last.index >= index) {
-                    entries.truncate(entries.partition_point(|entry| entry.index < index));
+                    let replaced = entries.drain(entries.partition_point(|it| it.index < index)..);
+                    let cut_off = self.cut_off.entry(shard).or_default();
+                    replaced.rev().for_each(|entry| cut_off.push_front(entry));
+                }
+                if let Some(cut_off) = self.cut_off.get_mut(&shard) {
+                    while cut_off.pop_front_if(|entry| entry.index <= index).is_some() {}
                 }
                 entries.push(Entry { term, index, payload: Arc::new(payload.to_vec()) });
             }
             Item::State { shard, state: [] } => {
                 self.shards.remove(&shard);
+                self.cut_off.remove(&shard);
             }
             Item::State { shard, state } => {
                 self.shards.entry(shard).or_default().state = state.to_vec();

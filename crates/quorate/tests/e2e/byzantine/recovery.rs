@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 const ADOPTED: &str = "adopted the quorum's state hash";
 const AUDITED: &str = "the data equals that of other replicas";
+const TRANSFERRED: &str = "installed a snapshot";
 const DIVERGED: &str = "differs from the quorum's";
 
 /// Starts a space whose members all run release c345f54.
@@ -118,6 +119,44 @@ fn an_upgrade_from_c345f54_revives_a_space_that_a_scan_has_stopped() {
     expect_all_data(&it);
     checkpoint(&mut it.client());
     it.nodes[..GATEWAY].iter().for_each(|node| wait_for_log(node, AUDITED));
+    expect_all_data(&it);
+}
+
+#[test]
+#[ignore = "needs the releases"]
+fn an_upgrade_from_c345f54_reads_back_the_blocks_that_its_transfers_cut_off() {
+    const MARKER: &str = "l:before-the-scan";
+    let mut it = released_ledger();
+    delete_many(&mut it.client());
+    check(&mut it.client(), &format!("EXISTS {MARKER}"), "0");
+    scan_and_write(&mut it.client());
+    let copies_in_journal = |node: &Node, text: &str| -> usize {
+        let files = files_in(&node.launch.data.join("byzantine/ledger/journal"));
+        files.values().map(|bytes| String::from_utf8_lossy(bytes).matches(text).count()).sum()
+    };
+    // The next block makes the decision durable.
+    check(&mut it.client(), "EXISTS l:after-the-write", "0");
+    for node in &it.nodes[..GATEWAY] {
+        eventually("the write", || (copies_in_journal(node, "l:after-the") > 0).then_some(()));
+    }
+    // Each replica diverges, fetches the blocks up to the `SCAN` again, and cuts off the others.
+    for node in &mut it.nodes[..2] {
+        node.kill();
+        node.start_again();
+        eventually("two transfers", || {
+            (node.stderr().matches(TRANSFERRED).count() > 1).then_some(())
+        });
+        node.kill();
+    }
+    it.nodes[2..GATEWAY].iter_mut().for_each(|node| drop(node.kill()));
+    let before = [2, 3].map(|at| (at, copies_in_journal(&it.nodes[at], MARKER)));
+    it.nodes[..GATEWAY].iter_mut().for_each(Node::start_again);
+    for (at, copies) in before {
+        eventually("a rewrite", || {
+            (copies_in_journal(&it.nodes[at], MARKER) > copies).then_some(())
+        });
+    }
+    it.nodes.iter_mut().for_each(upgrade);
     expect_all_data(&it);
 }
 
