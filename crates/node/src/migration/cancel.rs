@@ -6,6 +6,9 @@
 //! The source confirms only while it has no seal, and starts no further attempt. So no attempt can
 //! open the keys at the target, and the source has served every write. An existing seal is resolved as
 //! usual: the keys open, or the next attempt lifts it.
+//!
+//! A forced recovery can make the source forget its seal. So a target that has opened the keys never
+//! deletes them: it reports the migration as complete, and they migrate back.
 
 use quorate_base::{Index, Millis};
 

@@ -487,14 +487,19 @@ impl Worker {
                 }
                 _ => continue,
             };
+            let is_opened = share.as_ref().is_some_and(|share| share.role == Role::Opened);
             let Some(fence) = self.shards.replica(shard).moves.fences.get(&id).copied() else {
-                self.fence_migration(shard, id, share, map.version);
+                self.fence_migration(shard, id, share.filter(|_| !is_opened), map.version);
                 continue;
             };
             if now >= fence.confirms_at && self.eventual_view().is_agreed(shard, fence.index) {
                 let fence = Fence { confirms_at: now + REPEAT_MS, ..fence };
                 self.shards.replica(shard).moves.fences.insert(id, fence);
-                self.submit_change(Change::Undo(UndoChange::Confirm { migration: id, stage }));
+                self.submit_change(if is_opened {
+                    Change::MigrationComplete(id)
+                } else {
+                    Change::Undo(UndoChange::Confirm { migration: id, stage })
+                });
             }
         }
     }

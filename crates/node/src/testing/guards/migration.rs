@@ -10,10 +10,12 @@ use crate::protocol::peer::delivery::Piece;
 use crate::protocol::peer::message::{Body, PeerMessage, Request};
 use crate::testing::blocked_moves::create_unchecked;
 use crate::testing::distributed_txn::key_in;
-use crate::testing::layout::{cluster_of, reached};
+use crate::testing::eventual::until;
+use crate::testing::layout::{check, cluster_of, reached};
 use quorate_base::ShardId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
+use quorate_data::keyspace::slot_ownership::Role;
 
 const TARGET: ShardId = 0;
 const SOURCE: ShardId = 1;
@@ -180,6 +182,39 @@ fn a_leader_with_an_old_map_does_not_resume_a_cancelled_migration() {
     net.advance(2 * LOOK_MS);
     assert!(net.cluster.nodes[C].map().unwrap().cancelling.is_empty());
     assert!(net.cluster.nodes[C].workers[0].shards.replica(SOURCE).moves.outgoing.is_none());
+}
+
+#[test]
+fn an_undo_keeps_the_writes_of_the_target_if_a_recovered_source_has_forgotten_its_seal() {
+    let (mut net, _) = network();
+    let key = key_in(&net.cluster, "m:", SOURCE);
+    net.check(A, &format!("SET {key} old"), "+OK|");
+    create_unchecked(&mut net.cluster, 1);
+    net.run_until(|net| is_sealed(net));
+    // C misses the seal, and the meta group does not hear that the keys have moved.
+    net.delay(A, C, Lane::Log(SOURCE));
+    net.delay(A, B, Lane::Requests(META));
+    net.run_until(|net| {
+        let ownership = net.cluster.nodes[A].workers[0].shards.db.shard(SOURCE).ownership();
+        ownership.shares.iter().any(|share| share.role == Role::Given)
+    });
+    net.check(A, &format!("SET {key} new"), "+OK|");
+    net.check(B, "QUORATE SPACE DROP m KEEP strong", ":0|");
+    net.advance(100);
+
+    let mut cluster = net.cluster;
+    cluster.crash(A);
+    cluster.crash(B);
+    cluster.advance(3_000);
+    for shard in [META, TARGET, SOURCE] {
+        check(&mut cluster, C, &format!("QUORATE RECOVER {shard}"), "+OK|");
+    }
+    for lost in [A, B] {
+        let node = (lost + 1).to_string();
+        assert_eq!(cluster.change(C, Change::Forget { node }), ":0\r\n");
+    }
+    until(&mut cluster, "undone", |it| it.nodes[C].map().unwrap().spaces.len() == 1);
+    check(&mut cluster, C, &format!("GET {key}"), "$3|new|");
 }
 
 /// A cluster with one key in the source, whose value is `old`.
