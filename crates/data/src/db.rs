@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::eventual::Amount;
 use crate::keyspace::access_stats::Usage;
 use crate::keyspace::coll_mut::CollMut;
-use crate::keyspace::events::Classes;
+use crate::keyspace::events::{Classes, Wanted};
 use crate::keyspace::lookup::Depth;
 use crate::keyspace::watchers::Author;
 use crate::keyspace::{Expiry, Keyspace};
@@ -57,7 +57,7 @@ pub struct Db {
     keeps_expired: bool,
     /// Caches the last routed key and its place, because execution looks it up again.
     routed: (SmallVec<[u8; 32]>, Place),
-    pub(crate) wanted_events: Classes,
+    pub(crate) wanted_events: Wanted,
     /// Whether changed keys are recorded for client-side caching.
     follows_changes: bool,
     /// The writing client, if it opted out of its own invalidations (`NOLOOP`).
@@ -82,7 +82,7 @@ impl Db {
             referred: None,
             keeps_expired: false,
             routed,
-            wanted_events: Classes::default(),
+            wanted_events: Wanted::default(),
             follows_changes: false,
             author: None,
             reading: false,
@@ -546,7 +546,7 @@ impl Db {
         match value {
             Value::String(bytes, raw) => {
                 let expiry = expiry.map_or(Expiry::Never, Expiry::At);
-                if self.wanted_events.has(Classes::NEW) {
+                if self.wanted_events.classes.has(Classes::NEW) {
                     // As in Redis, the key then counts as new.
                     self.delete(key)?;
                 }

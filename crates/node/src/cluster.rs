@@ -185,6 +185,9 @@ pub(crate) const ONE_SERVER_LEVEL: u32 = 16;
 /// ACL rules may name actions, such as `quorate|space|list`, and the subcommands of `SENTINEL`.
 pub(crate) const ACTION_RULES_LEVEL: u32 = 17;
 
+/// A keyspace event may carry the number that its database had at the write.
+pub(crate) const EVENT_NUMBERS_LEVEL: u32 = 17;
+
 /// Each script of a batch has its own id for `QUORATE OUTCOME`.
 pub(crate) const MEMBER_IDS_LEVEL: u32 = 17;
 

@@ -91,6 +91,6 @@ impl Db {
         // Subcommands that only inspect a value's storage cause no miss.
         let sub = args.get(1).and_then(|name| spec.sub_named(name));
         let misses = sub.is_none_or(|sub| sub.key_uses(args).0 != KeyUse::LOOK);
-        self.set_reading(misses && self.wanted_events.has(Classes::MISS));
+        self.set_reading(misses && self.wanted_events.classes.has(Classes::MISS));
     }
 }

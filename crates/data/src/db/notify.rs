@@ -1,24 +1,24 @@
 //! Records the keyspace events of commands, and orders them across shards.
 
 use crate::db::Db;
-use crate::keyspace::events::{Classes, Event, MISS, Stored};
+use crate::keyspace::events::{Classes, Event, MISS, Stored, Wanted};
 
 impl Db {
-    /// Sets the event classes to record.
-    pub fn want_events(&mut self, wanted: Classes) {
+    /// Sets which events to record.
+    pub fn want_events(&mut self, wanted: Wanted) {
         self.wanted_events = wanted;
         self.iter_mut().for_each(|keyspace| keyspace.want_events(wanted));
     }
 
-    /// Returns the event classes that are recorded.
-    pub fn wanted_events(&self) -> Classes {
+    /// Returns which events are recorded.
+    pub fn wanted_events(&self) -> Wanted {
         self.wanted_events
     }
 
     /// Records a keyspace event for `key`.
     #[inline]
     pub fn notify(&mut self, class: Classes, name: &'static str, key: &[u8]) {
-        if !self.wanted_events.is_empty() {
+        if !self.wanted_events.classes.is_empty() {
             self.note_event(class, name, key);
         }
     }
@@ -26,7 +26,7 @@ impl Db {
     /// Records `keymiss` if a write command did not find a key that it reads.
     #[inline]
     pub(crate) fn notify_read(&mut self, key: &[u8], found: bool) {
-        if !found && !self.wanted_events.is_empty() && !self.reading {
+        if !found && !self.wanted_events.classes.is_empty() && !self.reading {
             self.note_event(Classes::MISS, MISS, key);
         }
     }
@@ -56,7 +56,7 @@ impl Db {
     /// Records an event, followed by `del` if the command emptied `key`.
     #[inline]
     pub fn notify_taken(&mut self, class: Classes, name: &'static str, key: &[u8]) {
-        if !self.wanted_events.is_empty() {
+        if !self.wanted_events.classes.is_empty() {
             self.note_event(class, name, key);
             if self.loaded(key).is_none() {
                 self.note_event(Classes::GENERIC, "del", key);
@@ -67,7 +67,7 @@ impl Db {
     /// Records `expire`, or `del` if the new expiry was in the past.
     #[inline]
     pub fn notify_expiry(&mut self, key: &[u8]) {
-        if !self.wanted_events.is_empty() {
+        if !self.wanted_events.classes.is_empty() {
             let name = if self.loaded(key).is_some() { "expire" } else { "del" };
             self.note_event(Classes::GENERIC, name, key);
         }
@@ -92,7 +92,7 @@ impl Db {
     /// Orders the pending events of `key`'s shard before all later events.
     #[inline]
     pub(crate) fn place_events(&mut self, key: &[u8]) {
-        if !self.wanted_events.is_empty() {
+        if !self.wanted_events.classes.is_empty() {
             self.last_event += 1;
             let order = self.last_event;
             let (_, keyspace) = self.at(key);
@@ -104,7 +104,7 @@ impl Db {
     /// Deletes `key` before it is overwritten, suppressing the `new` event.
     pub(crate) fn replace(&mut self, key: &[u8]) -> Result<bool, crate::Error> {
         let existed = self.delete(key)?;
-        if existed && self.wanted_events.has(Classes::NEW) {
+        if existed && self.wanted_events.classes.has(Classes::NEW) {
             let (_, keyspace) = self.at(key);
             keyspace.noted.replaced = Some(key.into());
         }
@@ -113,7 +113,7 @@ impl Db {
 
     #[cold]
     fn note_event(&mut self, class: Classes, name: &'static str, key: &[u8]) {
-        let is_wanted = self.wanted_events.has(class);
+        let is_wanted = self.wanted_events.classes.has(class);
         self.last_event += 1;
         let order = self.last_event;
         let (_, keyspace) = self.at(key);

@@ -715,8 +715,8 @@ impl Keyspace {
                 Some(self.replay_rename((place(from), from), (place(to), to)))
             }
             EVENT => {
-                let (channel, name) = Event::untag(reader.bytes()?);
-                let event = Event { channel, ..Event::new(name.to_vec(), reader.bytes()?) };
+                let (tags, name) = Event::untag(reader.bytes()?);
+                let event = Event { tags, ..Event::new(name.to_vec(), reader.bytes()?) };
                 if !self.recorder.following {
                     self.noted.push(event);
                 }

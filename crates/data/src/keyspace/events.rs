@@ -5,6 +5,7 @@
 //! ([`Keyspace::take_events`]), rolled back with it, and stored with the effects of a distributed
 //! transaction until it commits. Only enabled classes are recorded.
 
+use crate::database::{self, DATABASES};
 use crate::keyspace::Keyspace;
 use std::borrow::Cow;
 
@@ -110,6 +111,30 @@ impl Classes {
     }
 }
 
+/// Which events are recorded, and how.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// The classes and channels.
+    pub classes: Classes,
+    /// The client-visible number of each internal database, if events are to carry it.
+    pub numbers: Option<[u8; DATABASES as usize]>,
+}
+
+impl From<Classes> for Wanted {
+    fn from(classes: Classes) -> Self {
+        Self { classes, numbers: None }
+    }
+}
+
+/// The settings at the time of an event. Its delivery can come after the reply, and after they change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tags {
+    /// `K` or `E`, if only that channel was enabled.
+    pub channel: Option<u8>,
+    /// The client-visible number of the key's database, if it is known.
+    pub database: Option<u8>,
+}
+
 /// What happened to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
@@ -119,30 +144,32 @@ pub struct Event {
     pub key: Vec<u8>,
     /// Sequence number across the worker's shards; 0 until assigned.
     pub(crate) order: u64,
-    /// `K` or `E`, if only that channel was enabled when the command ran. Delivery can come after the
-    /// reply, and must not use a channel that was enabled in between.
-    pub(crate) channel: Option<u8>,
+    pub(crate) tags: Tags,
 }
 
 impl Event {
     pub(crate) fn new(name: impl Into<Cow<'static, [u8]>>, key: &[u8]) -> Self {
-        Self { name: name.into(), key: key.to_vec(), order: 0, channel: None }
+        Self { name: name.into(), key: key.to_vec(), order: 0, tags: Tags::default() }
     }
 
-    /// Returns the name as sent and stored: prefixed by `K:` or `E:` if limited to one channel.
+    /// Returns the name as sent and stored: `[ '@' │ database u8 ] │ [ channel │ ':' ] │ name`.
     pub fn tagged_name(&self) -> Vec<u8> {
-        match self.channel {
-            Some(letter) => [&[letter, b':'], &*self.name].concat(),
-            None => self.name.to_vec(),
-        }
+        let database = self.tags.database.map(|number| [b'@', number]);
+        let channel = self.tags.channel.map(|letter| [letter, b':']);
+        database.into_iter().chain(channel).flatten().chain(self.name.iter().copied()).collect()
     }
 
-    /// Splits a [tagged name](Self::tagged_name) into the channel's letter and the name.
-    pub fn untag(tagged: &[u8]) -> (Option<u8>, &[u8]) {
-        match tagged {
+    /// Splits a [tagged name](Self::tagged_name) into the tags and the name.
+    pub fn untag(tagged: &[u8]) -> (Tags, &[u8]) {
+        let (database, rest) = match tagged {
+            [b'@', number, rest @ ..] => (Some(*number), rest),
+            rest => (None, rest),
+        };
+        let (channel, name) = match rest {
             [letter @ (b'K' | b'E'), b':', name @ ..] => (Some(*letter), name),
             name => (None, name),
-        }
+        };
+        (Tags { channel, database }, name)
     }
 }
 
@@ -152,7 +179,7 @@ pub(crate) const MISS: &str = "keymiss";
 /// The events of a shard's batch.
 #[derive(Debug, Default)]
 pub(crate) struct Noted {
-    wanted: Classes,
+    wanted: Wanted,
     pub(crate) events: Vec<Event>,
     /// Whether failed lookups raise `keymiss`.
     pub(crate) reading: bool,
@@ -163,7 +190,7 @@ pub(crate) struct Noted {
 impl Noted {
     #[inline]
     pub(crate) fn wants(&self, class: Classes) -> bool {
-        self.wanted.has(class)
+        self.wanted.classes.has(class)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -193,7 +220,9 @@ impl Noted {
             (false, true) => Some(b'E'),
             _ => None,
         };
-        Event { channel: event.channel.or(channel), ..event }
+        let number = self.wanted.numbers.map(|all| all[usize::from(database::split(&event.key).0)]);
+        let (channel, database) = (event.tags.channel.or(channel), event.tags.database.or(number));
+        Event { tags: Tags { channel, database }, ..event }
     }
 
     #[inline]
@@ -258,8 +287,8 @@ impl Keyspace {
         events
     }
 
-    /// Sets the event classes to record.
-    pub(crate) fn want_events(&mut self, wanted: Classes) {
+    /// Sets which events to record.
+    pub(crate) fn want_events(&mut self, wanted: Wanted) {
         self.noted.wanted = wanted;
     }
 }
@@ -343,7 +372,7 @@ mod tests {
     #[test]
     fn events_are_those_of_redis_and_every_command_that_writes_is_looked_at() {
         let (mut h, mut seen) = (Harness::new(16), BTreeSet::new());
-        h.db.want_events(Classes::parse(b"KEAnm").unwrap().noted());
+        h.db.want_events(Classes::parse(b"KEAnm").unwrap().noted().into());
         let mut wrong = Vec::new();
         let newer = NEWER_EVENTS.iter().map(|(line, events)| {
             (
@@ -382,14 +411,14 @@ mod tests {
         let mut h = Harness::new(16);
         h.run("MSET a 1 b 2 c 3 d 4");
         assert!(events(&mut h).is_empty());
-        h.db.want_events(Classes::parse(b"KEAn").unwrap().noted());
+        h.db.want_events(Classes::parse(b"KEAn").unwrap().noted().into());
         h.run("PEXPIRE c 10");
         h.now += 10;
         h.run("MSET d 1 c 2 b 3 e 4");
         let expected =
             ["expire c", "set d", "expired c", "new c", "set c", "set b", "new e", "set e"];
         assert_eq!(events(&mut h), expected);
-        h.db.want_events(Classes::parse(b"Kg").unwrap().noted());
+        h.db.want_events(Classes::parse(b"Kg").unwrap().noted().into());
         h.run("RENAME a b");
         assert_eq!(events(&mut h), ["rename_from a", "rename_to b"]);
     }
@@ -397,20 +426,22 @@ mod tests {
     #[test]
     fn an_event_keeps_the_channel_that_was_enabled_when_it_happened() {
         let under = |letters: &[u8]| Noted {
-            wanted: Classes::parse(letters).unwrap().noted_with_channels(),
+            wanted: Classes::parse(letters).unwrap().noted_with_channels().into(),
             ..Noted::default()
         };
         let event = Event::new(b"set".as_slice(), b"a");
         assert_eq!(under(b"KEA").tag(event.clone()).tagged_name(), b"set");
         assert_eq!(under(b"EA").tag(under(b"KA").tag(event)).tagged_name(), b"K:set");
-        assert_eq!(Event::untag(b"K:set"), (Some(b'K'), &b"set"[..]));
-        assert_eq!(Event::untag(b"set"), (None, &b"set"[..]));
+        let tags = Tags { channel: Some(b'K'), database: None };
+        assert_eq!(Event::untag(b"K:set"), (tags, &b"set"[..]));
+        assert_eq!(Event::untag(b"@\x03K:set"), (Tags { database: Some(3), ..tags }, &b"set"[..]));
+        assert_eq!(Event::untag(b"set"), (Tags::default(), &b"set"[..]));
     }
 
     #[test]
     fn a_rollback_drops_its_events() {
         let mut h = Harness::new(2);
-        h.db.want_events(Classes::parse(b"KEAn").unwrap().noted());
+        h.db.want_events(Classes::parse(b"KEAn").unwrap().noted().into());
         h.run("HSET h f v");
         events(&mut h);
         h.run_and_undo(&[&[b"DEL", b"h"], &[b"SET", b"h", b"1"], &[b"LPUSH", b"l", b"1"]]);

@@ -17,6 +17,9 @@
 //! knew of, and leaders refuse one that missed a swap of their database ([`Swapping::fence`]).
 //! A command causes requests until it is answered, and other workers send them too. So a node counts a
 //! swap as known only when none of its workers has a command from before it.
+//!
+//! A swap does not wait for keyspace events, so they carry the number that their database had at the
+//! write. A leader that may have outdated numbers leaves it out ([`Swapping::is_behind`]).
 
 pub(crate) mod worker;
 
@@ -123,6 +126,15 @@ impl Swapping {
     #[inline]
     pub(crate) fn fence(&self, inside: u8, swaps_known: u64) -> Option<&'static str> {
         (swaps_known < self.swaps.last_move(inside)).then_some(FENCED)
+    }
+
+    /// Whether a request for keys shows that its node may use a newer number for their database than
+    /// this worker does. `number` returns this worker's.
+    #[inline]
+    pub(crate) fn is_behind(&self, swaps_known: u64, number: impl Fn() -> u8) -> bool {
+        swaps_known > self.swaps.ended
+            && (swaps_known > self.swaps.last_id()
+                || self.swaps.pending_numbers().any(|paused| paused == number()))
     }
 
     /// For a command on the database with this number, or, without one, on any database.

@@ -538,7 +538,7 @@ impl Worker {
         let number = self.cluster.transactions.last;
         // An optimistic read would send `keymiss` events even if a watched key then aborts it.
         let parts = &what.division.parts;
-        let locks = self.shards.db.wanted_events().has(Classes::MISS)
+        let locks = self.shards.db.wanted_events().classes.has(Classes::MISS)
             && what.division.plan.exec
             && what.division.whole.is_none()
             && parts.values().any(|part| !part.watched.is_empty())

@@ -322,6 +322,9 @@ impl Worker {
         if old.copies != map.copies {
             self.follow_replica_sets();
         }
+        if old.level != map.level {
+            self.follow_numbers(self.databases.numbers);
+        }
         self.tick_databases();
         self.membership().forget_locations();
         if let Some(dynamic) = &mut self.cluster.dynamic {

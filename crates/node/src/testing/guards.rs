@@ -7,11 +7,13 @@
 //! replication.rs   reads, pipelines, links and snapshots
 //! transactions.rs  transactions over several shards
 //! migration.rs     keys that move to another shard
+//! swaps.rs         keyspace events around `SWAPDB`
 //! ```
 
 mod migration;
 mod network;
 mod replication;
+mod swaps;
 mod transactions;
 
 use quorate_base::mutation::{Mutation, NodeGuard, set};

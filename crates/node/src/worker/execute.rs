@@ -256,7 +256,7 @@ impl Worker {
         let before = if reads { self.shards.look_ups(call.shards) } else { LookUps::default() };
         // Fetching a read set does not count as a key miss.
         let reports_misses = reads
-            && self.shards.db.wanted_events().has(Classes::MISS)
+            && self.shards.db.wanted_events().classes.has(Classes::MISS)
             && !call.spec.is(flag::INTERNAL);
         if reports_misses {
             self.shards.db.begin_reading(call.spec, call.args);

@@ -132,6 +132,12 @@ impl Worker {
             self.hold_answer(asked, 0, 0, replies::error(&text));
             return Ok(());
         }
+        let number = || self.databases.numbers.number_of(self.shards.db.map().database_of(shard));
+        if self.swapping.is_behind(asked.swaps_known, number)
+            && is_about_keys(&self.commands, &body)
+        {
+            self.notifier().number_events(None);
+        }
         let map = self.shards.db.map();
         let refusal = match map.meta() {
             Some(meta) if meta == shard && !mutation::active(Mutation::SortReadsReserved) => {

@@ -1,6 +1,8 @@
 //! Collects events from changed shards and publishes them after the commit.
 
 use super::{KeyNotifications, channel};
+use crate::cluster::EVENT_NUMBERS_LEVEL;
+use crate::cluster::definitions::Numbers;
 use crate::notify::Notifier;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
@@ -8,7 +10,7 @@ use crate::replication::proposer::Proposer;
 use crate::worker::Worker;
 use quorate_base::{Index, ShardId};
 use quorate_data::database;
-use quorate_data::events::{Classes, Event};
+use quorate_data::events::{Classes, Event, Tags, Wanted};
 use quorate_data::watchers::Changes;
 
 impl Worker {
@@ -52,9 +54,10 @@ impl Worker {
             return;
         }
         for (event, key) in events {
-            let (only, event) = Event::untag(event);
+            let (Tags { channel: only, database }, event) = Event::untag(event);
             let (inside, key) = database::split(key);
-            let database = self.databases.database_inside(inside).number;
+            let database =
+                database.unwrap_or_else(|| self.databases.database_inside(inside).number);
             if classes.has(Classes::KEYSPACE) && only != Some(b'E') {
                 self.publish_here(false, &channel("keyspace", database, key), event, foreign);
             }
@@ -69,8 +72,21 @@ impl Notifier<'_> {
     /// Applies a new value of `notify-keyspace-events`. `tags` says that all nodes read tagged names.
     pub(crate) fn set_events(&mut self, classes: Classes, tags: bool) {
         self.notifications.events.classes = classes;
-        let wanted = if tags { classes.noted_with_channels() } else { classes.noted() };
-        self.shards.db.want_events(wanted);
+        let classes = if tags { classes.noted_with_channels() } else { classes.noted() };
+        self.shards.db.want_events(Wanted { classes, ..self.shards.db.wanted_events() });
+    }
+
+    /// Makes events carry these database numbers, if all nodes read them. Without numbers, each node
+    /// uses its own when it delivers the event.
+    pub(crate) fn number_events(&mut self, numbers: Option<Numbers>) {
+        let all_know =
+            self.topology.cluster_map().is_some_and(|map| map.level >= EVENT_NUMBERS_LEVEL);
+        let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
+        let (numbers, wanted) =
+            (numbers.filter(|_| all_know).map(by_inside), self.shards.db.wanted_events());
+        if numbers != wanted.numbers {
+            self.shards.db.want_events(Wanted { numbers, ..wanted });
+        }
     }
 }
 
@@ -79,7 +95,7 @@ impl Proposer<'_> {
     #[inline]
     pub(crate) fn hold_events(&mut self, shards: &[ShardId]) {
         let db = &self.shards.db;
-        if !db.wanted_events().is_empty() || db.follows_changes() {
+        if !db.wanted_events().classes.is_empty() || db.follows_changes() {
             self.take_events(shards);
         }
     }
