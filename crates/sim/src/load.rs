@@ -41,6 +41,7 @@ mod scans;
 pub(crate) mod stale;
 #[cfg(test)]
 mod tests;
+pub(crate) mod undos;
 mod wire;
 
 pub use crate::check::merged::Mishaps;
@@ -247,7 +248,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 23] = [
+pub const NAMES: [&str; 24] = [
     "registers",
     "counters",
     "lists",
@@ -271,6 +272,7 @@ pub const NAMES: [&str; 23] = [
     "cold",
     "feeds",
     "departures",
+    "undos",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -319,6 +321,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
 /// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
+/// | `undos` | SADD SREM, and XADD or HSETEX, which block moves into eventual spaces | acknowledged additions and removals survive the undo |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole, aborted ones not at all; listings are current |
 /// | `feeds` | XREAD and XREADGROUP of big streams in several shards, with little memory | no entry is skipped or delivered twice |
 /// | `groups` | XADD; XREADGROUP, waiting or not, XAUTOCLAIM, XACK | every entry is delivered once, and pending until acknowledged |
@@ -350,6 +353,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "cold" => play(cold::Cold::default(), &options),
         "feeds" => play(feeds::Feeds::default(), &options),
         "departures" => play(departures::Departures::default(), &options),
+        "undos" => play(undos::Undos::default(), &Options { pause_max_us: 100_000, ..options }),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

@@ -7,8 +7,8 @@ use crate::byzantine::BYZANTINE_LOADS;
 use crate::{EventualLoad, Options, load};
 use std::fmt;
 
-/// Databases, users and residency rules need a cluster that nodes can join.
-const GROWING_LOADS: [&str; 2] = ["equivalence", "residency"];
+/// Databases, users, spaces and residency rules need a cluster that nodes can join.
+const GROWING_LOADS: [&str; 3] = ["equivalence", "residency", "undos"];
 
 type Switch = fn(&mut Options) -> &mut bool;
 

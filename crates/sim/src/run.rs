@@ -193,6 +193,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "blobs" => shape.fit_big_values(seed),
         "equivalence" => shape.fit_one_stream(seed, options),
         "residency" => shape.fit_rules(),
+        "undos" => shape.fit_undos(),
         "cold" | "feeds" => shape.knobs.memory_bytes = 12 << 10,
         _ => {}
     }
@@ -289,6 +290,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "cold",
         "feeds",
         "departures",
+        "undos",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

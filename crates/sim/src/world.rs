@@ -44,6 +44,7 @@ mod stability;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod undos;
 mod upgrade;
 mod witness;
 

@@ -9,8 +9,18 @@ use fake::{Fake, Faults, Flaw, NO_FAULTS, SOME_FAULTS};
 /// Returns all loads but those that need a real node, which are covered by `tests/mutations.rs`.
 fn served() -> impl Iterator<Item = &'static str> {
     NAMES.into_iter().filter(|name| {
-        !["backups", "equivalence", "stale", "residency", "jobs", "cold", "feeds", "departures"]
-            .contains(name)
+        ![
+            "backups",
+            "equivalence",
+            "stale",
+            "residency",
+            "jobs",
+            "cold",
+            "feeds",
+            "departures",
+            "undos",
+        ]
+        .contains(name)
     })
 }
 

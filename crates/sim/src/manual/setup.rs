@@ -128,6 +128,7 @@ impl Setup {
             zones: vec![0; nodes],
             level: LEVEL,
             has_rules: false,
+            undoes_moves: false,
             byzantine: None,
             follows: false,
             workers: 1,

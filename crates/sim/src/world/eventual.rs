@@ -197,7 +197,7 @@ impl World {
 
     /// Waits until every change is stable and compacted. Clients must have stopped.
     pub(super) fn await_convergence(&mut self) {
-        if self.operator.is_none() && !self.shape.has_rules {
+        if !self.shape.has_eventual_shards() {
             return;
         }
         let end = self.now + AT_REST_MAX;

@@ -59,14 +59,14 @@ pub(crate) struct Growth {
     asked: Option<(u64, Micros)>,
     last_ticket: u64,
     /// The mean interval between steps.
-    pause: Micros,
+    pub(super) pause: Micros,
 }
 
 impl Growth {
     pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
         let mut prng = part(seed, 7);
         // The operator of an eventual space sets a pace of its own, once the space is made.
-        let pause_max = match (shape.eventual.is_some(), shape.has_rules) {
+        let pause_max = match (shape.eventual.is_some(), shape.has_eventual_shards()) {
             (true, _) => 50 * MILLISECOND,
             (_, true) => 400 * MILLISECOND,
             _ => 4 * SECOND,
@@ -96,9 +96,8 @@ impl World {
         }
         growth.asked = None;
         let step = growth.step;
-        if let Some(change) =
-            self.urgent_change().or_else(|| self.draw_locality()).or_else(|| self.draw_rule())
-        {
+        let change = self.urgent_change().or_else(|| self.draw_locality());
+        if let Some(change) = change.or_else(|| self.draw_rule()).or_else(|| self.draw_undo()) {
             return self.ask_change(change);
         } else if self.operator_rests() {
             return self.plan_growth();

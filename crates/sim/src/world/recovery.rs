@@ -26,11 +26,7 @@ impl World {
     /// cluster is idle and fully replicated, so no acknowledged write may be lost.
     pub(crate) fn lose_most(&mut self) {
         let drawn = self.growth.as_mut().is_some_and(|growth| ppm(&mut growth.prng, 300_000));
-        if !drawn
-            || self.shape.eventual.is_some()
-            || self.shape.has_rules
-            || self.violation.is_some()
-        {
+        if !drawn || self.shape.has_eventual_shards() || self.violation.is_some() {
             return;
         }
         self.run_until(self.now + 2 * SECOND);

@@ -78,7 +78,7 @@ impl Witness {
 impl World {
     /// Inspects a turn's effects, if the run has an eventual space.
     pub(super) fn witness_turn(&mut self, node: usize, effects: &[Effect]) {
-        if self.shape.eventual.is_none() && !self.shape.has_rules {
+        if !self.shape.has_eventual_shards() {
             return;
         }
         self.witness.on_turn(node, effects);

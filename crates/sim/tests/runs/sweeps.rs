@@ -264,6 +264,15 @@ fn unknown_outcomes_are_settled_before_the_next_command() {
     assert!(is_covered, "{:?}", stats.tally);
 }
 
+/// A shard applied its part of an `MSET` after a `SWAPDB`, and its events had the new number.
+#[test]
+#[ignore = "long"]
+fn a_late_keyspace_event_keeps_its_database_number() {
+    let (load, kinds) = (Some("equivalence"), vec![Kind::Crash, Kind::Disk, Kind::Partition]);
+    let options = Options { load, kinds, all_kinds: true, shrink_max: 0, ..Options::default() };
+    assert_sound(&run_seed(80, &options));
+}
+
 #[test]
 #[ignore = "long"]
 fn nodes_trust_each_other_throughout_rotations_of_the_authority() {
@@ -432,11 +441,29 @@ fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
     assert_sound(&run_seed(1087, &Options { faults_us: 20 * SECOND, ..options }));
 }
 
+#[test]
+#[ignore = "long"]
+fn undoing_a_blocked_move_loses_no_write() {
+    let options = Options { load: Some("undos"), faults_us: 15 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    assert_sound(&twice(0, &options));
+    for seed in 1..12 {
+        let outcome = run_seed(seed, &Options { reshapes: seed % 4 == 3, ..options.clone() });
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.reached.count(RarePath::MigrationCancelled) > 50, "{stats:?}");
+    assert!(stats.tally.keys > 200 && stats.tally.unknown > 0, "{:?}", stats.tally);
+    for name in ["partition", "kill", "power loss", "drops undone after some keys had moved"] {
+        assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
+    }
+}
+
 /// Rare paths that need an operator.
 const OF_OPERATORS: [&str; 1] = ["replica left alone"];
 
-/// Rare paths of migrations, covered by the node's tests and by runs that reshape.
-const OF_MIGRATIONS: [&str; 15] = [
+/// Rare paths of migrations, covered by the node's tests and by runs that reshape or undo moves.
+const OF_MIGRATIONS: [&str; 16] = [
     "bounded read found a migration",
     "shard founded",
     "founder of a shard replaced",
@@ -444,6 +471,7 @@ const OF_MIGRATIONS: [&str; 15] = [
     "big value handed over in pieces",
     "handover sealed",
     "seal lifted",
+    "migration cancelled",
     "handover given up",
     "handover done",
     "piece of an earlier attempt refused",

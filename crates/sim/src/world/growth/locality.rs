@@ -19,7 +19,7 @@ const BACKOFF_MAX: Micros = 70 * SECOND;
 impl World {
     /// Sometimes draws new settings for a space.
     pub(super) fn draw_locality(&mut self) -> Option<Change> {
-        if self.healed || self.shape.eventual.is_some() || self.shape.has_rules {
+        if self.healed || self.shape.has_eventual_shards() {
             return None;
         }
         let is_ready = |map: &&ClusterMap| map.level >= LOCALITY_LEVEL;
