@@ -2,7 +2,7 @@
 
 use super::generator::{Call, DATABASES};
 use super::reference::strings;
-use super::stream::{AUDITOR, Checked, Fate, Stream, show};
+use super::stream::{AUDITOR, Checked, Fate, Stream, has_caught_refusal, show};
 use super::table::{members, text};
 use crate::chance::one;
 use crate::load::wire::{Command, command};
@@ -66,6 +66,9 @@ impl Stream {
         };
         match (outcome.first().map(text).as_deref(), outcome.get(1)) {
             (Some("NOT-EXECUTED"), _) => self.count(|tally| &mut tally.outcomes),
+            (Some("EXECUTED"), Some(reply)) if has_caught_refusal(call, reply) => {
+                self.count(|tally| &mut tally.outcomes);
+            }
             // The reply to EXEC lacks those of the commands that its own node executes.
             (Some("EXECUTED"), Some(reply)) if !call.is("exec") => {
                 self.count(|tally| &mut tally.outcomes);

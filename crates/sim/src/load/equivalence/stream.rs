@@ -6,6 +6,7 @@ use super::differences::is_allowed_refusal;
 use super::generator::{Call, Context, Generator, script_loads};
 use super::messages::Ledger;
 use super::reference::{Reference, Session, strings};
+use super::table::members;
 use crate::chance::{one, ppm};
 use crate::load::wire::{Answer, Command, command};
 use crate::load::{Options, Tally};
@@ -286,6 +287,7 @@ impl Stream {
             return Ok(Fate::Refused);
         }
         let fate = match Answer::from(reply.clone()) {
+            _ if has_caught_refusal(call, &reply) => Fate::Refused,
             // The reference aborts transactions too.
             Answer::Refused if !is_aborted(&reply) => Fate::Refused,
             Answer::Unknown(id) => {
@@ -450,6 +452,13 @@ impl Stream {
         let (now, call) = (self.cluster.now(), show(&call.args));
         self.history.push_back(format!("{now} µs, client {client}: {call} → {reply:.200}"));
     }
+}
+
+/// Whether `pcall` caught the refusal of a write on a full disk. Such a script must have changed
+/// nothing, like any refused command.
+pub(super) fn has_caught_refusal(call: &Call, reply: &Value) -> bool {
+    let is_refusal = |it: &Value| matches!(it, Value::Error(text) if text.starts_with("MISCONF"));
+    call.is("eval evalsha fcall") && members(Some(reply)).iter().any(is_refusal)
 }
 
 /// Whether `EXEC` failed for a reason that has nothing to do with faults.
