@@ -323,8 +323,9 @@ impl World {
             let shards = map.moving.iter().flat_map(|migration| [migration.from, migration.to]);
             let states: Vec<String> = shards.map(|shard| self.migrations(shard)).collect();
             return Some(format!(
-                "unfinished migrations {:?} and new shards {:?}; {}",
+                "unfinished migrations {:?}, cancellations {:?} and new shards {:?}; {}",
                 map.moving,
+                map.cancelling,
                 map.founders,
                 states.join("; ")
             ));

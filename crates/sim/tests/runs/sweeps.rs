@@ -264,6 +264,15 @@ fn unknown_outcomes_are_settled_before_the_next_command() {
     assert!(is_covered, "{:?}", stats.tally);
 }
 
+/// A script caught the refusals of all its writes, and the load took it for executed.
+#[test]
+#[ignore = "long"]
+fn a_script_that_catches_a_full_disk_changes_nothing() {
+    let (load, kinds) = (Some("equivalence"), vec![Kind::Crash, Kind::Disk, Kind::Partition]);
+    let options = Options { load, kinds, all_kinds: true, shrink_max: 0, ..Options::default() };
+    assert_sound(&run_seed(129, &options));
+}
+
 /// A shard applied its part of an `MSET` after a `SWAPDB`, and its events had the new number.
 #[test]
 #[ignore = "long"]
@@ -457,6 +466,14 @@ fn undoing_a_blocked_move_loses_no_write() {
     for name in ["partition", "kill", "power loss", "drops undone after some keys had moved"] {
         assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
     }
+}
+
+/// The target's primary restarted, and then waited for the acknowledgement of a batch that needed none.
+#[test]
+#[ignore = "long"]
+fn an_undo_ends_in_an_idle_target() {
+    let options = Options { load: Some("undos"), ..Options::default() };
+    assert_sound(&run_seed(53, &options));
 }
 
 /// Rare paths that need an operator.

@@ -217,6 +217,14 @@ impl Replicator<'_> {
             })
     }
 
+    /// Makes sure that a shard's latest entry becomes [agreed](EventualView::is_agreed). In an idle
+    /// eventual shard it may be a batch that no replica has a reason to acknowledge.
+    pub(crate) fn request_agreement(&mut self, shard: ShardId) {
+        if self.shards.eventual(shard).is_some() {
+            self.make_batch(shard, Keyspace::request_statements);
+        }
+    }
+
     /// Acknowledges the pieces that all replicas have.
     pub(super) fn release_deliveries(&mut self, shard: ShardId) {
         let mut deliveries = std::mem::take(&mut self.shards.eventual_mut(shard).deliveries);

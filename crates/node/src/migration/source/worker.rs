@@ -517,6 +517,7 @@ impl Worker {
                 ownership.put(Share { role: Role::Left, ..share });
             }
         });
+        self.replicator().request_agreement(shard);
         let fence = Fence { index: self.shards.latest_index(shard), confirms_at: 0 };
         self.shards.replica(shard).moves.fences.insert(id, fence);
     }
