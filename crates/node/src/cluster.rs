@@ -34,6 +34,7 @@ pub mod reserved;
 pub mod residency;
 mod restored;
 pub(crate) mod rollout;
+mod shard_count;
 pub(crate) mod swaps;
 #[cfg(test)]
 mod tests;
@@ -185,6 +186,12 @@ pub(crate) const ONE_SERVER_LEVEL: u32 = 16;
 /// ACL rules may name actions, such as `quorate|space|list`, and the subcommands of `SENTINEL`.
 pub(crate) const ACTION_RULES_LEVEL: u32 = 17;
 
+/// Leaders report what their shards cost.
+pub(crate) const WORK_LEVEL: u32 = 17;
+
+/// A space's minimum of shards can be altered.
+pub(crate) const SHARDS_MIN_LEVEL: u32 = 17;
+
 /// A keyspace event may carry the number that its database had at the write.
 pub(crate) const EVENT_NUMBERS_LEVEL: u32 = 17;
 
@@ -203,9 +210,8 @@ pub const EVENTUAL_LEVEL: u32 = 12;
 /// A new cluster splits shards with more bytes than this.
 pub const SHARD_BYTES_MAX: u64 = 512 << 20;
 
-/// A new cluster splits shards with more requests per second than this, if the load cannot be
-/// balanced otherwise.
-pub const SHARD_LOAD_MAX: u64 = 20_000;
+/// The default of [`ClusterMap::shard_load_max`].
+pub const SHARD_LOAD_MAX: u64 = quorate_placement::SPLIT_LOAD;
 
 /// The cluster metadata that every node needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -248,7 +254,7 @@ pub struct ClusterMap {
     /// The size above which a shard is split. 0 disables this, as in clusters that predate
     /// [`SHARD_BYTES_MAX`].
     pub shard_bytes_max: u64,
-    /// The requests per second above which a shard is split. 0 disables this.
+    /// The planner's `split_load`. 0 disables splits for load.
     pub shard_load_max: u64,
     /// How long a node must be unreachable before its replicas are replaced.
     pub repair_after_ms: Millis,
@@ -309,9 +315,9 @@ pub struct Space {
     pub prefix: Vec<u8>,
     /// Its first shard; the others follow.
     pub first: ShardId,
-    /// The initial and minimum number of shards. They start with equal slot ranges.
+    /// The minimum number of shards. Without `ranges` it has that many, with equal slot ranges.
     pub shards: u32,
-    /// The first slot of each shard; empty until the first split or merge.
+    /// The first slot of each shard; empty until the shards or their minimum change.
     pub ranges: Vec<(u16, ShardId)>,
     /// The space was dropped. It is removed once its keys have migrated to the enclosing space.
     pub leaving: bool,

@@ -37,6 +37,8 @@ pub struct Config {
     pub unread_bytes_total: usize,
     /// A millisecond clock for the script time limit; without it, only instructions are limited.
     pub script_watch: Option<fn() -> u64>,
+    /// Measures the workers' time; without it, they never count as busy.
+    pub worker_clock: Option<WorkerClock>,
     /// Gives local connections full access without authentication, to recover from a lost password.
     pub trust_local: bool,
     /// The highest feature level to use, which keeps a rollback possible. In a cluster, the map's
@@ -70,6 +72,15 @@ pub struct Cluster {
     /// The last known cluster map. `None` in a static cluster, where every node has a replica of
     /// every shard.
     pub map: Option<Box<ClusterMap>>,
+}
+
+/// The processor time of a worker.
+#[derive(Clone, Copy, Debug)]
+pub struct WorkerClock {
+    /// Returns the microseconds that the calling thread has run.
+    pub used_us: fn() -> u64,
+    /// How much of a core a worker can get, from 1 to 100.
+    pub core_percent: u64,
 }
 
 /// The settings of a space.

@@ -21,16 +21,17 @@ mod eventual;
 mod input;
 pub(crate) mod leader_balance;
 mod meta_group;
+pub(crate) mod meter;
 pub(crate) mod origins;
 pub(crate) mod sizing;
 pub(crate) mod slow_node;
-pub(crate) mod split_point;
+mod split_point;
 
 pub(crate) use input::{Reports, state};
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::replica_sets::Listed;
-use crate::cluster::{Change, ClusterMap, SPLIT_POINT_LEVEL, SpaceKind};
+use crate::cluster::{Change, ClusterMap, SPLIT_POINT_LEVEL, SpaceKind, WORK_LEVEL};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::executor::Done;
@@ -56,7 +57,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
 use quorate_log::Members;
-use quorate_placement::{Action, Cause, Explanation, Stuck, explain, plan};
+use quorate_placement::{Action, Cause, Division, Explanation, Stuck, explain, plan};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -373,12 +374,20 @@ impl Worker {
         moving.give_up_steps(&map, now);
         for (&shard, report) in &moving.reports {
             moving.calm.note(&map, shard, (report.bytes, report.load), now);
+            if report.work.is_some_and(|work| !work.is_light()) {
+                moving.calm.note_costly(shard);
+            }
         }
         let window = self.config.load_window_ms;
         let reports = &moving.reports;
         let has = |shard| reports.get(&shard).map(|report| (report.bytes, report.load));
         moving.calm.judge_splits(&map, has, now, window);
-        let reports = Reports { moving, disks_free: &disks_free, load_window: window };
+        let reports = Reports {
+            moving,
+            disks_free: &disks_free,
+            load_window: window,
+            workers: self.config.workers,
+        };
         let state = state(&map, &reports, now);
         let moves = match plan(&state, &limits(&map)) {
             Ok(plan) => {
@@ -537,8 +546,12 @@ impl Worker {
         let Some(dynamic) = &self.cluster.dynamic else { return Ok(None) };
         let window = self.config.load_window_ms;
         let disks_free = self.links.disks_free(self.disk.free_bytes);
-        let reports =
-            Reports { moving: &dynamic.moving, disks_free: &disks_free, load_window: window };
+        let reports = Reports {
+            moving: &dynamic.moving,
+            disks_free: &disks_free,
+            load_window: window,
+            workers: self.config.workers,
+        };
         let state = state(self.topology.dynamic_map(), &reports, self.turn.now.mono);
         explain(&state, &limits(self.topology.dynamic_map()), shard)
             .map_err(|invalid| invalid.to_string())
@@ -597,10 +610,12 @@ pub(crate) struct Scheduler<'a> {
 impl Scheduler<'_> {
     /// Returns the best split point of an oversized or overloaded shard. A young table has no size
     /// distribution yet, so that of the requests is used instead.
-    fn best_split_point(&self, shard: ShardId, bytes: u64, load: u64) -> Option<u16> {
+    fn best_split_point(&self, report: &Report) -> Option<u16> {
+        let &Report { shard, bytes, load, work, .. } = report;
         let map = self.topology.cluster_map().filter(|map| map.level >= SPLIT_POINT_LEVEL)?;
         let limits = limits(map);
-        let (is_big, is_hot) = (bytes > limits.split_bytes, load > limits.split_load);
+        let (is_big, is_hot) = (bytes > limits.split_bytes, limits.is_overloaded(load, work));
+        let is_for_load = is_hot && work.is_some_and(|work| work.division == Division::Even);
         let by_bytes = || {
             let ((first, last), keyspace) = (map.slots(shard)?, self.shards.db.get(shard)?);
             split_point::split_point_by_bytes(first, last, |slot| {
@@ -608,7 +623,7 @@ impl Scheduler<'_> {
             })
         };
         let by_requests = || self.shards.get(shard)?.replica.as_ref()?.meter.cut();
-        let by_bytes = is_big.then(by_bytes).flatten();
+        let by_bytes = (is_big && !is_for_load).then(by_bytes).flatten();
         by_bytes.or_else(|| (is_big || is_hot).then(by_requests).flatten())
     }
 
@@ -622,15 +637,18 @@ impl Scheduler<'_> {
         let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
             return;
         };
-        let commands = slot.commands;
+        let reading = self.shards.usage.read(self.config.worker_clock, now, slot.commands);
         let mut near = near(slot, self.links, now);
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         let reported = &mut replica.reported;
         if !slot.log.is_leader() && replica_set.is_none() {
-            replica.meter.restart(commands, now);
+            replica.meter.restart(reading);
             return *reported = None;
         }
-        let load = replica.meter.load(commands, now, self.config.load_window_ms);
+        replica.meter.update(reading, self.config.load_window_ms, self.config.worker_clock);
+        let load = replica.meter.load();
+        let reports_work = replica_set.is_none() && self.topology.dynamic_map().level >= WORK_LEVEL;
+        let work = reports_work.then(|| replica.meter.work());
         near.push(self.links.node);
         // Exclude migrated keys that are not deleted yet.
         let bytes = self.shards.db.get(shard).and_then(|keyspace| {
@@ -653,6 +671,7 @@ impl Scheduler<'_> {
             bytes,
             load,
             cut: None,
+            work,
         };
         let known = reported.as_ref().filter(|(known_to, at, known)| {
             let close = |a: u64, b: u64| a.abs_diff(b) <= a.max(b) / CHANGE_SHARE;
@@ -663,7 +682,7 @@ impl Scheduler<'_> {
         if known.is_some() {
             return;
         }
-        report.cut = self.best_split_point(shard, bytes, load);
+        report.cut = self.best_split_point(&report);
         let slot = &mut self.shards[shard];
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         replica.reported = Some((to, now, report.clone()));

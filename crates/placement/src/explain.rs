@@ -6,6 +6,7 @@ use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::{Health, Invalid, LeaderPreference, Name, Replica, Role, Shard, State};
 use crate::text::{bytes, counted, named, seconds};
+use crate::work::Work;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use std::fmt;
@@ -23,6 +24,8 @@ pub struct Explanation {
     pub bytes: u64,
     /// Requests per second.
     pub load: u64,
+    /// What they cost, if that is measured.
+    pub work: Option<Work>,
     /// The configured number of voters.
     pub wanted: usize,
     /// Its replicas.
@@ -115,6 +118,7 @@ pub(crate) fn explain(
         slots: (found.first, found.last),
         bytes: found.bytes,
         load: found.load,
+        work: found.work,
         wanted: usize::from(space.replicas),
         replicas,
         because,
@@ -300,6 +304,9 @@ impl fmt::Display for Explanation {
         )?;
         for placed in &self.replicas {
             writeln!(f, "  {placed}")?;
+        }
+        if let Some(work) = self.work {
+            writeln!(f, "  {work}")?;
         }
         writeln!(f, "placement rules")?;
         for text in &self.because {

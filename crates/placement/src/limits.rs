@@ -6,6 +6,9 @@ use quorate_base::Millis;
 /// A cluster may always move this many shards at once, however few it has.
 pub const MOVING_SHARDS_MIN: usize = 4;
 
+/// The default of [`Limits::split_load`].
+pub const SPLIT_LOAD: u64 = 20_000;
+
 /// Bounds and thresholds of planning. Shares are fractions of 1.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limits {
@@ -36,7 +39,7 @@ pub struct Limits {
     pub load_floor: u64,
     /// A shard with more bytes is split.
     pub split_bytes: u64,
-    /// A shard with more requests per second is split.
+    /// The requests per second that decide on a split for load; see [`Limits::is_overloaded`].
     pub split_load: u64,
     /// Neighbours are merged only if their combined size is at most this.
     pub merge_bytes: u64,
@@ -61,7 +64,7 @@ impl Default for Limits {
             bytes_floor: 64 << 20,
             load_floor: 500,
             split_bytes: 512 << 20,
-            split_load: 20_000,
+            split_load: SPLIT_LOAD,
             merge_bytes: 64 << 20,
             merge_load: 2_000,
             shards_max: 128 * 1024,

@@ -151,6 +151,8 @@ impl World {
             leader: nodes.first().copied(),
             bytes: 0,
             load: 0,
+            work: None,
+            has_spare_worker: true,
             origin: None,
             cut: None,
             unsettled: false,

@@ -101,6 +101,14 @@ pub enum Obstacle {
     Unsettled,
     /// An earlier split moved almost nothing out of the shard.
     Lumped,
+    /// Too few requests were sampled to choose a split point.
+    FewSamples,
+    /// A split would make many requests span shards.
+    Spanning,
+    /// A split would leave nearly all of the work in one half.
+    Concentrated,
+    /// No other worker has time for a part of the shard.
+    NoSpareWorker,
     /// The cluster has the maximum number of shards.
     ShardsMax {
         /// The limit.
@@ -227,6 +235,17 @@ impl fmt::Display for Obstacle {
                 "an earlier split did not help: most of the shard is in one hash slot, perhaps \
                  in one key",
             ),
+            Self::FewSamples => f.write_str("it has too few requests to choose a split point"),
+            Self::Spanning => f.write_str(
+                "a split would slow it down: many commands, transactions, scripts or pipelines \
+                 would span both halves",
+            ),
+            Self::Concentrated => {
+                f.write_str("a split would not help: one key or hash slot has most of the load")
+            }
+            Self::NoSpareWorker => {
+                f.write_str("a split would not help: every worker that may lead it is busy")
+            }
             Self::ShardsMax { max } => {
                 write!(f, "the cluster has reached its limit of {max} shards")
             }

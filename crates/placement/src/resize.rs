@@ -5,19 +5,20 @@
 //! them. Every round chooses pairs in the same order, so a pair persists until it is merged. A
 //! merged shard is at most half the split threshold ([`crate::Limits::check`]).
 //!
-//! Merges only undo splits: both shards must lie within one of the space's initial shards, and the
-//! pairs with the fewest slots go first. The space thus returns to its initial even layout.
+//! Merges restore an even layout: the slots are divided into as many equal ranges as the space's
+//! minimum of shards, and both shards must begin in one of them. Pairs with the fewest slots go first.
 
 use crate::moves::{Action, Urgency};
 use crate::obstacle::Obstacle;
 use crate::planner::Planner;
-use crate::state::Role;
+use crate::state::{Role, Shard};
 use crate::text::bytes;
+use crate::work::Division;
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 
-/// A hot shard is split only if its load exceeds the mean load per node divided by this. Smaller
-/// shards can be balanced without a split.
+/// A shard is split for its number of requests only if that exceeds the mean per node divided by
+/// this. Smaller shards can be balanced without a split.
 const PARTS_OF_NODE: u128 = 4;
 
 /// Two neighbours to be merged.
@@ -41,17 +42,29 @@ impl Planner<'_> {
         for at in 0..self.state.shards.len() {
             let (shard, limits) = (self.shard(at), self.limits);
             let is_big = shard.bytes > limits.split_bytes;
-            let is_hot = shard.load > limits.split_load
-                && u128::from(shard.load) * PARTS_OF_NODE * nodes > load;
-            if !(is_big || is_hot) || self.busy[at] || self.troubled[at] {
+            let heavy = shard.work.filter(|work| work.is_heavy());
+            let is_hot = limits.is_overloaded(shard.load, shard.work)
+                && (heavy.is_some() || u128::from(shard.load) * PARTS_OF_NODE * nodes > load);
+            if !(is_big || is_hot)
+                || self.busy[at]
+                || self.troubled[at] && !self.lacks_only_nodes(at)
+            {
                 continue;
             }
-            if let Err(obstacle) = self.admit_split(at, shards) {
+            let for_load = is_hot.then(|| check_split_for_load(shard));
+            let helps = match for_load {
+                Some(checked) if checked.is_ok() || !is_big => checked,
+                _ if shard.lumped => Err(Obstacle::Lumped),
+                _ => Ok(()),
+            };
+            if let Err(obstacle) = self.admit_split(at, shards, helps) {
                 self.record_obstacle(at, Urgency::Split, obstacle);
                 continue;
             }
             let reason = if is_big {
                 format!("{} of data exceeds {}", bytes(shard.bytes), bytes(limits.split_bytes))
+            } else if let Some(work) = heavy {
+                work.to_string()
             } else {
                 format!("{} requests/s exceeds {}", shard.load, limits.split_load)
             };
@@ -67,16 +80,29 @@ impl Planner<'_> {
         }
     }
 
-    fn admit_split(&self, shard: usize, shards: usize) -> Result<(), Obstacle> {
+    /// Whether a shard is as healthy as it can be with fewer nodes than its space asks for. That may
+    /// last for good, so it does not prevent a split.
+    fn lacks_only_nodes(&self, shard: usize) -> bool {
+        let allowed = || (0..self.state.nodes.len()).filter(|site| self.is_allowed(shard, *site));
+        allowed().count() < self.rules_of(shard).wanted
+            && allowed().all(|site| self.sites[site].alive && !self.sites[site].draining)
+            && self.shard(shard).under_way.is_none()
+            && self.members(shard).all(|(site, it)| it.caught_up && allowed().any(|at| at == site))
+    }
+
+    fn admit_split(
+        &self,
+        shard: usize,
+        shards: usize,
+        helps: Result<(), Obstacle>,
+    ) -> Result<(), Obstacle> {
         if self.shard(shard).slots() == 1 {
             return Err(Obstacle::OneSlot);
         }
         if self.shard(shard).unsettled {
             return Err(Obstacle::Unsettled);
         }
-        if self.shard(shard).lumped {
-            return Err(Obstacle::Lumped);
-        }
+        helps?;
         if shards >= self.limits.shards_max {
             return Err(Obstacle::ShardsMax { max: self.limits.shards_max });
         }
@@ -144,10 +170,10 @@ impl Planner<'_> {
             && a.load.saturating_add(b.load) <= self.limits.merge_load
     }
 
-    /// Whether both are parts of one of the `count` equal shards that their space began with.
+    /// Whether both begin in the same one of `count` equal slot ranges.
     fn were_one(&self, left: usize, right: usize, count: usize) -> bool {
         let first = |slot: u16| usize::from(slot) * count / usize::from(SLOTS);
-        first(self.shard(left).first) == first(self.shard(right).last)
+        first(self.shard(left).first) == first(self.shard(right).first)
     }
 
     /// Whether the replicas are in the same places, or will be.
@@ -287,5 +313,19 @@ impl Planner<'_> {
             bytes(self.limits.merge_bytes),
             self.limits.merge_load
         )
+    }
+}
+
+/// Fails unless a split would relieve an overloaded shard.
+fn check_split_for_load(shard: &Shard) -> Result<(), Obstacle> {
+    let Some(work) = shard.work else {
+        return if shard.lumped { Err(Obstacle::Lumped) } else { Ok(()) };
+    };
+    match work.division {
+        Division::Unknown => Err(Obstacle::FewSamples),
+        Division::Spanning => Err(Obstacle::Spanning),
+        Division::Concentrated => Err(Obstacle::Concentrated),
+        Division::Even if !shard.has_spare_worker => Err(Obstacle::NoSpareWorker),
+        Division::Even => Ok(()),
     }
 }

@@ -3,6 +3,7 @@
 //! These are plain values without references, so the caller can assemble them from the cluster map
 //! and the nodes' reports. Lists are sorted by id; [`State::check`] has the other invariants.
 
+use crate::work::Work;
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -124,6 +125,10 @@ pub struct Shard {
     pub bytes: u64,
     /// Requests per second.
     pub load: u64,
+    /// What its requests cost. Without it, only [`Shard::load`] tells whether to split.
+    pub work: Option<Work>,
+    /// Some worker that could lead a part of it has time to spare.
+    pub has_spare_worker: bool,
     /// The region that most requests come from.
     pub origin: Option<Name>,
     /// The most even split point, as the first slot of the second half. Without it, a split halves

@@ -2,8 +2,8 @@
 
 use quorate_placement::model::World;
 use quorate_placement::{
-    Action, Cause, LeaderPreference, Limits, Move, Next, Obstacle, Refusal, Role, Stuck, Urgency,
-    explain, plan,
+    Action, Cause, Division, LeaderPreference, Limits, Move, Next, Obstacle, Refusal, Role,
+    SPLIT_LOAD, Stuck, Urgency, Work, explain, plan,
 };
 
 const ALL: (u16, u16) = (0, 16_383);
@@ -789,6 +789,86 @@ fn a_split_that_would_not_help_is_not_made() {
     assert!(obstacles(&world, 3).contains(&Obstacle::Unsettled));
     world.shard_mut(3).unsettled = false;
     assert!(world.round().iter().any(|m| m.shard == 3 && m.urgency == Urgency::Split));
+}
+
+/// One shard with 50,000 requests per second, which take `shard_percent` of a worker's time.
+fn measured(worker_percent: u8, shard_percent: u8, division: Division) -> World {
+    let mut world = three_zones(1);
+    let space = world.space(3);
+    world.shard(space, ALL, &[1, 2, 3]);
+    let shard = world.shard_mut(0);
+    (shard.load, shard.cut) = (50_000, Some(700));
+    shard.work = Some(Work { worker_percent, shard_percent, division });
+    world
+}
+
+#[test]
+fn worker_time_decides_on_a_split_unless_the_request_limit_was_changed() {
+    for (percents, load, limit, splits) in [
+        ((95, 90), 900, SPLIT_LOAD, true),
+        ((60, 60), 500_000, SPLIT_LOAD, false),
+        ((95, 10), 500_000, SPLIT_LOAD, false),
+        ((5, 5), 1_001, 1_000, true),
+        ((5, 5), 1_000, 1_000, false),
+        ((95, 90), 900, 1_000, true),
+        ((95, 90), 50_001, 50_000, true),
+        ((95, 90), 50_000, 50_000, false),
+        ((60, 60), 50_001, 50_000, false),
+    ] {
+        let mut world = measured(percents.0, percents.1, Division::Even);
+        (world.limits.split_load, world.limits.merge_load) = (limit, 100);
+        world.shard_mut(0).load = load;
+        let moves = plan(&world.state, &world.limits).unwrap().moves;
+        let is_split = moves.iter().any(|it| it.action == Action::Split { at: 700 });
+        assert_eq!(is_split, splits, "{percents:?}, {load} of {limit}");
+    }
+}
+
+#[test]
+fn load_that_a_split_would_not_speed_up_stays_in_one_shard_until_it_is_too_big() {
+    for (division, has_spare_worker, obstacle) in [
+        (Division::Spanning, true, Obstacle::Spanning),
+        (Division::Concentrated, true, Obstacle::Concentrated),
+        (Division::Unknown, true, Obstacle::FewSamples),
+        (Division::Even, false, Obstacle::NoSpareWorker),
+    ] {
+        let mut world = measured(100, 100, division);
+        world.shard_mut(0).has_spare_worker = has_spare_worker;
+        none(&world);
+        assert_eq!(obstacles(&world, 0), [obstacle]);
+        world.shard_mut(0).bytes = 513 * MIB;
+        assert_eq!(only(&world).action, Action::Split { at: 700 });
+    }
+}
+
+#[test]
+fn a_cluster_with_too_few_nodes_splits_while_all_are_up() {
+    let mut world = three_zones(1);
+    let space = world.space(5);
+    world.shard(space, ALL, &[1, 2, 3]);
+    world.shard_mut(0).bytes = 513 * MIB;
+    assert_eq!(only(&world).action, Action::Split { at: 8192 });
+    world.state.nodes[2].health = quorate_placement::Health::Gone { since: world.state.now };
+    none(&world);
+}
+
+#[test]
+fn one_big_key_does_not_prevent_a_split_for_load() {
+    let mut world = measured(95, 90, Division::Even);
+    world.shard_mut(0).lumped = true;
+    assert!(only(&world).reason.contains("95 % busy, 90 % with this shard"));
+}
+
+#[test]
+fn shards_merge_to_a_minimum_that_does_not_divide_their_number() {
+    for minimum in [1, 3, 7] {
+        let mut world = three_zones(1);
+        let space = world.space(3);
+        world.state.spaces[0].shards_min = minimum;
+        world.shards(space, 16);
+        world.settle(200);
+        assert_eq!(world.state.shards.len(), minimum as usize);
+    }
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl Cluster {
             let (name, prefix, settings) = (name.into(), prefix.into(), (*settings).clone());
             let mut space =
                 Space { name, prefix, settings, data_gb: needs.data_gb, ..Space::default() };
-            let shards = space.initial_shards().max((needs.data_gb / SHARD_GB) as usize);
+            let shards = space.modelled_shards().max((needs.data_gb / SHARD_GB) as usize);
             space.groups = cluster.place(&space.settings, shards.min(shards_max) as u16);
             cluster.spaces.push(space);
         }
@@ -125,8 +125,9 @@ impl Cluster {
 }
 
 impl Space {
-    /// Returns the number of shards that the space starts with.
-    pub fn initial_shards(&self) -> usize {
+    /// Returns the fewest shards that a plan assumes. A space starts with fewer, but the plan must still
+    /// hold once it has split and spread over all its nodes.
+    pub fn modelled_shards(&self) -> usize {
         if self.prefix.is_empty() { 16 } else { 4 }
     }
 }

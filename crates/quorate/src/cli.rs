@@ -207,7 +207,7 @@ pub(crate) enum ClusterSetting {
     RepairAfter,
     /// Size above which a shard is split
     ShardSize,
-    /// Requests per second above which a shard is split
+    /// Requests per second above which a shard is split; by default its worker's time decides
     ShardLoad,
 }
 
@@ -324,7 +324,7 @@ pub(crate) enum SpaceVerb {
         /// Key prefix; a key belongs to the space with the longest matching prefix
         #[arg(long)]
         prefix: String,
-        /// Initial number of shards [default: 4]
+        /// Initial and minimum number of shards [default: 1; 4 if eventual, or if splits are off]
         #[arg(long, value_name = "N")]
         shards: Option<u32>,
         /// Consistency model; cannot be altered later [default: that of the parent space]
@@ -339,6 +339,9 @@ pub(crate) enum SpaceVerb {
     Alter {
         /// Space name
         name: String,
+        /// Minimum number of shards, up to the current number; small shards merge down to it
+        #[arg(long, value_name = "N")]
+        shards: Option<u32>,
         #[command(flatten)]
         options: SpaceOptions,
     },

@@ -97,6 +97,11 @@ pub struct ServeArgs {
     #[arg(long, value_name = "POLICY", value_parser = config::eviction_flag)]
     pub(crate) eviction: Option<String>,
 
+    /// Initial and minimum shards of the default space, for a new data directory [default: auto, which
+    /// is 1 in a cluster that can split, and otherwise 16]
+    #[arg(long, value_name = "N", value_parser = config::shards_flag)]
+    pub(crate) shards: Option<String>,
+
     /// How a leader confirms its leadership before it serves a read [default: lease]
     #[arg(long, value_enum, help_heading = "Cluster")]
     pub(crate) reads: Option<Reads>,

@@ -2,6 +2,7 @@
 
 mod client_tls;
 mod cluster;
+pub(crate) mod cpu;
 pub(crate) mod described;
 mod given;
 pub(crate) mod listening;
@@ -33,7 +34,7 @@ use std::path::{Path, PathBuf};
 /// Default shard count of a `[[space]]`.
 const SPACE_SHARDS: u32 = 4;
 
-/// Shards of the default space.
+/// Shards of the default space where it cannot split: on a standalone node and in a static cluster.
 pub(crate) const DEFAULT_SPACE_SHARDS: u32 = 16;
 
 /// Shards in one space.
@@ -66,6 +67,8 @@ pub struct Config {
     pub(crate) durability: Durability,
     /// Size limit of the default space.
     pub size: SizeLimit,
+    /// Initial and minimum shards of the default space; `None` leaves them to the kind of node.
+    pub(crate) shards: Option<u32>,
     /// How leaders confirm their leadership for reads.
     pub(crate) reads: Reads,
     /// 0: half of the cores.
@@ -203,6 +206,7 @@ fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
         ("durability", args.durability.as_ref().and_then(name_of)),
         ("max_size", args.max_size.map(|bytes| bytes.to_string())),
         ("eviction", args.eviction.clone()),
+        ("shards", args.shards.clone()),
         ("reads", args.reads.as_ref().and_then(name_of)),
         ("workers", args.workers.clone()),
         ("memory", args.memory.clone()),
@@ -245,6 +249,7 @@ impl Default for Config {
             data: PathBuf::from("quorate-data"),
             durability: Durability::Sync,
             size: SizeLimit::default(),
+            shards: None,
             reads: Reads::Lease,
             workers: 0,
             memory: None,
@@ -276,6 +281,13 @@ impl Default for Config {
 /// Descriptions of expected values, for error messages.
 const ADDRESS: &str = "an address and a port, such as 127.0.0.1:6379";
 const WORKERS: &str = "a number of threads up to 1024, such as 4";
+const SHARDS: &str = "a number from 1 to 16384, or auto";
+
+/// Parses the default space's shards; the inner `None` is `auto`.
+fn shards(text: &str) -> Option<Option<u32>> {
+    let number = text.parse().ok().filter(|shards| (1..=SHARDS_MAX).contains(shards));
+    if text.eq_ignore_ascii_case("auto") { Some(None) } else { number.map(Some) }
+}
 
 fn workers(text: &str) -> Option<u16> {
     text.parse().ok().filter(|workers| *workers <= WORKERS_MAX)
@@ -299,6 +311,10 @@ pub(crate) fn address_flag(text: &str) -> Result<String, String> {
 
 pub(crate) fn workers_flag(text: &str) -> Result<String, String> {
     workers(text).map(|_| text.to_owned()).ok_or_else(|| format!("expected {WORKERS}"))
+}
+
+pub(crate) fn shards_flag(text: &str) -> Result<String, String> {
+    shards(text).map(|_| text.to_owned()).ok_or_else(|| format!("expected {SHARDS}"))
 }
 
 /// Parses an eviction policy and returns its canonical name.
@@ -353,6 +369,7 @@ impl Config {
             data: path("data")?.unwrap_or(default.data),
             durability: word(&values, "durability")?.unwrap_or(default.durability),
             size: size_limit(&values)?,
+            shards: values.get("shards", SHARDS, shards)?.flatten(),
             reads: word(&values, "reads")?.unwrap_or(default.reads),
             workers: values.get("workers", WORKERS, workers)?.unwrap_or(default.workers),
             memory: size(
@@ -448,7 +465,7 @@ impl Config {
             }
         }
         let shards = self.spaces.iter().map(|space| u64::from(space.shards)).sum::<u64>();
-        let shards = shards + u64::from(DEFAULT_SPACE_SHARDS);
+        let shards = shards + u64::from(self.default_shards());
         if shards > SHARDS_MAX_TOTAL {
             return Err(format!(
                 "the spaces have {shards} shards in total; the maximum is {SHARDS_MAX_TOTAL}"
@@ -518,6 +535,11 @@ impl Config {
         ClientTls::new(&self.tls_settings)
     }
 
+    /// Returns the shards of the default space in a new data directory.
+    pub(crate) fn default_shards(&self) -> u32 {
+        self.shards.unwrap_or(DEFAULT_SPACE_SHARDS)
+    }
+
     pub(crate) fn worker_count(&self) -> u16 {
         if self.workers > 0 {
             return self.workers;
@@ -554,6 +576,7 @@ mod tests {
             ("QUORATE_DATA", "here"),
             ("QUORATE_DURABILITY", "relaxed"),
             ("QUORATE_READS", "majority"),
+            ("QUORATE_SHARDS", "8"),
             ("QUORATE_WORKERS", "3"),
             ("QUORATE_MEMORY", "2147483648"),
             ("QUORATE_JOURNAL", "1.5gb"),
@@ -623,6 +646,10 @@ mod tests {
             ("[[space]]\nname = \"a\"\nprefix = \"b\"\nshards = 0", "line 4: invalid shards '0'"),
             ("[space]\nname = \"a\"", "[[space]]"),
             ("durability = \"often\"", "expected sync or relaxed"),
+            (
+                "shards = 0",
+                "line 1: invalid shards '0': expected a number from 1 to 16384, or auto",
+            ),
             ("name = 7", "line 1: invalid name '7'"),
             ("level = 0", "expected a number from 1 to"),
         ] {

@@ -238,6 +238,13 @@ impl Identity {
         if config.replace && identity.replaced_at == 0 {
             return Err(ServeError::NotLost(dir.to_owned()));
         }
+        let stored = identity.spaces[0].shards;
+        if let Some(shards) = config.shards.filter(|shards| *shards != stored) {
+            tracing::warn!(
+                "shards = {shards} applies only to a new data directory; the default space keeps its \
+                 {stored} shards"
+            );
+        }
         identity.with_spaces_of(config, &path)?.with_kinds_of(config, &path)
     }
 
@@ -259,11 +266,16 @@ impl Identity {
             drill: None,
             cluster,
         };
-        identity.push("default", "", DEFAULT_SPACE_SHARDS, SpaceKind::Strong);
+        identity.push("default", "", config.default_shards(), SpaceKind::Strong);
         for space in &config.spaces {
             identity.push(&space.name, &space.prefix, space.shards, space.kind);
         }
         Ok(identity)
+    }
+
+    /// Whether the default space has the shards that it gets without the setting `shards`.
+    pub(crate) fn has_usual_shards(&self) -> bool {
+        self.spaces[0].shards == DEFAULT_SPACE_SHARDS
     }
 
     /// Creates a new identity with a backup's key layout, given by `seed` and `spaces`. In a

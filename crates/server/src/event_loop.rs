@@ -334,8 +334,8 @@ impl Shared {
             // The read-ahead thread runs until the process exits.
             Effect::ReadAhead(ahead) => self.outlets.reader.submit(self.id, ahead),
             Effect::UsesDatabases => self.ask_membership(membership::Request::UsesDatabases),
-            Effect::Quiet { databases } => {
-                self.ask_membership(membership::Request::Quiet { databases });
+            Effect::Quiet { databases, is_spread } => {
+                self.ask_membership(membership::Request::Quiet { databases, is_spread });
             }
             Effect::Map(map) => self.ask_membership(membership::Request::Map(map)),
             Effect::Changed { ticket, reply } => {

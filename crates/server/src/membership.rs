@@ -70,8 +70,8 @@ const SECRET_BYTES: usize = 16;
 pub(crate) enum Request {
     /// A client command that needs the runtime.
     Control { client: Client, control: Control },
-    /// A worker has quiesced. It has keys in these databases other than 0.
-    Quiet { databases: BTreeSet<u8> },
+    /// A worker has quiesced. See [`quorate_node::Effect::Quiet`].
+    Quiet { databases: BTreeSet<u8>, is_spread: bool },
     /// A database other than 0 is now in use.
     UsesDatabases,
     /// Whether the node is now a member of a byzantine space.
@@ -147,6 +147,8 @@ struct Founding {
     is_second: bool,
     /// The databases other than 0 that have keys.
     databases: BTreeSet<u8>,
+    /// The default space uses more than its first shard.
+    is_spread: bool,
     /// Commands to run once the cluster exists.
     waiting: Vec<(Client, Control)>,
 }
@@ -230,7 +232,7 @@ impl MembershipThread {
     fn take(&mut self, request: Request) {
         match request {
             Request::Control { client, control } => self.on_control(client, control),
-            Request::Quiet { databases } => self.on_quiet(databases),
+            Request::Quiet { databases, is_spread } => self.on_quiet(databases, is_spread),
             Request::UsesDatabases => self.note_databases(),
             Request::HostsByzantine(hosts) => self.note_byzantine(hosts),
             Request::Map(map) => self.on_map(&map),
@@ -337,10 +339,18 @@ impl MembershipThread {
         };
         tracing::info!("becoming the first node of the cluster '{name}'");
         let waiting = vec![(client, control)];
-        let (quiet, is_second) = (0, false);
+        let (quiet, is_second, is_spread) = (0, false, false);
         let databases = BTreeSet::new();
-        self.state =
-            State::Founding(Founding { name, listener, own, quiet, is_second, databases, waiting });
+        self.state = State::Founding(Founding {
+            name,
+            listener,
+            own,
+            quiet,
+            is_second,
+            databases,
+            is_spread,
+            waiting,
+        });
         self.quiesce();
         Ok(())
     }
@@ -351,10 +361,11 @@ impl MembershipThread {
         }
     }
 
-    fn on_quiet(&mut self, databases: BTreeSet<u8>) {
+    fn on_quiet(&mut self, databases: BTreeSet<u8>, is_spread: bool) {
         let workers = self.around.inboxes.len();
         let State::Founding(founding) = &mut self.state else { return };
         founding.databases.extend(databases);
+        founding.is_spread |= is_spread;
         founding.quiet += 1;
         if founding.quiet < workers {
             return;
@@ -373,8 +384,11 @@ impl MembershipThread {
     }
 
     fn convert(&mut self, founding: Founding) -> Result<(), ServeError> {
-        let Founding { name, listener, own, databases, waiting, .. } = founding;
-        let belongs = first_membership(&self.started_as, name, own.clone(), &databases)?;
+        let Founding { name, listener, own, databases, is_spread, waiting, .. } = founding;
+        let mut belongs = first_membership(&self.started_as, name, own.clone(), &databases)?;
+        if self.config.shards.is_none() && self.identity.has_usual_shards() {
+            belongs.map.minimize_default_space(is_spread);
+        }
         let map = belongs.map.clone();
         write_map(&belongs, &self.dir).map_err(|source| ServeError::DataDir {
             doing: "write the cluster map to",

@@ -76,7 +76,7 @@ fn setup(plan: &Cluster, assumptions: &Assumptions, seed: u64) -> Setup {
         zone_us: one_way_us(assumptions.other_zone_ms),
         client_us: 0,
         sync_us: (assumptions.sync_ms * 1e3) as Micros,
-        shards: Space::default().initial_shards() as u32,
+        shards: Space::default().modelled_shards() as u32,
         ..Setup::default()
     }
 }
@@ -85,11 +85,14 @@ impl<'a> Trial<'a> {
     fn build(&mut self) -> Result<(), String> {
         self.cluster.steady_disks();
         for (space, options) in space_commands(self.plan).iter().filter(|it| !is_byzantine(it.0)) {
+            let shards = space.modelled_shards().to_string();
             let options =
                 options.iter().flat_map(|(name, value)| [*name, value.as_deref().unwrap_or("yes")]);
-            let verb = if space.prefix.is_empty() { "ALTER" } else { "CREATE" };
-            self.cluster
-                .change_space(verb, &Vec::from_iter([&*space.name].into_iter().chain(options)))?;
+            let (verb, start) = match space.prefix.is_empty() {
+                true => ("ALTER", vec![&*space.name]),
+                false => ("CREATE", vec![&*space.name, "SHARDS", &shards]),
+            };
+            self.cluster.change_space(verb, &Vec::from_iter(start.into_iter().chain(options)))?;
         }
         if let Some(space) = self.measured().into_iter().find(|it| is_byzantine(it)) {
             let nodes = &self.plan.nodes;

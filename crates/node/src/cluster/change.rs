@@ -10,7 +10,8 @@ use super::undo::UndoChange;
 use super::{
     ACTION_RULES_LEVEL, BYZANTINE_LEVEL, ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL,
     ELECTIONS_LEVEL, EVENTUAL_LEVEL, LITERAL_PREFIX_LEVEL, LOCALITY_LEVEL, Member, RESIDENCY_LEVEL,
-    SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, UNDO_LEVEL, elections,
+    SHARDS_MIN_LEVEL, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, UNDO_LEVEL,
+    elections,
 };
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
@@ -51,6 +52,9 @@ const OF_RESIDENCY: u8 = 55;
 
 /// Precedes a change of a space that confirms a `*` in its prefix.
 const OF_LITERAL_PREFIX: u8 = 70;
+
+/// Tags the minimum of shards that may precede an altered space.
+const OF_SHARDS_MIN: u8 = 72;
 
 /// The reply to a change that arrives before the first map exists.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -165,7 +169,7 @@ pub enum Change {
     },
     /// Sets the size above which shards are split; 0 means never.
     SetShardBytes(u64),
-    /// Sets the requests per second above which shards are split; 0 means never.
+    /// Sets [`ClusterMap::shard_load_max`].
     SetShardLoad(u64),
     /// Changes function libraries, users or settings; see `cluster/definitions.rs`.
     Functions(Vec<u8>),
@@ -228,6 +232,9 @@ impl Change {
             residency.encode(out);
         }
         out.extend(self.confirms_prefix().then_some(OF_LITERAL_PREFIX));
+        if let Some(shards) = self.shards_min() {
+            put_numbers(out, OF_SHARDS_MIN, [u64::from(shards)]);
+        }
         match self {
             Self::Residency(change) => {
                 out.push(56);
@@ -390,6 +397,11 @@ impl Change {
         if is_literal {
             kind = reader.u8()?;
         }
+        let mut shards_min = None;
+        if kind == OF_SHARDS_MIN {
+            shards_min = Some(reader.varint()?.try_into().ok()?);
+            kind = reader.u8()?;
+        }
         let mut change = match kind {
             1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
             kind @ (2 | 52) => Self::Admit {
@@ -447,9 +459,10 @@ impl Change {
         let said = (elections, size, consistency, locality, residency);
         match &mut change {
             Self::AlterSpace(it) => {
-                it.has_literal_prefix = is_literal;
+                (it.has_literal_prefix, it.shards) = (is_literal, shards_min);
                 (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
             }
+            _ if shards_min.is_some() => return None,
             Self::CreateSpace(it) => {
                 it.has_literal_prefix = is_literal;
                 (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
@@ -509,6 +522,10 @@ impl Change {
         (residency != NewResidency::default()).then_some(residency)
     }
 
+    fn shards_min(&self) -> Option<u32> {
+        if let Self::AlterSpace(altered) = self { altered.shards } else { None }
+    }
+
     /// Returns the feature level that the change requires.
     pub(crate) fn level(&self) -> u32 {
         match self {
@@ -523,6 +540,7 @@ impl Change {
             Self::DiscardSpace(_) => DISCARD_LEVEL,
             Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
             Self::Residency(_) => RESIDENCY_LEVEL,
+            _ if self.shards_min().is_some() => SHARDS_MIN_LEVEL,
             _ if self.confirms_prefix() => LITERAL_PREFIX_LEVEL,
             _ if self.residency().is_some() => RESIDENCY_LEVEL,
             _ if self.locality().is_some() => LOCALITY_LEVEL,

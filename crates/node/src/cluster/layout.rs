@@ -93,6 +93,8 @@ pub struct AlteredSpace {
     pub elections: Option<ElectionRule>,
     /// The size limit.
     pub size: NewSize,
+    /// The minimum number of shards.
+    pub shards: Option<u32>,
     /// Regions that its data may be in; an empty list allows all.
     pub regions: Option<Vec<String>>,
     /// The consistency options. The kind cannot change.
@@ -429,6 +431,9 @@ impl ClusterMap {
         if let Some(replicas) = altered.replicas {
             check_replicas(replicas)?;
             self.spaces[at].replicas = replicas;
+        }
+        if let Some(shards) = altered.shards {
+            self.set_shards_min(at, shards)?;
         }
         if let Some(regions) = &altered.regions {
             self.check_regions(regions)?;

@@ -259,6 +259,7 @@ fn the_settings_of_a_space_can_be_altered() {
             replicas,
             durability,
             elections: None,
+            shards: None,
             regions,
             has_literal_prefix: false,
         }))

@@ -102,9 +102,6 @@ impl Worker {
         if let ([only], false) = (&part.commands[..], exec)
             && let Some((foreseen, effects)) = self.participant().foresee(shard, only)?
         {
-            if let Some(Command::Data(spec)) = self.commands.get(only.first()) {
-                self.shards.sample_keys(shard, spec, &only.slices());
-            }
             let mut reply = Vec::new();
             match foreseen {
                 Foreseen::Done => Reply::new(&mut reply, proto).ok(),

@@ -421,7 +421,14 @@ impl Worker {
             let used = self.shards.db.iter().filter(|keyspace| keyspace.keys_held() > 0);
             let databases = used.map(|keyspace| self.shards.db.map().database_of(keyspace.shard()));
             let databases = databases.filter(|database| *database > 0).collect();
-            self.turn.effects.push(Effect::Quiet { databases });
+            let may_have_keys = |shard: ShardId| {
+                let keys = self.shards.db.get(shard).map(|keyspace| keyspace.keys_held());
+                self.shards.is_home(shard) && (!self.shards.is_serving(shard) || keys != Some(0))
+            };
+            // A blocked command must stay at its worker, where its client would cancel it.
+            let is_spread = !self.jobs.by_id.is_empty()
+                || self.shards.default_space().shards().skip(1).any(may_have_keys);
+            self.turn.effects.push(Effect::Quiet { databases, is_spread });
         }
     }
 

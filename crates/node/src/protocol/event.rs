@@ -367,6 +367,8 @@ pub enum Effect {
     Quiet {
         /// The databases other than 0 that have keys on this worker.
         databases: BTreeSet<u8>,
+        /// It may have keys or blocked commands in the default space, outside its first shard.
+        is_spread: bool,
     },
     /// Mark a standalone node's directory before the first write to a database other than 0,
     /// because older releases would drop those keys.

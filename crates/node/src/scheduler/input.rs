@@ -4,12 +4,13 @@ use super::{Moving, all};
 use crate::cluster::SpaceKind;
 use crate::cluster::known::KnownMap;
 use crate::cluster::locality::Leaders;
+use crate::protocol::ids::{WorkerId, home};
 use crate::protocol::peer::placement::Report;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
 use quorate_log::Members;
-use quorate_placement::{Health, LeaderPreference, Node, Reader, Role, Space, State};
-use std::collections::BTreeMap;
+use quorate_placement::{Health, LeaderPreference, Node, Reader, Role, Space, State, Work};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The free space assumed for a node that has not reported any. A full disk rejects writes itself.
 const UNREPORTED_BYTES: u64 = u64::MAX >> 8;
@@ -22,11 +23,13 @@ pub(crate) struct Reports<'a> {
     pub(crate) disks_free: &'a BTreeMap<NodeId, u64>,
     /// The period over which leaders measure load.
     pub(crate) load_window: Millis,
+    /// The workers of this node. The others are assumed to have as many.
+    pub(crate) workers: WorkerId,
 }
 
 /// Returns the cluster as the planner sees it at `now`.
 pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State {
-    let &Reports { moving, disks_free, load_window } = reports;
+    let &Reports { moving, disks_free, load_window, workers } = reports;
     let mut used: BTreeMap<NodeId, u64> = BTreeMap::new();
     for report in moving.reports.values() {
         for node in all(&report.members) {
@@ -61,15 +64,39 @@ pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State
         },
         shards_min: space.shards,
     });
+    let spare = spaces_with_spare_workers(map, moving, workers);
     let shards = moving.reports.values();
-    let shards = shards.filter_map(|report| shard(moving, map, report, now, load_window));
+    let shards = shards.filter_map(|report| shard(moving, map, report, &spare, now, load_window));
     State { now, nodes: nodes.collect(), spaces: spaces.collect(), shards: shards.collect() }
+}
+
+/// Returns the spaces whose shards may be led by some worker that is not saturated.
+fn spaces_with_spare_workers(
+    map: &KnownMap,
+    moving: &Moving,
+    workers: WorkerId,
+) -> BTreeSet<SpaceId> {
+    let mut saturated: BTreeMap<NodeId, BTreeSet<WorkerId>> = BTreeMap::new();
+    for report in moving.reports.values().filter(|it| it.work.is_some_and(Work::is_saturated)) {
+        saturated.entry(report.leader).or_default().insert(home(report.shard, workers));
+    }
+    let has_time = |node| saturated.get(&node).map_or(0, BTreeSet::len) < usize::from(workers);
+    let has_spare = |space: &&crate::cluster::Space| {
+        let mut nodes = map.founders_for(space, |node| !moving.gone.contains_key(node)).into_iter();
+        // Leaders are not balanced while replicas are missing.
+        match map.nodes_in(space.voter_regions()).count() < usize::from(space.replicas) {
+            true => nodes.all(has_time),
+            false => nodes.any(has_time),
+        }
+    };
+    map.spaces.iter().filter(has_spare).map(|space| space.id).collect()
 }
 
 fn shard(
     moving: &Moving,
     map: &KnownMap,
     report: &Report,
+    spare: &BTreeSet<SpaceId>,
     now: Millis,
     load_window: Millis,
 ) -> Option<quorate_placement::Shard> {
@@ -115,6 +142,8 @@ fn shard(
         leader: (leads && !moving.gone.contains_key(&report.leader)).then_some(report.leader),
         bytes: report.bytes,
         load: report.load,
+        work: report.work,
+        has_spare_worker: spare.contains(&space.id),
         origin: space.origins.get(&shard).map(|region| region.as_str().into()),
         cut: report.cut,
         unsettled: map.is_moving(shard) || !moving.calm.is_known(shard, now, load_window),
@@ -155,15 +184,36 @@ mod tests {
                 bytes: 1,
                 load: 1,
                 cut: None,
+                work: None,
             };
             let mut moving = Moving::default();
             moving.on_report(report, true, 0);
-            let reports =
-                Reports { moving: &moving, disks_free: &BTreeMap::new(), load_window: 1_000 };
+            let reports = Reports {
+                moving: &moving,
+                disks_free: &BTreeMap::new(),
+                load_window: 1_000,
+                workers: 1,
+            };
             let plan = plan(&state(&map, &reports, 0), &limits(&map)).unwrap();
             Vec::from_iter(plan.moves.iter().map(|step| step.action))
         };
         assert_eq!(actions(&[1, 2]), [Action::AddReplica { node: 3, instead_of: None }]);
         assert_eq!(actions(&[1, 2, 3]), []);
+    }
+
+    #[test]
+    fn a_space_has_spare_workers_until_all_reachable_ones_are_saturated() {
+        let spaces = vec![cluster::Space { shards: 4, ..Default::default() }];
+        let nodes = [1, 2].map(|node| (node, Member { weight: 100, ..Member::default() })).into();
+        let map = ClusterMap { meta: 4, spaces, nodes, ..ClusterMap::default() };
+        let (map, mut moving) = (KnownMap::new(Arc::new(map)), Moving::default());
+        for (shard, leader, worker_percent) in [(0, 1, 95), (2, 1, 95), (1, 2, 20)] {
+            let work = Some(Work { worker_percent, ..Work::default() });
+            moving.on_report(Report { shard, leader, work, ..Report::default() }, true, 0);
+        }
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 1).len(), 1);
+        moving.gone.insert(2, 0);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 1).len(), 0);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 2).len(), 1);
     }
 }

@@ -1,10 +1,11 @@
 //! Decides when shards are split and merged.
 //!
-//! A shard is split when it exceeds the cluster map's limit on bytes or on requests per second.
-//! Neighbours are merged when together they have at most an eighth of both limits. Splits and
-//! merges do not oscillate, because
+//! A shard is split when it exceeds the cluster map's limit on bytes, or saturates its leader's worker
+//! (`placement/src/work.rs`). Neighbours are merged when together they have at most an eighth of the
+//! limits on bytes and requests, and little of a worker's time. Splits and merges do not oscillate,
+//! because
 //!
-//! - load is a mean over whole windows ([`LOAD_WINDOW_MS`]), so that a short peak splits nothing;
+//! - load is a mean over whole windows (`meter.rs`), so that a short peak splits nothing;
 //! - a merged shard must grow eightfold before it is split; and
 //! - a shard must stay small for [`CALM_WINDOWS`] windows before it is merged, so that periodic
 //!   load changes nothing.
@@ -16,9 +17,6 @@
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
-use crate::scheduler::catch_up::LogRate;
-use crate::scheduler::origins::Origins;
-use crate::scheduler::split_point;
 use quorate_base::{Millis, ShardId};
 use quorate_placement::Limits;
 use std::collections::BTreeMap;
@@ -37,50 +35,6 @@ const ENDED_PER_CALM: u32 = 256;
 /// and merging of a shard exhausts them in twenty years.
 /// At the bound: shards are no longer split.
 const SHARDS_EVER_MAX: u32 = 1 << 15;
-
-/// Measures a shard's load on its leader.
-#[derive(Debug, Default)]
-pub(crate) struct Meter {
-    /// The command count and time at the start of the current window.
-    from: (u64, Millis),
-    /// Requests per second in the last complete window.
-    load: u64,
-    /// The split point that halves those requests, if there were enough samples.
-    cut: Option<u16>,
-    /// The samples of the current window.
-    requests: split_point::Requests,
-    pub(super) log_rate: LogRate,
-    /// Present if the space's leaders follow its requests.
-    pub(super) origins: Option<Box<Origins>>,
-}
-
-impl Meter {
-    /// Resets the meter, as on a replica that is not the leader.
-    pub(crate) fn restart(&mut self, commands: u64, now: Millis) {
-        *self = Self { from: (commands, now), ..Self::default() };
-    }
-
-    /// Records the slot of a sampled command.
-    pub(crate) fn look(&mut self, slot: u16) {
-        self.requests.note(slot);
-    }
-
-    /// Returns the best split point by load.
-    pub(crate) fn cut(&self) -> Option<u16> {
-        self.cut
-    }
-
-    /// Returns requests per second, at least 1; 0 before the first window is complete.
-    pub(crate) fn load(&mut self, commands: u64, now: Millis, window: Millis) -> u64 {
-        let passed = now.saturating_sub(self.from.1);
-        if passed >= window.max(1) {
-            self.load = ((commands - self.from.0) * 1_000 / passed).max(1);
-            self.from = (commands, now);
-            self.cut = std::mem::take(&mut self.requests).cut();
-        }
-        self.load
-    }
-}
 
 /// The size history of each shard, on the meta group's leader.
 #[derive(Debug, Default)]
@@ -115,6 +69,11 @@ impl Calm {
         } else {
             self.small.remove(&shard);
         }
+    }
+
+    /// Records that a shard takes too much of its worker's time to count as small.
+    pub(crate) fn note_costly(&mut self, shard: ShardId) {
+        self.small.remove(&shard);
     }
 
     /// Records that a shard is migrating keys, or is about to.
@@ -244,17 +203,6 @@ mod tests {
     fn a_map() -> ClusterMap {
         let space = Space { shards: 1, ..Space::default() };
         ClusterMap { meta: 1, spaces: vec![space], ..ClusterMap::default() }
-    }
-
-    #[test]
-    fn a_short_peak_is_not_load() {
-        let mut meter = Meter::default();
-        meter.restart(500, 1_000);
-        assert_eq!(meter.load(900_000, 1_100, 10_000), 0, "nothing is known yet");
-        assert_eq!(meter.load(100_500, 11_000, 10_000), 10_000);
-        assert_eq!(meter.load(300_500, 11_100, 10_000), 10_000, "the window is not over");
-        assert_eq!(meter.load(300_500, 31_000, 10_000), 10_000);
-        assert_eq!(meter.load(300_500, 41_000, 10_000), 1);
     }
 
     #[test]

@@ -2,58 +2,117 @@
 //!
 //! The middle slot will not do, because slots are uneven: keys with the same `{tag}` share one, and
 //! two large tenants may both be in the upper half. So the leader reports the median of the
-//! requests, from a sample, or of the data, from its table's files. A split point is the first slot
-//! of the upper half.
+//! requests' cost, from a sample, or of the data, from its table's files. A split point is the first
+//! slot of the upper half.
 
-use crate::executor::keys_of;
-use crate::shards::Shards;
-use quorate_base::ShardId;
-use quorate_base::slot::slot_of;
-use quorate_data::Spec;
-/// One in this many commands is sampled. It is prime because workloads are periodic.
-pub(crate) const COMMANDS_PER_SAMPLE: u64 = 61;
+use quorate_placement::Division;
 
 /// The range of sample sizes: fewer would be a guess, and more would not help.
-const SLOTS_MIN: usize = 32;
-const SLOTS_MAX: usize = 512;
+const SAMPLE_MIN: usize = 32;
+const SAMPLE_MAX: usize = 512;
 
-/// A sample of request slots, spread evenly over time.
-#[derive(Debug, Default)]
-pub(crate) struct Requests {
-    slots: Vec<u16>,
-    looks: u32,
-    /// One in this many observations is kept; 0 means 1.
-    every: u32,
+/// What a request costs besides its execution.
+const REQUEST_US: u64 = 10;
+
+/// A split for load must leave each half at least the work divided by this.
+const HALF_SHARE: u64 = 5;
+
+/// At most one in this many requests may span a split point. Each then costs several times as much.
+const SPANNING_SHARE: u64 = 32;
+
+/// The lowest and highest slot of the keys that a request uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Span(Option<(u16, u16)>);
+
+impl Span {
+    pub(super) fn add(&mut self, slot: u16) {
+        let (first, last) = self.0.unwrap_or((slot, slot));
+        self.0 = Some((first.min(slot), last.max(slot)));
+    }
 }
 
+/// A request's place in the order in which a growing sample drops requests, lowest first.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rank(u32);
+
+/// A sample of requests, spread evenly over time. It has all of them until it is full.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    sample: Vec<(Rank, Span, u64)>,
+    seen: u64,
+    /// The sample has the requests of at least this rank, one in two to that power.
+    rank_min: u32,
+}
+
+/// A number of requests, and their cost in microseconds.
+type Amount = (u64, u64);
+
 impl Requests {
-    /// Observes one request.
-    pub(crate) fn note(&mut self, slot: u16) {
-        self.looks += 1;
-        if !self.looks.is_multiple_of(self.every.max(1)) {
-            return;
-        }
-        if self.slots.len() == SLOTS_MAX {
-            let mut at = 0;
-            self.slots.retain(|_| {
-                at += 1;
-                at % 2 == 0
-            });
-            self.every = 2 * self.every.max(1);
-        }
-        self.slots.push(slot);
+    /// Counts a request, and returns its rank if the sample wants it.
+    #[inline]
+    pub(super) fn select(&mut self) -> Option<Rank> {
+        self.seen += 1;
+        // Multiples of the golden ratio, unlike a fixed stride, are fair to periodic workloads.
+        let rank = self.seen.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros();
+        (rank >= self.rank_min).then_some(Rank(rank))
     }
 
-    /// Returns the split point, or `None` if the sample is too small.
-    pub(crate) fn cut(mut self) -> Option<u16> {
-        if self.slots.len() < SLOTS_MIN {
-            return None;
+    /// Adds a selected request. Returns the number of requests that it stands for.
+    pub(super) fn add(&mut self, rank: Rank, span: Span, cost_us: u64) -> u64 {
+        let stands_for = 1 << self.rank_min;
+        self.sample.push((rank, span, cost_us + REQUEST_US));
+        if self.sample.len() >= SAMPLE_MAX {
+            self.rank_min += 1;
+            self.sample.retain(|(rank, ..)| rank.0 >= self.rank_min);
         }
-        self.slots.sort_unstable();
-        let all = self.slots.len();
-        let below = |cut: u16| self.slots.partition_point(|slot| *slot < cut);
-        let cuts = self.slots.iter().flat_map(|slot| [*slot, slot + 1]);
-        cuts.min_by_key(|cut| below(*cut).abs_diff(all - below(*cut)))
+        stands_for
+    }
+
+    /// Returns what a split would do, and the most even split point that few requests span.
+    pub(super) fn divide(&self) -> (Division, Option<u16>) {
+        if self.sample.len() < SAMPLE_MIN {
+            return (Division::Unknown, None);
+        }
+        let keyed = || self.sample.iter().filter_map(|(_, span, us)| Some((span.0?, *us)));
+        let starts = Totals::new(keyed().map(|((first, _), us)| (first, us)));
+        let ends = Totals::new(keyed().map(|((_, last), us)| (last, us)));
+        let (count, all_us) = (self.sample.len() as u64, self.sample.iter().map(|it| it.2).sum());
+        let keyed_us = starts.below(u16::MAX).1;
+        let is_fair = |us: u64| us * HALF_SHARE >= all_us;
+        let (mut best, mut has_two_sides) = (None, false);
+        for cut in keyed().flat_map(|((first, last), _)| [first, last, last + 1]) {
+            let (started, ended) = (starts.below(cut), ends.below(cut));
+            has_two_sides |= is_fair(started.1) && is_fair(keyed_us - ended.1);
+            let is_clean = (started.0 - ended.0) * SPANNING_SHARE <= count
+                && (started.1 - ended.1) * SPANNING_SHARE <= all_us;
+            let smaller_us = ended.1.min(keyed_us - started.1);
+            best = best.max(Some((smaller_us, cut)).filter(|_| is_clean && smaller_us > 0));
+        }
+        match best {
+            Some((smaller_us, cut)) if is_fair(smaller_us) => (Division::Even, Some(cut)),
+            _ if has_two_sides => (Division::Spanning, None),
+            _ => (Division::Concentrated, best.map(|(_, cut)| cut)),
+        }
+    }
+}
+
+/// Slots in ascending order, each with the running total of the costs up to it.
+struct Totals(Vec<(u16, u64)>);
+
+impl Totals {
+    fn new(costs: impl Iterator<Item = (u16, u64)>) -> Self {
+        let (mut costs, mut total) = (Vec::from_iter(costs), 0);
+        costs.sort_unstable();
+        for (_, us) in &mut costs {
+            total += *us;
+            *us = total;
+        }
+        Self(costs)
+    }
+
+    fn below(&self, cut: u16) -> Amount {
+        let below = &self.0[..self.0.partition_point(|(slot, _)| *slot < cut)];
+        (below.len() as u64, below.last().map_or(0, |(_, total)| *total))
     }
 }
 
@@ -79,65 +138,91 @@ pub(crate) fn split_point_by_bytes(
     cuts.filter(|_| all > 0).min_by_key(|cut| below(*cut).abs_diff(all - below(*cut)))
 }
 
-impl Shards {
-    /// Samples the slot of a command, for the shard's split point.
-    #[inline]
-    pub(crate) fn sample_keys(&mut self, shard: ShardId, spec: &Spec, args: &[&[u8]]) {
-        let slot = &mut self[shard];
-        if slot.commands.is_multiple_of(COMMANDS_PER_SAMPLE)
-            && let Some(replica) = &mut slot.replica
-            && let Some(key) = keys_of(spec, args).first()
-        {
-            replica.meter.look(slot_of(quorate_data::database::unescape(key)));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use quorate_base::Prng;
 
-    /// Returns the split point after `requests` requests. Each `hot` slot gets its percentage, and
-    /// the rest go to `others`.
-    fn cut(requests: u32, hot: &[(u16, u64)], others: std::ops::Range<u16>) -> Option<u16> {
-        let (mut prng, mut sample) = (Prng::new(7), Requests::default());
-        for _ in 0..requests {
-            let mut at = prng.below(100);
-            let slot = hot.iter().find(|(_, share)| {
-                let is_it = at < *share;
-                at = at.saturating_sub(*share);
-                is_it
-            });
-            let any = others.start + prng.below(u64::from(others.end - others.start)) as u16;
-            sample.note(slot.map_or(any, |(slot, _)| *slot));
+    /// Samples `count` requests. `request` returns the slots and the cost of each.
+    fn sample(count: u64, request: impl Fn(u64, &mut Prng) -> (Vec<u16>, u64)) -> Requests {
+        let (mut prng, mut requests) = (Prng::new(7), Requests::default());
+        for number in 0..count {
+            if let Some(rank) = requests.select() {
+                let ((slots, cost_us), mut span) = (request(number, &mut prng), Span::default());
+                slots.into_iter().for_each(|slot| span.add(slot));
+                requests.add(rank, span, cost_us);
+            }
         }
-        assert!(sample.slots.len() <= SLOTS_MAX);
-        sample.cut()
+        assert!(requests.sample.len() <= SAMPLE_MAX);
+        requests
+    }
+
+    fn any(prng: &mut Prng) -> u16 {
+        prng.below(1_000) as u16
+    }
+
+    #[track_caller]
+    fn assert_even(requests: &Requests, cuts: std::ops::RangeInclusive<u16>) {
+        let (division, cut) = requests.divide();
+        assert!(division == Division::Even && cuts.contains(&cut.unwrap()), "{division:?} {cut:?}");
     }
 
     #[test]
     fn hot_slots_are_parted_wherever_they_are() {
-        assert_eq!(cut(20, &[], 0..1_000), None);
-        for requests in [100, 1_000, 100_000] {
-            let parted = cut(requests, &[(900, 50), (910, 50)], 0..1_000).unwrap();
-            assert!((901..=910).contains(&parted), "{parted}");
-            // The slots below a single hot one are split off, except for a few nearly idle ones.
-            let alone = cut(requests, &[(900, 60)], 0..1_000).unwrap();
-            assert!((800..=900).contains(&alone), "{alone}");
+        assert_eq!(sample(20, |_, prng| (vec![any(prng)], 1)).divide(), (Division::Unknown, None));
+        for count in [100, 1_000, 100_000] {
+            assert_even(&sample(count, |n, _| (vec![900 + 10 * (n % 2) as u16], 1)), 901..=910);
+            let one_hot = |n, prng: &mut Prng| (vec![if n % 5 < 3 { 900 } else { any(prng) }], 1);
+            assert_even(&sample(count, one_hot), 800..=900);
         }
-        let even = cut(100_000, &[], 0..1_000).unwrap();
-        assert!((400..600).contains(&even), "{even}");
+        assert_even(&sample(100_000, |_, prng| (vec![any(prng)], 1)), 400..=600);
+    }
+
+    #[test]
+    fn the_cost_is_halved_and_not_the_count() {
+        let costly_above_900 = |_, prng: &mut Prng| {
+            let slot = any(prng);
+            (vec![slot], if slot >= 900 { 10_000 } else { 1 })
+        };
+        assert_even(&sample(10_000, costly_above_900), 920..=980);
+    }
+
+    #[test]
+    fn work_in_one_slot_or_in_none_is_not_divided() {
+        for costly in [vec![500], vec![]] {
+            let request = |n, prng: &mut Prng| match n % 10 {
+                0 => (costly.clone(), 5_000),
+                _ => (vec![any(prng)], 1),
+            };
+            assert_eq!(sample(10_000, request).divide().0, Division::Concentrated);
+        }
+    }
+
+    #[test]
+    fn the_split_point_avoids_requests_with_several_keys() {
+        let pairs = |one_in: u64, cost_us| {
+            sample(10_000, move |n, prng| match n % one_in {
+                0 => (vec![0, 999], cost_us),
+                _ => (vec![any(prng)], 1),
+            })
+        };
+        assert_eq!(pairs(1, 1).divide(), (Division::Spanning, None));
+        assert_eq!(pairs(10, 1).divide(), (Division::Spanning, None));
+        assert_eq!(pairs(100, 1_000).divide(), (Division::Spanning, None));
+        assert_even(&pairs(100, 1), 400..=600);
+        let two_groups =
+            |n, _: &mut Prng| (if n % 3 == 0 { vec![10, 90] } else { vec![95, 900] }, 1);
+        assert_even(&sample(10_000, two_groups), 91..=95);
     }
 
     #[test]
     fn a_sample_is_of_the_whole_time() {
-        let mut sample = Requests::default();
-        (0..9_000).for_each(|n| sample.note(n / 1_000));
         let mut of_each = [0; 9];
-        sample.slots.iter().for_each(|slot| of_each[usize::from(*slot)] += 1);
+        for (_, span, _) in sample(9_000, |n, _| (vec![(n / 1_000) as u16], 1)).sample {
+            of_each[usize::from(span.0.unwrap().0)] += 1;
+        }
         let (least, most) = (of_each.iter().min().unwrap(), of_each.iter().max().unwrap());
-        assert!(*least > 0 && most - least <= 2, "{of_each:?}");
+        assert!(*least > 0 && most - least <= 4, "{of_each:?}");
     }
 
     #[test]

@@ -22,9 +22,6 @@ use quorate_data::place::SpaceShards;
 use quorate_log::ElectionRule;
 use std::collections::BTreeSet;
 
-/// The default shard count of a new space.
-const SHARDS: u32 = 4;
-
 pub(super) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
                      [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] [REGIONS name,…] [SHARDS n] \
                      [MAXSIZE size] [EVICTION policy] [CONSISTENCY strong|eventual] \
@@ -33,7 +30,7 @@ pub(super) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE na
                      [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes] \
                      [LITERAL yes], \
                      ALTER name [REPLICAS n] [CONSENSUS raft|paxos] [DURABILITY sync|relaxed] \
-                     [REGIONS name,…|ANY] [MAXSIZE size] [EVICTION policy] \
+                     [REGIONS name,…|ANY] [SHARDS n] [MAXSIZE size] [EVICTION policy] \
                      [UNSAFE-COMMANDS allow|refuse] [SPLIT-TRANSACTIONS allow|refuse] \
                      [LEADERS region|FOLLOW|ANY] [VOTERS name,…|ANY] [READERS name,…|NONE] \
                      [STALE duration|OFF] [STALE-FOR READONLY|ALL] [STRICT yes|no] [RELEASE yes] \
@@ -205,6 +202,9 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
     if parent.is_some() && options.regions.as_ref().is_some_and(Vec::is_empty) {
         residency.is_strict.get_or_insert(false);
     }
+    // Without a map, the change is refused.
+    let map = worker.topology.cluster_map();
+    let usual_shards = map.map_or(1, |map| map.initial_shards(&prefix, options.consistency.kind));
     let new = NewSpace {
         name: name_of(name),
         prefix,
@@ -213,7 +213,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         elections: options.elections,
         size: options.size,
         regions: options.regions.unwrap_or_default(),
-        shards: options.shards.unwrap_or(SHARDS),
+        shards: options.shards.unwrap_or(usual_shards),
         consistency: options.consistency,
         locality: options.locality,
         residency,
@@ -223,11 +223,8 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
 }
 
 fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
-    if options.prefix.is_some() || options.shards.is_some() {
-        return conn.error(
-            "ERR PREFIX and SHARDS cannot be altered: the prefix is fixed, and shards split and \
-             merge automatically",
-        );
+    if options.prefix.is_some() {
+        return conn.error("ERR PREFIX cannot be altered");
     }
     let NewResidency { is_strict, releases } = options.residency;
     if releases && is_strict.is_none() && options.regions.is_none() {
@@ -243,6 +240,7 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
         durability,
         elections,
         size,
+        shards: options.shards,
         regions,
         consistency,
         locality,
@@ -388,7 +386,8 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     let rule = space.and_then(|space| space.residency.as_ref());
     let is_literal = space.is_some_and(|space| space.has_literal_prefix);
     let optional = usize::from(rule.is_some()) + usize::from(whole) + usize::from(is_literal);
-    reply.map(13 + optional + 5 * usize::from(has_locality));
+    let shards_min = space.map(|space| space.shards).filter(|min| whole && *min < places.count());
+    reply.map(13 + optional + usize::from(shards_min.is_some()) + 5 * usize::from(has_locality));
     let mut text = |name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
         reply.bulk(value);
@@ -442,6 +441,10 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
     {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
+    }
+    if let Some(shards) = shards_min {
+        reply.bulk(b"min-shards");
+        reply.int(i64::from(shards));
     }
 }
 

@@ -204,7 +204,6 @@ impl Worker {
         caller: Option<Caller>,
     ) -> (Done, Result<Option<Block>, Error>) {
         self.shards.touch(&mut self.turn, shard);
-        self.shards.sample_keys(shard, spec, args);
         let before = self.shards.batch_bytes(shard);
         let now = self.shards.db.shard(shard).now();
         let pinned = self.shards.db.pin(Some(shard));
@@ -243,6 +242,7 @@ impl Worker {
         call: &Call<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
+        self.shards.usage.note_keys(call.spec, call.args);
         let reads = call.spec.flags & flag::READONLY != 0;
         if self.topology.has_eventual && !reads {
             self.check_mergeable(call.spec, call.args, call.shards)

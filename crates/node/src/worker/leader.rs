@@ -18,7 +18,7 @@ use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request
 use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
-use crate::scheduler::origins;
+use crate::scheduler::{meter, origins};
 use crate::script::functions;
 use crate::stats::calls::Caller;
 use crate::turn::Turn;
@@ -185,7 +185,11 @@ impl Worker {
             Err(_) => return self.send_on(asked, shard),
         }
         let before = self.shards.db.change_for(asked.author);
+        let metered = meter::begin(&mut self.shards, &self.config, &asked, &body, |visit| {
+            self.commands.for_each_key(&body, visit)
+        });
         self.serve_body(asked, proto, body);
+        meter::end(&mut self.shards, &self.config, metered);
         self.shards.db.change_for(before);
         if self.check_damage(shard) {
             // The next leader will execute the request.

@@ -94,15 +94,16 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             };
             change(args, &words, made).and_then(|made| conclude(args, name, options, made))
         }
-        SpaceVerb::Alter { name, options } => {
+        SpaceVerb::Alter { name, shards, options } => {
             let mut words = vec!["ALTER".to_owned(), name.clone()];
+            words.extend(shards.iter().flat_map(|n| ["SHARDS".into(), n.to_string()]));
             words.extend(words_of(options));
             if words.len() == 2 {
                 return end(Err(
                     "specify at least one of --replicas, --durability, --max-size, --eviction, \
                      --consensus, --regions, --unsafe-commands, --split-transactions, --leaders, \
                      --voters, --readers, --stale, --stale-for, --strict, --no-strict, \
-                     --literal-prefix"
+                     --literal-prefix, --shards"
                         .into(),
                 ));
             }
@@ -141,7 +142,7 @@ fn check_prefix(args: &SpaceArgs) -> Result<(), String> {
         SpaceVerb::Create { prefix, options, .. } if !options.literal_prefix => {
             (prefix::check(prefix.as_bytes()), options.strict)
         }
-        SpaceVerb::Alter { name, options } if options.strict && !options.literal_prefix => {
+        SpaceVerb::Alter { name, options, .. } if options.strict && !options.literal_prefix => {
             // The change itself reports an unknown space or an unreachable node.
             (ask(args, &["SHOW", name]).map_or(Ok(()), |space| check_shown_prefix(&space)), true)
         }
@@ -467,6 +468,7 @@ fn show(space: &Value) -> String {
     let titles = titles.chain(has_split.then_some("split-transactions"));
     let locality = LOCALITY.into_iter().filter(|it| !is_eventual(space) && !space[it].is_null());
     let titles = titles.chain(locality).chain(space.get("residency").map(|_| "residency"));
+    let titles = titles.chain(space.get("min-shards").map(|_| "min-shards"));
     let facts = titles.map(|title| format!("{title:<width$} {}\n", field(space, title)));
     let slots = space["slots"].as_array().into_iter().flatten().map(|range| {
         let shard = range[2].to_string();

@@ -94,7 +94,7 @@ fn advice_resolves_a_client_pause_and_a_stuck_placement() {
         wait_until_healthy(&first);
     }
     succeed(&run(&first, &["space", "create", "people", "--prefix", "user:"]));
-    page_with(&first, "● healthy: 3 nodes, 20 shards");
+    page_with(&first, "● healthy: 3 nodes, 17 shards");
     succeed(&run(&first, &["space", "alter", "people", "--regions", "us"]));
     let page = page_with(&first, "space people has data on nodes 1 and 2, outside its regions");
     assert!(page.contains("add a node with --region us"), "{page}");

@@ -40,6 +40,7 @@ mod restore;
 mod rotate_ca;
 mod scripts;
 mod settings;
+mod shard_counts;
 mod soak;
 mod stale_reads;
 mod stored_data;

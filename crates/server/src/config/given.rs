@@ -13,13 +13,14 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 38] = [
+const SETTINGS: [(&str, &str, &str); 39] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
     ("data", "--data", "QUORATE_DATA"),
     ("durability", "--durability", "QUORATE_DURABILITY"),
     ("max_size", "--max-size", "QUORATE_MAX_SIZE"),
     ("eviction", "--eviction", "QUORATE_EVICTION"),
+    ("shards", "--shards", "QUORATE_SHARDS"),
     ("reads", "--reads", "QUORATE_READS"),
     ("workers", "--workers", "QUORATE_WORKERS"),
     ("memory", "--memory", "QUORATE_MEMORY"),

@@ -139,7 +139,12 @@ fn form(
             tracing::info!("all listed nodes are empty: founding the cluster");
             let own = config.member(dir.identity.node, None, None).map_err(ServeError::Config)?;
             let node = crate::serve::node_config(config, &config.memory(), dir)?;
-            super::first_membership(&node, super::CLUSTER_NAME.into(), own, &Default::default())
+            let name = super::CLUSTER_NAME.into();
+            let mut belongs = super::first_membership(&node, name, own, &Default::default())?;
+            if config.shards.is_none() {
+                belongs.map.minimize_default_space(false);
+            }
+            Ok(belongs)
         }
     }
 }

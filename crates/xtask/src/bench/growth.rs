@@ -21,7 +21,7 @@ use super::failover::{Load, RANGES, read_back};
 use super::families::Plan;
 use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
-use super::servers::{Program, free_ports, launch, log_tail};
+use super::servers::{Program, free_ports, launch_sharded, log_tail};
 use super::session::Protocol;
 use super::stats::Better;
 use crate::Outcome;
@@ -251,7 +251,7 @@ impl<'a> Nodes<'a> {
             words.extend(["--advertise".into(), format!("127.0.0.1:{}", relay.port)]);
             self.relays.push(relay);
         }
-        let child = launch(&self.program.path, None, &words, &home)?;
+        let child = launch_sharded(&self.program.path, &words, &home)?;
         let at = self.nodes.len();
         self.nodes.push(Node { port, child });
         let begun = Instant::now();

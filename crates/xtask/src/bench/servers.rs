@@ -3,6 +3,7 @@
 //! Every server gets a free port from 21000 up, and a directory with a log file below the run's
 //! directory. Dropping a server kills its process by id and removes its directory.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_resp::Value;
 
 use super::client::Client;
+use super::failover::RANGES;
 use super::machine::{find_program, first_line};
 use crate::Outcome;
 
@@ -489,6 +491,27 @@ pub(crate) fn launch(
     arguments: &[String],
     directory: &Path,
 ) -> Outcome<Child> {
+    let preload = preload.map(|library| ("LD_PRELOAD", library.as_os_str()));
+    launch_with(path, preload, arguments, directory)
+}
+
+/// Like [`launch`], for a benchmark that needs a cluster of [`RANGES`] shards. Releases without the
+/// setting have that many anyway.
+pub(crate) fn launch_sharded(
+    path: &Path,
+    arguments: &[String],
+    directory: &Path,
+) -> Outcome<Child> {
+    let shards = RANGES.to_string();
+    launch_with(path, Some(("QUORATE_SHARDS", shards.as_ref())), arguments, directory)
+}
+
+fn launch_with(
+    path: &Path,
+    variable: Option<(&str, &OsStr)>,
+    arguments: &[String],
+    directory: &Path,
+) -> Outcome<Child> {
     let log = File::options()
         .create(true)
         .append(true)
@@ -503,10 +526,7 @@ pub(crate) fn launch(
     } else {
         Command::new(path)
     };
-    if let Some(library) = preload {
-        command.env("LD_PRELOAD", library);
-    }
-    command.args(arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
+    command.envs(variable).args(arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
     command.spawn().map_err(|e| format!("cannot start {}: {e}", path.display()))
 }
 

@@ -3,7 +3,8 @@
 //! ```text
 //! members  voters │ learners │ outgoing: each count │ count × node
 //! report   shard │ leader │ term │ epoch │ members │ near: count │ count × node │ bytes │ load │
-//!          split point, or nothing
+//!          split point, or nothing; with work: split point or 0 │ work
+//! work     worker's percent u8 │ shard's percent u8 │ division u8
 //! order    shard │ epoch │ action
 //! action   1 ADD node │ instead of, or 0   2 PROMOTE node   3 REPLACE old │ new
 //!          4 TRANSFER from │ to            5 REMOVE node
@@ -14,7 +15,11 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, Term};
 use quorate_log::Members;
-use quorate_placement::Action;
+use quorate_placement::{Action, Division, Work};
+
+/// The divisions by their number on the wire.
+const DIVISIONS: [Division; 4] =
+    [Division::Unknown, Division::Even, Division::Spanning, Division::Concentrated];
 
 pub(super) fn put_nodes(out: &mut Vec<u8>, nodes: &[NodeId]) {
     put_varint(out, nodes.len() as u64);
@@ -48,8 +53,12 @@ pub(super) fn put_report(out: &mut Vec<u8>, report: &Report) {
     put_nodes(out, &report.near);
     put_varint(out, report.bytes);
     put_varint(out, report.load);
-    if let Some(cut) = report.cut {
+    if let Some(cut) = report.cut.or(report.work.map(|_| 0)) {
         put_varint(out, u64::from(cut));
+    }
+    if let Some(Work { worker_percent, shard_percent, division }) = report.work {
+        let division = DIVISIONS.iter().position(|it| *it == division).expect("all are listed");
+        out.extend([worker_percent, shard_percent, division as u8]);
     }
 }
 
@@ -63,7 +72,20 @@ pub(super) fn report(reader: &mut Reader<'_>) -> Option<Report> {
         near: nodes(reader)?,
         bytes: reader.varint()?,
         load: reader.varint()?,
-        cut: if reader.is_empty() { None } else { Some(reader.varint()?.try_into().ok()?) },
+        cut: match reader.is_empty() {
+            true => None,
+            false => Some(reader.varint()?.try_into().ok()?).filter(|cut| *cut > 0),
+        },
+        work: if reader.is_empty() { None } else { Some(work(reader)?) },
+    })
+}
+
+fn work(reader: &mut Reader<'_>) -> Option<Work> {
+    let (worker_percent, shard_percent) = (reader.u8()?, reader.u8()?);
+    Some(Work {
+        worker_percent,
+        shard_percent,
+        division: *DIVISIONS.get(usize::from(reader.u8()?))?,
     })
 }
 
@@ -119,6 +141,8 @@ pub struct Report {
     pub(crate) load: u64,
     /// The best split point, if the shard is too large or too busy and one is known.
     pub(crate) cut: Option<u16>,
+    /// What a strong shard costs, from [`WORK_LEVEL`](crate::cluster::WORK_LEVEL) on.
+    pub(crate) work: Option<Work>,
 }
 
 /// A planner step for a shard's leader to execute.

@@ -22,7 +22,7 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
         SpaceVerb::Create { name, prefix, options, .. } if options.strict => {
             (name, Some(prefix.as_bytes()))
         }
-        SpaceVerb::Alter { name, options } if options.strict => (name, None),
+        SpaceVerb::Alter { name, options, .. } if options.strict => (name, None),
         _ => return Ok(()),
     };
     let mut session = Session::open(&args.at, PATIENCE)?;

@@ -61,14 +61,15 @@ pub(crate) fn quorate_in(namespace: Option<&str>, program: &Path) -> Command {
     command
 }
 
-/// Removes inherited `QUORATE_*` variables from a command.
+/// Removes inherited `QUORATE_*` variables from a command. Its clusters get several shards, so that
+/// tests cross them; `--shards auto` restores the default.
 pub(crate) fn without_settings(command: &mut Command) -> &mut Command {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("QUORATE_") {
             command.env_remove(name);
         }
     }
-    command
+    command.env("QUORATE_SHARDS", "16")
 }
 
 /// Returns whether a node answers, even if only to demand a password or TLS.

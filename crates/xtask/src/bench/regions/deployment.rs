@@ -12,7 +12,7 @@ use super::network::{EU, Network, REGIONS, RoundTrips};
 use crate::Outcome;
 use crate::bench::nodes::Product;
 use crate::bench::relay::Relay;
-use crate::bench::servers::{Program, launch, log_tail};
+use crate::bench::servers::{Program, launch_sharded, log_tail};
 
 /// The longest wait for a node or a placement. At the bound: the scenario fails.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -138,7 +138,7 @@ impl<'a> Deployment<'a> {
         let mut arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
         arguments.extend([data_flag.to_owned(), node.home.join("data").display().to_string()]);
         arguments.extend_from_slice(more);
-        let child = launch(path, None, &arguments, &node.home)?;
+        let child = launch_sharded(path, &arguments, &node.home)?;
         self.network.register(child.id(), node.region);
         node.child = Some(child);
         Ok(())

@@ -7,7 +7,7 @@ use crate::protocol::peer::delivery::{Delivery, Piece};
 use crate::protocol::plan::{Part, Plan, Step};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
-use quorate_placement::Action;
+use quorate_placement::{Action, Division, Work};
 
 /// Messages whose encoding must be complete to decode. `released.rs` pins their bytes.
 pub(in crate::protocol::peer) fn samples() -> Vec<PeerMessage> {
@@ -135,6 +135,16 @@ pub(in crate::protocol::peer) fn samples() -> Vec<PeerMessage> {
             bytes: 1 << 40,
             load: 12,
             cut: Some(300),
+            work: None,
+        })),
+        PeerMessage::Report(Box::new(Report {
+            members: Members { voters: vec![2], ..Members::default() },
+            work: Some(Work {
+                worker_percent: 90,
+                shard_percent: 40,
+                division: Division::Spanning,
+            }),
+            ..Report::default()
         })),
         order(Action::AddReplica { node: 4, instead_of: Some(300) }),
         order(Action::AddReplica { node: 4, instead_of: None }),
