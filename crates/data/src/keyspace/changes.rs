@@ -479,6 +479,7 @@ impl Keyspace {
 
     /// Records the version at which a key ceased to exist.
     fn note_deletion(&mut self, place: u64, version: u64) {
+        self.absences.forget(place);
         let cell = place as usize % DELETION_CELLS;
         let version = std::mem::replace(&mut self.deletions[cell], version);
         if self.has_savepoint() {

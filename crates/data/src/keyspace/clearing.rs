@@ -72,6 +72,7 @@ impl Keyspace {
             self.ownership_changed = true;
         }
         self.keys = 0;
+        self.absences = Default::default();
         Contents {
             index: self.index.take(),
             expiries: take(&mut self.expiries),

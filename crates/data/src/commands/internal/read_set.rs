@@ -170,10 +170,10 @@ impl Keyspace {
         self.settle_transaction(id, true).map(|_| ())
     }
 
-    /// Like [`Keyspace::watch_token`], but unique per shard, so that migrating a key invalidates
+    /// Like [`Keyspace::stable_token`], but unique per shard, so that migrating a key invalidates
     /// its watches.
     pub fn token(&mut self, key: &[u8]) -> Result<(bool, u64), TableError> {
-        let (live, token) = self.watch_token(key)?;
+        let (live, token) = self.stable_token(key)?;
         Ok((live, token ^ hash64(0, &self.shard().to_le_bytes())))
     }
 }
