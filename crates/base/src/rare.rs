@@ -209,7 +209,11 @@ rare_paths! {
     LoadWaited, "waited for a value to be loaded",
         "A request waited for data from disk.";
     TransactionBusy, "transaction tried again in order",
-        "A distributed transaction hit a conflict and locked its keys in order.";
+        "A distributed transaction hit a conflict or an error, and started again.";
+    TransactionHandedOver, "transaction handed to another coordinator",
+        "A batch met the locks of a coordinator that it may not wait for.";
+    PipelineReturned, "pipeline routed again",
+        "A leader returned a connection's requests, so that none overtook another.";
     TransactionMoved, "command divided anew among shards",
         "A command or transaction restarted because its keys had migrated.";
     MultiShardReadRetried, "read over several shards repeated",

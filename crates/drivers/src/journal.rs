@@ -434,7 +434,7 @@ impl<W> JournalDriver<W> {
         }
         self.is_end_marked &= records == 0;
         self.doing = Doing::Nothing;
-        if std::mem::take(&mut self.batch.is_awaited) {
+        if std::mem::take(&mut self.batch.is_awaited) && records > 0 {
             self.pace.took(began, now - began);
             if records > RECORDS_FEW {
                 self.doing = Doing::Pausing(began + self.pace.pause());

@@ -195,8 +195,8 @@ pub(crate) const SHARDS_MIN_LEVEL: u32 = 17;
 /// A keyspace event may carry the number that its database had at the write.
 pub(crate) const EVENT_NUMBERS_LEVEL: u32 = 17;
 
-/// Each script of a batch has its own id for `QUORATE OUTCOME`.
-pub(crate) const MEMBER_IDS_LEVEL: u32 = 17;
+/// Leaders keep the order of connections, and coordinate transactions.
+pub(crate) const COORDINATOR_LEVEL: u32 = 17;
 
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;

@@ -202,7 +202,7 @@ impl Worker {
                 .get(shard)
                 .and_then(Keyspace::next_expiry)
                 .is_some_and(|at| at <= now);
-            if !due || !self.shards.is_free(shard) || !self.shards.is_primary(shard) {
+            if !due || !self.shards.is_at_home(shard) || !self.shards.is_primary(shard) {
                 continue;
             }
             self.shards.touch(&mut self.turn, shard);
@@ -238,7 +238,7 @@ impl Worker {
                 continue;
             };
             if phase == SweepPhase::Paused && !may_probe
-                || !self.shards.is_free(shard)
+                || !self.shards.is_at_home(shard)
                 || !(self.shards.is_primary(shard) || self.eventual_view().is_evictor(shard))
             {
                 continue;
@@ -573,7 +573,7 @@ impl Maintainer<'_> {
     /// Samples the table of a shard whose data size is unknown.
     fn sample(&mut self) {
         for shard in self.shards.ids() {
-            if self.shards.is_free(shard)
+            if self.shards.is_at_home(shard)
                 && self.shards.db.get(shard).is_some()
                 && let Some(from) = self.shards.db.shard(shard).samples_from()
             {
@@ -602,7 +602,9 @@ impl Maintainer<'_> {
         };
         for step in 0..count {
             let shard = (self.maintenance.warming + step) % count;
-            if !self.shards.is_free(shard as ShardId) || !self.shards.is_serving(shard as ShardId) {
+            if !self.shards.is_at_home(shard as ShardId)
+                || !self.shards.is_serving(shard as ShardId)
+            {
                 continue;
             }
             let keyspace = self.shards.db.shard(shard as ShardId);

@@ -15,7 +15,6 @@
 //! ids.rs          ids of connections, workers and jobs
 //! ```
 
-pub(crate) mod batch_outcome;
 pub(crate) mod blocking;
 pub(crate) mod byzantine;
 pub(crate) mod catch_up;

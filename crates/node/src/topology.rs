@@ -3,8 +3,8 @@
 //!
 //! [`Links`] tracks which nodes are reachable.
 
-use crate::cluster::SpaceKind;
 use crate::cluster::known::KnownMap;
+use crate::cluster::{COORDINATOR_LEVEL, SpaceKind};
 use crate::config::Config;
 use crate::links::Links;
 use crate::protocol::ids::WorkerId;
@@ -20,6 +20,8 @@ pub(crate) struct Topology {
     /// This worker, and the number of workers of its node.
     worker: WorkerId,
     workers: WorkerId,
+    /// The highest feature level that this node may use.
+    level: u32,
     /// `None` on a standalone node and in a static cluster.
     map: Option<Arc<KnownMap>>,
     /// Whether any space is eventual. If none is, requests skip the checks for such spaces.
@@ -43,6 +45,7 @@ impl Topology {
             node: cluster.map_or(0, |cluster| cluster.node),
             worker,
             workers: config.workers,
+            level: config.level,
             map: map.map(|map| Arc::new(KnownMap::new(Arc::new((**map).clone())))),
             has_eventual: false,
         }
@@ -99,6 +102,30 @@ impl Topology {
             Some(map) => map.level >= level,
             None => links.all_know(level),
         }
+    }
+
+    /// Whether leaders order pipelines and coordinate transactions. In a static cluster this must not
+    /// depend on which links are up, or a restart of one node would reorder the others' pipelines.
+    #[inline]
+    pub(crate) fn has_coordinators(&self, links: &Links) -> bool {
+        match self.cluster_map() {
+            Some(map) => map.level >= COORDINATOR_LEVEL,
+            None => {
+                self.in_cluster()
+                    && self.level >= COORDINATOR_LEVEL
+                    && !links.has_older(COORDINATOR_LEVEL)
+            }
+        }
+    }
+
+    /// Whether all of these shards are strong.
+    #[inline]
+    pub(crate) fn are_strong(&self, mut shards: impl Iterator<Item = ShardId>) -> bool {
+        !self.has_eventual
+            || shards.all(|shard| match self.kind(shard) {
+                SpaceKind::Strong => true,
+                SpaceKind::Eventual => false,
+            })
     }
 
     /// Returns the kind of `shard` according to the map, whichever worker is its home.

@@ -1,8 +1,8 @@
 //! Commands that need several shards at once, or one that is not free.
 //!
-//! Workers lend each other shards (`shards/lending.rs`). A job gets its shards home by home, in
-//! ascending order of workers, all shards of one home at the same moment, so no two jobs can wait
-//! for each other.
+//! A job whose shards are all at home here claims them. The others share the worker's next loan
+//! (`loan.rs`), which acquires its shards home by home, in ascending order of workers and all shards of
+//! one home at the same moment (`shards/lending.rs`). So no two loans can wait for each other.
 
 use crate::archive::ARCHIVE;
 use crate::clients::conn::{Client, Conn, Parked};
@@ -16,8 +16,9 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
 use crate::worker::loading::is_exec_loaded;
-use crate::worker::pipelines;
+use crate::worker::{ordered, pipelines};
 use quorate_base::ShardId;
+use quorate_resp::Proto;
 use std::collections::BTreeMap;
 
 impl Worker {
@@ -27,7 +28,10 @@ impl Worker {
         if let Some(refusal) = self.refuse_unserved(shards) {
             return self.refuse_work(conn, &work, &refusal);
         }
-        let job = self.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
+        let is_pipelined = matches!(work, Work::Command { .. }) && !conn.output.is_empty();
+        let mut job = self.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
+        job.database_ahead =
+            (is_pipelined && ordered::orders_all(self)).then_some(conn.selected.inside);
         conn.parked = Some(Parked::Job(job.id));
         if pipelines::raise_barrier(self, conn) {
             // A borrowed shard could otherwise overtake a command that waits at its home.
@@ -44,18 +48,76 @@ impl Worker {
         self.set_aside(job);
     }
 
+    /// Whether a client's command may use these shards at once.
+    #[inline]
+    pub(crate) fn may_use(&self, conn: &Conn, shards: &[ShardId]) -> bool {
+        // The client's forwarded commands may be waiting for the shards of the loan.
+        let may_borrow = || conn.in_flight.workers(conn.output.owed()).is_empty();
+        shards
+            .iter()
+            .all(|&shard| self.shards.is_free(shard) || self.is_on_loan(shard) && may_borrow())
+    }
+
+    #[inline]
+    pub(crate) fn is_on_loan(&self, shard: ShardId) -> bool {
+        self.jobs.loan.has(shard) && self.shards.is_serving(shard)
+    }
+
     /// Starts acquiring a job's shards.
     pub(crate) fn start(&mut self, mut job: Job) {
-        let mut by_home = BTreeMap::<WorkerId, Vec<ShardId>>::new();
-        for &shard in &job.shards {
-            by_home.entry(home(shard, self.config.workers)).or_default().push(shard);
-        }
-        job.need = by_home.into_iter().collect();
-        (job.state, job.claimed) = (State::Acquiring, false);
         job.since.get_or_insert(self.turn.now.mono);
         self.jobs.set_delayed(&job, true);
-        self.jobs.runnable.push_back(job.id);
+        let ahead =
+            job.database_ahead.into_iter().flat_map(|it| self.shards.db.map().shards_of(it));
+        let wanted = ShardList::from_iter(job.shards.iter().copied().chain(ahead));
+        (job.state, job.claimed) = (State::Acquiring, false);
+        job.need.clear();
+        if job.shards.iter().all(|&shard| self.jobs.loan.has(shard)) {
+            self.jobs.runnable.push_back(job.id);
+        } else if wanted.iter().all(|&shard| self.shards.is_home(shard)) {
+            job.need.push_back((self.id, job.shards.clone()));
+            self.jobs.runnable.push_back(job.id);
+        } else {
+            job.state = State::Riding;
+            self.jobs.loan.add_rider(job.id, &wanted);
+        }
         self.jobs.by_id.insert(job.id, job);
+    }
+
+    /// Starts the forwarded job whose turn has come in its client's order.
+    pub(crate) fn start_next_of(&mut self, conn: ConnId) {
+        let first = self.jobs.barriers.first_delayed(conn);
+        if let Some(id) =
+            first.filter(|id| self.jobs.by_id.get(id).is_some_and(|job| job.state == State::Behind))
+        {
+            self.start_again(vec![id]);
+        }
+    }
+
+    /// Returns the shards of this turn's loan, and requests the next. The turn's frame is submitted by
+    /// now, so it precedes those of the next holder in the journal.
+    pub(crate) fn renew_loan(&mut self) {
+        if let Some((id, shards)) = self.jobs.loan.close() {
+            self.shards.end_borrowing(&shards);
+            self.release_shards_of(&shards, id);
+        }
+        if !self.shards.has_returned_all() {
+            for (worker, shards) in self.shards.give_back() {
+                self.turn.send(worker, Message::Return { shards });
+            }
+        }
+        let Some(shards) = self.jobs.loan.take_wanted() else { return };
+        let mut by_home = BTreeMap::<WorkerId, Vec<ShardId>>::new();
+        for &shard in &shards {
+            by_home.entry(home(shard, self.config.workers)).or_default().push(shard);
+        }
+        let mut job = self.jobs.new_job(Origin::Runtime(0), Proto::Resp2, Work::Loan, &shards);
+        let id = job.id;
+        job.need = by_home.into_iter().collect();
+        self.jobs.loan.on_requested(id, shards);
+        self.jobs.by_id.insert(id, job);
+        // It needs another worker, so it cannot open before a later turn.
+        self.advance(id);
     }
 
     /// Acquires a job's next shards, or executes the job if it has them all.
@@ -93,6 +155,10 @@ impl Worker {
 
     /// Executes a job that holds all its shards.
     pub(crate) fn run(&mut self, mut job: Job) {
+        if matches!(job.work, Work::Loan) {
+            let riders = self.jobs.loan.open();
+            return self.start_again(riders);
+        }
         self.jobs.set_delayed(&job, false);
         if job.cancelled {
             self.unregister(&mut job);
@@ -112,11 +178,10 @@ impl Worker {
         if let Some(refusal) = self.refuse_unserved(&job.shards) {
             return self.refuse_job(job, &refusal);
         }
-        if !self.has_values(&job) || self.waits_behind(&job) {
+        if !self.has_values(&job) {
             self.release_shards(&job);
             return self.set_aside(job);
         }
-        self.maintenance.loading.release(job.id);
         if self.turn.now.mono >= job.cutoff {
             let id = job.id;
             self.release_shards(&job);
@@ -242,19 +307,6 @@ impl Worker {
         }
     }
 
-    /// Whether an earlier command of the same client waits for values. Commands of a client whose
-    /// shards are at another worker are sent there one after the other, and must execute in that
-    /// order.
-    fn waits_behind(&self, job: &Job) -> bool {
-        let Origin::Remote { worker, conn, .. } = job.origin else { return false };
-        self.maintenance.loading.jobs_before(job.id).filter_map(|id| self.jobs.by_id.get(id)).any(
-            |earlier| {
-                matches!(earlier.origin, Origin::Remote { worker: w, conn: c, .. }
-                if (w, c) == (worker, conn))
-            },
-        )
-    }
-
     /// Lets others use a job's shards while its values are loaded.
     pub(crate) fn set_aside(&mut self, mut job: Job) {
         job.state = State::Loading;
@@ -308,7 +360,9 @@ impl Worker {
     }
 
     pub(crate) fn on_lend(&mut self, id: JobId, shards: Vec<Travelling>) {
+        let ids = ShardList::from_iter(shards.iter().map(|it| it.shard.id));
         self.shards.borrow(shards);
+        ids.into_iter().for_each(|shard| self.await_earlier_frames(shard));
         self.note_moment();
         let job = self.jobs.by_id.get_mut(&id).expect("a job that borrows stays until it has run");
         job.need.pop_front();
@@ -316,13 +370,12 @@ impl Worker {
         self.jobs.runnable.push_back(id);
     }
 
-    /// Returns borrowed shards that are idle to their homes.
-    pub(crate) fn return_shards(&mut self) {
-        if self.shards.has_returned_all() {
-            return;
-        }
-        for (worker, shards) in self.shards.give_back() {
-            self.turn.send(worker, Message::Return { shards });
+    /// Learns when the entries commit that an earlier holder of a shard has submitted. The journal is
+    /// written in order, so they are durable once this worker's next frame is, even an empty one.
+    fn await_earlier_frames(&mut self, shard: ShardId) {
+        let slot = &self.shards[shard];
+        if slot.persists > 0 {
+            self.journal.notify_commit(shard, slot.last_write, slot.log.last_index());
         }
     }
 
@@ -333,12 +386,13 @@ impl Worker {
         }
         self.note_moment();
         self.note_late_flushes();
-        for shard in ids {
+        for &shard in &ids {
+            self.await_earlier_frames(shard);
             self.loader().on_returned(shard, from);
             self.maintainer().take_over_flush(shard);
             self.maintainer().flush_if_due(shard);
-            self.pump(shard);
         }
+        ids.into_iter().for_each(|shard| self.pump(shard));
     }
 
     /// The other worker that is home to all of `shards`, if there is one.
@@ -360,7 +414,13 @@ impl Worker {
         drop(slices);
         let origin = Origin::Remote { worker, conn, slot };
         let job = self.jobs.new_job(origin, proto, Work::Command { command, args }, &shards);
-        if shards.iter().all(|&shard| self.shards.is_free(shard)) {
+        let is_free = shards.iter().all(|&shard| self.shards.is_free(shard));
+        if self.jobs.barriers.first_delayed(conn).is_some() {
+            // Its values are loaded meanwhile.
+            let _ = is_free && self.has_values(&job);
+            self.jobs.set_delayed(&job, true);
+            self.jobs.by_id.insert(job.id, Job { state: State::Behind, ..job });
+        } else if is_free {
             self.run(job);
         } else {
             self.start(job);

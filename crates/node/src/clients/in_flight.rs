@@ -32,6 +32,12 @@ impl InFlight {
         self.writes = if is_alone { own } else { Writes::Several };
     }
 
+    /// Returns the workers that may have yet to execute a command, if the client has `unanswered` ones.
+    #[inline]
+    pub(crate) fn workers(&self, unanswered: usize) -> &[WorkerId] {
+        if unanswered == 0 { &[] } else { &self.workers }
+    }
+
     /// Records a forwarded command that follows `unanswered` ones.
     #[inline]
     pub(crate) fn note_forward(&mut self, worker: WorkerId, unanswered: usize) {
@@ -49,5 +55,14 @@ impl InFlight {
 pub(crate) struct Barriers {
     /// Forwarded jobs that could not execute at once.
     pub(crate) delayed: std::collections::BTreeSet<(ConnId, JobId)>,
+    /// Clients whose first delayed job may be one that has waited behind another.
+    pub(crate) moved_on: Vec<ConnId>,
     pub(crate) waiting: Vec<(WorkerId, ConnId)>,
+}
+
+impl Barriers {
+    #[inline]
+    pub(crate) fn first_delayed(&self, conn: ConnId) -> Option<JobId> {
+        self.delayed.range((conn, 0)..=(conn, JobId::MAX)).next().map(|(_, job)| *job)
+    }
 }

@@ -24,6 +24,7 @@ pub(crate) struct Jobs {
     /// Jobs of other workers' clients whose replies may be complete.
     pub(crate) replying: Vec<JobId>,
     pub(crate) barriers: super::in_flight::Barriers,
+    pub(crate) loan: super::loan::Loan,
     last_id: JobId,
 }
 
@@ -40,7 +41,9 @@ impl Jobs {
             Origin::Remote { conn, .. } if is_delayed => {
                 _ = self.barriers.delayed.insert((conn, job.id));
             }
-            Origin::Remote { conn, .. } => _ = self.barriers.delayed.remove(&(conn, job.id)),
+            Origin::Remote { conn, .. } if self.barriers.delayed.remove(&(conn, job.id)) => {
+                self.barriers.moved_on.extend(self.barriers.first_delayed(conn).map(|_| conn));
+            }
             _ => {}
         }
     }
@@ -63,6 +66,7 @@ impl Jobs {
             state: State::Acquiring,
             proto,
             shards: shards.to_vec(),
+            database_ahead: None,
             need: VecDeque::new(),
             claimed: false,
             retried: false,
@@ -114,6 +118,8 @@ pub(crate) enum Work {
     Cut,
     /// Answers an archiver.
     Archive(Args),
+    /// Opens the worker's loan (`loan.rs`).
+    Loan,
     /// Collects answers from all workers.
     Ask(Question),
 }
@@ -123,6 +129,10 @@ pub(crate) enum Work {
 pub(crate) enum State {
     /// Shards.
     Acquiring,
+    /// The worker's next loan.
+    Riding,
+    /// An earlier command that another worker has forwarded for the same client.
+    Behind,
     /// A change of one of these keys.
     Blocked,
     /// Values that are being loaded.
@@ -142,6 +152,8 @@ pub(crate) struct Job {
     pub(crate) proto: Proto,
     /// All shards it needs, ascending.
     pub(crate) shards: Vec<ShardId>,
+    /// Its client's pipeline continues in this database, so the loan includes all shards of that.
+    pub(crate) database_ahead: Option<u8>,
     /// Shards still to acquire, in ascending order of homes.
     pub(crate) need: VecDeque<(WorkerId, Vec<ShardId>)>,
     /// The shards at the front of `need` have been requested.

@@ -4,7 +4,7 @@ use crate::cluster::definitions::SharedSettings;
 
 /// Each setting with its values, the default first. With only a default, any word is valid.
 pub(crate) const CHOICES: [(&str, &[&str]); 4] = [
-    ("pipeline-order", &["signals", "per-key", "full"]),
+    ("pipeline-order", &["strong", "signals", "per-key", "full"]),
     ("cluster-split-answers", &["no", "yes"]),
     ("cluster-wide-clients", &["no", "yes"]),
     ("sentinel-master-name", &["mymaster"]),
@@ -16,6 +16,8 @@ pub(crate) enum PipelineOrder {
     PerKey,
     /// Those that wake other clients wait for writes.
     Signals,
+    /// All of them in strong spaces. Elsewhere, and in a cluster below level 17, like `Signals`.
+    Strong,
     Full,
 }
 
@@ -35,7 +37,8 @@ impl ClientSettings {
         let order = match &*order {
             "per-key" => PipelineOrder::PerKey,
             "full" => PipelineOrder::Full,
-            _ => PipelineOrder::Signals,
+            "signals" => PipelineOrder::Signals,
+            _ => PipelineOrder::Strong,
         };
         Self {
             order,

@@ -97,7 +97,7 @@ fn watch_keys(worker: &mut Worker, conn: &mut Conn, keys: &[&[u8]]) {
         keys.iter().map(|key| worker.shards.db.map().place(key).shard).collect();
     shards.sort_unstable();
     shards.dedup();
-    if !shards.iter().all(|&shard| worker.shards.is_free(shard)) {
+    if !worker.may_use(conn, &shards) {
         worker.park(conn, Work::Watch(Args::new(keys)), &shards);
     } else if worker.shards.are_resident(&shards) || worker.loader().are_heads_loaded(&shards, keys)
     {
@@ -181,7 +181,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     if worker.topology.in_cluster() {
         return worker.exec_replicated(conn, &shards);
     }
-    if !shards.iter().all(|&shard| worker.shards.is_free(shard)) {
+    if !worker.may_use(conn, &shards) {
         worker.park(conn, Work::Exec, &shards);
     } else if is_exec_loaded(worker, conn, &shards) {
         worker.execute_queued(conn, &shards);

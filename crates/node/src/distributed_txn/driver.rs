@@ -14,7 +14,7 @@ use crate::gateway::{REQUEST_MS, extra_timeout_ms, is_same_client};
 use crate::links::Links;
 use crate::protocol::blocking::WaitLimits;
 use crate::protocol::ids::{ConnId, WorkerId, home};
-use crate::protocol::message::{Message, Requested, TransactionRequest};
+use crate::protocol::message::{Message, Requested, Returned, TransactionRequest};
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
 use crate::protocol::peer::message::Body;
 use crate::protocol::plan::{Division, Part, Replies, Whole};
@@ -25,10 +25,9 @@ use crate::residency::admission::RuleCheck;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
-use crate::worker::Worker;
 use crate::worker::command::{Command, Commands};
-use crate::worker::listings;
 use crate::worker::routing::{CROSS_SLOT, has_key_patterns};
+use crate::worker::{Worker, coordinator, listings, ordered};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -149,6 +148,8 @@ pub(crate) enum Stage {
     /// A request to `shard`, or else a nested transaction, is popping an element.
     Taking {
         shard: Option<ShardId>,
+        /// The shard coordinates the request.
+        is_coordinated: bool,
     },
     /// Waits for a command over all keys.
     Listing,
@@ -461,7 +462,7 @@ pub(crate) fn replies_of(answer: &[u8], looked: bool) -> Vec<Vec<u8>> {
 }
 
 /// Whether these tokens begin with those that WATCH remembered.
-fn begins_with(tokens: &[u8], watched: &[(Vec<u8>, bool, u64)]) -> bool {
+pub(crate) fn begins_with(tokens: &[u8], watched: &[(Vec<u8>, bool, u64)]) -> bool {
     let mut reader = Reader::new(tokens);
     watched.iter().all(|(_, live, token)| {
         (reader.u8(), reader.varint()) == (Some(u8::from(*live)), Some(*token))
@@ -527,6 +528,24 @@ impl Worker {
             return self.cluster.transactions.behind.push(what);
         }
         self.enter_line(what);
+    }
+
+    /// Whether a client's request that took the unordered path can go to a coordinator after all.
+    pub(crate) fn is_for_coordinator(&self, what: &TransactionRequest) -> bool {
+        let division = &what.division;
+        what.origin.reply_id().is_some()
+            && what.limits.is_none()
+            && division.watching.is_empty()
+            && division.whole.as_ref().is_none_or(|whole| !whole.is_alone)
+            && ordered::may_coordinate(self, &Vec::from_iter(division.parts.keys().copied()))
+    }
+
+    pub(crate) fn hand_to_pipeline(&mut self, what: TransactionRequest) {
+        let TransactionRequest { origin, proto, division, .. } = what;
+        let part = Part { watched: division.watched(), commands: division.commands() };
+        let body = Body::Transact { exec: division.is_exec(), part };
+        self.driver().note_departure(origin);
+        self.turn.returned.push(Returned { origin, proto, body, answer: Vec::new() });
     }
 
     pub(crate) fn begin_transaction(&mut self, mut what: TransactionRequest) {
@@ -647,6 +666,9 @@ impl Worker {
                 Next::Name | Next::Await if self.driver().runs_one_by_one(&transaction) => {
                     self.driver().begin_one_by_one(number, &mut transaction)
                 }
+                Next::Name if self.takes_at_coordinator(&transaction) => {
+                    self.take_whole(number, &mut transaction)
+                }
                 Next::Look => self.driver().read_all(number, &mut transaction),
                 Next::Await => self.await_change(number, &mut transaction),
                 Next::Execute => self.execute_together(number, &mut transaction),
@@ -688,7 +710,7 @@ impl Worker {
         let (shard, client) = (coordinator, transaction.client());
         let origin =
             self.driver().internal(InternalRequest::Part { transaction: number, shard, client });
-        self.on_named_request(coordinator, origin, transaction.what.proto, body, Some(id));
+        self.on_named_request(coordinator, origin, transaction.what.proto, body, Some(id), None);
         if transaction.what.limits.is_some_and(|limits| limits.is_over(self.turn.now.mono)) {
             // The decision must not wait for a leader.
             self.withdraw_requests(number, transaction);
@@ -773,6 +795,10 @@ impl Worker {
             InternalRequest::Part { transaction, shard, .. } => {
                 self.on_participant_answer(transaction, shard, reply);
             }
+            InternalRequest::Batch { batch, shard, .. } => {
+                coordinator::on_answer(self, batch, shard, reply);
+            }
+            InternalRequest::BatchListing(batch) => coordinator::on_listed(self, batch, reply),
             InternalRequest::Taken { transaction, .. } => self.on_taken(transaction, reply),
             InternalRequest::Awaited { transaction, round, shard } => {
                 self.on_awaited(transaction, round, shard, reply);

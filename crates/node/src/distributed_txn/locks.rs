@@ -1,9 +1,12 @@
-//! A leader's wait queue for keys that are locked by a distributed transaction or still being
-//! loaded.
+//! A leader's wait queue for keys that are locked or held by a transaction, or still being loaded.
 //!
-//! Requests on one key execute in arrival order. A whole-shard command or a script, which may touch
-//! any key, waits for every lock, and all later requests queue behind it. The queue is not durable:
-//! the next leader recovers the locks from the log, and the gateways retry.
+//! A request waits only for its own keys and for the earlier requests of its connection. Meanwhile it
+//! delays only transactions that would lock its keys, so that it cannot starve. A request that does not
+//! name its connection also delays all later ones on its keys. The queue is not durable: the next leader
+//! recovers the locks from the log, and the gateways retry.
+//!
+//! A coordinator's request waits only for transactions of a higher [`Rank`], directly or behind other
+//! waiters. Otherwise it is refused, which prevents deadlock.
 //!
 //! A big value is loaded from the table incrementally (`data/src/keyspace/loading.rs`). Meanwhile
 //! only requests that name its key or change the whole shard, such as FLUSHALL, wait. A request
@@ -12,18 +15,20 @@
 //! Blocked clients (BLPOP) are served in arrival order, including multi-shard waiters
 //! (`waiting.rs`). Those pop in a later transaction, so the element is *offered* to them: later
 //! waiters leave it until the key changes or the offer ends. A client woken by two shards pops from
-//! one, and the other offer ends within [`OFFER_MS`].
+//! one, and the other offer ends within `OFFER_MS`.
 
 mod worker;
 
+use crate::distributed_txn::holds::Holds;
 use crate::protocol::ids::JobId;
 use crate::protocol::peer::message::Body;
-use crate::protocol::request::{PendingRequest, ReplyTo};
-use quorate_base::Millis;
+use crate::protocol::request::{PendingRequest, ReplyTo, Sender};
+use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_data::prepared::TransactionId;
 use quorate_resp::Proto;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long a request waits for a value to load. Shorter than the gateway's timeout.
@@ -34,22 +39,88 @@ const LOADING: &str = "LOADING A large value is being read from disk: try again 
 /// A request with no more keys is cheap to retry after every read.
 const FEW_KEYS: usize = 32;
 
+/// The total order in which transactions may wait for each other: by coordinator, and the later one
+/// of a coordinator first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    coordinator: ShardId,
+    number: Reverse<u64>,
+    session: u64,
+}
+
+impl Rank {
+    const LAST: Self = Self { coordinator: ShardId::MAX, number: Reverse(0), session: u64::MAX };
+
+    fn of(id: TransactionId) -> Self {
+        Self {
+            coordinator: id.coordinator,
+            number: Reverse(id.request.number),
+            session: id.request.session,
+        }
+    }
+}
+
+/// What a request waits for, directly or behind other waiters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Obstacle {
+    /// It waits for more than the disk.
+    is_locked: bool,
+    /// The lowest rank among the transactions that it waits for.
+    floor: Rank,
+}
+
+impl Obstacle {
+    const LOAD: Self = Self { is_locked: false, floor: Rank::LAST };
+    const SEAL: Self = Self { is_locked: true, floor: Rank::LAST };
+
+    fn of(holder: TransactionId) -> Self {
+        Self { is_locked: true, floor: Rank::of(holder) }
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self { is_locked: self.is_locked || other.is_locked, floor: self.floor.min(other.floor) }
+    }
+
+    fn join(all: impl IntoIterator<Item = Option<Self>>) -> Option<Self> {
+        all.into_iter().flatten().reduce(Self::and)
+    }
+}
+
+/// The waiters for a key or for the whole shard, as an obstacle for later requests.
+#[derive(Clone, Copy, Debug, Default)]
+struct Line {
+    for_all: Option<Obstacle>,
+    for_lockers: Option<Obstacle>,
+}
+
+impl Line {
+    fn add(&mut self, obstacle: Obstacle, stalls_all: bool) {
+        let field = if stalls_all { &mut self.for_all } else { &mut self.for_lockers };
+        *field = Obstacle::join([*field, Some(obstacle)]);
+    }
+
+    fn obstacle_for(self, reach: &Reach) -> Option<Obstacle> {
+        Obstacle::join([self.for_all, self.for_lockers.filter(|_| reach.locks)])
+    }
+}
+
 /// Waiting requests in arrival order.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     requests: VecDeque<Waiter>,
-    /// For each awaited key, whether one of its waiters has `is_locked` set.
-    keys: BTreeMap<Vec<u8>, bool>,
-    /// The number of waiters with `is_locked` set.
-    locked: u32,
-    /// The number of waiters that block the whole shard.
-    whole: u32,
+    keys: BTreeMap<Vec<u8>, Line>,
+    whole: Line,
+    senders: BTreeMap<Sender, Obstacle>,
+    /// All waiters together.
+    any: Option<Obstacle>,
     /// The requests that wait for the disk, and those of them that do so briefly. All later requests
     /// queue behind the latter, so that a cache miss does not reorder a pipeline.
     loading: u32,
     brief: u32,
     /// Blocked jobs that were woken while their key was locked or unloaded, with their waits for the disk.
     jobs: Vec<(JobId, Wait)>,
+    /// An obstacle has gone, so the waiters are retried at the end of the turn.
+    is_due: bool,
 }
 
 #[derive(Debug)]
@@ -59,8 +130,7 @@ struct Waiter {
     body: Body,
     reach: Reach,
     since: Millis,
-    /// Waits for a lock, directly or behind another waiter, rather than for a load.
-    is_locked: bool,
+    obstacle: Obstacle,
     load: Wait,
     /// The place hash of the last key that it has requested.
     awaited: Option<u64>,
@@ -75,16 +145,32 @@ pub(crate) struct Offer {
     to: Option<ReplyTo>,
 }
 
-/// Which keys of its shard a request touches.
+/// Which keys of its shard a request touches, and how.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Reach {
     keys: Vec<Vec<u8>>,
-    /// The request may touch any key.
-    whole: bool,
-    /// The request changes the whole shard.
-    changes_whole: bool,
-    /// The request's transaction, which may already hold some of the locks.
+    span: Span,
+    /// The request must wait for holds too.
+    writes: bool,
+    /// The request locks or holds its keys.
+    locks: bool,
+    /// Later requests for its keys may belong to the same connection, and nothing says so.
+    keeps_key_order: bool,
+    is_script: bool,
+    /// The request's transaction, which may already have some of the locks.
     of: Option<TransactionId>,
+    sender: Option<Sender>,
+}
+
+/// What a request does beyond the keys that it names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Span {
+    #[default]
+    Keys,
+    ReadsAll,
+    /// It may read or write any key.
+    UsesAll,
+    ChangesAll,
 }
 
 impl Waiting {
@@ -92,35 +178,68 @@ impl Waiting {
         self.loading > 0
     }
 
+    /// Whether a request of this connection waits.
+    #[inline]
+    pub(crate) fn has_sender(&self, sender: Sender) -> bool {
+        self.senders.contains_key(&sender)
+    }
+
+    /// Has the waiters retried at the end of the turn.
+    pub(crate) fn wake(&mut self) {
+        self.is_due = !self.requests.is_empty() || !self.jobs.is_empty();
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due
+    }
+
     /// Whether the first request holds up all others and still lacks a key. Retrying it after each read
     /// would take time quadratic in its keys.
     pub(crate) fn is_held_up(&self, keyspace: &Keyspace) -> bool {
-        let first = self.requests.front().filter(|it| {
-            it.load == Wait::Brief && (it.reach.whole || it.reach.keys.len() > FEW_KEYS)
+        let first = self.requests.front().filter(|Waiter { load, reach, .. }| {
+            *load == Wait::Brief
+                && (reach.is_script || reach.span != Span::Keys || reach.keys.len() > FEW_KEYS)
         });
         first.and_then(|it| it.awaited).is_some_and(|place| keyspace.is_reading(place))
     }
 
-    /// Returns `Some(true)` if a request must wait for a lock, `Some(false)` if it must queue
-    /// behind a load.
-    fn in_the_way(&self, keyspace: &Keyspace, reach: &Reach) -> Option<bool> {
-        if let Some(id) = reach.of.filter(|id| keyspace.is_prepared(*id)) {
-            // Bypass the queue, whose waiters may be waiting for this transaction.
-            let is_locked = |key: &Vec<u8>| keyspace.holder(key).is_some_and(|other| other != id);
-            return reach.keys.iter().any(is_locked).then_some(true);
+    /// Returns what a request must wait for, if anything.
+    fn in_the_way(&self, keyspace: &Keyspace, holds: &Holds, reach: &Reach) -> Option<Obstacle> {
+        // The waiters may be waiting for a transaction that has locks here, so it bypasses them.
+        let queues = !reach.of.is_some_and(|id| keyspace.is_prepared(id) || holds.has(id));
+        let of_keys = reach.keys.iter().map(|key| self.at_key(keyspace, holds, reach, key, queues));
+        let mut all = Obstacle::join(of_keys);
+        if reach.span != Span::Keys {
+            let holders = keyspace.prepared().chain(holds.holders().filter(|_| reach.writes));
+            let others = holders.filter(|id| Some(*id) != reach.of);
+            all = Obstacle::join(others.map(|id| Some(Obstacle::of(id))).chain([all]));
         }
-        let is_locked =
-            |key: &Vec<u8>| keyspace.is_locked(key) || self.keys.get(key) == Some(&true);
-        // A part without keys uses only the locks that it already holds.
-        if reach.whole && (keyspace.has_locks() || self.locked > 0)
-            || !reach.keys.is_empty() && self.whole > 0
-            || reach.keys.iter().any(is_locked)
-        {
-            return Some(true);
+        if !queues {
+            return all;
         }
-        let is_behind = reach.changes_whole && !self.requests.is_empty()
-            || reach.keys.iter().any(|key| self.keys.contains_key(key));
-        is_behind.then_some(false)
+        let behind = match reach.span {
+            Span::Keys | Span::ReadsAll => None,
+            Span::UsesAll => self.any.filter(|any| any.is_locked),
+            Span::ChangesAll => self.any,
+        };
+        let whole = self.whole.obstacle_for(reach).filter(|_| !reach.keys.is_empty());
+        let earlier = reach.sender.and_then(|sender| self.senders.get(&sender).copied());
+        Obstacle::join([all, behind, whole, earlier])
+    }
+
+    fn at_key(
+        &self,
+        keyspace: &Keyspace,
+        holds: &Holds,
+        reach: &Reach,
+        key: &[u8],
+        queues: bool,
+    ) -> Option<Obstacle> {
+        let holders = [keyspace.holder(key), holds.holder(key).filter(|_| reach.writes)];
+        let [lock, hold] =
+            holders.map(|id| id.filter(|id| Some(*id) != reach.of).map(Obstacle::of));
+        let line = self.keys.get(key).filter(|_| queues).and_then(|line| line.obstacle_for(reach));
+        Obstacle::join([lock, hold, line])
     }
 
     fn count(&mut self, load: Wait) {
@@ -136,10 +255,23 @@ impl Waiting {
     fn push(&mut self, waiter: Waiter) {
         let reach = &waiter.reach;
         self.count(waiter.load);
-        self.locked += u32::from(waiter.is_locked);
-        self.whole += u32::from(reach.changes_whole || reach.whole && waiter.is_locked);
-        for key in &waiter.reach.keys {
-            *self.keys.entry(key.clone()).or_default() |= waiter.is_locked;
+        // Those behind a transaction's request also wait for the locks that it will get.
+        let own = reach.of.filter(|_| reach.locks).map_or(Rank::LAST, Rank::of);
+        let obstacle = Obstacle { floor: waiter.obstacle.floor.min(own), ..waiter.obstacle };
+        self.any = Obstacle::join([self.any, Some(obstacle)]);
+        match reach.span {
+            Span::ChangesAll => self.whole.add(Obstacle { is_locked: true, ..obstacle }, true),
+            Span::UsesAll if obstacle.is_locked => self.whole.add(obstacle, true),
+            Span::ReadsAll if obstacle.is_locked => self.whole.add(obstacle, false),
+            Span::Keys | Span::UsesAll | Span::ReadsAll => {}
+        }
+        // A write to one of its keys could make it load that key again.
+        let stalls_all = reach.keeps_key_order || waiter.load != Wait::No;
+        for key in &reach.keys {
+            self.keys.entry(key.clone()).or_default().add(obstacle, stalls_all);
+        }
+        if let Some(sender) = reach.sender {
+            self.senders.entry(sender).and_modify(|it| *it = it.and(obstacle)).or_insert(obstacle);
         }
         self.requests.push_back(waiter);
     }
@@ -159,6 +291,7 @@ impl Waiting {
                 self.push(waiter);
             }
         }
+        self.wake();
         gone
     }
 }

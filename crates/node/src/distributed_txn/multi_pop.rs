@@ -20,11 +20,13 @@ use crate::distributed_txn::waiting::awaited;
 use crate::gateway::REQUEST_MS;
 use crate::protocol::blocking::WaitLimits;
 use crate::protocol::message::{Requested, TransactionRequest};
-use crate::protocol::plan::Whole;
+use crate::protocol::peer::answer::{contender, is_returned};
+use crate::protocol::peer::message::Body;
+use crate::protocol::plan::{Part, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
-use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::{Worker, ordered};
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_data::Spec;
@@ -98,23 +100,61 @@ impl Worker {
             Ok(division) => division,
             Err(text) => return Some(Next::Answer(replies::error(&text))),
         };
+        drop(args);
         let origin = Origin::InternalRequest {
             worker: self.id,
             internal: InternalRequest::Taken { transaction: number, client: transaction.client() },
         };
         let proto = transaction.what.proto;
-        if division.parts.len() > 1 {
-            transaction.stage = Stage::Taking { shard: None };
+        let shards = Vec::from_iter(division.parts.keys().copied());
+        if shards.len() > 1 && ordered::may_coordinate(self, &shards) {
+            let part = Part { watched: division.watched(), commands: division.commands() };
+            self.take_at_coordinator(number, transaction, part, &shards);
+        } else if shards.len() > 1 {
+            transaction.stage = Stage::Taking { shard: None, is_coordinated: false };
             let until = self.turn.now.mono + REQUEST_MS;
             let mut what = TransactionRequest::new(origin, proto, division, until);
             what.limits = transaction.what.limits;
             self.submit_transaction(what);
         } else {
             let (shard, body): (ShardId, _) = division.into_request();
-            transaction.stage = Stage::Taking { shard: Some(shard) };
+            transaction.stage = Stage::Taking { shard: Some(shard), is_coordinated: false };
             self.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
         }
         Some(Next::Wait)
+    }
+
+    /// Whether a blocking command that has something to commit leaves that to a coordinator.
+    pub(crate) fn takes_at_coordinator(&self, transaction: &Transaction) -> bool {
+        let division = &transaction.what.division;
+        transaction.what.limits.is_some()
+            && division.whole.is_some()
+            && ordered::may_coordinate(self, &Vec::from_iter(division.parts.keys().copied()))
+    }
+
+    /// Has a coordinator execute the whole command, which does not block there.
+    pub(crate) fn take_whole(&mut self, number: u64, transaction: &mut Transaction) -> Next {
+        let division = &transaction.what.division;
+        let part = Part { watched: Vec::new(), commands: division.commands() };
+        let shards = Vec::from_iter(division.parts.keys().copied());
+        self.take_at_coordinator(number, transaction, part, &shards);
+        Next::Wait
+    }
+
+    fn take_at_coordinator(
+        &mut self,
+        number: u64,
+        transaction: &mut Transaction,
+        part: Part,
+        shards: &[ShardId],
+    ) {
+        let body = Body::Transact { exec: true, part };
+        let shard = ordered::coordinator_for(self, &body, shards);
+        transaction.stage = Stage::Taking { shard: Some(shard), is_coordinated: true };
+        let internal = InternalRequest::Taken { transaction: number, client: transaction.client() };
+        let (origin, proto) =
+            (Origin::InternalRequest { worker: self.id, internal }, transaction.what.proto);
+        self.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
     }
 
     /// Handles the result of the pop transaction.
@@ -124,25 +164,37 @@ impl Worker {
         };
         // A command that has blocked skips a key whose type has changed.
         let waited = transaction.what.has_blocked();
-        let is_nothing = |taken: &[u8]| {
-            taken.starts_with(b"*-1")
-                || taken.starts_with(b"_")
-                || waited && taken.starts_with(b"-WRONGTYPE")
-        };
+        let is_nothing =
+            |taken: &[u8]| replies::is_nil(taken) || waited && taken.starts_with(b"-WRONGTYPE");
+        let again = transaction.outcome.take().and_then(|outcome| outcome.again);
+        if let Some((coordinator, _)) = contender(&reply) {
+            let commands = transaction.what.division.commands();
+            ordered::note_contended(
+                self,
+                &Body::Exec { watched: Vec::new(), commands },
+                coordinator,
+            );
+        }
         let next = match reply.strip_prefix(b"*1\r\n") {
             Some(taken) if !is_nothing(taken) => Next::Answer(taken.to_vec()),
+            Some(_) if again.is_some() => {
+                again.into_iter().for_each(|again| transaction.begin_to_wait(again));
+                Next::Look
+            }
             None if replies::is_unblocked(&reply) => {
                 transaction.what.limit(WaitLimits::end_attempts);
                 Next::Look
             }
             None if reply.starts_with(b"-TRYAGAIN") => Next::Look,
             None if reply.starts_with(b"-") => Next::Answer(reply),
+            None if is_returned(&reply) => Next::Look,
             // Another client took the element, or an earlier key changed.
             _ => {
                 transaction.what.limit(WaitLimits::on_conflict);
                 Next::Look
             }
         };
+        transaction.reset_attempt();
         self.continue_transaction(number, transaction, next);
     }
 }

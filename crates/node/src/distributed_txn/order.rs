@@ -1,4 +1,4 @@
-//! Keeps one client's distributed transactions in pipeline order.
+//! Keeps the transactions that a client's node drives itself in pipeline order.
 //!
 //! A transaction begins only after the client's earlier commands are answered. Otherwise its parts,
 //! which take different routes between workers, could overtake those commands or their retries.

@@ -1,8 +1,11 @@
 //! The participant and coordinator roles of two-phase commit, at the shards' leaders.
 
+use crate::distributed_txn::driver::args_of;
 use crate::distributed_txn::read_set::ADOPT;
 use crate::executor::Done;
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, REFUSED};
+use crate::protocol::peer::message::Hold;
+use crate::protocol::peer::stale::Shown;
 use crate::protocol::plan::{Part, Plan, Replies};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, PendingRequest};
@@ -54,6 +57,50 @@ impl Worker {
         Done { reply, changed, observed }
     }
 
+    /// Reads for a coordinator, and takes the hold that it asks for.
+    pub(crate) fn fetch(
+        &mut self,
+        asked: PendingRequest,
+        proto: Proto,
+        (id, hold): (TransactionId, Hold),
+        part: &Part,
+    ) -> Done {
+        let (shard, keys) = (asked.shard, self.commands.keys_of_part(part));
+        let mut done = self.look(shard, proto, &args_of(&keys), &part.commands);
+        if done.reply.first() != Some(&LOOKED) {
+            return done;
+        }
+        let index = done.observed.min(self.shards.latest_index(shard));
+        Shown { shard, index, time: self.shards.db.shard(shard).now() }.append_to(&mut done.reply);
+        if hold > Hold::Nothing {
+            let (peer, now) = (asked.reply_to.peer(), self.turn.now.mono);
+            self.shards.replica(shard).holds.take(
+                id,
+                peer,
+                (hold == Hold::Keys).then_some(keys),
+                now,
+            );
+        }
+        done
+    }
+
+    /// Ends a hold. If it has lasted until now, returns the versions of `keys`.
+    pub(crate) fn release_hold(&mut self, shard: ShardId, id: TransactionId, keys: &Args) -> Done {
+        self.end_waiting_parts(shard, id);
+        let is_settled = self.shards.db.shard(shard).ownership().is_settled();
+        let replica = self.shards.replica(shard);
+        // Keys that have left the shard are beyond its hold.
+        let has_lost_keys = replica.holds.holds_shard(id) && !is_settled;
+        let has_lasted = replica.holds.release(id) && !has_lost_keys;
+        replica.waiting.wake();
+        self.shards.mark_ready(shard);
+        if has_lasted {
+            self.read_tokens(shard, keys)
+        } else {
+            Done { reply: vec![CHANGED], changed: false, observed: 0 }
+        }
+    }
+
     /// Executes a part and rolls it back, keeping its effects and locks until the decision.
     pub(crate) fn prepare(
         &mut self,
@@ -87,6 +134,11 @@ impl Worker {
         self.participant().expect_settling(asked, id, round_trip_ms);
         let mut reply = vec![HELD];
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
+        if asked.on_behalf_of.is_some() {
+            let (index, time) =
+                (self.shards.latest_index(shard), self.shards.db.shard(shard).now());
+            Shown { shard, index, time }.append_to(&mut reply);
+        }
         Done { reply, changed: true, observed: 0 }
     }
 
@@ -189,7 +241,8 @@ impl Worker {
     pub(crate) fn settle(&mut self, asked: PendingRequest, id: TransactionId, committed: bool) {
         let shard = asked.shard;
         self.shards.touch(&mut self.turn, shard);
-        self.participant().drop_waiting_part(shard, id);
+        self.end_waiting_parts(shard, id);
+        let was_held = self.shards.replica(shard).holds.release(id);
         let author = self.shards.replica(shard).duties.authors.remove(&id);
         let before = self.shards.db.change_for(author);
         let settled = self.shards.db.shard(shard).settle_transaction(id, committed);
@@ -198,7 +251,7 @@ impl Worker {
         let Ok(settled) = settled else { return };
         let done = Done { reply: b"+OK\r\n".to_vec(), changed: true, observed: 0 };
         self.finish(asked, done);
-        if settled {
+        if settled || was_held {
             self.admit_waiters(shard);
         }
     }

@@ -1,5 +1,6 @@
-//! Indivisible commands over several shards. The client's node fetches their keys, the *read set*,
-//! and executes them locally.
+//! Indivisible commands over several shards. A node fetches their keys, the *read set*, and executes
+//! them locally. A coordinator holds the keys meanwhile (`worker/coordinator/rounds.rs`). Without one,
+//! the client's node does this:
 //!
 //! ```text
 //!  gateway                                  shards
@@ -39,7 +40,6 @@ use crate::distributed_txn::waiting::Again;
 use crate::executor;
 use crate::executor::{Call, Mode, keys_of, owned};
 use crate::gateway::REQUEST_MS;
-use crate::protocol::message::TransactionRequest;
 use crate::protocol::peer::message::Body;
 use crate::protocol::plan::Listings;
 use crate::protocol::plan::{Chance, Division, Part, Step, Whole};
@@ -67,10 +67,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 
 /// The reply when a script exceeds [`WIDENED_MAX`].
-const TOO_MANY_STEPS: &str = "ERR The script follows too long a chain of undeclared keys across \
+pub(crate) const TOO_MANY_STEPS: &str = "ERR The script follows too long a chain of undeclared keys across \
      shards; nothing was changed. Use a common {tag} to keep its keys in one shard";
 
-const TOO_MANY_PAGES: &str = "ERR The script calls SCAN or KEYS too often for a cluster; nothing was \
+pub(crate) const TOO_MANY_PAGES: &str = "ERR The script calls SCAN or KEYS too often for a cluster; nothing was \
     changed. Use a larger COUNT";
 
 pub(crate) const INVALID: &str = "ERR invalid answer from another node";
@@ -80,7 +80,7 @@ pub(crate) const COPY: &[u8] = quorate_data::read_set::COPY.name.as_bytes();
 
 /// Retries of a script that keeps discovering keys in other shards.
 /// At the bound: an error that suggests `{tags}`.
-const WIDENED_MAX: u32 = if cfg!(test) { 600 } else { 2_000 };
+pub(crate) const WIDENED_MAX: u32 = if cfg!(test) { 600 } else { 2_000 };
 
 /// Commands that a script executes speculatively after using a key outside its read set.
 /// At the bound: it restarts with the keys found so far.
@@ -136,26 +136,26 @@ pub(crate) struct Outcome {
 }
 
 /// The result of one execution on a read set.
-struct Executed {
+pub(crate) struct Executed {
     /// Each command's reply, or the index of its deferred command in `later`.
-    replies: Vec<Result<Vec<u8>, usize>>,
-    effects: BTreeMap<ShardId, Vec<u8>>,
-    later: Vec<Args>,
+    pub(crate) replies: Vec<Result<Vec<u8>, usize>>,
+    pub(crate) effects: BTreeMap<ShardId, Vec<u8>>,
+    pub(crate) later: Vec<Args>,
     /// If set, the execution was speculative and must be repeated.
-    lacks: Option<MissingInputs>,
+    pub(crate) lacks: Option<MissingInputs>,
     /// If set, the commands are aborted.
-    failure: Option<Error>,
+    pub(crate) failure: Option<Error>,
     again: Option<Again>,
 }
 
 /// The inputs that a speculative execution lacked.
-struct MissingInputs {
+pub(crate) struct MissingInputs {
     /// Further keys.
-    wanted: BTreeSet<Vec<u8>>,
+    pub(crate) wanted: BTreeSet<Vec<u8>>,
     /// For each remote key, the commands that its shard must try.
-    remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    pub(crate) remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// Remote keys that must be fetched after all.
-    bulky: BTreeSet<Vec<u8>>,
+    pub(crate) bulky: BTreeSet<Vec<u8>>,
 }
 
 impl ActiveReadSet {
@@ -270,9 +270,18 @@ impl Worker {
             Ok(copied) => copied,
             Err(refusal) => return end(refusal),
         };
-        let Some(mut executed) = self.execute_on_read_set(&mut transaction.what, copied) else {
+        let (mode, is_shared) = (
+            (transaction.what.proto, transaction.what.has_blocked()),
+            transaction.what.is_shared(),
+        );
+        let whole = transaction.what.division.whole.as_mut().expect("it was just seen");
+        let stopwatch = Stopwatch::new(self.config.script_watch.filter(|_| is_shared));
+        let Some(mut executed) = self.execute_on_read_set(whole, mode, copied, &stopwatch) else {
             return end(replies::error(INVALID));
         };
+        if is_shared {
+            self.cluster.transactions.lines.learn(&stopwatch);
+        }
         let division = &mut transaction.what.division;
         if let Some(failure) = &executed.failure {
             return end(replies::error(&abort_text(division.is_exec(), failure)));
@@ -343,12 +352,14 @@ impl Worker {
         self.driver().commit_or_check(transaction, executed)
     }
 
-    /// Executes the commands with the read set in place of the worker's data. Returns `None` if it
-    /// is malformed.
-    fn execute_on_read_set(
+    /// Executes the commands with the read set in place of the worker's data, until the stopwatch is
+    /// over. Returns `None` if the read set is malformed.
+    pub(crate) fn execute_on_read_set(
         &mut self,
-        what: &mut TransactionRequest,
+        whole: &mut Whole,
+        (proto, retried): (Proto, bool),
         copied: FetchedKeys,
+        stopwatch: &Stopwatch,
     ) -> Option<Executed> {
         let turn = &mut self.turn;
         let chance = || Chance {
@@ -356,8 +367,8 @@ impl Worker {
             now: Db::time_of_read_set(&copied.items, turn.now.wall),
             seed: turn.prng.next_u64(),
         };
-        let chance = *what.division.whole.as_mut()?.chance.get_or_insert_with(chance);
-        let (now, whole) = (chance.now, what.division.whole.as_ref()?);
+        let chance = *whole.chance.get_or_insert_with(chance);
+        let now = chance.now;
         let mut copies = Db::of_read_set(self.shards.db.map(), &copied.items, now)?;
         copies.want_events(self.shards.db.wanted_events());
         copies.keep_expired(self.redis_sync.source().is_some());
@@ -392,12 +403,9 @@ impl Worker {
         let local_bytes_max =
             std::mem::replace(&mut self.settings.command_bytes_max, COMMAND_BYTES_MAX);
         let shards: Vec<ShardId> = copied.items.keys().copied().collect();
-        let mode =
-            Mode { in_transaction: whole.exec, retried: what.has_blocked(), may_miss: false };
+        let mode = Mode { in_transaction: whole.exec, retried, may_miss: false };
         let protos = whole.riders.iter().map(|rider| rider.proto);
-        let protos = protos.chain(std::iter::repeat(what.proto));
-        let stopwatch =
-            Stopwatch::new(self.config.script_watch.filter(|_| !whole.riders.is_empty()));
+        let protos = protos.chain(std::iter::repeat(proto));
         let mut replies = Vec::with_capacity(whole.commands.len());
         let mut ended = BTreeMap::new();
         for (at, (args, proto)) in whole.commands.iter().zip(protos).enumerate() {
@@ -423,16 +431,13 @@ impl Worker {
                 break;
             }
         }
-        if !whole.riders.is_empty() {
-            self.cluster.transactions.lines.learn(&stopwatch);
-        }
         self.settings.command_bytes_max = local_bytes_max;
-        what.division.whole.as_mut()?.ended.extend(ended);
+        whole.ended.extend(ended);
         self.turn.restore_chance(real);
         let mut read_set =
             self.cluster.transactions.read_set.take().expect("it was just put there");
         let lacks = read_set.lacks();
-        what.division.whole.as_mut()?.listings = read_set.listings;
+        whole.listings = read_set.listings;
         let copies = std::mem::replace(&mut self.shards.db, read_set.db);
         let mut effects = copies.into_effects();
         for (key, remote) in

@@ -1,4 +1,5 @@
-//! Batches concurrent multi-shard scripts at the client's node.
+//! Batches concurrent multi-shard scripts at the client's node, where no coordinator does: below
+//! level 17, and in eventual spaces.
 //!
 //! The scripts of a job queue or rate limiter reuse a few keys and would conflict as separate
 //! transactions. Scripts whose first keys share a shard therefore join one *script queue* (`line`
@@ -10,19 +11,17 @@
 //! transactions.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::MEMBER_IDS_LEVEL;
 use crate::distributed_txn::driver::{Driver, Transaction};
 use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::batch_outcome::unknown_for_member;
 use crate::protocol::message::TransactionRequest;
 use crate::protocol::parts::members_of;
 use crate::protocol::plan::{Division, Rider, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::script::functions::user_of_call;
-use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::{Worker, ordered};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
@@ -74,6 +73,11 @@ impl Stopwatch {
         self.watch.map_or(0, |now| now().saturating_sub(self.begun))
     }
 
+    /// Whether a larger batch would still meet the target.
+    pub(crate) fn is_quick(&self) -> bool {
+        self.ms() < TOGETHER_MS
+    }
+
     /// Whether the batch has used up its time.
     pub(crate) fn is_over(&self) -> bool {
         self.ms() > TOGETHER_MS_MAX
@@ -83,10 +87,8 @@ impl Stopwatch {
 impl ScriptQueues {
     /// Adapts the batch size to the last batch's duration.
     pub(crate) fn learn(&mut self, taken: &Stopwatch) {
-        match taken.ms() {
-            0..TOGETHER_MS => self.count = (2 * self.count).min(TOGETHER_MAX),
-            _ => self.count = (self.count / 2).max(1),
-        }
+        self.count =
+            if taken.is_quick() { 2 * self.count } else { self.count / 2 }.clamp(1, TOGETHER_MAX);
     }
 
     pub(crate) fn waiting(&self) -> impl Iterator<Item = &TransactionRequest> {
@@ -109,7 +111,9 @@ fn user_of(what: &TransactionRequest) -> Option<Vec<u8>> {
 impl Worker {
     /// Begins a transaction, or appends it to its script queue if that is busy.
     pub(crate) fn enter_line(&mut self, what: TransactionRequest) {
-        if let Some(line) = self.driver().line_of(&what) {
+        if self.is_for_coordinator(&what) {
+            return self.hand_to_pipeline(what);
+        } else if let Some(line) = self.driver().line_of(&what) {
             let lines = &mut self.cluster.transactions.lines.waiting;
             if let Some(waiting) = lines.get_mut(&line) {
                 return waiting.push_back(what);
@@ -126,7 +130,7 @@ impl Worker {
         let is_alone = |what: &TransactionRequest| {
             what.division.whole.as_ref().is_none_or(|whole| whole.is_alone)
         };
-        // Below `MEMBER_IDS_LEVEL`, each client can ask for the replies of the whole batch.
+        // Each client can ask for the replies of the whole batch.
         let user = waiting.front().and_then(user_of);
         let may_join = |what: &&TransactionRequest| !is_alone(what) && user_of(what) == user;
         let count = waiting.iter().take(most).take_while(may_join).count();
@@ -174,8 +178,10 @@ impl Worker {
     /// Starts a script. The client may pipeline further scripts for the same queue.
     pub(crate) fn transaction_in_line(&mut self, conn: &mut Conn, division: Division) {
         let line = division.coordinator();
+        let is_coordinated =
+            ordered::may_coordinate(self, &Vec::from_iter(division.parts.keys().copied()));
         self.transaction(conn, division);
-        let has_begun = conn.deferred.is_none();
+        let has_begun = conn.deferred.is_none() && !is_coordinated;
         if conn.parked.take_if(|parked| has_begun && matches!(parked, Parked::Soon(_))).is_some() {
             (conn.unsettled, conn.line) = (true, Some(line));
         }
@@ -202,16 +208,13 @@ impl Driver<'_> {
         let all = members_of(reply);
         let mut rest = all.map_or(&[][..], |(_, members)| members);
         let is_known = all.is_some() || reply.starts_with(b"-UNKNOWN");
-        let has_member_ids = self.topology.all_know(self.links, MEMBER_IDS_LEVEL);
         let mut retries = Vec::new();
-        for (member, (args, rider)) in batch.commands.into_iter().zip(batch.riders).enumerate() {
+        for (args, rider) in batch.commands.into_iter().zip(batch.riders) {
             self.transactions.note_end(rider.origin);
             // Planning may fail, so it is only for scripts that have not executed.
             if is_known || self.turn.now.mono >= rider.until {
                 let own = take_value(&mut rest).ok().flatten().unwrap_or(reply);
-                let unknown = unknown_for_member(&self.turn.request_ids, reply, member);
-                let own = unknown.filter(|_| has_member_ids).unwrap_or_else(|| own.to_vec());
-                self.turn.replies.push((rider.origin, own));
+                self.turn.replies.push((rider.origin, own.to_vec()));
             } else {
                 retries.extend(self.plan_alone(args, rider, batch.coordinator));
             }

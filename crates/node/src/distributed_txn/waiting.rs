@@ -25,7 +25,7 @@ use crate::distributed_txn::driver::{Next, Stage, Transaction, tokens_of};
 use crate::protocol::blocking::WaitLimits;
 use crate::protocol::ids::{ConnId, WorkerId, home};
 use crate::protocol::message::{Message, Requested, TransactionRequest, Unneeded, Withdrawal};
-use crate::protocol::peer::message::Body;
+use crate::protocol::peer::message::{Body, Cancel};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::Worker;
@@ -47,13 +47,20 @@ pub(crate) type Again = (Args, Block);
 impl Transaction {
     /// Switches to blocking after a consistent read has found nothing.
     pub(crate) fn begin_to_wait(&mut self, (args, _): Again) {
-        (self.looks, self.widened, self.patient, self.outcome) = (0, 0, false, None);
+        self.reset_attempt();
         if let Some(whole) = &mut self.what.division.whole {
-            // The next attempt runs at its own time, which XREADGROUP stores.
-            (whole.commands, whole.chance) = (vec![args], None);
+            whole.commands = vec![args];
         }
         let limits = self.what.limits.as_mut().expect("a command that blocks has a timeout");
         limits.on_blocked();
+    }
+
+    /// Makes the next attempt optimistic, and lets it run at its own time, which XREADGROUP stores.
+    pub(crate) fn reset_attempt(&mut self) {
+        (self.looks, self.widened, self.patient, self.outcome) = (0, 0, false, None);
+        if let Some(whole) = &mut self.what.division.whole {
+            whole.chance = None;
+        }
     }
 }
 
@@ -262,12 +269,18 @@ impl Worker {
         let requests = match &transaction.stage {
             Stage::Preparing(preparing) => preparing.held.iter().copied().map(part).collect(),
             Stage::Deciding { .. } => vec![part(transaction.what.division.coordinator())],
-            Stage::Taking { shard: Some(shard) } => {
+            Stage::Taking { shard: Some(shard), .. } => {
                 vec![(*shard, InternalRequest::Taken { transaction: number, client })]
             }
             _ => Vec::new(),
         };
-        let cancellation = limits.cancellation(self.turn.now.mono);
+        let mut cancellation = limits.cancellation(self.turn.now.mono);
+        if matches!(transaction.stage, Stage::Taking { is_coordinated: true, .. })
+            && transaction.what.is_cancelled(self.turn.now.mono)
+        {
+            // This also stops a batch that has started.
+            cancellation.how = Cancel::TimeOut;
+        }
         for (shard, internal) in requests {
             let origin = Origin::InternalRequest { worker: self.id, internal };
             let withdrawal = Withdrawal { shard, origin, cancellation };

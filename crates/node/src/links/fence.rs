@@ -78,7 +78,7 @@ impl Fence {
         };
         match message.scope(permits) {
             Scope::Control => Verdict::Pass,
-            Scope::Filtered(part) => Verdict::Replace(Box::new(part)),
+            Scope::Filtered(part) => Verdict::Replace(part),
             Scope::Channel(channel) if permits(Name::Channel(channel)) => Verdict::Pass,
             Scope::Channel(_) => Verdict::Drop,
             Scope::Shard | Scope::Reply(_) if is_within_fence(map, address, receiver) => {

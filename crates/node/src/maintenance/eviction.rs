@@ -293,7 +293,7 @@ impl Worker {
             // Round to whole keys, which matters in small shards.
             let half_a_key = bytes / keyspace.keys().max(1) / 2;
             if bytes <= goal.saturating_add(slack + half_a_key)
-                || !self.shards.is_free(shard)
+                || !self.shards.is_at_home(shard)
                 || !self.eventual_view().is_evictor(shard)
             {
                 continue;

@@ -54,8 +54,6 @@ pub(crate) struct Loading {
     pub(crate) borrowers: BTreeSet<(ShardId, WorkerId)>,
     /// Waiting jobs in arrival order, each with a key that it lacks if that is known.
     pub(crate) jobs: BTreeMap<JobId, Option<Awaited>>,
-    /// Also those that were restarted and may still wait for their shards.
-    pub(crate) delayed: BTreeSet<JobId>,
     /// What the latest request lacked.
     pub(crate) last_awaited: Option<Awaited>,
     pub(crate) scripts: ScriptMisses,
@@ -72,20 +70,9 @@ pub(crate) struct Loader<'a> {
 }
 
 impl Loading {
-    /// Returns the waiting jobs that arrived before `job`, the latest first.
-    pub(crate) fn jobs_before(&self, job: JobId) -> impl Iterator<Item = &JobId> {
-        self.delayed.range(..job).rev()
-    }
-
     /// Parks the job whose data was requested last.
     pub(crate) fn park(&mut self, job: JobId) {
         self.jobs.insert(job, self.last_awaited.take());
-        self.delayed.insert(job);
-    }
-
-    /// Stops holding later jobs behind this one, which is about to execute.
-    pub(crate) fn release(&mut self, job: JobId) {
-        self.delayed.remove(&job);
     }
 
     pub(crate) fn is_parked(&self, job: JobId) -> bool {

@@ -422,7 +422,7 @@ impl Worker {
             let databases = used.map(|keyspace| self.shards.db.map().database_of(keyspace.shard()));
             let databases = databases.filter(|database| *database > 0).collect();
             let may_have_keys = |shard: ShardId| {
-                let keys = self.shards.db.get(shard).map(|keyspace| keyspace.keys_held());
+                let keys = self.shards.db.get(shard).map(quorate_data::Keyspace::keys_held);
                 self.shards.is_home(shard) && (!self.shards.is_serving(shard) || keys != Some(0))
             };
             // A blocked command must stay at its worker, where its client would cancel it.

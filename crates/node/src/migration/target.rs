@@ -9,7 +9,7 @@ use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
 use crate::protocol::ids::home;
 use crate::protocol::peer::answer::{ELSEWHERE, MOVED, RESTART};
 use crate::protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};
-use crate::protocol::peer::message::{Body, Refusal};
+use crate::protocol::peer::message::{Body, Hold, Refusal};
 use crate::protocol::request::{InternalRequest, Origin, PendingRequest};
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
@@ -83,9 +83,19 @@ impl Worker {
             self.give_back(asked, vec![RESTART]);
             return Ok(false);
         }
-        let whose = self.migrator().whose(shard, body);
+        let whose = match body {
+            Body::Fetch { hold: Hold::Shard, .. } if !ownership.is_settled() => Whose::Mixed,
+            _ => self.migrator().whose(shard, body),
+        };
         if (whose != Whose::Ours || self.migrator().delays_seal(shard, body))
-            && matches!(body, Body::Look { .. } | Body::Prepare { .. } | Body::Decide { .. })
+            && matches!(
+                body,
+                Body::Look { .. }
+                    | Body::Prepare { .. }
+                    | Body::Decide { .. }
+                    | Body::Fetch { .. }
+                    | Body::Release { .. }
+            )
         {
             // It cannot wait or follow its keys, because other shards already have their parts.
             self.shards.touch(&mut self.turn, shard);
@@ -94,6 +104,10 @@ impl Worker {
         }
         match whose {
             Whose::Ours => return Ok(true),
+            Whose::Sealed | Whose::PartlySealed if asked.sequence.is_some() => {
+                self.turn.mark(RarePath::RequestParked);
+                self.wait_for_seal(asked, proto, body.clone());
+            }
             Whose::Sealed | Whose::PartlySealed => {
                 self.turn.mark(RarePath::RequestParked);
                 let has_other_keys = whose == Whose::PartlySealed;
@@ -129,7 +143,7 @@ impl Worker {
     /// Returns a request to its gateway and voids its request id, so that a duplicate in flight
     /// cannot execute if the keys ever migrate back. Requests are returned in arrival order, so
     /// that a client's reads and writes are not reordered on the way to the other shard.
-    fn give_back(&mut self, asked: PendingRequest, reply: Vec<u8>) {
+    pub(crate) fn give_back(&mut self, asked: PendingRequest, reply: Vec<u8>) {
         let shard = asked.shard;
         let Some((id, _)) = asked.name else { return self.hold_behind_all(asked, reply) };
         self.shards.touch(&mut self.turn, shard);

@@ -8,6 +8,7 @@ use crate::protocol::ids::{ConnId, JobId, WorkerId};
 use crate::protocol::marker::Marker;
 use crate::protocol::peer::message::Body;
 use crate::protocol::peer::placement::{Order, Report};
+use crate::protocol::peer::stale::Shown;
 use crate::protocol::plan::Division;
 use crate::protocol::redis_sync::SourceFacts;
 use crate::protocol::request::{Args, InternalRequest, Origin};
@@ -40,6 +41,12 @@ pub enum Message {
     },
     /// Submit a request to one of the receiver's shards.
     Request(Box<Requested>),
+    /// The same for a request that must keep the order of its connection.
+    Ordered(Box<Requested>, Ordering),
+    /// To a client's worker: this request has not executed, and must be routed again.
+    Returned(Box<Returned>),
+    /// What replies have shown of the receiver's shards; `None` if that is unknown.
+    Shown(Option<Vec<Shown>>),
     /// Drive a multi-shard command or transaction.
     Transaction(Box<TransactionRequest>),
     /// The reply to an internal request of the receiver.
@@ -130,7 +137,7 @@ pub enum Message {
         /// The shards.
         shards: Vec<Travelling>,
     },
-    /// Returns borrowed shards, with all changes to them durable.
+    /// Returns borrowed shards, with all changes to them submitted to the journal.
     Return {
         /// The shards.
         shards: Vec<Travelling>,
@@ -317,6 +324,8 @@ impl Message {
         matches!(
             self,
             Self::Request(_)
+                | Self::Ordered(..)
+                | Self::Shown(_)
                 | Self::Reaches(_)
                 | Self::Inquiry(..)
                 | Self::SessionsLost(_)
@@ -338,6 +347,25 @@ impl Message {
                 | Self::Source(..)
         )
     }
+}
+
+/// How an ordered request relates to its connection and its shard.
+#[derive(Clone, Copy, Debug)]
+pub struct Ordering {
+    /// The connection has no earlier request in flight.
+    pub(crate) is_first: bool,
+    /// The shard has none of its keys, so the request can succeed without that shard.
+    pub(crate) is_guest: bool,
+}
+
+/// A client's request that never executes where it was sent.
+#[derive(Debug)]
+pub struct Returned {
+    pub(crate) origin: Origin,
+    pub(crate) proto: Proto,
+    pub(crate) body: Body,
+    /// The shard's answer, which may say where to send it.
+    pub(crate) answer: Vec<u8>,
 }
 
 /// A worker that awaits confirmation of a version of the definitions.

@@ -129,7 +129,7 @@ impl Step {
         })
     }
 
-    fn compose(&self, replies: &Replies, proto: Proto, out: &mut Vec<u8>) {
+    pub(crate) fn compose(&self, replies: &Replies, proto: Proto, out: &mut Vec<u8>) {
         let of = |source: &Source| -> &[u8] {
             let reply = replies.get(&source.0).and_then(|shard| shard.get(source.1 as usize));
             reply.map_or(b"-ERR a shard did not answer a part of the command\r\n", Vec::as_slice)
@@ -189,6 +189,8 @@ pub(crate) struct Whole {
     pub(crate) listings: Listings,
     /// The keys in those.
     pub(crate) listed: BTreeSet<Vec<u8>>,
+    /// How many further pages of a `SCAN` are fetched before the next execution.
+    pub(crate) pages_ahead: usize,
 }
 
 /// Commands over all keys, with their replies once these are fetched.

@@ -1,6 +1,6 @@
 //! The arguments, origin and reply address of a request.
 
-use crate::protocol::peer::message::Cancel;
+use crate::protocol::peer::message::{Cancel, Request, Sequence};
 use crate::{ConnId, WorkerId};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -135,6 +135,10 @@ impl Origin {
 pub(crate) enum InternalRequest {
     /// A part of a distributed transaction that the worker drives for `client`.
     Part { transaction: u64, shard: ShardId, client: Option<ConnId> },
+    /// A part of a batch that the worker coordinates.
+    Batch { batch: BatchId, shard: ShardId, clients: BatchClients },
+    /// A command over all keys, for such a batch.
+    BatchListing(BatchId),
     /// A transaction that pops an element for a multi-shard command of `client`.
     Taken { transaction: u64, client: Option<ConnId> },
     /// Waits, in this round, for a change of a key on which such a transaction blocks.
@@ -155,6 +159,27 @@ pub(crate) enum InternalRequest {
     Nothing,
 }
 
+/// Identifies a batch at the worker that coordinates it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BatchId {
+    pub(crate) coordinator: ShardId,
+    pub(crate) number: u64,
+}
+
+/// What the participants of a batch must know about its clients; see [`PendingRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BatchClients {
+    /// The node of the first client.
+    pub(crate) node: NodeId,
+    pub(crate) author: Option<ConnId>,
+    /// The lowest values among the members.
+    pub(crate) authority: u64,
+    pub(crate) swaps_known: u64,
+}
+
+/// A connection as a leader knows it: its node, unless that is the leader's own, and its id.
+pub(crate) type Sender = (Option<NodeId>, ConnId);
+
 /// A request that is being served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingRequest {
@@ -170,9 +195,36 @@ pub(crate) struct PendingRequest {
     pub(crate) authority: u64,
     /// How many `SWAPDB`s the gateway knew of when it accepted the request; see `clients/swap.rs`.
     pub(crate) swaps_known: u64,
+    /// See [`Request`](crate::protocol::peer::message::Request) for these two.
+    pub(crate) sequence: Option<Sequence>,
+    pub(crate) on_behalf_of: Option<NodeId>,
     /// A cancellation that arrived during a leadership transfer, when it could not be answered. If
     /// the transfer fails, the request is answered accordingly instead of executing.
     pub(crate) cancelled: Option<Cancel>,
+}
+
+impl PendingRequest {
+    pub(crate) fn new(shard: ShardId, reply_to: ReplyTo, from: NodeId, request: &Request) -> Self {
+        let &Request { name, author, authority, swaps_known, sequence, on_behalf_of, .. } = request;
+        let author = author.map(|client| (on_behalf_of.unwrap_or(from), client));
+        Self {
+            shard,
+            reply_to,
+            name,
+            author,
+            authority,
+            swaps_known,
+            sequence,
+            on_behalf_of,
+            cancelled: None,
+        }
+    }
+
+    /// Returns the connection in whose order the request must take effect, if any.
+    #[inline]
+    pub(crate) fn sender(&self) -> Option<Sender> {
+        Some((self.reply_to.peer(), self.sequence?.client))
+    }
 }
 
 /// The gateway and ticket that a reply goes to.
@@ -185,14 +237,22 @@ pub(crate) enum ReplyTo {
 }
 
 impl ReplyTo {
+    /// Returns the gateway's node, unless it is this one.
+    pub(crate) fn peer(self) -> Option<NodeId> {
+        match self {
+            Self::Here(_) => None,
+            Self::Peer { node, .. } => Some(node),
+        }
+    }
+
+    pub(crate) fn ticket(self) -> u64 {
+        match self {
+            Self::Here(ticket) | Self::Peer { ticket, .. } => ticket,
+        }
+    }
+
     /// Whether this is the request `first`, or a later one of its gateway.
     pub(crate) fn is_at_or_after(self, first: Self) -> bool {
-        match (self, first) {
-            (Self::Here(ticket), Self::Here(first)) => ticket >= first,
-            (Self::Peer { node, ticket, .. }, Self::Peer { node: of, ticket: first, .. }) => {
-                node == of && ticket >= first
-            }
-            _ => false,
-        }
+        self.peer() == first.peer() && self.ticket() >= first.ticket()
     }
 }

@@ -1,15 +1,12 @@
 //! Request ids as clients see them, in `UNKNOWN` errors and `QUORATE OUTCOME`.
 //!
 //! ```text
-//! shard - session, 16 hex digits [signature, 24 hex digits] [. member] - number
+//! shard - session, 16 hex digits [signature, 24 hex digits] - number
 //! ```
 //!
 //! The clients of a worker share sessions and numbers are consecutive, so one id reveals its
 //! neighbours. The signature proves that the cluster issued this exact id. All nodes derive the
 //! signing key from the cluster map.
-//!
-//! The scripts of a batch share one request. Each caller's id has the position of its script, the
-//! *member*, and gives access only to that reply (`batch_outcome.rs`).
 
 use crate::cluster::{ClusterMap, SIGNED_IDS_LEVEL};
 use quorate_base::ShardId;
@@ -30,7 +27,6 @@ pub(crate) struct RequestIds {
 pub(crate) struct ParsedId {
     pub(crate) shard: ShardId,
     pub(crate) id: RequestId,
-    pub(crate) member: Option<usize>,
     /// It has the right signature, or the cluster signs none.
     pub(crate) is_authentic: bool,
 }
@@ -43,36 +39,25 @@ impl RequestIds {
     }
 
     pub(crate) fn format(&self, shard: ShardId, id: RequestId) -> String {
-        format!("{shard}-{:016x}{}-{}", id.session, self.signature(shard, id, None), id.number)
-    }
-
-    /// Formats the id of one member of a batch.
-    pub(crate) fn format_member(&self, shard: ShardId, id: RequestId, member: usize) -> String {
-        let signature = self.signature(shard, id, Some(member));
-        format!("{shard}-{:016x}{signature}.{member}-{}", id.session, id.number)
+        format!("{shard}-{:016x}{}-{}", id.session, self.signature(shard, id), id.number)
     }
 
     pub(crate) fn parse(&self, text: &[u8]) -> Option<ParsedId> {
         let mut parts = std::str::from_utf8(text).ok()?.split('-');
         let (shard, middle) = (parts.next()?.parse().ok()?, parts.next()?);
-        let (middle, member) = match middle.split_once('.') {
-            Some((middle, member)) => (middle, Some(member.parse().ok()?)),
-            None => (middle, None),
-        };
         let (session, signature) = middle.split_at_checked(SESSION_DIGITS).unwrap_or((middle, ""));
         let session = u64::from_str_radix(session, 16).ok()?;
         let id = RequestId { session, number: parts.next()?.parse().ok()? };
         // Compare digests, so that timing does not leak the signature.
         let digest = |text: &str| ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
         let is_authentic = self.key.is_none()
-            || digest(signature).as_ref() == digest(&self.signature(shard, id, member)).as_ref();
-        parts.next().is_none().then_some(ParsedId { shard, id, member, is_authentic })
+            || digest(signature).as_ref() == digest(&self.signature(shard, id)).as_ref();
+        parts.next().is_none().then_some(ParsedId { shard, id, is_authentic })
     }
 
-    fn signature(&self, shard: ShardId, id: RequestId, member: Option<usize>) -> String {
+    fn signature(&self, shard: ShardId, id: RequestId) -> String {
         let Some(key) = &self.key else { return String::new() };
-        let mut message = [u64::from(shard), id.session, id.number].map(u64::to_le_bytes).concat();
-        message.extend(member.into_iter().flat_map(|it| (it as u64).to_le_bytes()));
+        let message = [u64::from(shard), id.session, id.number].map(u64::to_le_bytes).concat();
         let tag = hmac::sign(key, &message);
         tag.as_ref()[..SIGNATURE_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
     }
@@ -91,7 +76,7 @@ mod tests {
         let (ours, id) = (ids(SIGNED_IDS_LEVEL, b"ours"), RequestId { session: 0xabc, number: 7 });
         let text = ours.format(3, id);
         let parsed = ours.parse(text.as_bytes());
-        assert_eq!(parsed, Some(ParsedId { shard: 3, id, member: None, is_authentic: true }));
+        assert_eq!(parsed, Some(ParsedId { shard: 3, id, is_authentic: true }));
         let unsigned = ids(SIGNED_IDS_LEVEL - 1, b"ours").format(3, id);
         assert_eq!(unsigned, "3-0000000000000abc-7");
         let foreign = ids(SIGNED_IDS_LEVEL, b"theirs").format(3, id);

@@ -15,9 +15,12 @@
 //!
 //! This module knows neither how leadership is confirmed nor how replies are delivered.
 
+use crate::protocol::peer::message::{Place, Sequence};
 use crate::protocol::request::ReplyTo;
 use quorate_base::Index;
 use std::collections::{BTreeMap, VecDeque};
+
+const CONNECTION_CELLS: usize = 256;
 
 /// A reply and its destination.
 pub(crate) type Answer = (ReplyTo, Vec<u8>);
@@ -35,6 +38,9 @@ pub(crate) struct Held {
     is_open: bool,
     /// The latest barrier that has passed.
     passed: u64,
+    /// By a hash of the connection, the highest index that its answers have waited for. A collision only
+    /// delays an answer.
+    awaited: Vec<Index>,
 }
 
 impl Held {
@@ -73,6 +79,16 @@ impl Held {
         None
     }
 
+    /// Returns the index that an ordered answer waits for. If it left before an earlier one of its
+    /// connection, a failover could repeat that earlier request after it.
+    #[inline]
+    pub(crate) fn keep_order(&mut self, sequence: Sequence, index: Index) -> Index {
+        self.awaited.resize(CONNECTION_CELLS, 0);
+        let cell = &mut self.awaited[sequence.client as usize % CONNECTION_CELLS];
+        *cell = index.max(*cell);
+        if sequence.place == Place::First { index } else { *cell }
+    }
+
     /// Removes and returns the replies that can be sent.
     pub(crate) fn release(&mut self, committed: Index) -> Vec<Answer> {
         let (mut free, passed) = (Vec::new(), self.passed);
@@ -95,6 +111,7 @@ impl Held {
 
     /// Drops all held replies. Their gateways retry on another replica.
     pub(crate) fn forget(&mut self) {
+        self.awaited.clear();
         self.by_index.clear();
         self.by_barrier.clear();
     }

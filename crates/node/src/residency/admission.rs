@@ -7,7 +7,7 @@ use crate::cluster::Space;
 use crate::cluster::known::KnownMap;
 use crate::cluster::residency::outside;
 use crate::protocol::peer::message::Body;
-use crate::protocol::plan::Division;
+use crate::protocol::plan::{Division, Part};
 use crate::protocol::request::Args;
 use crate::topology::Topology;
 use crate::users::rights::channels;
@@ -102,7 +102,10 @@ impl<'a> RuleCheck<'a> {
             Body::Outcome(_) if self.map.is_over(shard) => {
                 return self.check_inside(self.map.any_excluding(self.node));
             }
-            Body::Exec { watched, commands } => names.add_all(watched, commands),
+            Body::Exec { watched, commands }
+            | Body::Transact { part: Part { watched, commands }, .. } => {
+                names.add_all(watched, commands);
+            }
             _ => self.commands.for_each_key(body, |key| names.add_key(key)),
         }
         let Some(space) = names.finish()? else { return Ok(()) };
@@ -115,6 +118,20 @@ impl<'a> RuleCheck<'a> {
 
     /// Checks a request over several shards.
     pub(crate) fn check_transaction(self, division: &Division) -> Result<(), String> {
+        self.names_in(division).finish().map(drop)
+    }
+
+    /// Whether a shard that has none of a transaction's keys may record its replies.
+    pub(crate) fn may_coordinate(self, shard: ShardId, division: &Division) -> bool {
+        let mut names = self.names_in(division);
+        match self.map.strict_space_of_shard(shard) {
+            Some(space) => names.add_space(space),
+            None => names.has_other_rule = true,
+        }
+        names.finish().is_ok()
+    }
+
+    fn names_in(self, division: &Division) -> Names<'a> {
         let mut names = self.names();
         if let Some(whole) = &division.whole {
             names.add_all(&whole.watched, &whole.commands);
@@ -122,7 +139,7 @@ impl<'a> RuleCheck<'a> {
         } else {
             division.parts.values().for_each(|part| names.add_all(&part.watched, &part.commands));
         }
-        names.finish().map(drop)
+        names
     }
 
     /// Checks that this node may list all keys of a database, or of all databases.
@@ -143,6 +160,7 @@ impl<'a> RuleCheck<'a> {
         match body {
             // Keys may migrate inwards, and transactions from before the rule must end.
             Body::Open(_) | Body::Deliver(_) | Body::Settle { .. } | Body::RequestState(_) => true,
+            Body::Release { keys, .. } => keys.slices().is_empty(),
             // The probe that precedes a flush.
             Body::Outcome(id) => id.session == 0,
             Body::Part { args, .. } => matches!(

@@ -67,6 +67,8 @@ pub(crate) struct Meter {
 }
 
 /// A request between [`begin`] and [`end`].
+#[derive(Clone, Copy)]
+#[must_use]
 pub(crate) struct Metered {
     shard: ShardId,
     /// If it is sampled, its rank and the worker's clock at its start.

@@ -11,7 +11,7 @@ use crate::cluster::Change;
 use crate::cluster::known::KnownMap;
 use crate::cluster::locality::Leaders;
 use crate::protocol::peer::message::Body;
-use crate::protocol::request::{PendingRequest, ReplyTo};
+use crate::protocol::request::PendingRequest;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use quorate_base::ids::NodeId;
@@ -72,10 +72,7 @@ pub(crate) fn note(
     let replica = shards.get_mut(asked.shard).and_then(|slot| slot.replica.as_mut());
     let origins = replica.and_then(|replica| replica.meter.origins.as_mut());
     let Some(origins) = origins.filter(|_| is_from_client(body)) else { return };
-    let gateway = match asked.reply_to {
-        ReplyTo::Here(_) => topology.node(),
-        ReplyTo::Peer { node, .. } => node,
-    };
+    let gateway = asked.on_behalf_of.or(asked.reply_to.peer()).unwrap_or(topology.node());
     let slice = now.saturating_sub(origins.since) / origins.slice_ms;
     let activity = origins.gateways.entry(gateway).or_default();
     activity.slices |= 1 << slice.min(u64::from(u128::BITS) - 1);
@@ -124,6 +121,8 @@ fn is_from_client(body: &Body) -> bool {
                 | Body::Look { .. }
                 | Body::Prepare { .. }
                 | Body::Decide { .. }
+                | Body::Transact { .. }
+                | Body::Fetch { .. }
         ),
     }
 }

@@ -221,15 +221,7 @@ impl Worker {
 
     /// Whether a request needs newer definitions than this worker has.
     pub(crate) fn lags_behind(&self, body: &Body) -> bool {
-        let lags = |args: &Args| self.lacks_functions(args);
-        match body {
-            Body::Command(args) => lags(args),
-            Body::Exec { commands, .. } | Body::Look { commands, .. } => commands.iter().any(lags),
-            Body::Prepare { part, .. } | Body::Decide { part, .. } => {
-                part.commands.iter().any(lags)
-            }
-            _ => false,
-        }
+        body.commands().iter().any(|args| self.lacks_functions(args))
     }
 
     /// Whether a command needs newer definitions than this worker has.

@@ -7,6 +7,9 @@
 //!     │                   │ retries on a read set: `distributed_txn/read_set.rs`
 //! ```
 //!
+//! That is the path of unordered scripts: below level 17, in eventual spaces and with a weaker
+//! `pipeline-order`. The leader passes an ordered script to its coordinator instead.
+//!
 //! Each worker remembers these scripts and runs them on a read set from the start, unless a key has
 //! a `{tag}`, which derived keys are likely to share.
 //!
@@ -24,15 +27,16 @@ use crate::protocol::plan::Whole;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
-use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
+use crate::worker::{Worker, coordinator, ordered};
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::hash::hash64;
 use quorate_base::slot::hash_tag;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
+use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Scripts and functions whose key usage a worker remembers.
@@ -82,10 +86,16 @@ impl Worker {
         let shard = match shards[..] {
             [] => return self.execute_without_keys(conn, spec, args),
             [shard] => shard,
+            _ if ordered::takes(self, conn, shards) => {
+                return self.order_script(conn, args, shards);
+            }
             _ => return self.execute_together_with(conn, args, BTreeSet::new()),
         };
         if let Some(text) = self.redirect(conn, spec, args, positions, shard) {
             return conn.error(&text);
+        }
+        if ordered::takes(self, conn, shards) {
+            return self.order_script(conn, args, shards);
         }
         let id = self.script_id(spec, args);
         let reach = self.scripts.reaches.0.get(&id).copied();
@@ -95,6 +105,9 @@ impl Worker {
             SpaceKind::Eventual => true,
         };
         if reach == Some(Reach::Others) && !may_be_content {
+            if ordered::may_coordinate(self, shards) && !conn.is_trusted {
+                return self.order_script(conn, args, shards);
+            }
             return self.execute_together_with(conn, args, BTreeSet::new());
         }
         let script = self.travelling_script(spec, args);
@@ -110,11 +123,24 @@ impl Worker {
 
     /// Executes a script without declared keys locally, and retries it if it needs keys.
     fn execute_without_keys(&mut self, conn: &mut Conn, spec: &'static Spec, args: &[&[u8]]) {
+        if conn.pipeline.is_busy() {
+            return self.order_script(conn, args, &[]);
+        }
         self.scripts.wanted = Some(BTreeSet::new());
         self.execute_now(conn, spec, args, &ShardList::new());
-        if let Some(wanted) = self.scripts.take_wanted() {
+        let Some(wanted) = self.scripts.take_wanted() else { return };
+        let first = wanted.first().map(|key| self.shards.db.map().place(key).shard);
+        if ordered::takes(self, conn, first.as_slice()) {
+            conn.written.note(first.as_slice());
+            self.order_script(conn, args, first.as_slice());
+        } else {
             self.execute_together_with(conn, args, wanted);
         }
+    }
+
+    fn order_script(&mut self, conn: &mut Conn, args: &[&[u8]], shards: &[ShardId]) {
+        let args = self.travelling_args(Args::new(args));
+        ordered::submit(self, conn, Body::Command(args), shards);
     }
 
     /// Executes a script on a read set of its declared keys and `more`.
@@ -155,6 +181,21 @@ impl Worker {
         self.scripts.wanted = may_give_back.then(BTreeSet::new);
     }
 
+    /// Passes on a script that was rolled back because it needs the keys `wanted`.
+    pub(crate) fn widen_script(
+        &mut self,
+        asked: PendingRequest,
+        proto: Proto,
+        body: Body,
+        wanted: BTreeSet<Vec<u8>>,
+    ) {
+        match asked.sequence {
+            Some(_) => coordinator::enqueue(self, asked, proto, body, wanted),
+            None => self.give_script_back(asked, &wanted),
+        }
+        self.wake_waiters(asked.shard);
+    }
+
     /// Returns a script to its gateway with the additional keys that it needs.
     pub(crate) fn give_script_back(&mut self, asked: PendingRequest, wanted: &BTreeSet<Vec<u8>>) {
         let mut reply = vec![MORE_KEYS];
@@ -169,7 +210,6 @@ impl Worker {
             reply = replies::error(&text);
         }
         self.refuse_part(asked, reply);
-        self.wake_waiters(asked.shard);
     }
 
     // --- at the gateway ----------------------------------------------------------------------

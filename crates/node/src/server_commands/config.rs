@@ -5,7 +5,7 @@ use super::acl::log::DENIALS_MAX;
 use super::slowlog::SLOW_COMMANDS_MAX;
 use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
-use crate::clients::shared_settings::{self, CHOICES, ClientSettings};
+use crate::clients::shared_settings::{self, CHOICES, ClientSettings, PipelineOrder};
 use crate::cluster::definitions::{self, SharedSettings};
 use crate::cluster::layout::NewSize;
 use crate::cluster::{Change, EVENT_TAGS_LEVEL, EVENTS_LEVEL};
@@ -315,7 +315,13 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ("unixsocket", config.about.unix_socket.clone()),
         (BY_ADDRESS, text(if worker.notifications.listeners.by_address { "yes" } else { "no" })),
     ];
-    all.extend(shared_settings::values(&worker.functions.known.definitions.settings));
+    let mut shared = shared_settings::values(&worker.functions.known.definitions.settings);
+    let is_upgrading =
+        worker.topology.in_cluster() && !worker.topology.has_coordinators(&worker.links);
+    if is_upgrading && worker.clients.settings.order == PipelineOrder::Strong {
+        shared[0].1 = text("signals");
+    }
+    all.extend(shared);
     all
 }
 

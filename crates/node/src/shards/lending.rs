@@ -1,8 +1,9 @@
 //! A shard's home worker lends it to another worker whose job needs several shards at once.
 //!
 //! Each shard has a queue of claims at its home. The first claim holds the shard, and while any
-//! claim exists, ordinary commands queue as jobs. A shard moves only when it is *quiet*: no journal
-//! write or flush is pending. Operations on a lent shard wait for its return.
+//! claim exists, ordinary commands queue as jobs. A shard moves only when it is *quiet*: its changes
+//! are submitted to the journal, though perhaps not durable, and no flush waits for them. Operations on a
+//! lent shard wait for its return.
 
 use crate::protocol::ids::{JobId, WorkerId, home};
 use crate::protocol::message::Travelling;
@@ -50,14 +51,18 @@ impl Shards {
     /// True if commands may use this shard at once: it is at home, here, and unclaimed.
     #[inline]
     pub(crate) fn is_free(&self, shard: ShardId) -> bool {
-        self.get(shard).is_some_and(|slot| !slot.damage.is_unserved())
-            && self.lending.claims[shard as usize].is_empty()
-            && self.is_home(shard)
+        self.is_at_home(shard) && self.lending.claims[shard as usize].is_empty()
     }
 
-    /// Whether a shard is local and has no pending change, journal write or flush.
+    /// Whether a shard is at home and here. Background work may use it even if it is claimed, since a job
+    /// executes in one step.
+    pub(crate) fn is_at_home(&self, shard: ShardId) -> bool {
+        self.get(shard).is_some_and(|slot| !slot.damage.is_unserved()) && self.is_home(shard)
+    }
+
+    /// Whether a shard is local and has no unsubmitted change or flush.
     fn is_quiet(&self, shard: ShardId) -> bool {
-        let rests = |slot: &Shard| slot.persists == 0 && slot.flush.is_none();
+        let rests = |slot: &Shard| slot.flush.is_none();
         self.get(shard).is_some_and(rests) && !self.has_changes(shard)
     }
 
@@ -101,20 +106,17 @@ impl Shards {
         shards.into_iter().for_each(|travelling| self.take_in(travelling));
     }
 
-    /// Ends a job's claims on home shards, and schedules borrowed ones for return.
+    /// Ends a job's claims.
     pub(crate) fn release(&mut self, shards: &[ShardId], job: JobId) {
         for &shard in shards {
-            if !self.is_home(shard) {
-                if self.get(shard).is_some() {
-                    self.lending.returning.push(shard);
-                }
-                continue;
-            }
-            let claims = &mut self.lending.claims[shard as usize];
-            if claims.front() == Some(&Claim::Local(job)) {
-                claims.pop_front();
-            }
+            self.lending.claims[shard as usize].pop_front_if(|claim| *claim == Claim::Local(job));
         }
+    }
+
+    /// Schedules the borrowed ones among `shards` for return.
+    pub(crate) fn end_borrowing(&mut self, shards: &[ShardId]) {
+        let borrowed = shards.iter().filter(|shard| home(**shard, self.workers) != self.worker);
+        self.lending.returning.extend(borrowed);
     }
 
     /// Removes the borrowed shards that can return now, grouped by home.
@@ -167,7 +169,8 @@ impl Shards {
     fn take_in(&mut self, travelling: Travelling) {
         let Travelling { mut shard, keyspace } = travelling;
         shard.turn = 0;
-        self.commits[shard.id as usize] = shard.log.commit();
+        let commit = &mut self.commits[shard.id as usize];
+        *commit = shard.log.commit().max(*commit);
         self.db.insert(keyspace);
         self.put(shard);
     }

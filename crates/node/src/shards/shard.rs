@@ -4,7 +4,6 @@ use crate::Durability;
 use crate::archive::Archived;
 use crate::clients::waiters::Waiters;
 use crate::cluster::SpaceKind;
-use crate::protocol::ids::Owner;
 use crate::replication::replica::Replica;
 use crate::shards::damage::Damage;
 use quorate_base::{Index, ShardId, Term};
@@ -12,7 +11,7 @@ use quorate_data::Keyspace;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::Flush;
 use quorate_log::{Log, Outputs};
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 
 /// One shard's log and waiting lists. It moves between workers together with its [`Keyspace`].
 pub(crate) struct Shard {
@@ -21,10 +20,10 @@ pub(crate) struct Shard {
     pub(crate) durability: Durability,
     /// The turn of the open batch; 0 forces a new batch.
     pub(crate) turn: u64,
-    /// Journal writes under way.
+    /// Journal writes under way. On a standalone node, whose shards move between workers with their
+    /// writes under way, this is reset once the write with the sequence number `last_write` is durable.
     pub(crate) persists: usize,
-    /// Outputs that wait for an index, ascending.
-    pub(crate) waiting: VecDeque<(Index, Owner)>,
+    pub(crate) last_write: u64,
     /// Jobs blocked on keys.
     pub(crate) blocked: HashMap<Vec<u8>, Waiters>,
     /// A prepared flush that waits until its index is committed.
@@ -56,7 +55,7 @@ impl Shard {
             durability,
             turn: 0,
             persists: 0,
-            waiting: VecDeque::new(),
+            last_write: 0,
             blocked: HashMap::new(),
             flush: None,
 

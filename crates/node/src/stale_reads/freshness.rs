@@ -8,10 +8,11 @@
 //!
 //! **The connection's past.** The *floor* is the highest index that an answer may have shown to any
 //! client of this node, so connection pools are covered too. A leader adds its position to the answers
-//! for nodes that probe. An answer without a position voids all earlier probes instead.
+//! for nodes that probe. An answer without a position voids all earlier probes instead. A
+//! coordinator reports the positions of the other shards that its answers show.
 
 use crate::gateway::Gateway;
-use crate::protocol::peer::stale::{Needs, Position};
+use crate::protocol::peer::stale::{Needs, Position, Shown};
 use quorate_base::mutation::StaleBug;
 use quorate_base::{Index, Millis, Term, Time};
 use quorate_data::clock;
@@ -145,6 +146,11 @@ impl Freshness {
         if !StaleBug::OwnClock.is_active() {
             self.expired_until = clock::advance(self.expired_until, position.time);
         }
+    }
+
+    pub(super) fn on_shown(&mut self, shown: Shown) {
+        self.raise_floor(shown.index);
+        self.expired_until = clock::advance(self.expired_until, shown.time);
     }
 
     /// Completes the probe in flight.

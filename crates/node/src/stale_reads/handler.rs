@@ -9,7 +9,7 @@ use crate::protocol::ids::ConnId;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Body, PeerMessage};
 use crate::protocol::peer::stale::{
-    Fallback, Needs, Position, ReadBatch, Served, StaleMessage, StaleRead,
+    Fallback, Needs, Position, ReadBatch, Served, Shown, StaleMessage, StaleRead,
 };
 use crate::protocol::request::{Args, Origin};
 use crate::shards::Shards;
@@ -20,7 +20,7 @@ use crate::turn::Turn;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::StaleBug;
 use quorate_base::rare::RarePath;
-use quorate_base::{Millis, ShardId};
+use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Spec;
 use quorate_resp::Proto;
 
@@ -134,6 +134,17 @@ impl StaleReader<'_> {
         }
         if is_probe || position.is_none() || state.has_reads() {
             self.shards.mark_ready(shard);
+        }
+    }
+
+    /// Records what a coordinator's answer shows of another shard. [`Index::MAX`] stands for anything.
+    pub(crate) fn on_shown(&mut self, shown: Shown) {
+        let state = self.state(shown.shard);
+        if shown.index < Index::MAX {
+            state.freshness.on_shown(shown);
+        } else if state.is_active() {
+            state.freshness.void_probes();
+            self.shards.mark_ready(shown.shard);
         }
     }
 
@@ -290,6 +301,11 @@ impl StaleReader<'_> {
         }
         self.count(shard, Route::Leader(Fallback::Pipeline), reads.len());
         reads
+    }
+
+    /// Counts a read that goes to the leader with the rest of its pipeline.
+    pub(crate) fn count_pipelined(&mut self, shard: ShardId) {
+        self.count(shard, Route::Leader(Fallback::Pipeline), 1);
     }
 
     fn count(&mut self, shard: ShardId, route: Route, reads: usize) {

@@ -354,8 +354,7 @@ fn the_timeout_includes_the_wait_for_earlier_commands_that_do_not_block() {
     }
 }
 
-/// Workers fetch jobs as Sidekiq does with two queues, more of them than the lock of the first
-/// queue can serve within their timeout.
+/// Workers fetch jobs as Sidekiq does with two queues, and all need the same locks.
 #[test]
 fn contending_pops_end_in_time_and_lose_nothing() {
     const JOBS: usize = 100;
@@ -376,8 +375,10 @@ fn contending_pops_end_in_time_and_lose_nothing() {
             if reply.is_empty() {
                 return true;
             }
-            let is_overdue = now - *sent_at >= CONTENTION_MS;
-            assert!(reply.ends_with("|job|") || reply == "*-1|" && is_overdue, "{reply}");
+            assert!(
+                reply.ends_with("|job|") || reply == "*-1|" && received.len() == JOBS,
+                "{reply}"
+            );
             received.extend(reply.ends_with("|job|").then_some(now));
             *sent_at = now;
             let goes_on = now < 6_000;
@@ -387,9 +388,7 @@ fn contending_pops_end_in_time_and_lose_nothing() {
             goes_on
         });
     }
-    assert_eq!(scene.ask("LLEN {b}"), format!(":{}|", JOBS - received.len()));
-    let under_overload = received.iter().filter(|at| (2_000..6_000).contains(*at)).count();
-    assert!(under_overload >= 6, "{received:?}");
+    assert_eq!((&*scene.ask("LLEN {b}"), received.len()), (":0|", JOBS));
 }
 
 /// The setup, a pipeline that is sent together with the end of the input, and what Redis 7.2
@@ -486,22 +485,22 @@ fn a_pop_behind_other_commands_stops_when_its_client_leaves() {
 
 /// A node with two workers, a list `b` with one element, and a pop that waits for the shard of an
 /// unsynced write.
-fn pop_behind_a_sync(line: &str) -> (Node, [String; 2], ConnId) {
+fn pop_behind_a_loan(line: &str) -> (Node, [String; 2], ConnId) {
     let mut node = Node::new(2);
     let keys = [node.key_at(0, "a"), node.key_at(1, "b")];
     let (pusher, client) = (node.client_at(1), node.client_at(0));
-    node.manual_sync = true;
     node.run(pusher, &with_keys("RPUSH {b} x", &keys));
-    assert_eq!(node.run(client, &with_keys(line, &keys)), "");
+    node.feed(client, with_keys(&format!("{line}\r\n"), &keys).as_bytes());
+    let mail = std::mem::take(&mut node.mail);
     node.advance(500);
+    node.mail = mail;
     (node, keys, client)
 }
 
 #[test]
 fn a_pop_that_waits_for_its_shards_stops_when_its_client_leaves() {
-    let (mut node, keys, client) = pop_behind_a_sync("BLPOP {a} {b} 0");
+    let (mut node, keys, client) = pop_behind_a_loan("BLPOP {a} {b} 0");
     node.end(client);
-    node.manual_sync = false;
     node.settle();
     assert!(node.is_closed(client));
     let admin = node.client();
@@ -510,8 +509,7 @@ fn a_pop_that_waits_for_its_shards_stops_when_its_client_leaves() {
 
 #[test]
 fn the_timeout_includes_the_wait_for_shards() {
-    let (mut node, _, client) = pop_behind_a_sync("BLMOVE {a} {b} LEFT LEFT 1");
-    node.manual_sync = false;
+    let (mut node, _, client) = pop_behind_a_loan("BLMOVE {a} {b} LEFT LEFT 1");
     node.settle();
     node.advance(490);
     assert_eq!(node.text(client), "");

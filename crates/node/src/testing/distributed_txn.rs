@@ -1,6 +1,9 @@
 //! Commands and transactions over several shards of a cluster.
 
+use crate::cluster::{COORDINATOR_LEVEL, LEVEL};
+use crate::config::{Config, Durability};
 use crate::protocol::ids::{ConnId, WorkerId};
+use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
@@ -9,7 +12,15 @@ pub(super) const SHARDS: u32 = 4;
 
 /// Three nodes with a client at each.
 pub(super) fn cluster(workers: WorkerId) -> (Cluster, Vec<ConnId>) {
-    let mut cluster = Cluster::new(3, workers, SHARDS);
+    cluster_at(LEVEL, workers)
+}
+
+/// The last level at which the client's node drives a transaction.
+pub(super) const GATEWAY_LEVEL: u32 = COORDINATOR_LEVEL - 1;
+
+pub(super) fn cluster_at(level: u32, workers: WorkerId) -> (Cluster, Vec<ConnId>) {
+    let mut cluster =
+        Cluster::with(3, &Config { level, ..Node::config(workers, SHARDS, Durability::Sync) });
     cluster.elect();
     let clients = (0..3).map(|at| cluster.nodes[at].client()).collect();
     (cluster, clients)
@@ -31,12 +42,14 @@ pub(super) fn reached(cluster: &Cluster, path: RarePath) -> u64 {
 
 /// True if no shard holds, or has to remember, anything of a transaction.
 pub(super) fn is_at_rest(cluster: &Cluster) -> bool {
-    let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-    workers.flat_map(|worker| worker.shards.db.iter()).all(|keyspace| {
-        !keyspace.has_locks()
-            && keyspace.prepared().next().is_none()
-            && keyspace.decisions().next().is_none()
-    })
+    let workers = || cluster.nodes.iter().flat_map(|node| &node.workers);
+    let mut replicas = workers().flat_map(|worker| worker.shards.iter()).flat_map(|it| &it.replica);
+    replicas.all(|it| it.holds.is_empty() && it.recalled.is_empty() && it.coordinator.is_idle())
+        && workers().flat_map(|worker| worker.shards.db.iter()).all(|keyspace| {
+            !keyspace.has_locks()
+                && keyspace.prepared().next().is_none()
+                && keyspace.decisions().next().is_none()
+        })
 }
 
 #[test]
@@ -133,8 +146,8 @@ pub(super) fn cast(cluster: &Cluster) -> Option<(String, String, [usize; 3])> {
 
 /// Crashes one node after `message_batches` batches of a transaction. Returns whether the
 /// transaction had ended.
-fn crash_after(message_batches: usize, victim: Victim, exec: bool) -> bool {
-    let (mut cluster, clients) = cluster(1);
+fn crash_after(level: u32, message_batches: usize, victim: Victim, exec: bool) -> bool {
+    let (mut cluster, clients) = cluster_at(level, 1);
     let (a, b, [gateway, other, coordinator]) = cast(&cluster).expect("leaders are spread");
     let client = clients[gateway];
     assert_eq!(cluster.wait(gateway, client, &format!("MSET {a} 1 {b} 1"), 3000), "+OK|");
@@ -178,15 +191,17 @@ fn crash_after(message_batches: usize, victim: Victim, exec: bool) -> bool {
 #[ignore = "long"]
 fn a_crash_at_any_step_leaves_all_or_nothing() {
     for victim in [Victim::Gateway, Victim::Other, Victim::Coordinator] {
-        for exec in [false, true] {
+        for (level, exec) in
+            [(GATEWAY_LEVEL, false), (GATEWAY_LEVEL, true), (LEVEL, false), (LEVEL, true)]
+        {
             let steps =
-                (0..200).find(|&message_batches| crash_after(message_batches, victim, exec));
+                (0..200).find(|&message_batches| crash_after(level, message_batches, victim, exec));
             assert!(steps.is_some_and(|steps| steps > 10), "{victim:?}: {steps:?}");
         }
     }
 }
 
-fn deliver_until_locked(cluster: &mut Cluster, at: usize, key: &str) {
+pub(super) fn deliver_until_locked(cluster: &mut Cluster, at: usize, key: &str) {
     while !cluster.nodes[at].workers[0].shards.db.iter().any(|k| k.is_locked(key.as_bytes())) {
         assert!(cluster.deliver_one(), "the key was never locked");
     }
@@ -196,7 +211,7 @@ fn deliver_until_locked(cluster: &mut Cluster, at: usize, key: &str) {
 #[test]
 fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
     for is_at_leader in [true, false] {
-        let (mut cluster, clients) = cluster(1);
+        let (mut cluster, clients) = cluster_at(GATEWAY_LEVEL, 1);
         let (a, b, [gateway, leader, third]) = cast(&cluster).expect("leaders are spread");
         let at = if is_at_leader { leader } else { third };
         assert_eq!(cluster.wait(at, clients[at], &format!("SET {a} 1"), 3000), "+OK|");
@@ -215,7 +230,7 @@ fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
 
 #[test]
 fn partial_writes_are_invisible_and_later_commands_wait() {
-    let (mut cluster, clients) = cluster(1);
+    let (mut cluster, clients) = cluster_at(GATEWAY_LEVEL, 1);
     let (a, b, [gateway, other, _]) = cast(&cluster).expect("leaders are spread");
     cluster.wait(gateway, clients[gateway], &format!("MSET {a} 1 {b} 1 {{{a}}}free 7"), 3000);
     cluster.advance(50);
@@ -247,7 +262,12 @@ fn partial_writes_are_invisible_and_later_commands_wait() {
 
 #[test]
 fn many_clients_on_the_same_keys_get_through() {
-    let (mut cluster, _) = cluster(2);
+    contend(GATEWAY_LEVEL, RarePath::TransactionBusy);
+    contend(LEVEL, RarePath::TransactionHandedOver);
+}
+
+fn contend(level: u32, path: RarePath) {
+    let (mut cluster, _) = cluster_at(level, 2);
     let clients: Vec<(usize, ConnId)> =
         (0..12).map(|n| (n % 3, cluster.nodes[n % 3].client())).collect();
     for _ in 0..5 {
@@ -264,5 +284,5 @@ fn many_clients_on_the_same_keys_get_through() {
     }
     let (at, client) = clients[0];
     assert_eq!(cluster.wait(at, client, "MGET a b c d", 1000), "*4|$2|60|$2|60|$2|60|$2|60|");
-    assert!(reached(&cluster, RarePath::TransactionBusy) > 0);
+    assert!(reached(&cluster, path) > 0);
 }

@@ -430,8 +430,9 @@ fn a_pipeline_stays_in_order_when_its_session_was_dropped() {
 #[test]
 fn a_static_cluster_answers_a_returned_script_that_was_resent() {
     let mut has_held = false;
-    for batches in 0..8 {
-        let (mut cluster, clients) = super::distributed_txn::cluster(1);
+    let levels = [super::distributed_txn::GATEWAY_LEVEL, crate::cluster::LEVEL];
+    for (level, batches) in levels.into_iter().flat_map(|level| (0..8).map(move |it| (level, it))) {
+        let (mut cluster, clients) = super::distributed_txn::cluster_at(level, 1);
         let [key, other] = [0, 1].map(|shard| super::distributed_txn::key_in(&cluster, "k", shard));
         let leader = cluster.leader(0).unwrap();
         let at = (leader + 1) % 3;

@@ -4,7 +4,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::distributed_txn::{self, key_in};
 use super::layout::{SHARDS, check, cluster_of, settle};
-use crate::cluster::{LEVEL, MEMBER_IDS_LEVEL};
+use crate::cluster::LEVEL;
 use crate::config::Durability;
 use crate::protocol::ids::ConnId;
 use crate::protocol::peer;
@@ -97,7 +97,7 @@ fn has_decision(message_batch: &[u8]) -> bool {
 
 #[test]
 fn a_transaction_that_its_coordinator_refused_was_not_executed() {
-    let (mut cluster, clients) = distributed_txn::cluster(1);
+    let (mut cluster, clients) = distributed_txn::cluster_at(distributed_txn::GATEWAY_LEVEL, 1);
     let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
     let leader = cluster.leader(1).unwrap();
     let at = (leader + 1) % 3;
@@ -124,62 +124,43 @@ fn a_transaction_that_its_coordinator_refused_was_not_executed() {
     assert_eq!(cluster.wait(leader, clients[leader], &ask, 6_000), "*1|$12|NOT-EXECUTED|");
 }
 
-/// Three callers' scripts commit together, and the answer is lost. Returns the cluster, a client of
-/// their user at its first node, and their ids.
-fn lose_reply_of_batch(level: u32) -> (Cluster, ConnId, Vec<String>) {
-    let mut cluster = Cluster::grown_at(Node::with_durability(1, SHARDS, Durability::Sync), level);
+#[test]
+fn each_member_of_a_batch_has_its_own_outcome() {
+    let mut cluster = Cluster::grown_at(Node::with_durability(1, SHARDS, Durability::Sync), LEVEL);
     (1..3).for_each(|_| _ = cluster.join(0, 1));
     settle(&mut cluster);
     check(&mut cluster, 0, "ACL SETUSER app on nopass ~k* +@all", "+OK|");
-    let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
-    let at = (1..3).find(|at| Some(*at) != cluster.leader(0)).unwrap();
-    let callers = [0, 1, 2, 3].map(|nth| {
-        let conn = cluster.nodes[at].client();
-        assert_eq!(cluster.run(at, conn, "AUTH app x"), "+OK|");
-        (nth, conn)
-    });
-    for (nth, conn) in callers {
+    let leader = cluster.leader(0).unwrap();
+    let at = (leader + 1) % 3;
+    let other = (1..SHARDS).find(|shard| cluster.leader(*shard) != Some(at)).unwrap();
+    let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", other));
+    check(&mut cluster, at, &format!("MSET {a} 0 {b} 0"), "+OK|");
+    let callers = [0, 1, 2].map(|_| cluster.nodes[at].client());
+    callers.iter().for_each(|conn| assert_eq!(cluster.run(at, *conn, "AUTH app x"), "+OK|"));
+    cluster.advance(100);
+    for (nth, conn) in callers.into_iter().enumerate() {
         let script = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) return ARGV[1]";
         let line = format!("EVAL \"{script}\" 2 {a} {b} caller{nth}\r\n");
         cluster.nodes[at].feed(conn, line.as_bytes());
     }
-    // The first script runs alone, while the others queue.
-    let is_deciding = (0..200).any(|_| {
-        cluster.advance_one_hop();
-        distributed_txn::reached(&cluster, RarePath::ScriptsTogether) > 0
-            && cluster.nodes[at].message_batches.iter().any(|(_, batch)| has_decision(batch))
-    });
-    assert!(is_deciding);
     while let Some((to, message_batch)) = cluster.nodes[at].message_batches.pop_front() {
         cluster.deliver(at as u64 + 1, to, &message_batch);
     }
-    cluster.cut(at, cluster.leader(0).unwrap(), true);
+    // The others keep the link for a moment, and with it the requests.
+    (0..3).filter(|it| *it != at).for_each(|from| cluster.delay(from, at, 60_000));
+    cluster.advance(100);
     cluster.isolate(at, true);
     cluster.advance(6_000);
-    let ids = Vec::from_iter(callers[1..].iter().map(|(_, conn)| {
-        let reply = cluster.nodes[at].text(*conn);
+    assert!(distributed_txn::reached(&cluster, RarePath::ScriptsTogether) > 0);
+    let client = cluster.nodes[leader].client();
+    assert_eq!(cluster.run(leader, client, "AUTH app x"), "+OK|");
+    for (nth, conn) in callers.into_iter().enumerate() {
+        let reply = cluster.nodes[at].text(conn);
         assert!(reply.starts_with("-UNKNOWN "), "{reply}");
-        reply.split(' ').nth(1).unwrap().to_owned()
-    }));
-    let client = cluster.nodes[0].client();
-    assert_eq!(cluster.run(0, client, "AUTH app x"), "+OK|");
-    (cluster, client, ids)
-}
-
-#[test]
-fn each_script_of_a_batch_has_its_own_outcome() {
-    let (mut cluster, client, ids) = lose_reply_of_batch(LEVEL);
-    let mut ask = |id: &str| cluster.wait(0, client, &format!("QUORATE OUTCOME {id}"), 6_000);
-    for (nth, id) in (1..).zip(&ids) {
-        assert_eq!(ask(id), format!("*2|$8|EXECUTED|$7|caller{nth}|"));
+        let ask = format!("QUORATE OUTCOME {}", reply.split(' ').nth(1).unwrap());
+        assert_eq!(
+            cluster.wait(leader, client, &ask, 6_000),
+            format!("*2|$8|EXECUTED|$7|caller{nth}|")
+        );
     }
-    for forged in [ids[0].replace(".0-", ".1-"), ids[0].replace(".0-", "-")] {
-        assert!(ask(&forged).starts_with("-NOPERM"), "{forged}");
-    }
-}
-
-#[test]
-fn older_releases_can_read_the_id_of_a_batch() {
-    let (_, _, ids) = lose_reply_of_batch(MEMBER_IDS_LEVEL - 1);
-    assert!(ids.iter().all(|id| !id.contains('.')), "{ids:?}");
 }

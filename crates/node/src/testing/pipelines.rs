@@ -67,8 +67,13 @@ fn send_during(
 }
 
 /// The replies to a pipeline that leaves its node before the split and reaches the shard after it.
-fn send_past_split(workers: u16, pipeline: impl Fn(&str, &str, &str) -> String) -> String {
+fn send_past_split(
+    order: &str,
+    workers: u16,
+    pipeline: impl Fn(&str, &str, &str) -> String,
+) -> String {
     let mut cluster = cluster_of(3, workers);
+    check(&mut cluster, 0, &format!("CONFIG SET pipeline-order {order}"), "+OK|");
     let at = (cluster.leader(0).unwrap() + 1) % 3;
     let (kept, given) = (key_in(KEPT), key_in(GIVEN));
     let script = increment_both(&mut cluster, at, &kept, &given);
@@ -97,9 +102,10 @@ fn a_transaction_does_not_overtake_a_command_on_its_way_to_another_worker() {
         let client = cluster.nodes[0].client_at(2);
         let pipeline = format!("SET {a} 1\r\n{transaction}\r\nGET {a}\r\n");
         cluster.nodes[0].feed(client, pipeline.as_bytes());
-        let set = cluster.nodes[0].mail.pop_front().expect("another worker has the shard");
+        let mail = std::mem::take(&mut cluster.nodes[0].mail);
+        assert!(!mail.is_empty(), "another worker has the shard");
         cluster.advance(100);
-        cluster.nodes[0].mail.push_back(set);
+        cluster.nodes[0].mail.extend(mail);
         cluster.advance(100);
         assert_eq!(cluster.nodes[0].text(client), "+OK|+OK|$1|2|");
         assert_eq!(cluster.wait(0, client, &format!("GET {a}"), 100), "$1|2|", "{transaction}");
@@ -171,8 +177,10 @@ fn scripts_of_one_line_execute_in_order_when_it_becomes_two() {
 
 #[test]
 fn commands_that_come_late_and_are_all_parted_execute_in_order() {
-    for workers in [1, 2, 3] {
-        let replies = send_past_split(workers, |script, a, b| {
+    for (order, workers) in
+        [("strong", 1), ("strong", 3), ("signals", 1), ("signals", 2), ("signals", 3)]
+    {
+        let replies = send_past_split(order, workers, |script, a, b| {
             let across = format!("MSET {a} 6 {} 0", key_in(OTHER));
             format!("{script}\r\nMGET {a} {b}\r\nMSET {a} 9 {b} 5\r\n{script}\r\n{across}\r\n")
         });
@@ -183,10 +191,13 @@ fn commands_that_come_late_and_are_all_parted_execute_in_order() {
 #[test]
 fn a_command_that_comes_late_and_is_overtaken_is_not_executed() {
     for (workers, is_kept) in [(1, true), (1, false), (3, true), (3, false)] {
-        let replies = send_past_split(workers, |script, kept, given| {
+        let pipeline = |script: &str, kept: &str, given: &str| {
             let key = if is_kept { kept } else { given };
             format!("MSET {kept} 5 {given} 5\r\nGET {key}\r\n{script}\r\n")
-        });
+        };
+        // By default nothing overtakes it.
+        assert_eq!(send_past_split("strong", workers, pipeline), "+OK|$1|5|:6|*2|$1|6|$1|6|");
+        let replies = send_past_split("signals", workers, pipeline);
         let (refusal, rest) = replies.split_once('|').unwrap();
         assert!(refusal.starts_with("-TRYAGAIN"), "{workers} workers: {replies}");
         assert_eq!(rest, "$1|1|:2|*2|$1|2|$1|2|", "{workers} workers");
@@ -195,7 +206,7 @@ fn a_command_that_comes_late_and_is_overtaken_is_not_executed() {
 
 #[test]
 fn a_command_that_comes_late_does_not_wait_for_ever_for_one_that_blocks() {
-    let replies = send_past_split(2, |_, kept, given| {
+    let replies = send_past_split("signals", 2, |_, kept, given| {
         format!("MSET {kept} 5 {given} 5\r\nBLPOP {{{kept}}}list 8\r\n")
     });
     assert!(replies.starts_with("-TRYAGAIN"), "{replies}");

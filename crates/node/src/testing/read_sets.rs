@@ -1,6 +1,8 @@
 //! Commands that need keys of several shards of a cluster together.
 
-use super::distributed_txn::{SHARDS, cast, cluster, is_at_rest, key_in, reached, shard_of};
+use super::distributed_txn::{
+    GATEWAY_LEVEL, SHARDS, cast, cluster, cluster_at, is_at_rest, key_in, reached, shard_of,
+};
 use crate::protocol::ids::ConnId;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
@@ -173,7 +175,12 @@ fn elements(cluster: &mut Cluster, at: usize, client: ConnId, lists: &[String; 2
 
 #[test]
 fn many_clients_on_the_same_keys_get_through() {
-    let (mut cluster, _) = cluster(2);
+    contend(GATEWAY_LEVEL, RarePath::TogetherLocked);
+    contend(crate::cluster::LEVEL, RarePath::ScriptsTogether);
+}
+
+fn contend(level: u32, path: RarePath) {
+    let (mut cluster, _) = cluster_at(level, 2);
     let clients: Vec<(usize, ConnId)> =
         (0..9).map(|n| (n % 3, cluster.nodes[n % 3].client())).collect();
     let lists = [key_in(&cluster, "l", 0), key_in(&cluster, "l", SHARDS - 1)];
@@ -196,7 +203,7 @@ fn many_clients_on_the_same_keys_get_through() {
         }
         assert_eq!(elements(&mut cluster, at, client, &lists), 5);
     }
-    assert!(reached(&cluster, RarePath::TogetherLocked) > 0);
+    assert!(reached(&cluster, path) > 0);
     cluster.advance(3_000);
     assert!(is_at_rest(&cluster));
 }

@@ -1,6 +1,8 @@
 //! Scripts of a cluster that use keys which they do not name.
 
-use super::distributed_txn::{SHARDS, cluster, is_at_rest, key_in, reached};
+use super::distributed_txn::{
+    GATEWAY_LEVEL, SHARDS, cluster, cluster_at, is_at_rest, key_in, reached,
+};
 use super::layout::cluster_of;
 use super::read_sets::check_as_on_one_node;
 use crate::cluster::SCRIPT_KEYS_LEVEL;
@@ -147,8 +149,8 @@ fn a_queue_that_makes_up_keys_loses_and_doubles_nothing() {
 }
 
 /// Others change what a script uses, faster than it can be tried. True if it had to lock that.
-fn gets_through(message_batches: usize) -> bool {
-    let (mut cluster, clients) = cluster(1);
+fn gets_through(level: u32, message_batches: usize) -> bool {
+    let (mut cluster, clients) = cluster_at(level, 1);
     // Every other time too many jobs wait to copy them.
     let waiting = if message_batches.is_multiple_of(2) { 600 } else { 1 };
     let old: Vec<String> = (0..waiting).map(|n| format!("old{n}")).collect();
@@ -175,8 +177,11 @@ fn gets_through(message_batches: usize) -> bool {
 
 #[test]
 fn a_script_whose_keys_always_change_gets_through() {
-    let locked = (1..12).filter(|message_batches| gets_through(*message_batches)).count();
+    let locked =
+        (1..12).filter(|message_batches| gets_through(GATEWAY_LEVEL, *message_batches)).count();
     assert!(locked > 2, "{locked}");
+    // A coordinator holds the keys from the start.
+    assert!((1..12).all(|message_batches| !gets_through(crate::cluster::LEVEL, message_batches)));
 }
 
 /// Crashes one node after `message_batches` batches of a script. Returns whether it had ended.
@@ -560,8 +565,9 @@ fn call_before_introduction(mut cluster: Cluster) -> (String, String) {
 #[test]
 fn a_script_that_overtakes_the_introduction_of_its_node_is_not_executed_halfway() {
     assert_eq!(call_before_introduction(cluster_of(3, 1)), (":1|".into(), ":2|".into()));
+    assert_eq!(call_before_introduction(cluster(1).0), (":1|".into(), ":2|".into()));
     // A static cluster has no map that records its feature level.
-    let (reply, existing) = call_before_introduction(cluster(1).0);
+    let (reply, existing) = call_before_introduction(cluster_at(GATEWAY_LEVEL, 1).0);
     assert!(reply.starts_with("-TRYAGAIN The script was not executed"), "{reply}");
     assert_eq!(existing, ":0|");
 }

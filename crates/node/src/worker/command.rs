@@ -83,6 +83,12 @@ impl Command {
         }
     }
 
+    /// Whether some calls use keys that they do not name: listings, flushes and `SORT … BY`.
+    #[inline]
+    pub(crate) fn may_use_any_key(self) -> bool {
+        matches!(self, Self::Data(spec) if !matches!(spec.keys, Keys::Range { .. }))
+    }
+
     pub(crate) fn keys(self) -> Keys {
         ask!(self, spec => spec.keys)
     }
@@ -270,47 +276,32 @@ impl Commands {
 
     /// Whether a request may change user data.
     pub(crate) fn changes_data(&self, body: &Body) -> bool {
-        let commands = match body {
-            Body::Command(args) | Body::Part { args, .. } => std::slice::from_ref(args),
-            Body::Exec { commands, .. } => commands,
-            Body::Prepare { part, .. } | Body::Decide { part, .. } => &part.commands,
-            _ => return false,
-        };
+        if matches!(body, Body::Stale(_) | Body::Look { .. } | Body::Fetch { .. }) {
+            return false;
+        }
         let changes = |args: &Args| match self.get(args.first()) {
             Some(command) => command.flags() & flag::WRITES != 0,
             None => false,
         };
-        commands.iter().any(changes)
+        body.commands().iter().any(changes)
     }
 
     /// Visits each key that a request names.
     pub(crate) fn for_each_key(&self, body: &Body, mut look: impl FnMut(&[u8])) {
-        let mut visit = |args: &Args| {
-            let args = args.slices();
-            let mut positions = KeyPositions::new();
-            if let Some(Command::Data(spec)) = self.get(args[0])
-                && spec.key_positions(&args, &mut positions)
-            {
-                positions.iter().filter_map(|&at| args.get(at)).for_each(|key| look(key));
-            }
-        };
-        match body {
-            Body::Command(args) => visit(args),
-            Body::Stale(read) => visit(&read.args),
-            Body::Exec { watched, commands } => {
-                commands.iter().for_each(&mut visit);
-                watched.iter().for_each(|(key, ..)| look(key));
-            }
-            Body::Watch(keys) => keys.slices().iter().for_each(|key| look(key)),
-            Body::Look { keys, commands } => {
-                commands.iter().for_each(&mut visit);
-                keys.slices().iter().for_each(|key| look(key));
-            }
-            Body::Prepare { part, .. } | Body::Decide { part, .. } => {
-                part.commands.iter().for_each(&mut visit);
-                part.watched.iter().for_each(|(key, ..)| look(key));
-            }
-            _ => {}
+        // The arguments of a part select keys by pattern or slot.
+        for args in body.commands().iter().filter(|_| !matches!(body, Body::Part { .. })) {
+            self.for_each_key_of(args, &mut look);
+        }
+        body.for_each_watched(look);
+    }
+
+    /// Visits each key that a command names, unless it may use others too.
+    pub(crate) fn for_each_key_of(&self, args: &Args, look: impl FnMut(&[u8])) {
+        let (args, mut positions) = (args.slices(), KeyPositions::new());
+        if let Some(Command::Data(spec)) = self.get(args[0])
+            && spec.key_positions(&args, &mut positions)
+        {
+            positions.iter().filter_map(|&at| args.get(at).copied()).for_each(look);
         }
     }
 }

@@ -149,6 +149,8 @@ pub(super) fn cancellation(worker: &Worker, origin: Origin, body: &Body) -> Opti
 /// Whether a request is a blocking command, or the pop of a cross-shard one.
 fn may_pop(commands: &Commands, origin: Origin, body: &Body) -> bool {
     match (origin, body) {
+        // Its transaction withdraws it at the cutoff.
+        (_, Body::Transact { .. }) => false,
         (Origin::InternalRequest { internal, .. }, _) => {
             matches!(internal, InternalRequest::Taken { .. })
         }

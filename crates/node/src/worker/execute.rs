@@ -171,7 +171,7 @@ impl Worker {
         dependencies: &Dependencies,
     ) {
         for &(shard, index) in dependencies {
-            let waiting = &mut self.shards.logs[shard].waiting;
+            let waiting = &mut self.shards.waiting[shard as usize];
             if output.hold(start, shard, index) && waiting.back() != Some(&(index, output.owner)) {
                 waiting.push_back((index, output.owner));
             }

@@ -1,22 +1,22 @@
 //! Drives the gateways (`gateway.rs`): chooses each shard's target, sends requests to it, and
 //! delivers the replies.
 
-use crate::cluster::{AUTHORS_LEVEL, SpaceKind};
+use crate::cluster::{AUTHORS_LEVEL, COORDINATOR_LEVEL, SpaceKind};
 use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
 use crate::migration::target::redirect_target;
 use crate::protocol::blocking::Cancellation;
 use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Answered, Message, Requested, Withdrawal};
+use crate::protocol::message::{Answered, Message, Ordering, Requested, Withdrawal};
 use crate::protocol::peer::Address;
-use crate::protocol::peer::answer::{ELSEWHERE, MORE_KEYS, MOVED};
+use crate::protocol::peer::answer::{self, ELSEWHERE, MORE_KEYS, MOVED, PENDING};
 use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
 use crate::protocol::replies::{forgotten, no_quorum};
-use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
+use crate::protocol::request::{Args, InternalRequest, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
 use crate::stats::calls::Caller;
 use crate::worker::command::Command;
-use crate::worker::{Worker, departure, stale_reads};
+use crate::worker::{Worker, departure, ordered, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
@@ -38,10 +38,20 @@ impl Worker {
         body: Body,
     ) {
         if (shard as usize) < self.shards.len() {
-            return self.on_named_request(shard, origin, proto, body, None);
+            return self.on_named_request(shard, origin, proto, body, None, None);
         }
         let requested = Requested { shard, origin, proto, body };
         self.membership().keep_early(Message::Request(Box::new(requested)));
+    }
+
+    /// Like [`Self::on_client_request`], for a request that keeps the order of its connection.
+    #[inline]
+    pub(crate) fn on_ordered_request(&mut self, requested: Requested, ordering: Ordering) {
+        if (requested.shard as usize) >= self.shards.len() {
+            return self.membership().keep_early(Message::Ordered(Box::new(requested), ordering));
+        }
+        let Requested { shard, origin, proto, body } = requested;
+        self.on_named_request(shard, origin, proto, body, None, Some(ordering));
     }
 
     /// Queues a request at its shard's gateway. `id` is a preallocated request id, if any.
@@ -52,6 +62,7 @@ impl Worker {
         proto: Proto,
         body: Body,
         id: Option<RequestId>,
+        ordering: Option<Ordering>,
     ) {
         if self.shards.get(shard).is_none() {
             let reply = match body {
@@ -80,7 +91,7 @@ impl Worker {
         if self.shards.replica(shard).stale.has_reads() {
             stale_reads::enqueue_earlier(self, shard, origin, &body);
         }
-        if enqueue(self, shard, origin, proto, body, id) {
+        if enqueue(self, shard, origin, proto, body, id, ordering) {
             self.pump_requests(shard);
             self.keep_timing_requests(shard);
         }
@@ -96,14 +107,17 @@ impl Worker {
                 other => (other.map_or(0, Command::flags), None),
             },
             Body::Part { args, .. } => (of(args), None),
-            Body::Exec { commands, .. } => {
-                (commands.iter().map(of).fold(0, |all, flags| all | flags & flag::WRITES), None)
-            }
+            Body::Exec { .. } | Body::Transact { .. } => (
+                body.commands().iter().map(of).fold(0, |all, flags| all | flags & flag::WRITES),
+                None,
+            ),
             Body::Stale(_)
             | Body::Probe
             | Body::Watch(_)
             | Body::Explain(_)
-            | Body::Look { .. } => (0, None),
+            | Body::Look { .. }
+            | Body::Fetch { .. }
+            | Body::Release { .. } => (0, None),
             Body::Open(_)
             | Body::Outcome(_)
             | Body::Change(_)
@@ -161,8 +175,9 @@ impl Worker {
     }
 
     fn send_request(&mut self, shard: ShardId, target: Target, mut request: Request) {
+        let is_spared = |client: &ConnId| self.notifications.tracking.is_spared(*client);
         request.author =
-            request.author.filter(|client| self.notifications.tracking.is_spared(*client));
+            request.author.filter(|it| request.on_behalf_of.is_some() || is_spared(it));
         if self.swapping.may_renew(request.swaps_known)
             && self.facts_of(&request.body).0 & flag::BLOCKING != 0
         {
@@ -170,24 +185,21 @@ impl Worker {
         }
         match target {
             Target::Here => {
-                let Request { ticket, round, name, author, authority, swaps_known, proto, body } =
-                    request;
-                let author = author.map(|client| (self.links.node, client));
-                let reply_to = ReplyTo::Here(ticket);
-                let asked = PendingRequest {
-                    shard,
-                    reply_to,
-                    name,
-                    author,
-                    authority,
-                    swaps_known,
-                    cancelled: None,
-                };
+                let reply_to = ReplyTo::Here(request.ticket);
+                let asked = PendingRequest::new(shard, reply_to, self.links.node, &request);
+                let Request { ticket, round, proto, body, .. } = request;
                 if let Err(why) = self.serve_sent(asked, proto, body) {
                     self.refused(shard, None, round, ticket, why);
                 }
             }
             Target::Peer { node, .. } => {
+                if self.links.supports(node, COORDINATOR_LEVEL, self.topology.cluster_map())
+                    == Some(false)
+                    && needs_coordinators(&request)
+                {
+                    let gateway = self.shards.gateway(shard);
+                    return gateway.end_unsupported(&mut self.turn, shard, request.ticket);
+                }
                 request.author = request.author.filter(|_| self.topology.has_level(AUTHORS_LEVEL));
                 self.links.post_in_order(
                     node,
@@ -217,6 +229,18 @@ impl Worker {
     pub(crate) fn answered(&mut self, shard: ShardId, ticket: u64, reply: Vec<u8>) {
         if self.shards.gateway(shard).on_opened(ticket) {
             return self.pump_requests(shard);
+        }
+        if reply == [PENDING] {
+            return self.shards.gateway(shard).extend(self.turn.now.mono, ticket);
+        }
+        if answer::is_returned(&reply) && self.shards.gateway(shard).is_ordered(ticket) {
+            let target = self.shards.gateway(shard).target();
+            self.shards.gateway(shard).give_back(&mut self.turn, ticket, reply);
+            // From now on the client's requests say that they are recalled, so the leader can forget it.
+            return self.send_cancel(shard, (ticket, target), Cancel::Gone);
+        }
+        if self.shards.gateway(shard).is_repeated_write(ticket) {
+            stale_reads::on_shown(self, None);
         }
         let is_returned = reply == [MOVED] || reply.first() == Some(&ELSEWHERE);
         if is_returned && self.shards.gateway(shard).end_if_cancelled(&mut self.turn, ticket) {
@@ -364,6 +388,9 @@ impl Worker {
 
     /// Delivers the turn's replies to their origins.
     pub(crate) fn deliver_answers(&mut self) {
+        for returned in std::mem::take(&mut self.turn.returned) {
+            ordered::on_returned(self, returned);
+        }
         for (origin, reply) in std::mem::take(&mut self.turn.replies) {
             match origin {
                 Origin::Slot { conn, slot } => self.on_reply(conn, slot, reply),
@@ -403,15 +430,32 @@ pub(super) fn enqueue(
     proto: Proto,
     body: Body,
     id: Option<RequestId>,
+    ordering: Option<Ordering>,
 ) -> bool {
     let (flags, spec) = worker.facts_of(&body);
     let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
-    let authority = worker.redis_sync.authority().number;
-    let swaps_known = worker.swapping.swaps_known();
+    let (authority, swaps_known) = match origin {
+        Origin::InternalRequest { internal: InternalRequest::Batch { clients, .. }, .. } => {
+            (clients.authority, clients.swaps_known)
+        }
+        _ => (worker.redis_sync.authority().number, worker.swapping.swaps_known()),
+    };
     let space = origin.client().and_then(|_| worker.shards.db.map().space_of_shard(shard));
     let space = space.map(|space| space.id);
     let cancellation = departure::cancellation(worker, origin, &body);
-    let new = New { origin, proto, body, id, authority, swaps_known, writes, blocks, spec, space };
+    let new = New {
+        origin,
+        proto,
+        body,
+        id,
+        authority,
+        swaps_known,
+        writes,
+        blocks,
+        spec,
+        space,
+        ordering,
+    };
     let gateway = worker.shards.gateway(shard);
     gateway.set_distance(worker.links.farthest_ms());
     let ticket = gateway.next_ticket();
@@ -420,6 +464,13 @@ pub(super) fn enqueue(
         gateway.cancel(worker.turn.now.mono, ticket, cancellation);
     }
     is_admitted
+}
+
+/// Whether a leader below [`COORDINATOR_LEVEL`] could not decode a request.
+fn needs_coordinators(request: &Request) -> bool {
+    request.sequence.is_some()
+        || request.on_behalf_of.is_some()
+        || matches!(request.body, Body::Transact { .. } | Body::Release { .. })
 }
 
 /// Returns the client behind a request at worker `here`, for the slow log.

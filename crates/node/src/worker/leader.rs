@@ -13,8 +13,10 @@ use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::protocol::peer::Address;
-use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS};
-use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
+use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS, is_returned};
+use crate::protocol::peer::message::{
+    Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence,
+};
 use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
@@ -22,10 +24,11 @@ use crate::scheduler::{meter, origins};
 use crate::script::functions;
 use crate::stats::calls::Caller;
 use crate::turn::Turn;
-use crate::worker::Worker;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
-use crate::worker::dispatch::READ_ONLY;
+use crate::worker::dispatch::{READ_ONLY, ShardList};
+use crate::worker::routing::has_key_patterns;
+use crate::worker::{Worker, coordinator};
 use quorate_base::codec::put_varint;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};
@@ -35,6 +38,7 @@ use quorate_data::Error;
 use quorate_data::command::{Channels, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_resp::{Proto, Reply};
+use std::collections::BTreeSet;
 
 /// Nodes of different versions know different commands.
 const UNKNOWN_COMMAND: &str = "ERR the leader of this shard does not know this command";
@@ -43,7 +47,7 @@ impl Worker {
     /// Handles a request from another node's gateway.
     pub(crate) fn on_request_of(&mut self, node: NodeId, shard: ShardId, request: Request) {
         let Some(link) = self.links.session(node) else { return };
-        let Request { ticket, round, name, author, authority, swaps_known, proto, body } = request;
+        let (ticket, round) = (request.ticket, request.round);
         let replica = self.shards.replica(shard);
         let entry = replica.rounds.entry(node).or_insert((link, round));
         if entry.0 != link {
@@ -56,18 +60,9 @@ impl Worker {
             return self.links.post_in_order(node, Address::Shard(shard), message);
         }
         entry.1 = round;
-        let reply_to = ReplyTo::Peer { node, link, ticket };
-        let author = author.map(|client| (node, client));
-        let asked = PendingRequest {
-            shard,
-            reply_to,
-            name,
-            author,
-            authority,
-            swaps_known,
-            cancelled: None,
-        };
-        let Err(why) = self.serve_sent(asked, proto, body) else { return };
+        let asked =
+            PendingRequest::new(shard, ReplyTo::Peer { node, link, ticket }, node, &request);
+        let Err(why) = self.serve_sent(asked, request.proto, request.body) else { return };
         self.shards.replica(shard).rounds.insert(node, (link, round + 1));
         let message = PeerMessage::Refused { round, ticket, why };
         self.links.post_in_order(node, Address::Shard(shard), message);
@@ -84,6 +79,15 @@ impl Worker {
         origins::note(&mut self.shards, &self.topology, self.turn.now.mono, &asked, &body);
         let comes_again = |other: &ReplyTo| other.is_at_or_after(asked.reply_to);
         self.cancel_waiters(asked.shard, comes_again, Cancel::Gone);
+        let replica = self.shards.replica(asked.shard);
+        if let (Some(sender), Some(Sequence { place: Place::First, .. })) =
+            (asked.sender(), asked.sequence)
+        {
+            replica.recalled.remove(&sender);
+        }
+        if replica.coordinator.may_have(asked.reply_to) {
+            coordinator::cancel(self, asked.shard, comes_again, Cancel::Gone);
+        }
         self.serve(asked, proto, body)
     }
 
@@ -114,6 +118,10 @@ impl Worker {
             if self.answer_repeated(asked, id, &body)? {
                 return Ok(());
             }
+        }
+        if self.is_recalled(&asked) {
+            self.give_back(asked, vec![MOVED]);
+            return Ok(());
         }
         if asked.authority != self.redis_sync.authority().number
             && self.commands.changes_data(&body)
@@ -157,19 +165,68 @@ impl Worker {
             self.hold_answer(asked, 0, 0, replies::error(refusal));
             return Ok(());
         }
-        if !self.is_ours(asked, proto, &body)? {
-            return Ok(());
-        }
-        // After the check of ownership: ranges that have migrated take writes at their new shard.
-        let is_discarded = self.topology.cluster_map().is_some_and(|map| map.discards(shard));
-        if is_discarded && !matches!(body, Body::Part { .. }) && self.commands.changes_data(&body) {
-            self.hold_answer(asked, 0, 0, replies::error(replies::BEING_DELETED));
-            return Ok(());
+        // The keys of a request that waits behind its connection are checked when its turn comes.
+        if !asked.sender().is_some_and(|it| self.shards.replica(shard).waiting.has_sender(it)) {
+            if self.needs_coordinator(&asked, &body) {
+                coordinator::enqueue(self, asked, proto, body, BTreeSet::new());
+                return Ok(());
+            } else if !self.is_ours(asked, proto, &body)? || self.refuse_discarded(asked, &body) {
+                return Ok(());
+            }
         }
         if let Some(body) = self.pass_locks(asked, proto, body) {
             self.carry_out_request(asked, proto, body);
         }
         Ok(())
+    }
+
+    /// Whether an earlier request of the same connection was returned, so that this one must not execute.
+    #[inline]
+    pub(crate) fn is_recalled(&mut self, asked: &PendingRequest) -> bool {
+        let Some(Sequence { client, place }) = asked.sequence else { return false };
+        let (peer, replica) = (asked.reply_to.peer(), self.shards.replica(asked.shard));
+        place == Place::Recalled
+            || replica.recalled.contains_key(&(peer, client))
+            || peer.is_none() && replica.gateway.is_recalled(client)
+    }
+
+    /// Whether a request needs other shards, or follows one of its connection that does.
+    #[inline]
+    fn needs_coordinator(&mut self, asked: &PendingRequest, body: &Body) -> bool {
+        let Some(sender) = asked.sender() else { return matches!(body, Body::Transact { .. }) };
+        match body {
+            Body::Transact { .. } => true,
+            _ if self.shards.replica(asked.shard).coordinator.has_sender(sender) => true,
+            Body::Command(args)
+                if !self.commands.get(args.first()).is_some_and(Command::may_use_any_key) =>
+            {
+                false
+            }
+            _ => !body.commands().iter().all(|args| self.has_all_keys_for(asked.shard, args)),
+        }
+    }
+
+    /// Whether a shard has every key that a command may use beyond those that it names.
+    fn has_all_keys_for(&mut self, shard: ShardId, args: &Args) -> bool {
+        let Some(Command::Data(spec)) = self.commands.get(args.first()) else { return true };
+        if !has_key_patterns(&self.commands, args) {
+            return true;
+        }
+        let mut shards = ShardList::new();
+        self.shards_of(spec, &args.slices(), &mut shards);
+        shards[..] == [shard] && self.shards.db.shard(shard).ownership().is_settled()
+    }
+
+    /// Refuses a write to a space that is being deleted. The caller has checked ownership, because ranges
+    /// that have migrated take writes at their new shard.
+    fn refuse_discarded(&mut self, asked: PendingRequest, body: &Body) -> bool {
+        let is_refused = self.topology.cluster_map().is_some_and(|map| map.discards(asked.shard))
+            && !matches!(body, Body::Part { .. })
+            && self.commands.changes_data(body);
+        if is_refused {
+            self.hold_answer(asked, 0, 0, replies::error(replies::BEING_DELETED));
+        }
+        is_refused
     }
 
     /// Executes a request that has passed the locks.
@@ -178,7 +235,11 @@ impl Worker {
             return self.answer_ended_wait(asked, replies::cancelled(how, proto));
         }
         let shard = asked.shard;
+        if self.needs_coordinator(&asked, &body) {
+            return coordinator::enqueue(self, asked, proto, body, BTreeSet::new());
+        }
         match self.is_ours(asked, proto, &body) {
+            Ok(true) if asked.sequence.is_some() && self.refuse_discarded(asked, &body) => return,
             Ok(true) => {}
             // Its keys migrated while it waited for a lock.
             Ok(false) => return,
@@ -186,7 +247,7 @@ impl Worker {
         }
         let before = self.shards.db.change_for(asked.author);
         let metered = meter::begin(&mut self.shards, &self.config, &asked, &body, |visit| {
-            self.commands.for_each_key(&body, visit)
+            self.commands.for_each_key(&body, visit);
         });
         self.serve_body(asked, proto, body);
         meter::end(&mut self.shards, &self.config, metered);
@@ -219,7 +280,12 @@ impl Worker {
                     self.expect_wanted(&asked, commands.iter().map(Args::first));
                     let done = self.run_transaction(asked, proto, &watched, &commands);
                     match (self.scripts.take_wanted(), done) {
-                        (Some(wanted), _) => self.give_script_back(asked, &wanted),
+                        (Some(wanted), _) => self.widen_script(
+                            asked,
+                            proto,
+                            Body::Exec { watched, commands },
+                            wanted,
+                        ),
                         (None, Ok(done)) => self.finish(asked, done),
                         (None, Err(failure)) => {
                             self.refuse_part(asked, replies::error(&abort_text(true, &failure)));
@@ -271,6 +337,15 @@ impl Worker {
                     Err(why) => self.refuse_part(asked, why),
                 }
             }
+            Body::Fetch { id, hold, part } => {
+                let done = self.fetch(asked, proto, (id, hold), &part);
+                self.finish(asked, done);
+            }
+            Body::Release { id, keys } => {
+                let done = self.release_hold(shard, id, &keys);
+                self.finish(asked, done);
+            }
+            Body::Transact { .. } => unreachable!("the coordinator has taken it"),
             Body::Settle { id, committed } => self.settle(asked, id, committed),
             Body::RequestState(id) => {
                 let done = self.participant().report_decision(shard, id);
@@ -306,7 +381,10 @@ impl Worker {
             RequestState::Executed(_, Outcome::Void) => {
                 // The request was either abandoned or needs a new id.
                 self.turn.mark(RarePath::RequestVoid);
-                let reply = self.migrator().elsewhere(asked.shard, body);
+                let reply = match body {
+                    Body::Transact { .. } => vec![MOVED],
+                    _ => self.migrator().elsewhere(asked.shard, body),
+                };
                 self.hold_behind_all(asked, reply);
                 return Ok(true);
             }
@@ -358,7 +436,7 @@ impl Worker {
         let mode = Mode { may_miss: true, ..Mode::default() };
         let (done, result) = self.try_in(asked.shard, proto, spec, &args, mode, caller);
         if let Some(wanted) = self.scripts.take_wanted() {
-            return self.give_script_back(asked, &wanted);
+            return self.widen_script(asked, proto, Body::Command(kept.clone()), wanted);
         } else if std::mem::take(&mut self.scripts.wants_data) {
             if let Some(body) = self.pass_locks(asked, proto, Body::Command(kept.clone())) {
                 self.serve_body(asked, proto, body);
@@ -620,9 +698,16 @@ impl Worker {
         reply: Vec<u8>,
     ) {
         let commit = self.shards.commits[asked.shard as usize];
-        let held = &mut self.shards.replica(asked.shard).held;
-        if let Some((to, reply)) = held.hold(commit, (read, index), (asked.reply_to, reply)) {
+        let replica = self.shards.replica(asked.shard);
+        let index = asked.sequence.map_or(index, |it| replica.held.keep_order(it, index));
+        let recalled = asked.sender().filter(|_| is_returned(&reply));
+        replica.recalled.extend(recalled.map(|sender| (sender, asked.reply_to.ticket())));
+        if let Some((to, reply)) = replica.held.hold(commit, (read, index), (asked.reply_to, reply))
+        {
             self.answer_gateway(asked.shard, to, reply);
+        }
+        if let Some(sender) = recalled {
+            self.recall_waiters(&asked, sender);
         }
     }
 
@@ -634,7 +719,7 @@ impl Worker {
         }
     }
 
-    fn answer_gateway(&mut self, shard: ShardId, reply_to: ReplyTo, reply: Vec<u8>) {
+    pub(crate) fn answer_gateway(&mut self, shard: ShardId, reply_to: ReplyTo, reply: Vec<u8>) {
         match reply_to {
             ReplyTo::Here(ticket) => {
                 match self.shards.kind(shard) {
@@ -679,6 +764,12 @@ impl Worker {
         let by = |asked: &PendingRequest| matches!(asked.reply_to, ReplyTo::Peer { node, .. } if node == gone);
         self.jobs.jobs_asked(shard, by).into_iter().for_each(|job| self.cancel(job));
         self.participant().drop_waiters(shard, by);
+        coordinator::cancel(self, shard, |it| it.peer() == Some(gone), Cancel::Gone);
+        let replica = self.shards.replica(shard);
+        replica.recalled.retain(|(peer, _), _| *peer != Some(gone));
+        if replica.holds.release_node(gone) {
+            replica.waiting.wake();
+        }
     }
 
     /// Cancels a waiting request on behalf of its gateway.
@@ -688,6 +779,14 @@ impl Worker {
             ReplyTo::Here(ticket) => here && ticket == of,
             ReplyTo::Peer { node, ticket, .. } => node == from && ticket == of,
         };
+        let (peer, replica) = ((!here).then_some(from), self.shards.replica(shard));
+        let recalled = replica.recalled.len();
+        replica.recalled.retain(|sender, ticket| (sender.0, *ticket) != (peer, of));
+        if replica.recalled.len() < recalled {
+            return;
+        }
+        self.shards.mark_ready(shard);
+        coordinator::cancel(self, shard, by, how);
         self.cancel_waiters(shard, by, how);
         self.withdraw_offers(shard, by);
         for job in self.jobs.jobs_asked(shard, |asked| by(&asked.reply_to)) {
@@ -730,6 +829,8 @@ fn is_about_keys(commands: &Commands, body: &Body) -> bool {
         | Body::Probe
         | Body::Look { .. }
         | Body::Prepare { .. }
+        | Body::Transact { .. }
+        | Body::Fetch { .. }
         | Body::Decide { .. } => true,
         Body::Open(_)
         | Body::Outcome(_)
@@ -737,6 +838,7 @@ fn is_about_keys(commands: &Commands, body: &Body) -> bool {
         | Body::Change(_)
         | Body::Deliver(_)
         | Body::Settle { .. }
+        | Body::Release { .. }
         | Body::RequestState(_) => false,
     }
 }

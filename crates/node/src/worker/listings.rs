@@ -1,11 +1,12 @@
 //! Commands over all keys, inside the scripts and transactions of a cluster.
 //!
-//! These execute on a read set (`distributed_txn/read_set.rs`). The first run finds that it lacks a
-//! *listing*, which is the reply of the same command on its own. The transaction fetches that without
-//! holding locks, and runs again. The listing is then corrected for what the transaction has changed.
+//! A database with one shard executes them there. Otherwise they execute on a read set
+//! (`distributed_txn/read_set.rs`). The first run finds that it lacks a *listing*, which is the reply of
+//! the same command on its own. The transaction fetches that, and runs again. The listing is then
+//! corrected for what the transaction has changed. `FLUSHDB` deletes the listed keys.
 //!
-//! So the writes stay atomic, but a listing is neither a snapshot nor validated: it may miss a key that
-//! another client creates meanwhile. `FLUSHDB` deletes the listed keys.
+//! A coordinator holds the listed shards from before the listing until the commit, which isolates it.
+//! A client's node, which drives the transaction below level 17, does not.
 
 use super::Worker;
 use super::command::Command;
@@ -15,6 +16,7 @@ use crate::distributed_txn::driver::{Next, Stage, Transaction};
 use crate::distributed_txn::read_set::ActiveReadSet;
 use crate::executor::Call;
 use crate::protocol::parts::{bulks, members_of, number_of};
+use crate::protocol::plan::Division;
 use crate::protocol::replies;
 use crate::protocol::request::{InternalRequest, Origin};
 use crate::residency::admission::RuleCheck;
@@ -27,10 +29,10 @@ use std::collections::BTreeSet;
 
 /// The keys that one script or transaction may list or flush in a cluster.
 /// At the bound: it fails without effect.
-const LISTED_KEYS_MAX: usize = if cfg!(test) { 200 } else { 10_000 };
+const LISTED_KEYS_MAX: usize = if cfg!(test) { 200 } else { 250_000 };
 
-const TOO_MANY: &str = "ERR A script or transaction can list or flush at most 10,000 keys in a \
-    cluster; nothing was changed. Run SCAN or FLUSHDB outside it";
+const TOO_MANY: &str = "ERR A script or transaction can list or flush at most 250,000 keys in a \
+    database with several shards; nothing was changed. Run SCAN or FLUSHDB outside it";
 
 /// Ends a speculative run. No client sees it.
 const UNLISTED: Error = Error::text("ERR the keys have not been listed yet");
@@ -95,41 +97,62 @@ pub(crate) fn await_database(worker: &mut Worker, database: u8) -> bool {
 /// Fetches the first listing that a transaction lacks.
 pub(crate) fn fetch(worker: &mut Worker, number: u64, transaction: &mut Transaction) -> Next {
     let words = transaction.what.division.missing_listing().expect("the caller has seen one");
+    request(worker, InternalRequest::Listed { transaction: number }, words);
+    transaction.stage = Stage::Listing;
+    Next::Wait
+}
+
+pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, words: &[Vec<u8>]) {
     let args = Vec::from_iter(words.iter().map(Vec::as_slice));
     let Some(Command::Data(spec)) = worker.commands.get(args[0]) else {
         unreachable!("it has executed")
     };
-    let internal = InternalRequest::Listed { transaction: number };
     fanout::fan_out_for(
         worker,
         Origin::InternalRequest { worker: worker.id, internal },
         spec,
         &args,
     );
-    transaction.stage = Stage::Listing;
-    Next::Wait
 }
 
-pub(crate) fn on_listed(worker: &mut Worker, number: u64, reply: Vec<u8>) {
-    let Some(mut transaction) = worker.cluster.transactions.running.remove(&number) else { return };
-    let division = &mut transaction.what.division;
+/// Stores the first missing listing, or returns the error that ends the transaction.
+pub(crate) fn record(division: &mut Division, reply: Vec<u8>) -> Result<(), Vec<u8>> {
     let words = division.missing_listing().expect("it waits for one").clone();
     let whole = division.whole.as_mut().expect("it has a read set");
     whole.listed.extend(
         keys_in(database::split(&words[0]).0, &reply).into_iter().take(LISTED_KEYS_MAX + 1),
     );
-    let next = if reply.starts_with(b"-") {
-        Next::Answer(reply)
+    if reply.starts_with(b"-") {
+        return Err(reply);
     } else if whole.listed.len() > LISTED_KEYS_MAX {
-        Next::Answer(replies::error(TOO_MANY))
-    } else {
-        whole.listings.insert(words, Some(reply.into()));
-        let rules = RuleCheck::local(&worker.topology, &worker.commands);
-        match rules.and_then(|rules| rules.check_transaction(division).err()) {
-            Some(text) => Next::Answer(replies::error(&text)),
-            None if transaction.patient => Next::Name,
-            None => Next::Look,
-        }
+        return Err(replies::error(TOO_MANY));
+    }
+    if let Some((cursor @ 1.., _)) = scan::page_of(&reply)
+        && whole.pages_ahead > 0
+        && whole.listed.len() < LISTED_KEYS_MAX / 2
+    {
+        let mut next = words.clone();
+        next[1] = cursor.to_string().into_bytes();
+        whole.listings.entry(next).or_default();
+        whole.pages_ahead -= 1;
+    }
+    whole.listings.insert(words, Some(reply.into()));
+    Ok(())
+}
+
+pub(crate) fn on_listed(worker: &mut Worker, number: u64, reply: Vec<u8>) {
+    let Some(mut transaction) = worker.cluster.transactions.running.remove(&number) else { return };
+    let division = &mut transaction.what.division;
+    let rules = RuleCheck::local(&worker.topology, &worker.commands);
+    let checked = record(division, reply).and_then(|()| {
+        rules.map_or(Ok(()), |it| {
+            it.check_transaction(division).map_err(|text| replies::error(&text))
+        })
+    });
+    let next = match checked {
+        Err(reply) => Next::Answer(reply),
+        Ok(()) if transaction.patient => Next::Name,
+        Ok(()) => Next::Look,
     };
     worker.continue_transaction(number, transaction, next);
 }

@@ -67,7 +67,6 @@ pub(crate) fn on_fetched_elsewhere(worker: &mut Worker, shard: ShardId) {
 /// Ages the pins and retries all waiters.
 pub(crate) fn tick(worker: &mut Worker) {
     worker.maintenance.loading.scripts.age();
-    worker.maintenance.loading.delayed.retain(|id| worker.jobs.by_id.contains_key(id));
     for shard in std::mem::take(&mut worker.maintenance.loading.active) {
         if worker.shards.db.get(shard).is_some() && worker.shards.db.shard(shard).age_pins() {
             worker.maintenance.loading.active.insert(shard);

@@ -5,13 +5,16 @@ use crate::clients::wait::ReplicaWaits;
 use crate::cluster::SpaceKind;
 use crate::cluster::rollout::{Rollouts, worker as rollout};
 use crate::distributed_txn::driver::Transactions;
+use crate::distributed_txn::holds::Holds;
+use crate::distributed_txn::hot_keys::HotKeys;
 use crate::distributed_txn::locks::Waiting;
 use crate::distributed_txn::recovery::Duties;
 use crate::membership::members::Dynamic;
 use crate::notify::subscribers::Surveys;
+use crate::protocol::ids::ConnId;
 use crate::protocol::message::Requested;
 use crate::protocol::peer::Address;
-use crate::protocol::peer::message::{PeerMessage, Refusal};
+use crate::protocol::peer::message::{PeerMessage, Refusal, STEPPED_DOWN};
 use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::replica::{Phase, ReplicaView};
 use crate::replication::{catch_up, pace};
@@ -19,7 +22,7 @@ use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
-use crate::worker::{Worker, handlers, replay, stale_reads};
+use crate::worker::{Worker, coordinator, handlers, ordered, replay, stale_reads};
 use crate::{config, journal};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
@@ -48,6 +51,10 @@ pub(crate) struct ClusterParts {
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) transactions: Transactions,
+    pub(crate) hot_keys: HotKeys,
+    /// When to route the returned requests of clients again.
+    pub(crate) pipeline_retries: BTreeSet<(Millis, ConnId)>,
+    pub(crate) relay: stale_reads::Relay,
     /// Internal requests waiting to be routed.
     pub(crate) internal_requests: VecDeque<Requested>,
     pub(crate) slowness: crate::scheduler::slow_node::Slowness,
@@ -133,6 +140,7 @@ impl Worker {
             slowness,
             dynamic,
             waits,
+            self.cluster.pipeline_retries.first().map(|&(at, _)| at),
             self.cluster.transactions.replan_deadline(),
             surveys,
             self.cluster.rollouts.deadline(),
@@ -161,9 +169,15 @@ impl Worker {
             self.time_out_requests(shard);
             self.pump_requests(shard);
             self.end_offers(shard);
+            coordinator::tick(self, shard);
+            let (now, replica) = (self.turn.now.mono, self.shards.replica(shard));
+            if replica.holds.expire(now) {
+                replica.waiting.wake();
+            }
             self.shards.mark_ready(shard);
         }
         self.time_out_transactions();
+        ordered::tick(self);
         self.end_surveys();
         super::inquiries::tick(self);
         rollout::release_replies(self);
@@ -184,6 +198,7 @@ impl Worker {
 
     /// Proposes changes and drains logs until no work remains, then submits the frame.
     pub(crate) fn settle_replicas(&mut self) {
+        let mut coordinating = Vec::new();
         loop {
             for shard in std::mem::take(&mut self.turn.touched) {
                 self.check_damage(shard);
@@ -194,13 +209,26 @@ impl Worker {
             ready.sort_unstable();
             ready.dedup();
             for shard in ready {
+                if self.shards.replica(shard).waiting.is_due() && self.shards.may_execute(shard) {
+                    self.admit_waiters(shard);
+                    // The log may be drained only once their changes are proposed.
+                    self.proposer().propose_one(shard);
+                }
                 self.ask_for_reads(shard);
                 self.drain(shard);
                 if self.shards.replica(shard).stale.is_active() {
                     stale_reads::settle(self, shard);
                 }
+                if self.shards.replica(shard).coordinator.is_due() {
+                    coordinating.push(shard);
+                }
             }
             self.run_jobs();
+            if self.turn.touched.is_empty() && self.shards.ready.is_empty() {
+                // Last, so that the batches include all requests of the turn.
+                coordinating.drain(..).for_each(|shard| coordinator::start_batches(self, shard));
+                self.run_jobs();
+            }
             if self.turn.touched.is_empty() && self.shards.ready.is_empty() {
                 self.publish_events();
                 return self.submit_replicas();
@@ -244,7 +272,15 @@ impl Worker {
         };
         let log = if replica.is_here() { slot.log.next_deadline() } else { None };
         let offer = replica.offers.front().map(|offer| offer.until);
-        let wanted = [log, replica.gateway.deadline(), ask_at, replica.duties.deadline(), offer];
+        let wanted = [
+            log,
+            replica.gateway.deadline(),
+            ask_at,
+            replica.duties.deadline(),
+            offer,
+            replica.holds.deadline(),
+            replica.coordinator.deadline(),
+        ];
         // Bounded reads are handled at the end of a turn, so another tick within it would spin.
         let stale =
             replica.stale.deadline(&replica.gateway).map(|at| at.max(self.turn.now.mono + 1));
@@ -445,7 +481,7 @@ impl Worker {
     /// Drops all pending requests. Their gateways retry at the next leader.
     pub(crate) fn stop_serving(&mut self, shard: ShardId) {
         self.migrator().stop_migrating(shard);
-
+        coordinator::stop(self, shard);
         for job in self.jobs.jobs_asked(shard, |_| true) {
             self.turn.mark(RarePath::WaitersSent);
             self.cancel(job);
@@ -453,11 +489,13 @@ impl Worker {
         let replica = self.shards.replica(shard);
         (replica.waiting, replica.duties) = (Waiting::default(), Duties::default());
         replica.offers.clear();
+        replica.holds = Holds::default();
+        replica.recalled.clear();
         let rounds = std::mem::take(&mut replica.rounds);
         for (node, (link, least)) in rounds {
             if self.links.session(node) == Some(link) {
                 let (round, why) = (least, Refusal::NotLeader);
-                let message = PeerMessage::Refused { round, ticket: 0, why };
+                let message = PeerMessage::Refused { round, ticket: STEPPED_DOWN, why };
                 self.links.post_in_order(node, Address::Shard(shard), message);
                 self.shards.replica(shard).rounds.insert(node, (link, least + 1));
             }

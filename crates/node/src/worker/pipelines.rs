@@ -1,16 +1,18 @@
 //! Keeps a pipeline's commands on different keys in order, as far as `pipeline-order` asks.
 //!
-//! In a cluster a command waits for the earlier replies, since a write may be retried until then. On a
-//! standalone node it waits only at a *barrier*, which each other worker passes once it has executed
-//! the client's commands. So these still share a sync.
+//! In a cluster, `ordered.rs` does that for strong spaces. Another command waits for the earlier
+//! replies, since a write may be retried until then. On a standalone node it waits only at a *barrier*,
+//! which each other worker passes once it has executed the client's commands. So these still share a
+//! sync.
 
 use super::Worker;
 use super::command::Command;
+use super::ordered::{self, Admission, INDEPENDENT};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::in_flight::Writes;
 use crate::clients::shared_settings::PipelineOrder;
 use crate::home;
-use crate::protocol::ids::{ConnId, JobId};
+use crate::protocol::ids::ConnId;
 use crate::protocol::message::Message;
 use crate::protocol::request::Args;
 use quorate_base::mutation::{self, Mutation};
@@ -27,14 +29,31 @@ pub(crate) fn holds(
     command: Command,
     args: &[&[u8]],
 ) -> bool {
-    let is_full = match (worker.clients.settings.order, &conn.multi) {
-        _ if conn.is_trusted => return false,
-        (_, Some(_)) if !command.is(flag::EXECUTES_QUEUED) => return false,
-        (PipelineOrder::Full, _) => true,
-        (PipelineOrder::Signals, None) if is_signal(command) => false,
-        (PipelineOrder::Signals, Some(multi)) if multi.queued.iter().any(|it| is_signal(it.0)) => {
-            false
+    if conn.is_trusted || conn.multi.is_some() && !command.is(flag::EXECUTES_QUEUED) {
+        return false;
+    }
+    if worker.topology.has_coordinators(&worker.links) || conn.pipeline.is_busy() {
+        match ordered::admission(worker, conn, command, args) {
+            Admission::Proceed => return false,
+            Admission::Wait => return worker.waits_for_answers(conn, args),
+            Admission::Unordered => {}
         }
+    }
+    let is_ordered_here = !worker.topology.in_cluster() && ordered::orders_all(worker);
+    if is_ordered_here
+        && (matches!(command, Command::Data(_)) || INDEPENDENT.contains(&command.name()))
+    {
+        // Routing knows its shards.
+        return false;
+    }
+    let signals = match &conn.multi {
+        Some(multi) => multi.queued.iter().any(|it| is_signal(it.0)),
+        None => is_signal(command),
+    };
+    let is_full = match worker.clients.settings.order {
+        PipelineOrder::Full => true,
+        _ if is_ordered_here => true,
+        PipelineOrder::Signals | PipelineOrder::Strong if signals => false,
         _ => return false,
     };
     let map = worker.shards.db.map();
@@ -62,7 +81,7 @@ pub(crate) fn holds(
 
 fn is_signal(command: Command) -> bool {
     match command {
-        Command::Data(spec) => spec.is_signal && !mutation::active(Mutation::SignalEarly),
+        Command::Data(spec) => spec.is_signal && !mutation::active(Mutation::PipelineUnordered),
         Command::Server(spec) => spec.channels == Channels::Published,
     }
 }
@@ -76,17 +95,16 @@ pub(crate) fn raise_barrier(worker: &mut Worker, conn: &mut Conn) -> bool {
     conn.in_flight.awaited > 0
 }
 
-/// Passes the barriers of clients that have no delayed jobs here.
+/// Passes the barriers of clients that have no delayed jobs here. Runs after the turn's frame is submitted.
 #[inline]
 pub(crate) fn pass_barriers(worker: &mut Worker) {
     let barriers = &mut worker.jobs.barriers;
-    barriers.waiting.retain(|&(from, conn)| {
-        let waits = barriers.delayed.range((conn, 0)..=(conn, JobId::MAX)).next().is_some();
-        if !waits {
-            worker.turn.send(from, Message::BarrierPassed(conn));
+    for (from, conn) in std::mem::take(&mut barriers.waiting) {
+        match barriers.first_delayed(conn) {
+            Some(_) => barriers.waiting.push((from, conn)),
+            None => worker.turn.send(from, Message::BarrierPassed(conn)),
         }
-        waits
-    });
+    }
 }
 
 pub(crate) fn on_passed(worker: &mut Worker, id: ConnId) {

@@ -2,9 +2,11 @@
 
 use crate::cluster::SpaceKind;
 use crate::executor::{Mode, keys_of};
+use crate::protocol::ids::home;
+use crate::protocol::message::Message;
 use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
 use crate::protocol::peer::message::Body;
-use crate::protocol::peer::stale::{Fallback, Needs, Served, StaleMessage};
+use crate::protocol::peer::stale::{Fallback, Needs, Served, Shown, StaleMessage};
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::stale_reads::handler::Step;
 use crate::stale_reads::queue::Queued;
@@ -20,6 +22,7 @@ use quorate_data::command::KeyPositions;
 use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_resp::Proto;
+use std::collections::BTreeMap;
 
 /// Bytes of replies to one batch of bounded reads, unless the last one is longer.
 /// At the bound: the other reads form the next batch.
@@ -114,6 +117,45 @@ pub(super) fn on_message(worker: &mut Worker, from: NodeId, shard: ShardId, mess
             worker.loader().note_reads(shard);
         }
         StaleMessage::Used(_) => {}
+        StaleMessage::Shown(shown) => on_shown(worker, Some(shown)),
+    }
+}
+
+/// What replies have shown of other workers' shards. Such a report could reach the shard's home after a
+/// read that the reply has caused, so the client's worker repeats it before the read.
+#[derive(Debug, Default)]
+pub(crate) struct Relay {
+    shown: BTreeMap<ShardId, Shown>,
+    /// The last turn in which a reply has shown unknown shards.
+    unknown_in: u64,
+}
+
+/// Tells all workers what the next replies show of shards other than their own; `None` if that is unknown.
+pub(super) fn on_shown(worker: &mut Worker, shown: Option<Vec<Shown>>) {
+    let turn = worker.turn.number;
+    if shown.is_none() && std::mem::replace(&mut worker.cluster.relay.unknown_in, turn) == turn {
+        return;
+    }
+    worker.turn.broadcast(&worker.topology, &|| Message::Shown(shown.clone()));
+    note_shown(worker, shown);
+}
+
+pub(super) fn note_shown(worker: &mut Worker, shown: Option<Vec<Shown>>) {
+    let unknown = |shard| Shown { shard, index: Index::MAX, time: 0 };
+    for one in shown.unwrap_or_else(|| worker.shards.ids().map(unknown).collect()) {
+        if !worker.shards.is_home(one.shard) {
+            let known = worker.cluster.relay.shown.entry(one.shard).or_insert(one);
+            (known.index, known.time) = (known.index.max(one.index), known.time.max(one.time));
+        } else if worker.shards.get(one.shard).is_some_and(|slot| slot.replica.is_some()) {
+            worker.stale_reader().on_shown(one);
+        }
+    }
+}
+
+/// Precedes a bounded read that goes to another worker.
+pub(super) fn relay_shown(worker: &mut Worker, shard: ShardId) {
+    if let Some(shown) = worker.cluster.relay.shown.remove(&shard) {
+        worker.turn.send(home(shard, worker.config.workers), Message::Shown(Some(vec![shown])));
     }
 }
 
@@ -135,7 +177,7 @@ fn forward(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) {
 fn enqueue_all(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) -> bool {
     let mut has_any = false;
     for Queued { origin, proto, read, .. } in reads {
-        has_any |= enqueue(worker, shard, origin, proto, Body::Command(read.args), None);
+        has_any |= enqueue(worker, shard, origin, proto, Body::Command(read.args), None, None);
     }
     has_any
 }

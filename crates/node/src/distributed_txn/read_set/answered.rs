@@ -35,16 +35,24 @@ impl FetchedKeys {
 impl Transaction {
     /// Returns the read set, or an error reply.
     pub(crate) fn copied(&self) -> Result<FetchedKeys, Vec<u8>> {
-        let division = &self.what.division;
+        self.what.division.fetched(|shard| match &self.stage {
+            Stage::Looking { seen, .. } => replies_of(&seen[&shard], true),
+            Stage::Preparing(preparing) => preparing.replies[&shard].clone(),
+            _ => unreachable!("a read set arrives only while reading or preparing"),
+        })
+    }
+}
+
+impl Division {
+    /// Decodes the read set from each shard's replies, or returns an error reply.
+    pub(crate) fn fetched(
+        &self,
+        replies_of: impl Fn(ShardId) -> Vec<Vec<u8>>,
+    ) -> Result<FetchedKeys, Vec<u8>> {
         let (mut copied, mut bytes) = (FetchedKeys::default(), 0);
-        for (&shard, part) in &division.parts {
-            let replies = match &self.stage {
-                Stage::Looking { seen, .. } => replies_of(&seen[&shard], true),
-                Stage::Preparing(preparing) => preparing.replies[&shard].clone(),
-                _ => unreachable!("a read set arrives only while reading or preparing"),
-            };
+        for (&shard, part) in &self.parts {
             // A shard may have nothing but watched keys.
-            for (args, reply) in part.commands.iter().zip(replies) {
+            for (args, reply) in part.commands.iter().zip(replies_of(shard)) {
                 if reply.starts_with(b"-") {
                     return Err(reply);
                 }
@@ -60,7 +68,7 @@ impl Transaction {
                 taken.ok_or_else(|| replies::error(INVALID))?;
             }
         }
-        let lacks = division.whole.as_ref().is_some_and(|whole| copied.lacks_bulky(whole));
+        let lacks = self.whole.as_ref().is_some_and(|whole| copied.lacks_bulky(whole));
         if bytes > READ_SET_BYTES_MAX || lacks {
             return Err(replies::error(READ_SET_TOO_LARGE));
         }

@@ -8,7 +8,7 @@ use crate::gateway::REQUEST_ROUND_TRIPS;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::{InternalRequest, PendingRequest};
 use crate::replication::proposer::Proposer;
-use crate::worker::Worker;
+use crate::worker::{Worker, coordinator};
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
@@ -44,7 +44,10 @@ impl Worker {
         while let Some((_, id, grace)) = duties.ask.pop_front_if(|(at, ..)| *at <= now) {
             asked.push((id, grace));
         }
-        agreed.into_iter().for_each(|id| self.send_decision(shard, id));
+        for id in agreed {
+            self.send_decision(shard, id);
+            coordinator::on_committed(self, shard, id);
+        }
         again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
         for (id, grace) in asked {
             if !self.shards.db.get(shard).is_some_and(|keyspace| keyspace.is_prepared(id)) {
@@ -188,10 +191,15 @@ impl Participant<'_> {
     /// never queried.
     pub(crate) fn report_decision(&mut self, shard: ShardId, id: RequestId) -> Done {
         self.shards.touch(self.turn, shard);
+        let is_running = self.shards.replica(shard).coordinator.is_running(id);
         let keyspace = self.shards.db.shard(shard);
         if let Some(decided) = keyspace.decision(id) {
             let observed = decided.index;
             return Done { reply: b":1\r\n".to_vec(), changed: false, observed };
+        }
+        if is_running {
+            // The participant asks again.
+            return Done { reply: b":-1\r\n".to_vec(), changed: false, observed: 0 };
         }
         if keyspace.fate(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
             keyspace.void_request(id);

@@ -124,7 +124,8 @@ impl Driver<'_> {
         }
         if let Some(conn) = conn {
             conn.wait_for_all();
-            if conn.output.owed() == kept.len() + usize::from(conn.deferred.is_some()) {
+            let later = kept.keys().next().map_or(0, |first| conn.pipeline.held_after(*first));
+            if conn.output.owed() == kept.len() + later + usize::from(conn.deferred.is_some()) {
                 transactions.moved.extend(kept.pop_first().map(|(_, first)| first));
             }
         }

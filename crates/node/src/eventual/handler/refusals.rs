@@ -57,9 +57,12 @@ impl Worker {
     /// Returns the error with which the local replica rejects a request, if any.
     pub(crate) fn eventual_rejection(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
         match body {
-            Body::Prepare { .. } | Body::Decide { .. } | Body::Settle { .. } | Body::Deliver(_) => {
-                Some(ACROSS_SHARDS)
-            }
+            Body::Prepare { .. }
+            | Body::Decide { .. }
+            | Body::Settle { .. }
+            | Body::Deliver(_)
+            | Body::Transact { .. }
+            | Body::Fetch { .. } => Some(ACROSS_SHARDS),
             _ if self.links.is_turned_away() => {
                 self.commands.changes_data(body).then_some(TURNED_AWAY)
             }

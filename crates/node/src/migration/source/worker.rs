@@ -369,6 +369,7 @@ impl Worker {
                 self.turn.mark(RarePath::SealLifted);
                 self.migrator().change_ownership(shard, |ownership| ownership.remove(migration.id));
                 self.serve_parked(shard);
+                self.shards.replica(shard).waiting.wake();
             }
         }
         self.migrator().hurry(shard);
@@ -387,6 +388,7 @@ impl Worker {
         for ParkedRequest { asked, .. } in parked {
             self.send_on(asked, migration.to);
         }
+        self.shards.replica(shard).waiting.wake();
         self.migrator().hurry(shard);
     }
 

@@ -1,6 +1,7 @@
 //! The tag bytes of internal answers between nodes, which are not RESP replies.
 
-use quorate_base::Millis;
+use quorate_base::codec::{Reader, put_varint};
+use quorate_base::{Millis, ShardId};
 
 /// The tokens of watched keys follow.
 pub(crate) const TOKENS: u8 = 0;
@@ -25,6 +26,32 @@ pub(crate) const RESTART: u8 = 17;
 /// A script was rolled back and its request id voided, because it uses undeclared keys of other
 /// shards. The keys follow.
 pub(crate) const MORE_KEYS: u8 = 18;
+
+/// The request did nothing, because transactions of another coordinator use its keys. That shard
+/// follows, and then the place hashes of some of the keys.
+pub(crate) const CONTENDED: u8 = 19;
+/// The coordinator is still working on the request, whose answer comes later. Nothing follows.
+pub(crate) const PENDING: u8 = 20;
+
+/// Whether an answer gives a request back to its client's node for routing.
+#[inline]
+pub(crate) fn is_returned(answer: &[u8]) -> bool {
+    matches!(answer, [MOVED] | [ELSEWHERE | MORE_KEYS | CONTENDED, ..])
+}
+
+pub(crate) fn contended(coordinator: ShardId, keys: &[u64]) -> Vec<u8> {
+    let mut answer = vec![CONTENDED];
+    put_varint(&mut answer, u64::from(coordinator));
+    keys.iter().for_each(|key| put_varint(&mut answer, *key));
+    answer
+}
+
+/// Decodes [`contended`].
+pub(crate) fn contender(answer: &[u8]) -> Option<(ShardId, Vec<u64>)> {
+    let mut reader = Reader::new(answer.strip_prefix(&[CONTENDED])?);
+    let coordinator = reader.varint()?.try_into().ok()?;
+    Some((coordinator, std::iter::from_fn(|| reader.varint()).collect()))
+}
 
 /// How long an element is reserved for an unblocked client.
 /// At the bound: the next client may take it.

@@ -52,6 +52,8 @@ fn requests() -> Vec<PeerMessage> {
         Body::Decide { patient: true, part, plan, replies: [].into() },
     ];
     let request = |body| Request {
+        sequence: None,
+        on_behalf_of: None,
         ticket: 1,
         round: 2,
         name: None,

@@ -27,7 +27,13 @@ pub(crate) enum Scope<'a> {
     /// A message on this channel.
     Channel(&'a [u8]),
     /// A list of names. This is the same message with only the permitted ones.
-    Filtered(PeerMessage),
+    Filtered(Box<PeerMessage>),
+}
+
+impl Scope<'_> {
+    fn filtered(part: PeerMessage) -> Self {
+        Self::Filtered(Box::new(part))
+    }
 }
 
 /// A name in a message.
@@ -75,12 +81,12 @@ impl PeerMessage {
             Self::Publish { sharded: _, channel, payload: _ } => Scope::Channel(channel),
 
             Self::Events(_) if ResidencyBug::UnfilteredEvents.is_active() => Scope::Control,
-            Self::Events(events) => Scope::Filtered(Self::Events(only(events, |it| key(&it.1)))),
+            Self::Events(events) => Scope::filtered(Self::Events(only(events, |it| key(&it.1)))),
             Self::Changed { all, keys } => {
-                Scope::Filtered(Self::Changed { all: *all, keys: only(keys, key) })
+                Scope::filtered(Self::Changed { all: *all, keys: only(keys, key) })
             }
-            Self::ChangedOwn(own) => Scope::Filtered(Self::ChangedOwn(only(own, |it| key(&it.1)))),
-            Self::UnnamedReads(reads) => Scope::Filtered(Self::UnnamedReads(UnnamedReads {
+            Self::ChangedOwn(own) => Scope::filtered(Self::ChangedOwn(only(own, |it| key(&it.1)))),
+            Self::UnnamedReads(reads) => Scope::filtered(Self::UnnamedReads(UnnamedReads {
                 keys: only(&reads.keys, key),
                 ..*reads
             })),
@@ -89,23 +95,23 @@ impl PeerMessage {
                 // An empty list of exact names matches nothing.
                 let exact = asked.exact || names.len() < asked.names.len();
                 let asked = AskedSubscribers { names, exact, ..*asked };
-                Scope::Filtered(Self::Subscribers { ticket, worker, asked })
+                Scope::filtered(Self::Subscribers { ticket, worker, asked })
             }
             Self::Subscribed { ticket, found } => {
                 let mut found = found.clone();
                 found.retain(|name, _| channel(name));
-                Scope::Filtered(Self::Subscribed { ticket: *ticket, found })
+                Scope::filtered(Self::Subscribed { ticket: *ticket, found })
             }
             Self::Inquiry(message) => message
                 .redacted(channel)
-                .map_or(Scope::Control, |it| Scope::Filtered(Self::Inquiry(it))),
+                .map_or(Scope::Control, |it| Scope::filtered(Self::Inquiry(it))),
             Self::Listening { worker, listening } => {
                 let mut listening = listening.clone();
                 for names in listening.subscriptions.values_mut() {
                     // The first byte is the kind of subscription.
                     names.retain(|name, _| channel(name.get(1..).unwrap_or_default()));
                 }
-                Scope::Filtered(Self::Listening { worker: *worker, listening })
+                Scope::filtered(Self::Listening { worker: *worker, listening })
             }
 
             // Every node needs the map's prefixes, functions and ACL patterns. The message in a piece is

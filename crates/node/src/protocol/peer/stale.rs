@@ -5,13 +5,14 @@
 //! 2 READ    client │ batch │ index │ map │ expired until │ commit │ its term │ count × ( RESP3 u8 │ args )
 //! 3 SERVED  client │ batch │ applied │ fallback + 1, or 0 │ count × reply
 //! 4 USED    count × ( key │ reads u8 )
+//! 5 SHOWN   count × ( shard │ index │ time ), from level 17 on
 //! ```
 
 use super::message::{args, flag, put_args};
 use crate::protocol::ids::ConnId;
 use crate::protocol::request::Args;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
-use quorate_base::{Index, Millis, Term};
+use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_data::eventual::reads::Reads;
 use quorate_resp::Proto;
 
@@ -25,6 +26,34 @@ pub(crate) enum StaleMessage {
     Served { client: ConnId, id: u64, served: Served },
     /// Keys that were read at a follower, for the leader's eviction.
     Used(Reads),
+    /// What a coordinator's next answers show of other shards.
+    Shown(Vec<Shown>),
+}
+
+/// The state of a shard that an answer reflects. Later bounded reads must not be older.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Shown {
+    pub(crate) shard: ShardId,
+    pub(crate) index: Index,
+    pub(crate) time: Millis,
+}
+
+impl Shown {
+    const SUFFIX_BYTES: usize = 16;
+
+    /// Appends the position to a participant's answer.
+    pub(crate) fn append_to(self, answer: &mut Vec<u8>) {
+        answer.extend([self.index, self.time].into_iter().flat_map(u64::to_le_bytes));
+    }
+
+    /// Removes the position from the end of a participant's answer.
+    pub(crate) fn split_from(shard: ShardId, answer: &mut Vec<u8>) -> Option<Self> {
+        let start = answer.len().checked_sub(Self::SUFFIX_BYTES).filter(|start| *start > 0)?;
+        let mut reader = Reader::new(&answer[start..]);
+        let shown = Self { shard, index: reader.u64()?, time: reader.u64()? };
+        answer.truncate(start);
+        Some(shown)
+    }
 }
 
 /// A read with a bound, on its way from the client's worker to the shard's home.
@@ -129,6 +158,7 @@ impl StaleMessage {
             Self::Read(batch) => batch.reads.iter().map(|(_, args)| args.len_bytes()).sum(),
             Self::Served { served, .. } => served.replies.iter().map(Vec::len).sum(),
             Self::Used(reads) => reads.iter().map(|(key, _)| key.len()).sum(),
+            Self::Shown(_) => 0,
         }
     }
 
@@ -161,6 +191,11 @@ impl StaleMessage {
                     put_bytes(out, key);
                     out.push(*count);
                 }
+            }
+            Self::Shown(all) => {
+                head(5, &[all.len() as u64]);
+                let numbers = all.iter().flat_map(|it| [it.shard.into(), it.index, it.time]);
+                numbers.for_each(|number| put_varint(out, number));
             }
         }
     }
@@ -198,6 +233,14 @@ impl StaleMessage {
                 let count = reader.varint()?;
                 let reads = (0..count).map(|_| Some((reader.bytes()?.to_vec(), reader.u8()?)));
                 Self::Used(reads.collect::<Option<_>>()?)
+            }
+            5 => {
+                let count = reader.varint()?;
+                let shown = |_| {
+                    let [shard, index, time] = numbers(reader)?;
+                    Some(Shown { shard: shard.try_into().ok()?, index, time })
+                };
+                Self::Shown((0..count).map(shown).collect::<Option<_>>()?)
             }
             _ => return None,
         })

@@ -1,11 +1,13 @@
 //! The guards of transactions. Node `n` leads shard `n`, and the highest shard of a transaction is
-//! its coordinator.
+//! its coordinator, because the clients' nodes drive them here.
 
 use super::network::{Lane, Network};
 use super::without;
+use crate::config::{Config, Durability};
 use crate::distributed_txn::recovery::PATIENCE_MS;
+use crate::testing::Node;
 use crate::testing::cluster::Cluster;
-use crate::testing::distributed_txn::{key_in, reached};
+use crate::testing::distributed_txn::{GATEWAY_LEVEL, key_in, reached};
 use quorate_base::ShardId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
@@ -102,7 +104,8 @@ fn read_during_failover(read: fn(&str, &str) -> String) -> String {
 
 /// A cluster with a key in each shard, whose value is `old`.
 fn network() -> (Network, [String; 3]) {
-    let mut cluster = Cluster::new(3, 1, 3);
+    let mut cluster =
+        Cluster::with(3, &Config { level: GATEWAY_LEVEL, ..Node::config(1, 3, Durability::Sync) });
     cluster.elect();
     let keys = [0, 1, 2].map(|shard| key_in(&cluster, "k", shard));
     let mut net = Network::new(cluster);

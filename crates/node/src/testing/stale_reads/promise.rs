@@ -90,15 +90,19 @@ fn a_write_is_seen_that_a_leader_answered_without_its_position() {
 
 #[test]
 fn a_pipeline_stays_in_order() {
-    compare(StaleBug::Overtake, "$1|1|+OK|$1|2|+OK|$-1|", "$1|1|+OK|$1|1|", || {
+    const CORRECT: &str = "$1|1|+OK|$1|2|+OK|$-1|";
+    let scenario = |order: &str| {
         let mut cluster = static_regions();
         let (_, at) = leader_and_follower(&cluster, "k");
+        check(&mut cluster, at, &format!("CONFIG SET pipeline-order {order}"), "+OK|");
         check(&mut cluster, at, "SET k 1", "+OK|");
         let client = reader(&mut cluster, at, "k", 2_000);
         let first = cluster.run(at, client, "GET k\r\nSET k 2\r\nGET k\r\nFLUSHALL\r\nGET k");
         cluster.advance(3_000);
         first + &cluster.nodes[at].text(client)
-    });
+    };
+    assert_eq!(scenario("strong"), CORRECT);
+    compare(StaleBug::Overtake, CORRECT, "$1|1|+OK|$1|1|", || scenario("signals"));
 }
 
 #[test]

@@ -31,13 +31,14 @@ fn every_node_answers_at_once_after_its_own_write_and_after_a_pause() {
 #[test]
 fn endless_pipelines_become_local_while_all_regions_write() {
     let (mut cluster, mut prng) = (static_regions(), Prng::new(1));
-    let clients =
-        [0, 1, 2].map(|at| (at, reader(&mut cluster, at, "k", 2_000), cluster.nodes[at].client()));
+    let clients = [0, 1, 2].map(|at| (at, reader(&mut cluster, at, "k", 2_000)));
     for step in 0..400 {
-        for (at, client, writer) in clients {
+        for (at, client) in clients {
             if step == 80 {
                 check(&mut cluster, at, "CONFIG RESETSTAT", "+OK|");
             }
+            // A pipeline of writes would lock its keys.
+            let writer = cluster.nodes[at].client();
             cluster.run(at, writer, &format!("SET {} v", prng.below(5_000)));
             let reads = Vec::from_iter((0..8).map(|_| format!("GET {}", prng.below(5_000))));
             cluster.run(at, client, &reads.join("\r\n"));

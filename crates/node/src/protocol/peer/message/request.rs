@@ -9,6 +9,7 @@ use crate::protocol::plan::{Part, Plan, Replies};
 use crate::protocol::request::Args;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_resp::Proto;
@@ -27,8 +28,35 @@ pub(crate) struct Request {
     /// See [`PendingRequest`](crate::protocol::request::PendingRequest).
     pub(crate) authority: u64,
     pub(crate) swaps_known: u64,
+    /// Set if the request must take effect in the order of its connection.
+    pub(crate) sequence: Option<Sequence>,
+    /// For a coordinator's request, the node of the clients that it serves.
+    pub(crate) on_behalf_of: Option<NodeId>,
     pub(crate) proto: Proto,
     pub(crate) body: Body,
+}
+
+/// A request's connection, and its place among that connection's unanswered requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sequence {
+    pub(crate) client: ConnId,
+    pub(crate) place: Place,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    First,
+    Next,
+    /// An earlier request was returned without executing, so this one must be returned too.
+    Recalled,
+}
+
+/// What a [`Body::Fetch`] keeps writers away from until it is released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Hold {
+    Nothing,
+    Keys,
+    Shard,
 }
 
 /// The operation of a request.
@@ -68,6 +96,12 @@ pub(crate) enum Body {
     Settle { id: TransactionId, committed: bool },
     /// Queries the coordinator's decision.
     RequestState(RequestId),
+    /// A command or `EXEC` with keys in any shards, which the receiver coordinates.
+    Transact { exec: bool, part: Part },
+    /// Reads for a coordinator, and returns the versions of the part's keys.
+    Fetch { id: TransactionId, hold: Hold, part: Part },
+    /// Ends a hold, and returns the versions of `keys` if it has lasted.
+    Release { id: TransactionId, keys: Args },
 }
 
 impl Request {
@@ -76,7 +110,7 @@ impl Request {
         body: impl FnOnce(&mut Reader<'_>) -> Option<Body>,
     ) -> Option<Self> {
         let (ticket, round) = (reader.varint()?, reader.varint()?);
-        let follows = reader.u8().filter(|follows| *follows < 16)?;
+        let follows = reader.u8().filter(|follows| *follows < 64)?;
         let name = if follows & 1 != 0 {
             let id = RequestId { session: reader.u64()?, number: reader.varint()? };
             Some((id, reader.varint()?))
@@ -86,6 +120,13 @@ impl Request {
         let author = if follows & 2 != 0 { Some(reader.varint()?) } else { None };
         let authority = if follows & 4 != 0 { reader.varint()? } else { 0 };
         let swaps_known = if follows & 8 != 0 { reader.varint()? } else { 0 };
+        let sequence = if follows & 16 != 0 {
+            let (client, places) = (reader.varint()?, [Place::First, Place::Next, Place::Recalled]);
+            Some(Sequence { client, place: *places.get(usize::from(reader.u8()?))? })
+        } else {
+            None
+        };
+        let on_behalf_of = if follows & 32 != 0 { Some(reader.varint()?) } else { None };
         let proto = match reader.u8()? {
             2 => Proto::Resp2,
             3 => Proto::Resp3,
@@ -98,6 +139,8 @@ impl Request {
             author,
             authority,
             swaps_known,
+            sequence,
+            on_behalf_of,
             proto,
             body: body(reader)?,
         })
@@ -105,12 +148,73 @@ impl Request {
 }
 
 impl Body {
-    pub(super) fn content_bytes(&self) -> usize {
+    /// Returns the commands that the request executes.
+    pub(crate) fn commands(&self) -> &[Args] {
+        match self {
+            Self::Command(args) | Self::Part { args, .. } | Self::Stale(StaleRead { args, .. }) => {
+                std::slice::from_ref(args)
+            }
+            Self::Exec { commands, .. } | Self::Look { commands, .. } => commands,
+            Self::Prepare { part, .. }
+            | Self::Decide { part, .. }
+            | Self::Transact { part, .. }
+            | Self::Fetch { part, .. } => &part.commands,
+            _ => &[],
+        }
+    }
+
+    /// Visits the keys whose versions the request reads or checks.
+    pub(crate) fn for_each_watched(&self, mut visit: impl FnMut(&[u8])) {
+        match self {
+            Self::Watch(keys) | Self::Look { keys, .. } | Self::Release { keys, .. } => {
+                keys.slices().into_iter().for_each(visit);
+            }
+            Self::Exec { watched, .. }
+            | Self::Prepare { part: Part { watched, .. }, .. }
+            | Self::Decide { part: Part { watched, .. }, .. }
+            | Self::Transact { part: Part { watched, .. }, .. }
+            | Self::Fetch { part: Part { watched, .. }, .. } => {
+                watched.iter().for_each(|(key, ..)| visit(key));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether a client's request is an `EXEC`, and its content.
+    pub(crate) fn into_unit(self) -> (bool, Part) {
+        match self {
+            Self::Command(args) => (false, Part { watched: Vec::new(), commands: vec![args] }),
+            Self::Exec { watched, commands } => (true, Part { watched, commands }),
+            Self::Transact { exec, part } => (exec, part),
+            other => unreachable!("{other:?} is neither a command nor a transaction"),
+        }
+    }
+
+    /// Converts a client's request to the form for any coordinator.
+    pub(crate) fn into_transact(self) -> Self {
+        let (exec, part) = self.into_unit();
+        Self::Transact { exec, part }
+    }
+
+    /// Converts a client's request to the form for the shard that has all its keys.
+    pub(crate) fn into_local(self) -> Self {
+        match self {
+            Self::Transact { exec: true, part: Part { watched, commands } } => {
+                Self::Exec { watched, commands }
+            }
+            Self::Transact { mut part, .. } => Self::Command(part.commands.swap_remove(0)),
+            local => local,
+        }
+    }
+
+    pub(crate) fn content_bytes(&self) -> usize {
         let of = |commands: &[Args]| commands.iter().map(Args::len_bytes).sum::<usize>();
         match self {
             Self::Command(args) | Self::Part { args, .. } | Self::Watch(args) => args.len_bytes(),
             Self::Exec { commands, .. } | Self::Look { commands, .. } => of(commands),
-            Self::Prepare { part, .. } => of(&part.commands),
+            Self::Prepare { part, .. } | Self::Transact { part, .. } | Self::Fetch { part, .. } => {
+                of(&part.commands)
+            }
             Self::Decide { part, replies, .. } => {
                 let replies = replies.values().flatten().map(Vec::len).sum::<usize>();
                 of(&part.commands) + replies
@@ -196,6 +300,22 @@ impl Body {
                 out.extend_from_slice(&id.session.to_le_bytes());
                 put_varint(out, id.number);
             }
+            Self::Transact { exec, part } => {
+                out.extend([16, u8::from(*exec)]);
+                put_watched(out, &part.watched);
+                put_commands(out, &part.commands);
+            }
+            Self::Fetch { id, hold, part } => {
+                out.extend([17, *hold as u8]);
+                put_transaction(out, *id);
+                put_watched(out, &part.watched);
+                put_commands(out, &part.commands);
+            }
+            Self::Release { id, keys } => {
+                out.push(18);
+                put_transaction(out, *id);
+                put_args(out, keys);
+            }
         }
     }
 
@@ -235,6 +355,17 @@ impl Body {
             13 => {
                 Self::RequestState(RequestId { session: reader.u64()?, number: reader.varint()? })
             }
+            16 => {
+                let (exec, part) = (flag(reader)?, part(reader)?);
+                let is_one_command = part.commands.len() == 1 && part.watched.is_empty();
+                (exec || is_one_command).then_some(Self::Transact { exec, part })?
+            }
+            17 => {
+                let hold =
+                    *[Hold::Nothing, Hold::Keys, Hold::Shard].get(usize::from(reader.u8()?))?;
+                Self::Fetch { hold, id: transaction(reader)?, part: part(reader)? }
+            }
+            18 => Self::Release { id: transaction(reader)?, keys: args(reader, 0)? },
             _ => return None,
         })
     }

@@ -15,6 +15,8 @@ pub(in crate::protocol::peer) fn samples() -> Vec<PeerMessage> {
     let args = Args::new(&[b"SET", b"k", b""]);
     let request = |body| {
         PeerMessage::Request(Request {
+            sequence: None,
+            on_behalf_of: None,
             ticket: 7,
             round: 2,
             name: Some((id, 299)),
@@ -184,5 +186,37 @@ fn messages_round_trip_and_a_truncated_one_is_rejected() {
     let piece = PeerMessage::Piece { worker: 300, left: 1 << 20, bytes: b"x".to_vec() };
     for message in [PeerMessage::Log(b"x".to_vec()), piece] {
         assert_eq!(PeerMessage::decode(&message.encode()), Some(message));
+    }
+}
+
+#[test]
+fn the_requests_of_coordinators_round_trip() {
+    let id =
+        TransactionId { coordinator: 300, request: RequestId { session: 1 << 60, number: 300 } };
+    let part = Part {
+        watched: vec![(b"w".to_vec(), true, 9)],
+        commands: vec![Args::new(&[b"GET", b"k"])],
+    };
+    let bodies = [
+        Body::Transact { exec: true, part: part.clone() },
+        Body::Fetch { id, hold: Hold::Shard, part },
+        Body::Release { id, keys: Args::default() },
+    ];
+    let requests = bodies.map(|body| {
+        let Some(PeerMessage::Request(plain)) =
+            samples().into_iter().find(|it| matches!(it, PeerMessage::Request(_)))
+        else {
+            unreachable!("the samples have requests")
+        };
+        let sequence = Some(Sequence { client: 300, place: Place::Recalled });
+        PeerMessage::Request(Request { sequence, on_behalf_of: Some(9), body, ..plain })
+    });
+    let shown = crate::protocol::peer::stale::Shown { shard: 300, index: 400, time: 500 };
+    for message in
+        requests.into_iter().chain([PeerMessage::Stale(StaleMessage::Shown(vec![shown]))])
+    {
+        let bytes = message.encode();
+        assert!((1..bytes.len()).all(|len| PeerMessage::decode(&bytes[..len]).is_none()));
+        assert_eq!(PeerMessage::decode(&bytes), Some(message));
     }
 }

@@ -1,0 +1,55 @@
+//! A worker borrows shards for all its waiting jobs at once, in one *loan*.
+//!
+//! The loan is requested at the end of a turn and lasts for the turn in which it is granted. Meanwhile
+//! the worker uses the shards like its own, so its clients' pipelines continue in order, and everything
+//! shares one frame.
+
+use crate::protocol::ids::JobId;
+use quorate_base::ShardId;
+use std::collections::BTreeSet;
+
+#[derive(Debug, Default)]
+pub(crate) struct Loan {
+    /// The jobs that wait for a loan, and the shards that the next one needs.
+    riders: Vec<JobId>,
+    wanted: BTreeSet<ShardId>,
+    /// The job that acquires or holds the shards, and those shards, ascending.
+    current: Option<(JobId, Vec<ShardId>)>,
+    is_open: bool,
+}
+
+impl Loan {
+    /// Whether the open loan has this shard.
+    #[inline]
+    pub(crate) fn has(&self, shard: ShardId) -> bool {
+        self.is_open
+            && self.current.as_ref().is_some_and(|(_, all)| all.binary_search(&shard).is_ok())
+    }
+
+    pub(crate) fn add_rider(&mut self, job: JobId, shards: &[ShardId]) {
+        self.riders.push(job);
+        self.wanted.extend(shards);
+    }
+
+    /// Returns the shards to request, unless a loan is under way or none is needed.
+    pub(crate) fn take_wanted(&mut self) -> Option<Vec<ShardId>> {
+        let is_due = self.current.is_none() && !self.riders.is_empty();
+        is_due.then(|| std::mem::take(&mut self.wanted).into_iter().collect())
+    }
+
+    pub(crate) fn on_requested(&mut self, job: JobId, shards: Vec<ShardId>) {
+        self.current = Some((job, shards));
+    }
+
+    /// Opens the loan and returns all waiting jobs. Those that it does not cover must be added again.
+    pub(crate) fn open(&mut self) -> Vec<JobId> {
+        self.is_open = true;
+        self.wanted.clear();
+        std::mem::take(&mut self.riders)
+    }
+
+    /// Ends an open loan, and returns its job and shards.
+    pub(crate) fn close(&mut self) -> Option<(JobId, Vec<ShardId>)> {
+        self.current.take_if(|_| std::mem::take(&mut self.is_open))
+    }
+}

@@ -1,0 +1,204 @@
+//! A connection's ordered requests, from their arrival until their replies (`worker/ordered.rs`).
+
+use crate::protocol::peer::message::Body;
+use crate::protocol::request::Args;
+use quorate_base::{Millis, ShardId};
+use quorate_resp::Proto;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// How often a returned request is sent again without a pause.
+/// At the bound: it waits before each further attempt, until the request timeout.
+const QUICK_RETURNS_MAX: u32 = 3;
+
+const RETRY_MS: Millis = 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Pipeline {
+    /// The shard that has the requests in flight, and their reply ids.
+    target: Target,
+    sent: VecDeque<u64>,
+    /// Requests that were returned or could not follow those in flight, by reply id.
+    unsent: BTreeMap<u64, Unsent>,
+    /// `PUBLISH` commands that wait for the earlier replies.
+    messages: VecDeque<(u64, Args)>,
+    /// The last request that has, or may have, executed.
+    executed: u64,
+    stall: Option<Stall>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Target {
+    pub(crate) shard: ShardId,
+    /// It was chosen for a contended key.
+    pub(crate) is_contended: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Unsent {
+    pub(crate) proto: Proto,
+    pub(crate) body: Body,
+    pub(crate) route: Route,
+}
+
+/// Where a request goes if it is the first in flight.
+#[derive(Debug)]
+pub(crate) enum Route {
+    Usual,
+    /// To one of its own shards, although a key is contended.
+    Own,
+    /// To this shard, which has its keys.
+    Shard(ShardId),
+    /// To this coordinator.
+    Contended(ShardId),
+    /// This node executes it, with these undeclared keys.
+    Here(BTreeSet<Vec<u8>>),
+}
+
+/// The attempts since the last reply.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    since: Millis,
+    slot: u64,
+    attempts: u32,
+    last: Millis,
+}
+
+/// What to do with the oldest unsent request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Turn {
+    Send,
+    WaitUntil(Millis),
+    Overtaken,
+    Late,
+}
+
+impl Pipeline {
+    /// Whether a later command would overtake something unless it is ordered too.
+    #[inline]
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.sent.is_empty() || self.has_unsent()
+    }
+
+    #[inline]
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty() || !self.messages.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn target(&self) -> Option<Target> {
+        (!self.sent.is_empty()).then_some(self.target)
+    }
+
+    #[inline]
+    pub(crate) fn on_sent(&mut self, slot: u64, target: Target) {
+        self.target = target;
+        self.sent.push_back(slot);
+    }
+
+    /// Returns whether the request was in flight.
+    #[inline]
+    pub(crate) fn remove_sent(&mut self, slot: u64) -> bool {
+        if self.sent.pop_front_if(|first| *first == slot).is_some() {
+            return true;
+        }
+        self.sent.binary_search(&slot).is_ok_and(|at| self.sent.remove(at).is_some())
+    }
+
+    #[inline]
+    pub(crate) fn on_reply(&mut self, slot: u64, reply: &[u8]) {
+        let is_refusal = || reply.starts_with(b"-NOQUORUM") || reply.starts_with(b"-TRYAGAIN");
+        if self.remove_sent(slot) && !is_refusal() {
+            (self.executed, self.stall) = (self.executed.max(slot), None);
+        }
+    }
+
+    pub(crate) fn keep(&mut self, slot: u64, request: Unsent) {
+        self.unsent.insert(slot, request);
+    }
+
+    #[inline]
+    pub(crate) fn first_unsent(&self) -> Option<u64> {
+        self.unsent.keys().next().copied()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.sent.len() + self.unsent.len() + self.messages.len()
+    }
+
+    /// Counts the requests and messages after `slot` that wait for their turn.
+    pub(crate) fn held_after(&self, slot: u64) -> usize {
+        self.unsent.range(slot..).count() + self.messages.iter().filter(|it| it.0 > slot).count()
+    }
+
+    pub(crate) fn pop_unsent(&mut self) -> Option<(u64, Unsent)> {
+        self.unsent.pop_first()
+    }
+
+    /// Makes plain commands of the bounded reads, which are always the last unsent requests. Returns
+    /// whether there were some, and no others.
+    pub(crate) fn promote_reads(&mut self, mut on_each: impl FnMut(ShardId)) -> bool {
+        for request in self.unsent.values_mut().rev() {
+            let (Body::Stale(read), &Route::Shard(shard)) = (&request.body, &request.route) else {
+                return false;
+            };
+            (request.body, request.route) = (Body::Command(read.args.clone()), Route::Usual);
+            on_each(shard);
+        }
+        !self.unsent.is_empty()
+    }
+
+    pub(crate) fn keep_message(&mut self, slot: u64, args: Args) {
+        self.messages.push_back((slot, args));
+    }
+
+    /// Takes the message with this reply id.
+    pub(crate) fn pop_message(&mut self, slot: u64) -> Option<Args> {
+        self.messages.pop_front_if(|(first, _)| *first == slot).map(|(_, args)| args)
+    }
+
+    /// Decides on the unsent request `slot`, whose turn has come. Each gets at least one attempt.
+    pub(crate) fn turn_of(&mut self, slot: u64, now: Millis, timeout_ms: Millis) -> Turn {
+        if slot < self.executed {
+            return Turn::Overtaken;
+        }
+        let stall = self.stall.get_or_insert(Stall { since: now, slot, attempts: 0, last: now });
+        if stall.slot != slot {
+            // Requests that arrive after a pause do not inherit the wait of earlier ones.
+            let since = if now > stall.last + timeout_ms { now } else { stall.since };
+            *stall = Stall { since, slot, attempts: 0, last: now };
+        }
+        if stall.attempts >= QUICK_RETURNS_MAX && now >= stall.since + timeout_ms {
+            return Turn::Late;
+        } else if stall.attempts >= QUICK_RETURNS_MAX && now < stall.last + RETRY_MS {
+            return Turn::WaitUntil(stall.last + RETRY_MS);
+        }
+        (stall.attempts, stall.last) = (stall.attempts + 1, now);
+        Turn::Send
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_keeps_returning_backs_off_and_times_out() {
+        let mut pipeline = Pipeline::default();
+        (0..QUICK_RETURNS_MAX).for_each(|_| assert_eq!(pipeline.turn_of(1, 0, 100), Turn::Send));
+        assert_eq!(pipeline.turn_of(1, 1, 100), Turn::WaitUntil(RETRY_MS));
+        assert_eq!(pipeline.turn_of(1, RETRY_MS, 100), Turn::Send);
+        assert_eq!(pipeline.turn_of(1, 100, 100), Turn::Late);
+        assert_eq!(pipeline.turn_of(2, 100, 100), Turn::Send);
+    }
+
+    #[test]
+    fn only_a_request_that_may_have_executed_overtakes() {
+        let mut pipeline = Pipeline::default();
+        (1..=3).for_each(|slot| pipeline.on_sent(slot, Target::default()));
+        assert!(pipeline.remove_sent(1));
+        pipeline.on_reply(3, b"-NOQUORUM no leader\r\n");
+        assert_eq!(pipeline.turn_of(1, 0, 100), Turn::Send);
+        pipeline.on_reply(2, b"-UNKNOWN 1-2-3\r\n");
+        assert_eq!(pipeline.turn_of(1, 0, 100), Turn::Overtaken);
+    }
+}

@@ -1,0 +1,197 @@
+//! A batch: requests that execute in sequence and commit as one distributed transaction.
+
+use crate::protocol::peer::message::Hold;
+use crate::protocol::peer::stale::Shown;
+use crate::protocol::plan::{Division, Part, Replies};
+use crate::protocol::request::{Args, BatchClients, BatchId, PendingRequest};
+use quorate_base::{Millis, ShardId};
+use quorate_data::prepared::TransactionId;
+use quorate_data::watchers::Author;
+use quorate_resp::Proto;
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Stands for the coordinator in a plan, as the source of the replies to `PUBLISH` and the like.
+pub(crate) const AT_DECISION: ShardId = ShardId::MAX;
+
+/// A client's command or transaction at its coordinator.
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) asked: PendingRequest,
+    pub(crate) exec: bool,
+    pub(crate) part: Part,
+    pub(crate) class: Class,
+    /// The hash of its connection, if it must keep that connection's order.
+    pub(crate) sender: Option<u64>,
+    /// The place hashes of the keys that it is known to use.
+    pub(crate) keys: SmallVec<[u64; 2]>,
+    /// The shards of the keys that it names.
+    pub(crate) shards: SmallVec<[ShardId; 4]>,
+    pub(crate) bytes: usize,
+    pub(crate) is_script: bool,
+    /// It would execute at its own shard's leader, had it not followed another request here.
+    pub(crate) is_plain: bool,
+    /// What earlier attempts have found that it needs.
+    pub(crate) needs: Needs,
+    pub(crate) since: Millis,
+    /// When its gateway last heard of it.
+    pub(crate) reported_at: Millis,
+    pub(crate) retry_at: Millis,
+    pub(crate) attempts: u32,
+}
+
+/// What scripts use without declaring it.
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    pub(crate) keys: BTreeSet<Vec<u8>>,
+    /// The shards whose keys they list.
+    pub(crate) shards: BTreeSet<ShardId>,
+}
+
+/// What the members of a batch have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Class {
+    pub(crate) access: Access,
+    pub(crate) uses_read_set: bool,
+    pub(crate) cohort: Cohort,
+    pub(crate) proto: Proto,
+    pub(crate) author: Option<Author>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Access {
+    /// Reads, and validates the versions in a second round.
+    Optimistic,
+    /// The same, and keeps writers away in between.
+    Held,
+    Write,
+}
+
+/// Which other requests a request may share a batch with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cohort {
+    Any,
+    /// Only those that also need a shard which is slow to answer.
+    Stalled,
+    /// None, because it may have made a batch fail.
+    Alone,
+}
+
+impl Class {
+    /// Whether a batch of this class can execute a request of the `other`.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        let Self { access, uses_read_set, .. } = self;
+        access >= other.access
+            && uses_read_set >= other.uses_read_set
+            && self == Self { access, uses_read_set, ..other }
+    }
+}
+
+/// What a batch waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The versions of watched keys.
+    Watching,
+    /// The replies to reads, or a read set.
+    Fetching,
+    /// The reply to a command over all keys.
+    Listing,
+    /// The votes of the shards that it changes.
+    Preparing,
+    /// The versions in the shards that it has only read.
+    Validating,
+    /// The end of a leadership transfer.
+    Deciding,
+    /// The commit of its decision.
+    Committing,
+    /// See [`Coordinator::linger`](super::Coordinator::linger).
+    Lingering { until: Millis, arrivals: u64 },
+}
+
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(crate) id: TransactionId,
+    pub(crate) class: Class,
+    pub(crate) clients: BatchClients,
+    /// Empty once it is decided.
+    pub(crate) members: Vec<Member>,
+    /// The initial number of members.
+    pub(crate) size: usize,
+    pub(crate) claims: Vec<u64>,
+    pub(crate) stage: Stage,
+    pub(crate) started_at: Millis,
+    /// When the current stage began, and the shards that have yet to answer in it.
+    pub(crate) asked_at: Millis,
+    pub(crate) missing: BTreeSet<ShardId>,
+    /// How often its scripts have shown that they need more.
+    pub(crate) rounds: u32,
+    /// One step for each command of each member.
+    pub(crate) division: Division,
+    /// Server commands, which execute with the decision.
+    pub(crate) at_decision: Vec<Args>,
+    /// Each shard's latest answer to a fetch.
+    pub(crate) fetched: BTreeMap<ShardId, Vec<u8>>,
+    pub(crate) replies: Replies,
+    pub(crate) held: BTreeMap<ShardId, Hold>,
+    /// The shards that were asked to prepare.
+    pub(crate) prepared: BTreeSet<ShardId>,
+    /// The place hashes of the keys that have changed since an optimistic read.
+    pub(crate) changed: BTreeSet<u64>,
+    pub(crate) shown: BTreeMap<ShardId, Shown>,
+}
+
+impl Batch {
+    pub(crate) fn new(
+        id: TransactionId,
+        (class, members): (Class, Vec<Member>),
+        clients: BatchClients,
+        claims: Vec<u64>,
+        now: Millis,
+    ) -> Self {
+        Self {
+            id,
+            class,
+            clients,
+            size: members.len(),
+            members,
+            claims,
+            stage: Stage::Watching,
+            started_at: now,
+            asked_at: now,
+            missing: BTreeSet::new(),
+            rounds: 0,
+            division: Division::default(),
+            at_decision: Vec::new(),
+            fetched: BTreeMap::new(),
+            replies: Replies::new(),
+            held: BTreeMap::new(),
+            prepared: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            shown: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn name(&self) -> BatchId {
+        BatchId { coordinator: self.id.coordinator, number: self.id.request.number }
+    }
+
+    pub(crate) fn begin_stage(&mut self, stage: Stage, now: Millis) {
+        assert!(self.missing.is_empty(), "a stage ends when all shards have answered");
+        (self.stage, self.asked_at) = (stage, now);
+    }
+
+    /// Returns the hold that its reads take in a shard.
+    pub(crate) fn hold_in(&self, shard: ShardId) -> Hold {
+        let least = if self.class.access > Access::Optimistic { Hold::Keys } else { Hold::Nothing };
+        self.held.get(&shard).map_or(least, |hold| least.max(*hold))
+    }
+
+    /// Returns the watched keys of all members.
+    pub(crate) fn watched(&self) -> impl Iterator<Item = &(Vec<u8>, bool, u64)> {
+        self.members.iter().flat_map(|member| &member.part.watched)
+    }
+
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &Args> {
+        self.members.iter().flat_map(|member| &member.part.commands)
+    }
+}

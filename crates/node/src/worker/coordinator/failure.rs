@@ -1,0 +1,213 @@
+//! Decides what becomes of the members of a batch that cannot commit. Sharing a batch never fails a
+//! request: an error is final only for one that has run alone.
+
+use super::{decision, end, state};
+use crate::distributed_txn::coordinator::batch::{Access, Batch, Cohort, Member, Needs};
+use crate::executor::Done;
+use crate::protocol::peer::answer::{MORE_KEYS, MOVED, contended};
+use crate::protocol::peer::message::Hold;
+use crate::protocol::replies;
+use crate::worker::Worker;
+use quorate_base::codec::put_bytes;
+use quorate_base::rare::RarePath;
+use quorate_base::{Millis, ShardId};
+use quorate_data::requests::RequestState;
+use std::collections::BTreeSet;
+
+/// Attempts that follow each other without a pause.
+/// At the bound: each further one is delayed, or goes to the coordinator that it conflicts with.
+const QUICK_ATTEMPTS_MAX: u32 = 3;
+
+const RETRY_MS: Millis = 20;
+
+/// Why a batch does not commit.
+pub(super) enum Failure {
+    /// A version has changed, or a participant has lost the batch's state.
+    Conflict,
+    /// It may not wait for a batch of this coordinator, which has the keys with these place hashes.
+    Contended((ShardId, Vec<u64>)),
+    /// Keys are migrating, from this shard if it is known.
+    Moved(Option<ShardId>),
+    /// An error reply, and the shard that gave it.
+    Error(Option<ShardId>, Vec<u8>),
+    /// Some shards take long to answer.
+    Stalled,
+    /// Its scripts together would block the worker for too long.
+    TooSlow,
+    /// A member's request id can no longer execute.
+    Voided,
+    /// The coordinator's shard is being merged away.
+    Ending,
+    /// Only the client's node can execute it: it uses an eventual shard, or a residency rule says so.
+    Unsupported,
+}
+
+/// What becomes of one member.
+pub(super) enum Fate {
+    Stay,
+    /// Back to the front of the queue.
+    Retry,
+    Done {
+        reply: Vec<u8>,
+        is_write: bool,
+    },
+    BrokenWatch,
+    Refused(Vec<u8>),
+    /// Back to its client's node, with this answer.
+    Returned(Vec<u8>),
+}
+
+/// Rolls a batch back, and retries, returns or refuses its members.
+pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
+    let (own, now, is_alone) =
+        (batch.id.coordinator, worker.turn.now.mono, batch.members.len() == 1);
+    remember_needs(worker, &mut batch);
+    let missing = std::mem::take(&mut batch.missing);
+    let mut voided = BTreeSet::new();
+    if matches!(failure, Failure::Voided) {
+        let ids = batch.members.iter().filter_map(|member| member.asked.name).map(|(id, _)| id);
+        voided.extend(ids.filter(|id| worker.shards.db.shard(own).fate(*id) != RequestState::New));
+    }
+    let is_named = |member: &Member| match failure {
+        Failure::Contended((_, keys)) => member.keys.iter().any(|key| keys.contains(key)),
+        Failure::Moved(Some(shard)) | Failure::Error(Some(shard), _) => {
+            member.shards.contains(shard)
+        }
+        Failure::Stalled => member.shards.iter().any(|shard| missing.contains(shard)),
+        Failure::Voided => member.asked.name.is_some_and(|(id, _)| voided.contains(&id)),
+        _ => false,
+    };
+    let suspects_all = !batch.members.iter().any(is_named);
+    // Nothing can be logged during a leadership transfer, so the next attempt has to fail again.
+    let can_answer = worker.shards.may_execute(own);
+    worker.turn.mark(match failure {
+        Failure::Contended((other, _)) if *other != own => RarePath::TransactionHandedOver,
+        Failure::Moved(_) | Failure::Ending => RarePath::TransactionMoved,
+        _ => RarePath::TransactionBusy,
+    });
+    dissolve(worker, batch, |member| {
+        let is_suspect = suspects_all || is_named(member);
+        member.attempts += 1;
+        let is_weary = member.attempts >= QUICK_ATTEMPTS_MAX;
+        match failure {
+            _ if !can_answer => {}
+            Failure::Contended((other, _)) if *other != own && (is_suspect || is_weary) => {
+                return Fate::Returned(contended(*other, &[]));
+            }
+            Failure::Ending => return Fate::Returned(vec![MOVED]),
+            _ if !is_suspect => return Fate::Retry,
+            Failure::Voided => return Fate::Returned(vec![MOVED]),
+            Failure::Moved(_) | Failure::Error(..) if member.is_plain => {
+                return Fate::Returned(vec![MOVED]);
+            }
+            Failure::Error(_, reply) if is_alone => return Fate::Refused(reply.clone()),
+            Failure::Unsupported if is_alone => return Fate::Returned(unsupported(member)),
+            Failure::Error(..) | Failure::Unsupported => {
+                (member.class.cohort, member.needs) = (Cohort::Alone, Needs::default());
+                return Fate::Retry;
+            }
+            Failure::Stalled => member.class.cohort = Cohort::Stalled,
+            Failure::Conflict => member.class.access = member.class.access.max(Access::Held),
+            Failure::Moved(_) => member.retry_at = now + RETRY_MS,
+            Failure::Contended(_) | Failure::TooSlow => {}
+        }
+        if is_weary {
+            member.retry_at = now + RETRY_MS;
+        }
+        Fate::Retry
+    });
+}
+
+/// Lets the next attempt claim from the start what this one has discovered. It would otherwise lose
+/// again to the batches that start meanwhile.
+fn remember_needs(worker: &Worker, batch: &mut Batch) {
+    let Some(whole) = &mut batch.division.whole else { return };
+    let at = batch.members.iter().position(|member| member.is_script).unwrap_or(0);
+    let member = &mut batch.members[at];
+    let new = whole.more.difference(&member.needs.keys);
+    member.keys.extend(new.map(|key| worker.shards.db.map().place(key).hash));
+    member.needs.keys = std::mem::take(&mut whole.more);
+    let listed = batch.held.iter().filter(|(_, hold)| **hold == Hold::Shard);
+    member.needs.shards = listed.map(|(shard, _)| *shard).collect();
+}
+
+/// The answer that makes the client's node execute a request itself.
+fn unsupported(member: &Member) -> Vec<u8> {
+    if member.asked.sequence.is_none() {
+        return vec![MOVED];
+    }
+    let mut answer = vec![MORE_KEYS];
+    member.needs.keys.iter().for_each(|key| put_bytes(&mut answer, key));
+    answer
+}
+
+/// Rolls a batch back, and gives each member its fate.
+pub(super) fn dissolve(
+    worker: &mut Worker,
+    mut batch: Batch,
+    fate: impl FnMut(&mut Member) -> Fate,
+) {
+    sort_out(worker, &mut batch, fate);
+    assert!(batch.members.is_empty(), "a member stays in a batch that has ended");
+    end(worker, &mut batch);
+}
+
+/// Gives each member its fate, except that none overtakes an earlier one of its connection.
+pub(super) fn sort_out(
+    worker: &mut Worker,
+    batch: &mut Batch,
+    mut fate: impl FnMut(&mut Member) -> Fate,
+) {
+    let (shard, now) = (batch.id.coordinator, worker.turn.now.mono);
+    let (mut retried, mut delayed, mut returned) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    for mut member in std::mem::take(&mut batch.members) {
+        let (asked, sender) = (member.asked, member.asked.sender());
+        let fate = match fate(&mut member) {
+            _ if sender.is_some_and(|it| returned.contains(&it)) => Fate::Returned(vec![MOVED]),
+            Fate::Returned(answer) => Fate::Returned(answer),
+            _ if sender.is_some_and(|it| delayed.contains(&it)) => Fate::Retry,
+            fate => fate,
+        };
+        if !matches!(fate, Fate::Stay | Fate::Retry) {
+            state(worker, shard).dismiss(&member, matches!(fate, Fate::Done { .. }).then_some(now));
+        }
+        match fate {
+            Fate::Stay => batch.members.push(member),
+            Fate::Retry => {
+                delayed.extend(sender);
+                retried.push(member);
+            }
+            Fate::Done { reply, is_write } => decision::answer(worker, &member, reply, is_write),
+            Fate::BrokenWatch
+                if asked.name.is_some_and(|(id, _)| {
+                    worker.shards.db.shard(shard).fate(id) != RequestState::New
+                }) =>
+            {
+                returned.extend(sender);
+                worker.give_back(asked, vec![MOVED]);
+            }
+            Fate::BrokenWatch => {
+                worker.shards.touch(&mut worker.turn, shard);
+                let reply = replies::nil(member.class.proto);
+                worker.finish(asked, Done { reply, changed: false, observed: 0 });
+            }
+            Fate::Refused(reply) => worker.refuse_part(asked, reply),
+            Fate::Returned(answer) => {
+                returned.extend(sender);
+                worker.give_back(asked, answer);
+            }
+        }
+    }
+    if !returned.is_empty() {
+        let follows =
+            |member: &Member| member.asked.sender().is_some_and(|it| returned.contains(&it));
+        for member in state(worker, shard).take_queued(follows) {
+            state(worker, shard).dismiss(&member, None);
+            worker.give_back(member.asked, vec![MOVED]);
+        }
+    }
+    if !retried.is_empty() {
+        state(worker, shard).requeue(retried);
+        worker.shards.mark_ready(shard);
+    }
+}

@@ -1,0 +1,469 @@
+//! The rounds of requests in which a batch reads, locks and validates.
+//!
+//! ```text
+//!           ┌─ divisible writes ──────────────────┐
+//!  [watch] ─┼─ read set: fetch ⇄ execute ⇄ list ──┴─▶ prepare ─┬─▶ [validate] ─▶ decide
+//!           └─ divisible reads: fetch ─────────────────────────┘
+//! ```
+
+use super::failure::{self, Failure, Fate};
+use super::{Step, state};
+use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
+use crate::distributed_txn::driver::{args_of, begins_with, replies_of, tokens_of};
+use crate::distributed_txn::read_set::{
+    ADOPT, Executed, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS, WIDENED_MAX,
+};
+use crate::distributed_txn::script_batches::Stopwatch;
+use crate::protocol::message::Requested;
+use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, MOVED, TOKENS, contender};
+use crate::protocol::peer::message::{Body, Hold};
+use crate::protocol::peer::stale::Shown;
+use crate::protocol::plan::{self, Division, Part, Whole};
+use crate::protocol::replies;
+use crate::protocol::request::{Args, InternalRequest, Origin};
+use crate::residency::admission::RuleCheck;
+use crate::worker::atomic_unit::abort_text;
+use crate::worker::command::Command;
+use crate::worker::dispatch::ShardList;
+use crate::worker::routing::has_key_patterns;
+use crate::worker::{Worker, listings};
+use quorate_base::ShardId;
+use quorate_base::codec::Reader;
+use quorate_base::rare::RarePath;
+use quorate_data::command::flag;
+use quorate_data::db::READ_SET_TOO_LARGE;
+use quorate_data::prepared::PREPARED_BYTES_MAX;
+use std::collections::{BTreeMap, BTreeSet};
+
+fn refuse(text: &str) -> Step {
+    Step::Abort(Failure::Error(None, replies::error(text)))
+}
+
+fn ask(worker: &mut Worker, batch: &mut Batch, shard: ShardId, body: Body) {
+    batch.missing.insert(shard);
+    let internal = InternalRequest::Batch { batch: batch.name(), shard, clients: batch.clients };
+    let (origin, proto) =
+        (Origin::InternalRequest { worker: worker.id, internal }, batch.class.proto);
+    worker.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
+}
+
+fn fetch(worker: &mut Worker, batch: &mut Batch, shard: ShardId) {
+    let (hold, part) = (batch.hold_in(shard), batch.division.parts.get(&shard).cloned());
+    if hold > Hold::Nothing {
+        batch.held.insert(shard, hold);
+    }
+    ask(worker, batch, shard, Body::Fetch { id: batch.id, hold, part: part.unwrap_or_default() });
+}
+
+/// Returns `next` if no shard was asked.
+fn await_answers(batch: &Batch, next: Step) -> Step {
+    if batch.missing.is_empty() { next } else { Step::Wait }
+}
+
+/// Returns a division that has only the watched keys.
+fn divide_watched(worker: &Worker, batch: &Batch) -> Division {
+    let mut division = Division::default();
+    for watched in batch.watched() {
+        let shard = worker.shards.db.map().place(&watched.0).shard;
+        division.parts.entry(shard).or_default().watched.push(watched.clone());
+    }
+    division
+}
+
+/// Starts a batch by holding its watched keys, so that a broken `WATCH` fails only its own member.
+pub(super) fn begin(worker: &mut Worker, batch: &mut Batch) -> Step {
+    batch.division = divide_watched(worker, batch);
+    if !worker.topology.are_strong(batch.division.parts.keys().copied()) {
+        return Step::Abort(Failure::Unsupported);
+    }
+    Vec::from_iter(batch.division.parts.keys().copied())
+        .into_iter()
+        .for_each(|it| fetch(worker, batch, it));
+    await_answers(batch, Step::Plan)
+}
+
+pub(super) fn on_answer(
+    worker: &mut Worker,
+    batch: &mut Batch,
+    shard: ShardId,
+    mut answer: Vec<u8>,
+) -> Step {
+    match (batch.stage, answer.first().copied()) {
+        (Stage::Watching | Stage::Fetching, Some(LOOKED)) | (Stage::Preparing, Some(HELD)) => {
+            let Some(shown) = Shown::split_from(shard, &mut answer) else { return refuse(INVALID) };
+            let known = batch.shown.entry(shard).or_insert(shown);
+            (known.index, known.time) = (known.index.max(shown.index), known.time.max(shown.time));
+            match batch.stage {
+                Stage::Preparing => _ = batch.replies.insert(shard, replies_of(&answer, false)),
+                _ => _ = batch.fetched.insert(shard, answer),
+            }
+        }
+        (Stage::Validating, Some(TOKENS)) if is_unchanged(batch, shard, &answer[1..]) => {
+            batch.held.remove(&shard);
+        }
+        (Stage::Validating, Some(TOKENS)) if batch.class.access == Access::Optimistic => {
+            note_changes(worker, batch, shard, &answer[1..]);
+        }
+        (_, Some(MOVED)) => return Step::Abort(Failure::Moved(Some(shard))),
+        (_, Some(BUSY | CHANGED | TOKENS)) => return Step::Abort(Failure::Conflict),
+        _ if answer.starts_with(b"-UNKNOWN") => return Step::Abort(Failure::Conflict),
+        (_, Some(b'-')) => return Step::Abort(Failure::Error(Some(shard), answer)),
+        _ => {
+            return contender(&answer)
+                .map_or_else(|| refuse(INVALID), |it| Step::Abort(Failure::Contended(it)));
+        }
+    }
+    batch.missing.remove(&shard);
+    match batch.stage {
+        _ if !batch.missing.is_empty() => Step::Wait,
+        Stage::Watching => check_watches(worker, batch),
+        Stage::Fetching if batch.division.whole.is_some() => Step::Execute,
+        Stage::Fetching => {
+            let replies =
+                batch.fetched.iter().map(|(shard, seen)| (*shard, replies_of(seen, true)));
+            batch.replies = replies.collect();
+            Step::Validate
+        }
+        Stage::Preparing => Step::Validate,
+        _ => Step::Decide,
+    }
+}
+
+/// Decodes the existence and version of consecutive keys.
+fn versions(tokens: &[u8]) -> impl Iterator<Item = (bool, u64)> {
+    let mut reader = Reader::new(tokens);
+    std::iter::from_fn(move || Some((reader.u8()? == 1, reader.varint()?)))
+}
+
+/// Answers the members whose watched keys have changed, and defers those whose keys an earlier member
+/// may change.
+fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
+    let mut current = BTreeMap::new();
+    for (shard, part) in std::mem::take(&mut batch.division.parts) {
+        let keys = part.watched.into_iter().map(|(key, ..)| key);
+        current.extend(keys.zip(versions(tokens_of(&batch.fetched[&shard]))));
+    }
+    batch.fetched.clear();
+    let (commands, can_answer) =
+        (worker.commands.clone(), worker.shards.may_execute(batch.id.coordinator));
+    let (mut written, mut writes_any, mut senders) = (BTreeSet::new(), false, BTreeSet::new());
+    failure::sort_out(worker, batch, |member: &mut Member| {
+        let mut watched = member.part.watched.iter();
+        if watched.any(|(key, live, token)| current.get(key) != Some(&(*live, *token))) {
+            // An answer would overtake the connection's earlier requests.
+            let is_first = member.sender.is_none_or(|sender| !senders.contains(&sender));
+            return if is_first && can_answer { Fate::BrokenWatch } else { Fate::Retry };
+        } else if member.part.watched.iter().any(|(key, ..)| writes_any || written.contains(key)) {
+            return Fate::Retry;
+        }
+        senders.extend(member.sender);
+        for args in &member.part.commands {
+            let Some(command @ Command::Data(_)) = commands.get(args.first()) else { continue };
+            if command.flags() & flag::WRITES != 0 {
+                writes_any |= command.is(flag::SCRIPT) || has_key_patterns(&commands, args);
+                commands.for_each_key_of(args, |key| _ = written.insert(key.to_vec()));
+            }
+        }
+        Fate::Stay
+    });
+    if batch.members.is_empty() { Step::End } else { Step::Plan }
+}
+
+/// Divides the commands among their shards, or plans a read set if one of them is indivisible.
+pub(super) fn plan(worker: &mut Worker, batch: &mut Batch) -> Step {
+    let Some(mut division) = divide(worker, batch).filter(|_| !batch.class.uses_read_set) else {
+        let (watched, commands) =
+            (batch.watched().cloned().collect(), batch.commands().cloned().collect());
+        let more =
+            batch.members.iter().flat_map(|member| member.needs.keys.iter().cloned()).collect();
+        let listed = batch.members.iter().flat_map(|member| &member.needs.shards);
+        let listed = Vec::from_iter(listed.copied().filter(|it| is_listable(worker, *it)));
+        batch.division = Division::default();
+        return fetch_read_set(
+            worker,
+            batch,
+            Whole { exec: true, watched, commands, more, ..Whole::default() },
+            &listed,
+        );
+    };
+    batch.at_decision = division.parts.remove(&AT_DECISION).unwrap_or_default().commands;
+    batch.division = division;
+    if let Err(failure) = check_placement(worker, batch) {
+        return Step::Abort(failure);
+    }
+    if batch.division.writes {
+        let parts = batch.division.parts.extract_if(.., |_, part| !part.commands.is_empty());
+        let parts = parts.collect();
+        return prepare(worker, batch, parts);
+    }
+    batch.begin_stage(Stage::Fetching, worker.turn.now.mono);
+    Vec::from_iter(batch.division.parts.keys().copied())
+        .into_iter()
+        .for_each(|it| fetch(worker, batch, it));
+    await_answers(batch, Step::Decide)
+}
+
+fn divide(worker: &mut Worker, batch: &Batch) -> Option<Division> {
+    let mut division = divide_watched(worker, batch);
+    division.plan.exec = true;
+    for args in batch.commands() {
+        let step = match worker.commands.get(args.first()) {
+            Some(Command::Data(spec)) => worker.divide(&mut division, spec, &args.slices()).ok()?,
+            _ => plan::Step::Whole(division.add(AT_DECISION, args.clone())),
+        };
+        division.plan.steps.push(step);
+    }
+    Some(division)
+}
+
+/// Checks that all shards are strong, and that residency rules allow the batch for each client's node
+/// and for this coordinator.
+fn check_placement(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
+    let division = &batch.division;
+    if !worker.topology.are_strong(division.parts.keys().copied()) {
+        return Err(Failure::Unsupported);
+    }
+    let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) else { return Ok(()) };
+    let peers = batch.members.iter().map(|member| member.asked.reply_to.peer());
+    // Server commands name channels.
+    let mut all = Division {
+        parts: division.parts.clone(),
+        whole: division.whole.clone(),
+        ..Division::default()
+    };
+    all.parts
+        .insert(AT_DECISION, Part { watched: Vec::new(), commands: batch.at_decision.clone() });
+    for peer in BTreeSet::from_iter(peers.chain([None])) {
+        let rules = peer.map_or(rules, |node| rules.of_peer(node));
+        rules
+            .check_transaction(&all)
+            .map_err(|text| Failure::Error(None, replies::error(&text)))?;
+    }
+    let coordinator = batch.id.coordinator;
+    let is_allowed =
+        division.parts.contains_key(&coordinator) || rules.may_coordinate(coordinator, &all);
+    if is_allowed { Ok(()) } else { Err(Failure::Unsupported) }
+}
+
+// --- read sets -------------------------------------------------------------------------------
+
+fn is_listable(worker: &Worker, shard: ShardId) -> bool {
+    worker.shards.db.map().user_shards().any(|it| it == shard)
+        && worker.topology.are_strong([shard].into_iter())
+}
+
+/// Fetches what the batch lacks of a read set, and holds the shards `listed` as a whole.
+fn fetch_read_set(
+    worker: &mut Worker,
+    batch: &mut Batch,
+    whole: Whole,
+    listed: &[ShardId],
+) -> Step {
+    let division = match worker.driver().plan_read_set(whole) {
+        Ok(division) => division,
+        Err(text) => return refuse(&text),
+    };
+    let old = std::mem::replace(&mut batch.division, division);
+    if let Err(failure) = check_placement(worker, batch) {
+        return Step::Abort(failure);
+    }
+    batch.begin_stage(Stage::Fetching, worker.turn.now.mono);
+    batch.held.extend(listed.iter().map(|shard| (*shard, Hold::Shard)));
+    let grown =
+        batch.division.parts.iter().filter(|(shard, part)| old.parts.get(shard) != Some(part));
+    let shards = BTreeSet::from_iter(grown.map(|(shard, _)| shard).chain(listed).copied());
+    shards.into_iter().for_each(|shard| fetch(worker, batch, shard));
+    await_answers(batch, Step::Execute)
+}
+
+/// Executes all commands on the read set.
+pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
+    let (map, parts) = (worker.shards.db.map(), &batch.division.parts);
+    for (shard, part) in parts {
+        if worker.commands.keys_of_part(part).iter().any(|key| map.place(key).shard != *shard) {
+            return Step::Abort(Failure::Moved(None));
+        } else if !begins_with(tokens_of(&batch.fetched[shard]), &part.watched) {
+            return Step::Abort(Failure::Conflict);
+        }
+    }
+    if let Some(step) = list(worker, batch) {
+        return step;
+    }
+    let copied = match batch.division.fetched(|shard| replies_of(&batch.fetched[&shard], true)) {
+        Ok(copied) => copied,
+        Err(reply) => return Step::Abort(Failure::Error(None, reply)),
+    };
+    let (is_shared, proto) = (batch.members.len() > 1, batch.class.proto);
+    let whole = batch.division.whole.as_mut().expect("it has a read set");
+    let stopwatch = Stopwatch::new(worker.config.script_watch.filter(|_| is_shared));
+    let Some(mut executed) = worker.execute_on_read_set(whole, (proto, false), copied, &stopwatch)
+    else {
+        return refuse(INVALID);
+    };
+    if is_shared {
+        worker.turn.mark(RarePath::ScriptsTogether);
+        state(worker, batch.id.coordinator).resize(stopwatch.is_quick());
+    }
+    if let Some(failure) = &executed.failure {
+        return refuse(&abort_text(batch.members[0].exec, failure));
+    } else if executed.replies.len() < whole.commands.len() {
+        return Step::Abort(Failure::TooSlow);
+    }
+    let lacks_listing = batch.division.missing_listing().is_some();
+    if !lacks_listing && executed.lacks.is_none() {
+        return commit(worker, batch, executed);
+    }
+    batch.rounds += 1;
+    if batch.rounds > WIDENED_MAX {
+        return refuse(if lacks_listing { TOO_MANY_PAGES } else { TOO_MANY_STEPS });
+    }
+    let whole = batch.division.whole.as_mut().expect("it has a read set");
+    let Some(MissingInputs { wanted, remote, bulky }) =
+        executed.lacks.take().filter(|_| !lacks_listing)
+    else {
+        // A loop over pages thus takes a logarithmic number of executions.
+        whole.pages_ahead = whole.listings.len() - 1;
+        return Step::Execute;
+    };
+    let is_tried = remote.values().any(|commands| !commands.is_empty());
+    worker.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
+    let mut whole = whole.clone();
+    whole.more.extend(wanted);
+    whole.bulky.extend(bulky);
+    whole.remote = remote;
+    fetch_read_set(worker, batch, whole, &[])
+}
+
+/// Holds the shards that the commands list, and then fetches a missing listing. Returns `None` if all
+/// listings are there.
+fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
+    let whole = batch.division.whole.as_mut().filter(|whole| !whole.listings.is_empty())?;
+    if batch.class.access == Access::Optimistic {
+        return Some(Step::Abort(Failure::Conflict));
+    }
+    let mut shards = ShardList::new();
+    for name in BTreeSet::from_iter(whole.listings.keys().map(|words| &words[0][..])) {
+        let (Some(Command::Data(spec)), mut some) = (worker.commands.get(name), ShardList::new())
+        else {
+            continue;
+        };
+        worker.shards_of(spec, &[name], &mut some);
+        shards.extend(some);
+    }
+    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+        // A listing omits the shards that its node may not see, so only the client's node can make it.
+        let peers = batch.members.iter().filter_map(|member| member.asked.reply_to.peer());
+        let mut all = peers.map(|node| rules.of_peer(node)).chain([rules]);
+        if all.any(|rules| {
+            shards.iter().any(|shard| rules.check_request(*shard, &Body::Probe).is_err())
+        }) {
+            return Some(Step::Abort(Failure::Unsupported));
+        }
+    }
+    shards
+        .retain(|shard| batch.held.get(shard) != Some(&Hold::Shard) && is_listable(worker, *shard));
+    if !shards.is_empty() {
+        whole.listings.values_mut().for_each(|reply| *reply = None);
+        let whole = whole.clone();
+        return Some(fetch_read_set(worker, batch, whole, &shards));
+    }
+    let words = batch.division.missing_listing()?;
+    listings::request(worker, InternalRequest::BatchListing(batch.name()), words);
+    batch.begin_stage(Stage::Listing, worker.turn.now.mono);
+    Some(Step::Wait)
+}
+
+pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) -> Step {
+    let recorded =
+        listings::record(&mut batch.division, reply).map_err(|it| Failure::Error(None, it));
+    if let Err(failure) = recorded.and_then(|()| check_placement(worker, batch)) {
+        return Step::Abort(failure);
+    }
+    match batch.division.missing_listing() {
+        Some(words) => {
+            listings::request(worker, InternalRequest::BatchListing(batch.name()), words);
+        }
+        None => return Step::Execute,
+    }
+    Step::Wait
+}
+
+/// Sends the effects of a complete execution to their shards, with the versions that it has read there.
+fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
+    if executed.effects.values().map(Vec::len).sum::<usize>() > PREPARED_BYTES_MAX {
+        return refuse(READ_SET_TOO_LARGE);
+    } else if batch.class.access == Access::Optimistic && !executed.effects.is_empty() {
+        // Its validation would wait for locks without a rank, while it has some.
+        return Step::Abort(Failure::Conflict);
+    }
+    let step = |reply: Result<Vec<u8>, usize>| {
+        reply.map_or_else(|at| plan::Step::Whole((AT_DECISION, at as u32)), plan::Step::Given)
+    };
+    batch.division.plan.steps = executed.replies.into_iter().map(step).collect();
+    batch.at_decision = executed.later;
+    let mut parts = BTreeMap::new();
+    for (shard, effects) in executed.effects {
+        let Some(part) = batch.division.parts.remove(&shard) else { return refuse(INVALID) };
+        let keys = worker.commands.keys_of_part(&part).into_iter();
+        let watched = keys.zip(versions(tokens_of(&batch.fetched[&shard])));
+        let watched = watched.map(|(key, (live, token))| (key, live, token)).collect();
+        parts.insert(shard, Part { watched, commands: vec![Args::new(&[ADOPT, &effects])] });
+    }
+    prepare(worker, batch, parts)
+}
+
+// --- locks and validation --------------------------------------------------------------------
+
+/// Locks the keys of `parts` in their logs. The division keeps the parts that are only read.
+fn prepare(worker: &mut Worker, batch: &mut Batch, parts: BTreeMap<ShardId, Part>) -> Step {
+    batch.begin_stage(Stage::Preparing, worker.turn.now.mono);
+    // A single valid command has a shortcut, and its failure aborts no `EXEC`.
+    let is_one_command = matches!(&batch.members[..], [only] if !only.exec && !only.is_plain);
+    let exec = !is_one_command && batch.division.whole.is_none();
+    for (shard, part) in parts {
+        batch.prepared.insert(shard);
+        ask(worker, batch, shard, Body::Prepare { id: batch.id, patient: true, exec, part });
+    }
+    await_answers(batch, Step::Validate)
+}
+
+/// Checks that what the batch has only read is unchanged, now that it has all its locks.
+pub(super) fn validate(worker: &mut Worker, batch: &mut Batch) -> Step {
+    batch.begin_stage(Stage::Validating, worker.turn.now.mono);
+    let is_optimistic = batch.class.access == Access::Optimistic;
+    if is_optimistic && batch.division.parts.len() == 1 && batch.rounds == 0 {
+        return Step::Decide;
+    }
+    let listed =
+        batch.held.iter().filter(|(_, hold)| **hold == Hold::Shard).map(|(shard, _)| shard);
+    for shard in BTreeSet::from_iter(batch.division.parts.keys().chain(listed).copied()) {
+        let keys = batch.division.parts.get(&shard).map(|part| worker.commands.keys_of_part(part));
+        let keys = args_of(&keys.unwrap_or_default());
+        let body =
+            if is_optimistic { Body::Watch(keys) } else { Body::Release { id: batch.id, keys } };
+        ask(worker, batch, shard, body);
+    }
+    await_answers(batch, Step::Decide)
+}
+
+fn is_unchanged(batch: &Batch, shard: ShardId, tokens: &[u8]) -> bool {
+    match (batch.division.parts.get(&shard), batch.fetched.get(&shard)) {
+        (None, _) => true,
+        (Some(_), Some(seen)) => tokens_of(seen) == tokens,
+        (Some(part), None) => begins_with(tokens, &part.watched),
+    }
+}
+
+/// Records which keys of an optimistic read have changed. For a while, their readers take holds at once.
+fn note_changes(worker: &mut Worker, batch: &mut Batch, shard: ShardId, tokens: &[u8]) {
+    let (now, hot) = (worker.turn.now.mono, &mut worker.cluster.hot_keys);
+    let keys = worker.commands.keys_of_part(&batch.division.parts[&shard]);
+    let mut current = versions(tokens);
+    for (key, before) in keys.iter().zip(versions(tokens_of(&batch.fetched[&shard]))) {
+        if current.next() != Some(before) {
+            let hash = worker.shards.db.map().place(key).hash;
+            batch.changed.insert(hash);
+            hot.note(now, hash, hot.coordinator(now, hash).unwrap_or(batch.id.coordinator));
+        }
+    }
+}

@@ -1,0 +1,532 @@
+//! At the client's worker: makes a connection's commands in strong spaces take effect in the order sent.
+//!
+//! One rule does that: **all requests that a connection has in flight go to one shard**, that of the
+//! first. Its leader executes them in order. It coordinates those that need other shards, in batches
+//! (`coordinator.rs`), so a pipeline takes a few commits whatever its keys.
+//!
+//! A leader that returns a request, because its keys have moved or are contended, returns the
+//! connection's later ones too. Once all are back, they are routed again.
+
+use super::command::Command;
+use super::dispatch::ShardList;
+use super::listings::needs_whole_keyspace;
+use super::routing::request_bytes;
+use super::{Worker, stale_reads};
+use crate::clients::conn::Conn;
+use crate::clients::pipeline::{Route, Target, Turn, Unsent};
+use crate::clients::shared_settings::PipelineOrder;
+use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
+use crate::gateway::{REQUEST_MS, extra_timeout_ms};
+use crate::migration::target::redirect_target;
+use crate::protocol::ids::{ConnId, home};
+use crate::protocol::message::{Message, Ordering, Requested, Returned};
+use crate::protocol::peer::answer::{MORE_KEYS, contender};
+use crate::protocol::peer::message::Body;
+use crate::protocol::plan::{Division, Step, Whole};
+use crate::protocol::replies;
+use crate::protocol::request::{Args, Origin};
+use crate::residency::admission::RuleCheck;
+use crate::server_commands::ServerSpec;
+use quorate_base::codec::Reader;
+use quorate_base::mutation::{self, Mutation};
+use quorate_base::rare::RarePath;
+use quorate_base::{Index, ShardId};
+use quorate_data::command::{Channels, KeyPositions, flag};
+use quorate_data::{Spec, database, timeout};
+use quorate_resp::Proto;
+use std::collections::BTreeSet;
+
+/// Server commands that neither see nor affect what earlier commands do.
+pub(super) const INDEPENDENT: [&str; 5] = ["discard", "echo", "multi", "ping", "select"];
+
+const OVERTAKEN: &str = "TRYAGAIN a later command of the pipeline has overtaken this one during a \
+     failover; it was not executed";
+
+const LATE: &str =
+    "TRYAGAIN the keys of this command are migrating or contended; it was not executed";
+
+/// What a command does while its connection has unanswered ones.
+pub(crate) enum Admission {
+    Proceed,
+    Wait,
+    /// It is not ordered and follows nothing that is, so `pipeline-order` decides.
+    Unordered,
+}
+
+/// Whether `pipeline-order` covers all commands in strong spaces.
+#[inline]
+pub(crate) fn orders_all(worker: &Worker) -> bool {
+    matches!(worker.clients.settings.order, PipelineOrder::Strong | PipelineOrder::Full)
+        && !mutation::active(Mutation::PipelineUnordered)
+}
+
+/// Whether a non-blocking request for these shards is ordered.
+#[inline]
+pub(crate) fn takes(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
+    !conn.is_trusted
+        && (orders_all(worker) || shards.len() > 1 || conn.pipeline.is_busy())
+        && may_coordinate(worker, shards)
+}
+
+/// Whether a coordinator can execute a transaction over these shards.
+#[inline]
+pub(crate) fn may_coordinate(worker: &Worker, shards: &[ShardId]) -> bool {
+    worker.topology.has_coordinators(&worker.links)
+        && worker.topology.are_strong(shards.iter().copied())
+}
+
+/// Decides, before a command is routed, whether it would overtake an earlier one.
+#[inline]
+pub(crate) fn admission(
+    worker: &Worker,
+    conn: &Conn,
+    command: Command,
+    args: &[&[u8]],
+) -> Admission {
+    let is_busy = conn.pipeline.is_busy();
+    let is_ordered = match command {
+        Command::Data(spec) if spec.has_keys() || spec.is(flag::SCRIPT) => {
+            can_order(worker, conn, spec, args)
+        }
+        Command::Data(spec) if needs_whole_keyspace(spec, args) => return Admission::Wait,
+        Command::Data(_) => false,
+        Command::Server(spec) if spec.is(flag::EXECUTES_QUEUED) => can_order_exec(worker, conn),
+        Command::Server(spec) if INDEPENDENT.contains(&spec.name) => return Admission::Proceed,
+        Command::Server(spec) => is_busy && can_publish_later(worker, spec),
+    };
+    if is_ordered
+        && (is_busy || orders_all(worker))
+        && worker.topology.has_coordinators(&worker.links)
+    {
+        Admission::Proceed
+    } else if is_busy {
+        Admission::Wait
+    } else {
+        Admission::Unordered
+    }
+}
+
+fn can_order(worker: &Worker, conn: &Conn, spec: &Spec, args: &[&[u8]]) -> bool {
+    let has_rules = RuleCheck::local(&worker.topology, &worker.commands).is_some();
+    if spec.wait.is_some() && timeout::of(spec, args).is_some() {
+        return false;
+    } else if !worker.topology.has_eventual && !has_rules {
+        return true;
+    }
+    let (mut positions, map) = (KeyPositions::new(), worker.shards.db.map());
+    let names_all = spec.key_positions(args, &mut positions) && !spec.names_database;
+    let keys = positions.iter().filter_map(|&at| args.get(at));
+    let shards = keys.map(|key| map.place(&database::key(conn.selected.inside, key)).shard);
+    names_all && !positions.is_empty() && worker.topology.are_strong(shards)
+}
+
+fn can_order_exec(worker: &Worker, conn: &Conn) -> bool {
+    let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
+    let mut data = queued.filter(|(command, _)| matches!(command, Command::Data(_))).peekable();
+    data.peek().is_some()
+        && (!worker.topology.has_eventual
+            || data.all(|(_, args)| {
+                let mut shards = ShardList::new();
+                worker.commands.for_each_key_of(args, |key| {
+                    shards.push(worker.shards.db.map().place(key).shard);
+                });
+                !shards.is_empty() && worker.topology.are_strong(shards.into_iter())
+            }))
+}
+
+fn can_publish_later(worker: &Worker, spec: &ServerSpec) -> bool {
+    // The other forms may redirect, or ask other nodes for their subscribers.
+    spec.channels == Channels::Published
+        && !spec.has_keys()
+        && !worker.clients.settings.covers_all_nodes
+}
+
+/// Holds a `PUBLISH` until the earlier commands are answered, without holding the later ones.
+pub(crate) fn publish_later(conn: &mut Conn, args: &[&[u8]]) {
+    let args = Args::new(args);
+    let slot = conn.output.reserve(args.memory_bytes());
+    conn.pipeline.keep_message(slot, args);
+}
+
+/// Holds a bounded read until the earlier commands are answered. Sent to the leader, it would make the
+/// next one wait in turn, and an endless pipeline would never read locally again.
+pub(crate) fn read_later(conn: &mut Conn, shard: ShardId, body: Body) {
+    let slot = conn.output.reserve(request_bytes(&body));
+    conn.pipeline.keep(slot, Unsent { proto: conn.proto, body, route: Route::Shard(shard) });
+}
+
+/// Turns the held bounded reads into ordered ones, so that a command behind them need not wait.
+fn order_reads(worker: &mut Worker, conn: &mut Conn) {
+    let are_first =
+        conn.pipeline.promote_reads(|shard| worker.stale_reader().count_pipelined(shard));
+    if are_first && conn.pipeline.target().is_some() {
+        send_unsent(worker, conn);
+    }
+}
+
+/// Sends a command or `EXEC` whose keys are in `shards`, or keeps it until it can be sent.
+#[inline]
+pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &[ShardId]) {
+    if conn.pipeline.first_unsent().is_some() {
+        order_reads(worker, conn);
+    }
+    let slot = conn.output.reserve(request_bytes(&body));
+    let mut request = Unsent { proto: conn.proto, body, route: Route::Usual };
+    if conn.pipeline.first_unsent().is_none() {
+        let target = match conn.pipeline.target() {
+            Some(target) => may_follow(worker, target, &mut request, shards).then_some(target),
+            None if conn.output.owed() == 1 => first_target(worker, &request, shards),
+            None => None,
+        };
+        if let Some(target) = target {
+            return send(worker, conn, slot, request, target, shards);
+        }
+    }
+    if let [shard] = shards
+        && shards_of(worker, &request.body).is_empty()
+    {
+        // A script without declared keys goes to the shard of one that it has tried to use.
+        request.route = Route::Shard(*shard);
+    }
+    conn.pipeline.keep(slot, request);
+    if conn.output.owed() == 1 {
+        worker.cluster.pipeline_retries.insert((worker.turn.now.mono, conn.id));
+    }
+}
+
+#[inline]
+fn send(
+    worker: &mut Worker,
+    conn: &mut Conn,
+    slot: u64,
+    request: Unsent,
+    target: Target,
+    shards: &[ShardId],
+) {
+    let (shard, Unsent { proto, body, route }) = (target.shard, request);
+    let is_first = conn.pipeline.target().is_none();
+    let is_local =
+        shards.iter().all(|own| *own == shard) || is_first && matches!(route, Route::Shard(_));
+    let body = if is_local { body.into_local() } else { body.into_transact() };
+    let ordering = Ordering { is_first, is_guest: !is_local && !shards.contains(&shard) };
+    conn.pipeline.on_sent(slot, target);
+    let to = home(shard, worker.config.workers);
+    if !conn.forwarded.contains(&to) {
+        conn.forwarded.push(to);
+    }
+    let origin = Origin::Slot { conn: conn.id, slot }.seen_from(worker.id, to);
+    let requested = Requested { shard, origin, proto, body };
+    if to == worker.id {
+        worker.on_ordered_request(requested, ordering);
+    } else {
+        worker.turn.send(to, Message::Ordered(Box::new(requested), ordering));
+    }
+}
+
+// --- choosing a shard ------------------------------------------------------------------------
+
+/// Returns the shards that a request is known to need, ascending.
+fn shards_of(worker: &mut Worker, body: &Body) -> ShardList {
+    let (mut all, mut some) = (ShardList::new(), ShardList::new());
+    for args in body.commands().iter().map(Args::slices) {
+        if let Some(Command::Data(spec)) = worker.commands.get(args[0]) {
+            worker.shards_of(spec, &args, &mut some);
+            all.extend(some.drain(..));
+        }
+    }
+    body.for_each_watched(|key| all.push(worker.shards.db.map().place(key).shard));
+    all.sort_unstable();
+    all.dedup();
+    all
+}
+
+/// Returns where a request goes that follows none, or `None` if that shard is not known here yet.
+#[inline]
+fn first_target(worker: &Worker, request: &Unsent, shards: &[ShardId]) -> Option<Target> {
+    let is_script =
+        |args: &Args| worker.commands.get(args.first()).is_some_and(|it| it.is(flag::SCRIPT));
+    let contended = match request.route {
+        Route::Shard(shard) => {
+            return ((shard as usize) < worker.shards.len())
+                .then_some(Target { shard, is_contended: false });
+        }
+        Route::Contended(shard) => Some(shard).filter(|it| may_host(worker, *it, shards)),
+        Route::Usual if worker.cluster.hot_keys.is_empty(worker.turn.now.mono) => None,
+        // Other commands on one shard merely wait for its locks.
+        Route::Usual if shards.len() > 1 || request.body.commands().iter().any(is_script) => {
+            hot_coordinator(worker, &request.body, shards)
+        }
+        Route::Usual | Route::Own | Route::Here(_) => None,
+    };
+    let shard = contended.unwrap_or_else(|| own_coordinator(worker, &request.body, shards));
+    Some(Target { shard, is_contended: contended.is_some() })
+}
+
+/// Whether a request can go to the shard of those in flight. If a contended key is in the way, its route
+/// says where it goes once they are answered.
+#[inline]
+fn may_follow(worker: &Worker, target: Target, request: &mut Unsent, shards: &[ShardId]) -> bool {
+    if shards == [target.shard] && !matches!(request.route, Route::Here(_)) {
+        return true;
+    }
+    let hot = hot_coordinator(worker, &request.body, shards);
+    if let Some(hot) =
+        hot.filter(|hot| *hot < target.shard || *hot > target.shard && !target.is_contended)
+    {
+        if matches!(request.route, Route::Usual | Route::Own) {
+            request.route = Route::Contended(hot);
+        }
+        return false;
+    }
+    !matches!(request.route, Route::Here(_))
+        && request_bytes(&request.body) <= BATCH_BYTES_MAX / 4
+        && shares_rule(worker, target.shard, shards)
+}
+
+/// Returns the coordinator for a request that is not part of a pipeline.
+pub(crate) fn coordinator_for(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
+    hot_coordinator(worker, body, shards).unwrap_or_else(|| own_coordinator(worker, body, shards))
+}
+
+/// Chooses among a request's own shards: one that this node leads, and always the same one, so that its
+/// requests share batches.
+#[inline]
+fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
+    match shards {
+        [] => {
+            let name = body.commands().first().map_or(&[][..], Args::first);
+            worker.shards.db.map().place(&database::key(database::split(name).0, b"")).shard
+        }
+        [only] => *only,
+        _ => {
+            let node = worker.links.node;
+            let local = shards.iter().filter(|shard| worker.route_to(**shard) == Some(node));
+            let nearest = local.min_by_key(|shard| !worker.shards.is_home(**shard));
+            *nearest.unwrap_or(&shards[node as usize % shards.len()])
+        }
+    }
+}
+
+fn hot_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> Option<ShardId> {
+    let (hot, now) = (&worker.cluster.hot_keys, worker.turn.now.mono);
+    if hot.is_empty(now) {
+        return None;
+    }
+    let mut lowest = None;
+    worker.commands.for_each_key(body, |key| {
+        let coordinator = hot.coordinator(now, worker.shards.db.map().place(key).hash);
+        lowest = coordinator.into_iter().chain(lowest).min();
+    });
+    lowest.filter(|shard| may_host(worker, *shard, shards))
+}
+
+/// Whether a shard that may be none of a request's own can coordinate it.
+fn may_host(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
+    worker.route_to(shard).is_some()
+        && worker.shards.db.map().space_of_shard(shard).is_some()
+        && worker.topology.are_strong([shard].into_iter())
+        && shares_rule(worker, shard, shards)
+}
+
+/// Whether a shard's nodes may see the keys in `shards`.
+fn shares_rule(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
+    let Some(map) = worker.topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
+        return true;
+    };
+    let rule = |shard| map.strict_space_of_shard(shard).map(|space| space.id);
+    map.rule_index.is_settled
+        && !shards.is_empty()
+        && shards.iter().all(|own| rule(*own) == rule(shard))
+}
+
+/// Steers later transactions on a request's keys to `coordinator`.
+pub(crate) fn note_contended(worker: &mut Worker, body: &Body, coordinator: ShardId) {
+    let (map, now) = (worker.shards.db.map(), worker.turn.now.mono);
+    worker.commands.for_each_key(body, |key| {
+        worker.cluster.hot_keys.note(now, map.place(key).hash, coordinator);
+    });
+}
+
+// --- returned requests -----------------------------------------------------------------------
+
+/// Takes back a request that has not executed. Its origin is relative to this worker.
+pub(crate) fn on_returned(worker: &mut Worker, mut returned: Returned) {
+    let (id, slot) = match returned.origin {
+        Origin::Remote { worker: to, .. } => {
+            returned.origin = returned.origin.seen_from(worker.id, to);
+            return worker.turn.send(to, Message::Returned(Box::new(returned)));
+        }
+        origin => origin.reply_id().expect("only clients send ordered requests"),
+    };
+    let Returned { proto, body, answer, .. } = returned;
+    let route = if let Some((coordinator, _)) = contender(&answer) {
+        note_contended(worker, &body, coordinator);
+        Route::Contended(coordinator)
+    } else if let Some(keys) = answer.strip_prefix(&[MORE_KEYS]) {
+        let mut reader = Reader::new(keys);
+        Route::Here(std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect())
+    } else if answer.is_empty() {
+        Route::Usual
+    } else {
+        redirect_target(&answer).map_or(Route::Own, Route::Shard)
+    };
+    let Some(client) = worker.clients.connected.get_mut(&id) else { return };
+    if client.conn.pipeline.remove_sent(slot) {
+        worker.turn.mark(RarePath::PipelineReturned);
+    }
+    client.conn.pipeline.keep(slot, Unsent { proto, body, route });
+    advance(worker, id);
+}
+
+pub(crate) fn tick(worker: &mut Worker) {
+    while let Some(&(at, id)) = worker.cluster.pipeline_retries.first()
+        && at <= worker.turn.now.mono
+    {
+        worker.cluster.pipeline_retries.pop_first();
+        advance(worker, id);
+    }
+}
+
+/// Continues a pipeline with the message or the unsent requests whose turn has come.
+pub(crate) fn advance(worker: &mut Worker, id: ConnId) {
+    let Some(conn) = worker.clients.connected.get_mut(&id).map(|client| &mut client.conn) else {
+        return;
+    };
+    let Some(slot) = conn.output.first_owed() else { return };
+    let origin = Origin::Slot { conn: id, slot };
+    if let Some(args) = conn.pipeline.pop_message(slot) {
+        let reply = publish(worker, id, &args);
+        return worker.turn.replies.push((origin, reply));
+    } else if conn.pipeline.target().is_some() || conn.pipeline.first_unsent() != Some(slot) {
+        return;
+    }
+    let timeout_ms = REQUEST_MS + extra_timeout_ms(worker.links.farthest_ms());
+    let refusal = match conn.pipeline.turn_of(slot, worker.turn.now.mono, timeout_ms) {
+        Turn::WaitUntil(at) => return worker.cluster.pipeline_retries.extend([(at, id)]),
+        Turn::Overtaken => OVERTAKEN,
+        Turn::Late => LATE,
+        Turn::Send => {
+            let mut client = worker.clients.connected.remove(&id).expect("it was just here");
+            let left = send_unsent(worker, &mut client.conn);
+            worker.put_back(client);
+            return left.into_iter().for_each(|request| execute_unordered(worker, origin, request));
+        }
+    };
+    conn.pipeline.pop_unsent();
+    worker.turn.replies.push((origin, replies::error(refusal)));
+}
+
+fn publish(worker: &mut Worker, client: ConnId, args: &Args) -> Vec<u8> {
+    let Some(Command::Server(spec)) = worker.commands.get(args.first()) else {
+        unreachable!("it is PUBLISH")
+    };
+    let mut conn = Conn::new(client, String::new(), String::new(), worker.turn.now.mono);
+    conn.in_exec = true;
+    worker.run_server_command(&mut conn, spec, &args.slices());
+    conn.output.take(|_| Index::MAX)
+}
+
+/// Sends the oldest unsent request and those that can follow it. Returns the oldest instead if no leader
+/// can order it.
+fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
+    // Unordered requests that a migration has parted may lie in between.
+    let has_gaps = conn.output.owed() > conn.pipeline.len();
+    while let Some((slot, mut request)) = conn.pipeline.pop_unsent() {
+        let shards = shards_of(worker, &request.body);
+        let target = match conn.pipeline.target() {
+            Some(_) if has_gaps || matches!(request.body, Body::Stale(_)) => None,
+            None if let (Body::Stale(_), &Route::Shard(shard)) =
+                (&request.body, &request.route) =>
+            {
+                stale_reads::relay_shown(worker, shard);
+                conn.forwarded = (0..worker.config.workers).collect();
+                worker.request_elsewhere(
+                    shard,
+                    (Origin::Slot { conn: conn.id, slot }, request.proto, request.body),
+                );
+                continue;
+            }
+            Some(target) => {
+                let follows = may_coordinate(worker, &shards)
+                    && may_follow(worker, target, &mut request, &shards);
+                follows.then_some(target)
+            }
+            None => {
+                let target = first_target(worker, &request, &shards);
+                let is_strong = target.is_none_or(|target| may_coordinate(worker, &[target.shard]));
+                if matches!(request.route, Route::Here(_))
+                    || !is_strong
+                    || !may_coordinate(worker, &shards)
+                {
+                    return Some(request);
+                } else if target.is_none() {
+                    worker.cluster.pipeline_retries.insert((worker.turn.now.mono + 1, conn.id));
+                }
+                target
+            }
+        };
+        let Some(target) = target else {
+            conn.pipeline.keep(slot, request);
+            break;
+        };
+        send(worker, conn, slot, request, target, &shards);
+    }
+    None
+}
+
+/// Executes a request as a node below level 17 would. The connection's later ones wait for its reply.
+fn execute_unordered(worker: &mut Worker, origin: Origin, Unsent { proto, body, route }: Unsent) {
+    if let Some(client) = origin.client().and_then(|id| worker.clients.connected.get_mut(&id)) {
+        client.conn.wait_for_all();
+    }
+    let body = match route {
+        Route::Shard(shard) if (shard as usize) < worker.shards.len() => {
+            return worker.request_elsewhere(shard, (origin, proto, body.into_local()));
+        }
+        _ => body,
+    };
+    let more = if let Route::Here(more) = route { more } else { BTreeSet::new() };
+    match divide(worker, body, more) {
+        Ok(division) if division.parts.len() == 1 && division.whole.is_none() => {
+            let (shard, body) = division.into_request();
+            worker.request_elsewhere(shard, (origin, proto, body));
+        }
+        Ok(mut division) => {
+            division.whole.iter_mut().for_each(|whole| whole.is_alone = true);
+            transaction(worker, origin, proto, division);
+        }
+        Err(text) => worker.turn.replies.push((origin, replies::error(&text))),
+    }
+}
+
+fn transaction(worker: &mut Worker, origin: Origin, proto: Proto, division: Division) {
+    division.parts.keys().for_each(|shard| worker.driver().note_session_request(origin, *shard));
+    worker.transaction_request(origin, proto, division);
+}
+
+fn divide(
+    worker: &mut Worker,
+    body: Body,
+    mut more: BTreeSet<Vec<u8>>,
+) -> Result<Division, String> {
+    let (names_none, (exec, part)) = (shards_of(worker, &body).is_empty(), body.into_unit());
+    if names_none && more.is_empty() {
+        // A transaction needs a shard to coordinate it.
+        more.insert(Vec::new());
+    }
+    if !more.is_empty() {
+        let whole = Whole {
+            exec,
+            watched: part.watched,
+            commands: part.commands,
+            more,
+            ..Whole::default()
+        };
+        return worker.driver().plan_read_set(whole);
+    }
+    let mut division = Division::default();
+    division.plan.exec = exec;
+    division.plan.steps = (0..part.commands.len() as u32).map(|at| Step::Whole((0, at))).collect();
+    division.parts.insert(0, part);
+    worker.replan_division(&division)
+}
