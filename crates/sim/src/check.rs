@@ -31,6 +31,7 @@ mod history;
 pub(crate) mod merged;
 mod models;
 mod search;
+pub(crate) mod serial;
 #[cfg(test)]
 mod tests;
 

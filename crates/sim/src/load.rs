@@ -18,7 +18,7 @@
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
 //! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
-//! `backups`, `stale`, `residency`, `jobs`, `cold`, `feeds` and `departures`.
+//! `backups`, `stale`, `residency`, `jobs`, `cold`, `feeds`, `departures` and `pipelines`.
 
 mod backups;
 mod blobs;
@@ -34,6 +34,7 @@ mod keyed;
 mod kinds;
 mod mixed;
 mod model;
+mod pipelines;
 mod players;
 mod queues;
 pub(crate) mod residency;
@@ -248,7 +249,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 24] = [
+pub const NAMES: [&str; 25] = [
     "registers",
     "counters",
     "lists",
@@ -273,6 +274,7 @@ pub const NAMES: [&str; 24] = [
     "feeds",
     "departures",
     "undos",
+    "pipelines",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -320,6 +322,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `queues` | RPUSH, BLPOP of one or two keys | every element comes out once, in order |
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
+/// | `pipelines` | pipelines of commands, transactions and scripts on common keys | strictly serializable, each connection in the order sent |
 /// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
 /// | `undos` | SADD SREM, and XADD or HSETEX, which block moves into eventual spaces | acknowledged additions and removals survive the undo |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole, aborted ones not at all; listings are current |
@@ -354,6 +357,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "feeds" => play(feeds::Feeds::default(), &options),
         "departures" => play(departures::Departures::default(), &options),
         "undos" => play(undos::Undos::default(), &Options { pause_max_us: 100_000, ..options }),
+        "pipelines" => play(pipelines::Pipelines::new(options), &options),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

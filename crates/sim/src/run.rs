@@ -194,6 +194,8 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "equivalence" => shape.fit_one_stream(seed, options),
         "residency" => shape.fit_rules(),
         "undos" => shape.fit_undos(),
+        // Older feature levels do not order pipelines.
+        "pipelines" => shape.level = quorate_node::cluster::LEVEL,
         "cold" | "feeds" => shape.knobs.memory_bytes = 12 << 10,
         _ => {}
     }
@@ -291,6 +293,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "feeds",
         "departures",
         "undos",
+        "pipelines",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

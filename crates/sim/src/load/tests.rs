@@ -19,6 +19,7 @@ fn served() -> impl Iterator<Item = &'static str> {
             "feeds",
             "departures",
             "undos",
+            "pipelines",
         ]
         .contains(name)
     })

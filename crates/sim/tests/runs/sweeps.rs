@@ -306,7 +306,9 @@ const OF_SPANS: [&str; 7] = [
 ];
 
 /// Rare paths of contended or blocking commands over several shards.
-const OF_TOGETHER: [&str; 7] = [
+const OF_TOGETHER: [&str; 9] = [
+    "transaction handed to another coordinator",
+    "pipeline routed again",
     "keys locked to be copied",
     "woken in vain",
     "offered element not taken in time",
@@ -448,6 +450,32 @@ fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
     assert!(stats.reached.count(RarePath::OfferEnded) > 0);
     // A client's pop timed out, but another leader still took an element for it.
     assert_sound(&run_seed(1087, &Options { faults_us: 20 * SECOND, ..options }));
+}
+
+/// A leader executed a pop and stepped down. The gateway took that for a rejection, and replied nil.
+#[test]
+#[ignore = "long"]
+fn a_pop_that_a_former_leader_has_executed_is_not_nil() {
+    let options = Options { load: Some("waits"), faults_us: 6 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(11, &Options { grows: true, reshapes: true, ..options }));
+}
+
+#[test]
+#[ignore = "long"]
+fn concurrent_pipelines_are_those_of_one_sequential_server() {
+    let options = Options { load: Some("pipelines"), faults_us: 6 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..12 {
+        let (shards, grows) = ([Some(1), Some(16), None][seed as usize % 3], seed % 3 == 2);
+        let outcome =
+            run_seed(seed, &Options { shards, grows, reshapes: grows, ..options.clone() });
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.tally.acknowledged > 10_000, "{:?}", stats.tally);
+    for path in [RarePath::TransactionHandedOver, RarePath::PipelineReturned] {
+        assert!(stats.reached.count(path) > 0, "not reached: {}", path.name());
+    }
 }
 
 #[test]

@@ -46,8 +46,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         ),
     },
     Difference {
-        text: "In a script or transaction, commands over all keys cover up to 10,000 keys, and may miss \
-               those that other clients create meanwhile. A flush there invalidates the deleted keys, not all keys.",
+        text: "In a script or transaction, commands over all keys of several shards cover up to \
+               250,000 keys. A flush there invalidates the deleted keys, not all keys.",
         kind: Kind::Special,
     },
     Difference {
@@ -68,8 +68,9 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::Special,
     },
     Difference {
-        text: "`EXEC` may fail though no watched key has changed: if such a key does not exist, has moved \
-               to another shard or is a stream whose consumer groups have changed, or after a fault.",
+        text: "`EXEC` may fail though no watched key has changed: if such a key has moved to another \
+               shard, is a stream whose consumer groups have changed, or is missing during a flush or a \
+               change of leader; or after a fault.",
         kind: Kind::Special,
     },
     Difference {
