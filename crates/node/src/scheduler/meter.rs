@@ -8,8 +8,8 @@ use super::origins::Origins;
 use super::split_point::{Rank, Requests, Span};
 use crate::config::{Config, WorkerClock};
 use crate::executor::keys_of;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::PendingRequest;
+use crate::protocol::peer::message::{Body, Place};
+use crate::protocol::request::{PendingRequest, Sender};
 use crate::shards::Shards;
 use quorate_base::slot::slot_of;
 use quorate_base::{Millis, ShardId};
@@ -19,6 +19,9 @@ use quorate_placement::Work;
 /// The most that a request is charged besides its execution. A worker that takes longer is busy as a
 /// follower or gateway, which no split of its own shards would change.
 const OVERHEAD_US_MAX: u64 = 100;
+
+/// The later requests of a pipeline whose keys count as those of a sampled one.
+const FOLLOWERS_MAX: u8 = 16;
 
 /// A worker's totals, over all shards that it leads.
 #[derive(Debug, Default)]
@@ -56,6 +59,8 @@ pub(crate) struct Meter {
     from: Reading,
     served: Served,
     requests: Requests,
+    /// The connection of the latest sample, and how many more of its requests may extend that.
+    pipeline: Option<(Sender, u8)>,
     /// The results of the last complete window.
     load: u64,
     work: Work,
@@ -94,7 +99,11 @@ pub(crate) fn begin(
     shards.usage.served.requests += 1;
     let meter = &mut shards.replica(shard).meter;
     meter.served.requests += 1;
+    if let Some(span) = meter.pipelined_after(asked) {
+        for_each_key(&mut |key| span.add(slot(key)));
+    }
     if let Some(rank) = meter.requests.select() {
+        meter.pipeline = asked.sender().map(|sender| (sender, FOLLOWERS_MAX));
         let mut span = Span::default();
         for_each_key(&mut |key| span.add(slot(key)));
         shards.usage.span = Some(span);
@@ -170,6 +179,16 @@ impl Meter {
         let worker_percent = before.min(self.worker_percent);
         self.work = Work { worker_percent, shard_percent: percent(shard_us), division };
         self.cut = cut;
+    }
+
+    /// Returns the keys of the sampled request that `asked` follows in a pipeline, if any. A split
+    /// between them would make them one distributed transaction.
+    #[inline]
+    fn pipelined_after(&mut self, asked: &PendingRequest) -> Option<&mut Span> {
+        let (sender, left) = self.pipeline.filter(|(sender, _)| Some(*sender) == asked.sender())?;
+        let follows = left > 0 && asked.sequence.is_some_and(|it| it.place == Place::Next);
+        self.pipeline = follows.then(|| (sender, left - 1));
+        self.requests.latest().filter(|_| follows)
     }
 
     /// Returns requests per second, at least 1; 0 before the first window is complete.

@@ -42,6 +42,8 @@ pub(super) struct Requests {
     seen: u64,
     /// The sample has the requests of at least this rank, one in two to that power.
     rank_min: u32,
+    /// Whether it ends with the request that was added last.
+    has_latest: bool,
 }
 
 /// A number of requests, and their cost in microseconds.
@@ -65,7 +67,13 @@ impl Requests {
             self.rank_min += 1;
             self.sample.retain(|(rank, ..)| rank.0 >= self.rank_min);
         }
+        self.has_latest = rank.0 >= self.rank_min;
         stands_for
+    }
+
+    /// Returns the keys of the request that was added last, unless it has been dropped.
+    pub(super) fn latest(&mut self) -> Option<&mut Span> {
+        self.sample.last_mut().filter(|_| self.has_latest).map(|(_, span, _)| span)
     }
 
     /// Returns what a split would do, and the most even split point that few requests span.

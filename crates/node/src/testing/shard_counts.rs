@@ -80,6 +80,13 @@ fn keys_of_one_command_or_transaction_stay_together() {
 }
 
 #[test]
+fn keys_of_a_pipeline_stay_together() {
+    assert_stays_whole("SET job# v\r\nINCR jobs", "would span both halves");
+    let one_by_one = "SET job# v; INCR jobs";
+    assert_eq!(load(&mut splitting(1, LEVEL, Some(SLOW)), one_by_one), None);
+}
+
+#[test]
 fn undeclared_keys_of_a_script_stay_together() {
     assert_stays_whole(r#"EVAL "return redis.call('INCR', 'jobs')" 1 job#"#, "would span both");
 }
