@@ -276,6 +276,19 @@ fn a_stopping_node_delivers_or_cancels_the_pops_of_its_clients() {
 }
 
 #[test]
+fn a_stopping_node_delivers_the_replies_that_are_under_way() {
+    let mut scene = Scene::new(1, [0, 1]);
+    scene.ask("RPUSH {b} x");
+    let client = scene.send("LPOP {b}", 0);
+    scene.stall(0);
+    scene.node().turn(0, vec![Event::Shutdown]);
+    while !scene.node().workers[0].is_stopped() {
+        scene.cluster.advance_one_hop();
+    }
+    assert_eq!(scene.node().text(client), "$1|x|");
+}
+
+#[test]
 fn a_pop_that_waits_for_a_leader_stops_when_its_client_leaves() {
     for exit in [Exit::Close, Exit::Unblock] {
         for line in ["BLPOP {b} 0", "BLPOP {a} {b} 0"] {

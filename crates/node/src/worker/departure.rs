@@ -83,10 +83,12 @@ pub(super) fn on_shutdown(worker: &mut Worker) {
     blocked.into_iter().for_each(|id| close_if_ended(worker, id));
 }
 
-/// Whether a leader may still answer a blocking command with an element.
-pub(super) fn owes_pops(worker: &Worker) -> bool {
-    let mut clients = worker.clients.connected.values();
-    worker.topology.in_cluster() && clients.any(|client| client.conn.is_blocking())
+/// Whether a leader may still answer a client, for example with an element that it has popped.
+pub(super) fn owes_replies(worker: &Worker) -> bool {
+    let is_owed = |conn: &Conn| {
+        conn.is_blocking() || conn.output.owed() > 0 && !worker.cluster.waits.has_client(conn.id)
+    };
+    worker.topology.in_cluster() && worker.clients.connected.values().any(|it| is_owed(&it.conn))
 }
 
 /// Cancels the blocking command of a client whose connection is gone.
