@@ -79,8 +79,12 @@ impl Notifier<'_> {
     /// Makes events carry these database numbers, if all nodes read them. Without numbers, each node
     /// uses its own when it delivers the event.
     pub(crate) fn number_events(&mut self, numbers: Option<Numbers>) {
-        let all_know =
-            self.topology.cluster_map().is_some_and(|map| map.level >= EVENT_NUMBERS_LEVEL);
+        let level = match self.topology.cluster_map() {
+            None if self.topology.in_cluster() => 0,
+            None => self.config.level,
+            Some(map) => map.level,
+        };
+        let all_know = level >= EVENT_NUMBERS_LEVEL;
         let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
         let (numbers, wanted) =
             (numbers.filter(|_| all_know).map(by_inside), self.shards.db.wanted_events());

@@ -2,6 +2,7 @@
 
 use super::network::{Client, Lane, Network};
 use crate::protocol::peer::message::PeerMessage;
+use crate::testing::Node;
 use crate::testing::distributed_txn::key_in;
 use crate::testing::layout::{check, cluster_of, settle};
 use quorate_base::ShardId;
@@ -48,6 +49,17 @@ fn an_event_has_the_new_number_although_its_leader_has_not_heard_that_the_swap_e
     net.read_until(writer, "+OK|+OK|");
     assert!(net.cluster.nodes[A].workers[0].swapping.is_pending());
     assert_event(&mut net, subscriber, &key, 1);
+}
+
+#[test]
+fn a_standalone_node_keeps_the_number_of_an_event_that_waits_for_the_disk() {
+    let mut node = Node::with_databases(1);
+    let (subscriber, writer) = (node.client(), node.client());
+    node.check(writer, "CONFIG SET notify-keyspace-events E$", "+OK|");
+    node.run(subscriber, "PSUBSCRIBE __keyevent@*");
+    assert_eq!(node.run(writer, "SET k 1\r\nSWAPDB 0 1\r\nSET k 2"), "+OK|+OK|+OK|");
+    let events = node.text(subscriber);
+    assert_eq!(events.matches("__keyevent@0__:set").count(), 2, "{events}");
 }
 
 /// Returns a cluster, a subscriber at `C` to the events of one key in all databases, and that key.
