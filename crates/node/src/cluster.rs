@@ -195,6 +195,9 @@ pub(crate) const SHARDS_MIN_LEVEL: u32 = 17;
 /// A keyspace event may carry the number that its database had at the write.
 pub(crate) const EVENT_NUMBERS_LEVEL: u32 = 17;
 
+/// A swap of databases can depend on the numbering that was searched for byzantine prefixes.
+pub(crate) const CHECKED_SWAP_LEVEL: u32 = 17;
+
 /// Leaders keep the order of connections, and coordinate transactions.
 pub(crate) const COORDINATOR_LEVEL: u32 = 17;
 

@@ -6,7 +6,7 @@ use crate::clients::fanout::fan_out_for;
 use crate::clients::scan::page_of;
 use crate::cluster::change::NOT_YET;
 use crate::cluster::reserved::{check_apart, check_name};
-use crate::cluster::{BYZANTINE_LEVEL, Change, definitions};
+use crate::cluster::{BYZANTINE_LEVEL, CHECKED_SWAP_LEVEL, Change, definitions};
 use crate::protocol::byzantine::{Space, Task, Verb};
 use crate::protocol::event::Effect;
 use crate::protocol::ids::ConnId;
@@ -104,6 +104,12 @@ pub(crate) fn swap(
         [0, other] | [other, 0] if other != 0 && !spaces(worker).is_empty() => {
             let database = worker.databases.numbers.inside(other);
             let places = spaces(worker).iter().map(|it| (database, it.prefix.clone())).collect();
+            let change = if worker.topology.has_level(CHECKED_SWAP_LEVEL) {
+                let swap = Box::new(change);
+                definitions::Change::CheckedSwap { number: other, inside: database, swap }
+            } else {
+                change
+            };
             search(worker, conn, places, Goal::Swap(change));
         }
         _ => worker.change_definitions(conn, &change),

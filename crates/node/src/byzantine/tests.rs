@@ -156,4 +156,16 @@ fn a_cluster_does_not_reserve_a_prefix_that_has_keys() {
     assert!(run("SWAPDB 0 1").starts_with("-ERR SWAPDB would hide keys"));
     assert_eq!([run("GETDEL h[r]*1"), run("SWAPDB 0 1")], ["$4|kept|", "+OK|"]);
     assert_eq!([run("SELECT 0"), run("GET marker")], ["+OK|", "$1|1|"]);
+    assert_eq!([run("SWAPDB 0 9"), run("GET marker")], ["+OK|", "$-1|"], "9 was never used");
+    assert_eq!([run("SWAPDB 0 9"), run("SELECT 2"), run("SET h[r]*2 kept")], ["+OK|"; 3]);
+
+    // Database 2 gets the number 1 while the former database 1 is searched.
+    let other = cluster.nodes[0].client();
+    cluster.nodes[at].feed(client, b"SWAPDB 0 1\r\n");
+    cluster.nodes[0].feed(other, b"SWAPDB 1 2\r\n");
+    cluster.advance(3_000);
+    assert_eq!(cluster.nodes[0].text(other), "+OK|");
+    assert!(cluster.nodes[at].text(client).starts_with("-TRYAGAIN another SWAPDB"));
+    assert_eq!(cluster.wait(0, other, "SELECT 1", 1_000), "+OK|");
+    assert_eq!(cluster.wait(0, other, "GET h[r]*2", 1_000), "$4|kept|");
 }

@@ -292,6 +292,9 @@ impl Worker {
         };
         if shards.is_empty() && whole.scope == Scope::Precheck {
             return self.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
+        } else if shards.is_empty() && matches!(whole.scope, Scope::Place(..)) {
+            // Nobody has used the database yet.
+            return whole.answer(self, b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
         } else if shards.is_empty() {
             let text = "ERR the space no longer exists; see `quorate space list`";
             return whole.answer(self, replies::error(text));

@@ -11,13 +11,14 @@
 //!          7 │ server, or nothing                    the cluster follows it: one more setting
 //!          8 │ number u8 │ number u8                 a swap begins, see `clients/swap.rs`: one more setting
 //!          9 │ id varint │ commit u8                 the swaps up to this one end
+//!          10 │ number u8 │ database u8 │ 6 or 8 …   a swap, if the number still names that database
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
 use crate::cluster::swaps::Swaps;
 use crate::cluster::{
-    ACTION_RULES_LEVEL, DATABASES_LEVEL, EVENTS_LEVEL, LOCALITY_LEVEL, SOURCE_LEVEL, SWAP_LEVEL,
-    TOGETHER_LEVEL, USERS_LEVEL,
+    ACTION_RULES_LEVEL, CHECKED_SWAP_LEVEL, DATABASES_LEVEL, EVENTS_LEVEL, LOCALITY_LEVEL,
+    SOURCE_LEVEL, SWAP_LEVEL, TOGETHER_LEVEL, USERS_LEVEL,
 };
 use crate::script::libraries::{self, Libraries};
 use crate::users::{self, Users};
@@ -36,6 +37,10 @@ const SWAP: u8 = 6;
 const FOLLOW: u8 = 7;
 const BEGIN_SWAP: u8 = 8;
 const END_SWAPS: u8 = 9;
+const CHECKED_SWAP: u8 = 10;
+
+const RENUMBERED: &str = "TRYAGAIN another SWAPDB has renumbered this database during the search \
+    for keys with a byzantine prefix; nothing was swapped";
 
 /// The placeholder reply to a `SWAPDB` that has begun. Its client waits until the swap ends.
 pub(crate) const SWAP_BEGUN: &[u8] = b"+BEGUN\r\n";
@@ -146,6 +151,12 @@ pub(crate) enum Change {
     SwapDatabases(u8, u8),
     /// Two databases are to be swapped once all nodes have paused them.
     BeginSwap(u8, u8),
+    /// One of those two, unless `number` has stopped naming the database `inside`, or is about to.
+    CheckedSwap {
+        number: u8,
+        inside: u8,
+        swap: Box<Self>,
+    },
     /// Commits or aborts the pending swaps, unless a swap later than `through` has begun.
     EndSwaps {
         through: u64,
@@ -238,6 +249,9 @@ impl Change {
             }
             Self::SwapDatabases(one, other) => vec![SWAP, *one, *other],
             Self::BeginSwap(one, other) => vec![BEGIN_SWAP, *one, *other],
+            Self::CheckedSwap { number, inside, swap } => {
+                [vec![CHECKED_SWAP, *number, *inside], swap.encode()].concat()
+            }
             Self::EndSwaps { through, commit } => {
                 let mut out = vec![END_SWAPS];
                 put_varint(&mut out, *through);
@@ -257,6 +271,10 @@ impl Change {
             }
             &[BEGIN_SWAP, one, other] => {
                 (one.max(other) < DATABASES).then_some(Self::BeginSwap(one, other))
+            }
+            &[CHECKED_SWAP, number, inside, kind @ (SWAP | BEGIN_SWAP), one, other] => {
+                let swap = Box::new(Self::decode(&[kind, one, other])?);
+                (number < DATABASES).then_some(Self::CheckedSwap { number, inside, swap })
             }
             [END_SWAPS, rest @ ..] => {
                 let mut reader = Reader::new(rest);
@@ -280,6 +298,7 @@ impl Change {
             Some(&OF_SETTINGS) => EVENTS_LEVEL,
             Some(&SWAP) => DATABASES_LEVEL,
             Some(&(BEGIN_SWAP | END_SWAPS)) => SWAP_LEVEL,
+            Some(&CHECKED_SWAP) => CHECKED_SWAP_LEVEL,
             Some(&FOLLOW) => SOURCE_LEVEL,
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
                 Some(change) if change.has_action_rule() => ACTION_RULES_LEVEL,
@@ -321,6 +340,13 @@ impl Change {
                 definitions.set_swaps(&swaps);
                 Ok(())
             }
+            Self::CheckedSwap { number, inside, swap } => {
+                let is_pending = definitions.swaps().pending_numbers().any(|it| it == number);
+                if is_pending || definitions.numbers().inside(number) != inside {
+                    return Err(RENUMBERED.into());
+                }
+                swap.apply(definitions)
+            }
             Self::EndSwaps { through, commit } => {
                 let mut swaps = definitions.swaps();
                 let committed = swaps.end(through, commit, definitions.numbers());
@@ -350,6 +376,7 @@ impl Change {
             | Self::EndSwaps { .. }
             | Self::Follow(_) => reply.ok(),
             Self::BeginSwap(..) => reply.raw(SWAP_BEGUN),
+            Self::CheckedSwap { swap, .. } => reply.raw(&swap.reply()),
             Self::Users(users::Change::Remove(names)) => reply.int(names.len() as i64),
         }
         out
