@@ -64,15 +64,15 @@ pub enum ReplicaState {
     ClockSkew,
     /// It lags.
     Behind,
-    /// It has lost blocks that no reachable replica has. Only the replica itself knows this.
+    /// It has lost blocks that too few reachable replicas have. Only the replica itself knows this.
     Lost,
 }
 
 impl Report {
-    /// Notes that replica `id` has lost the blocks after `last`.
-    pub(crate) fn note_loss(&mut self, id: MemberId, last: Index) {
+    /// Notes that replica `id` has lost the blocks after `last`. A snapshot needs `sources` others.
+    pub(crate) fn note_loss(&mut self, id: MemberId, last: Index, sources: usize) {
         let has_them = |it: &ReplicaReport| it.state != ReplicaState::Down && it.index > last;
-        if !self.replicas.iter().any(|it| it.id != id && has_them(it))
+        if self.replicas.iter().filter(|it| it.id != id && has_them(it)).count() < sources
             && let Some(replica) = self.replicas.iter_mut().find(|it| it.id == id)
         {
             (replica.state, replica.index) = (ReplicaState::Lost, last);

@@ -218,7 +218,7 @@ impl Participant {
     pub fn report(&self, now: Time) -> Report {
         let mut report = self.monitor.report(now.mono, &self.charter());
         if let Some(last) = self.replica.as_ref().and_then(Replica::lost_after) {
-            report.note_loss(self.me, last);
+            report.note_loss(self.me, last, self.charter().weak_quorum());
         }
         report
     }

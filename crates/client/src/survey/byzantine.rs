@@ -77,7 +77,9 @@ impl Replica {
             "wrong" => format!("{last_fault}, according to {}", self.seen_by.join(", ")),
             "down" => format!("is unreachable at {address}"),
             "lost" => {
-                format!("has lost the blocks after {index}, and no reachable replica has them")
+                format!(
+                    "has lost the blocks after {index}, and too few reachable replicas have them"
+                )
             }
             "other-charter" => "has accepted a different charter".into(),
             "clock-skew" => format!("has a clock that differs by {} s", clock_offset_ms / 1000),

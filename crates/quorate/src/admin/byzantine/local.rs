@@ -1,10 +1,11 @@
 //! The verbs that work only on a member's own machine; see `quorate_server::byzantine::directory`.
 
-use super::{ask, ask_member, reserve};
+use super::{REPLY_TIMEOUT, ask, ask_member, reserve};
 use quorate_base::hex::hex;
 use quorate_base::prefix;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
+use quorate_client::connection::ask_any;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::warn;
 use quorate_server::byzantine::charter_file;
@@ -100,11 +101,23 @@ pub(super) fn export(at: &At, name: &str, path: &Path) -> Result<String, String>
     let result = ask(at, &["EXPORT", name]).and_then(|summary| {
         io::copy(&mut File::open(&source).map_err(failed)?, &mut file).map_err(failed)?;
         rdb_file::publish(&file, path).map_err(failed)?;
+        warn(check_reports_loss(at));
         Ok(format!("{} has {summary}", path.display()))
     });
     // Either may be absent.
     let _ = [source, unfinished].map(fs::remove_file);
     result
+}
+
+fn check_reports_loss(at: &At) -> Result<(), &'static str> {
+    let info = ask_any(at, &["INFO", "server"], REPLY_TIMEOUT).unwrap_or_default();
+    if info.as_str().is_some_and(|info| info.contains("quorate_version:0.2.")) {
+        return Err(
+            "release 0.2.0 does not notice lost blocks; if the space has stopped, stop the \
+                    node and export with --data instead",
+        );
+    }
+    Ok(())
 }
 
 /// Returns the node's membership, provided that its directory is on this machine.
