@@ -64,7 +64,8 @@ procedures! {
     machines_become_a_cluster_and_are_replaced(
         "docs/clusters.md": "Form a cluster", "docs/clusters.md": "Remove or replace a node", "docs/clusters.md": "Gateways");
     spaces_and_shards_change(
-        "docs/spaces.md": "Spaces and shards", "docs/spaces.md": "Caches", "docs/spaces.md": "Splits and merges");
+        "docs/spaces.md": "Spaces and shards", "docs/spaces.md": "Caches",
+        "docs/spaces.md": "Number of shards", "docs/spaces.md": "Splits and merges");
     a_space_is_eventual("docs/eventual.md": "Eventual spaces");
     a_cluster_continues_without_its_majority("docs/recovery.md": "Lost quorum");
     a_moment_is_restored("docs/backups.md": "Create a backup", "docs/backups.md": "Restore");
@@ -291,6 +292,7 @@ mod follow {
     pub(super) fn spaces_and_shards_change(
         spaces: &[String],
         caches: &[String],
+        minimum: &[String],
         shards: &[String],
     ) {
         let [carts, people, likes, alter, allow, list, show, drop, convert] = lines(spaces);
@@ -307,6 +309,7 @@ mod follow {
         machine.run_all(caches);
         assert!(machine.run("quorate space show pages").contains("noeviction"));
         machine.run_all(shards);
+        machine.run_all(minimum);
     }
 
     pub(super) fn a_space_is_eventual(steps: &[String]) {

@@ -7,14 +7,14 @@ use crate::{EventualLoad, Fault, MILLISECOND, Options, Planned, SECOND, Shape, l
 use quorate_node::cluster::{Change, LEVEL};
 
 /// Two nodes with a replica each of one eventual shard. The operator changes nothing after that.
-fn two_replicas() -> World {
+fn two_replicas(clients: usize) -> World {
     let options = Options {
         eventual: true,
         load: Some("merges"),
         nodes: Some(2),
         workers: Some(1),
         shards: Some(1),
-        clients: Some(8),
+        clients: Some(clients),
         kinds: Vec::new(),
         ..Options::default()
     };
@@ -33,7 +33,7 @@ fn two_replicas() -> World {
 
 #[test]
 fn a_node_owes_no_prompt_reply_while_a_slow_sync_outlasts_its_fault() {
-    let mut world = two_replicas();
+    let mut world = two_replicas(8);
     world.healed = false;
     for node in 0..2 {
         let fault = Fault::DiskSlow { node, factor: 2_000, for_us: SECOND };
@@ -70,7 +70,7 @@ fn the_final_checks_wait_for_a_slow_sync_that_outlasts_its_fault() {
 
 #[test]
 fn a_run_ends_only_after_migrated_keys_are_deleted() {
-    let mut world = two_replicas();
+    let mut world = two_replicas(8);
     world.clients.stopping = true;
     let shard = *world.newest_map().unwrap().copies.keys().next().unwrap();
     let split = Change::Split { shard, at: 1, founder: 1 };
@@ -89,7 +89,7 @@ fn a_run_ends_only_after_migrated_keys_are_deleted() {
 
 #[test]
 fn a_node_that_restarts_alone_owes_prompt_replies_only_after_its_wait_for_the_users() {
-    let mut world = two_replicas();
+    let mut world = two_replicas(40);
     world.healed = false;
     let cut = Fault::Cut { pairs: vec![(0, 1), (1, 0)], for_us: 20 * SECOND };
     let kills = [0, 1].map(|node| Fault::Kill { node, down_us: MILLISECOND });
