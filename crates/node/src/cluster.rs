@@ -198,6 +198,9 @@ pub(crate) const EVENT_NUMBERS_LEVEL: u32 = 17;
 /// A swap of databases can depend on the numbering that was searched for byzantine prefixes.
 pub(crate) const CHECKED_SWAP_LEVEL: u32 = 17;
 
+/// The limits of scripts are settings.
+pub(crate) const SCRIPT_LIMITS_LEVEL: u32 = 17;
+
 /// Leaders keep the order of connections, and coordinate transactions.
 pub(crate) const COORDINATOR_LEVEL: u32 = 17;
 

@@ -17,9 +17,9 @@ use crate::redis_sync::{self, Receiver};
 use crate::serve::Fatal;
 use crate::shard_events::{self, ShardEvents};
 use crate::unsent::Unsent;
-use crate::{journal, membership, queue, store};
+use crate::{journal, membership, queue, script_clock, store};
 use quorate_base::ids::NodeId;
-use quorate_node::{ConnId, Effect, Event, Frame, Worker, WorkerId};
+use quorate_node::{ConnId, Effect, Event, Frame, Worker, WorkerId, peer};
 use rustc_hash::FxHashMap;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -136,6 +136,8 @@ pub(crate) async fn run(
     ready: impl FnOnce(),
 ) {
     worker.backup_history().clone_from(&outlets.backup_history.loaded);
+    let sign_of_life = peer::running_script(id, outlets.inboxes.len());
+    script_clock::install(Arc::clone(&outlets.peers), clock, sign_of_life);
     let shared = Rc::new(Shared {
         id,
         worker: RefCell::new(worker),
@@ -206,6 +208,9 @@ impl Shared {
             let (saturated, deadline, stopped) = {
                 let mut worker = self.worker.borrow_mut();
                 worker.end_turn(self.clock.now(), &mut effects);
+                if script_clock::end_turn() {
+                    worker.note_long_scripts(self.clock.now());
+                }
                 // All workers see the same markers.
                 if self.id == 0
                     && let Some(bytes) = worker.backup_history().take_change()

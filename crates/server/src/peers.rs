@@ -11,7 +11,10 @@
 //! sending worker knows, so no batch leaks into the next session. An outbox that overflows breaks
 //! its link: the peer is persistently slow, and the logs recover from broken links.
 
+mod line;
 mod session;
+
+pub(crate) use line::flush_here;
 
 use crate::clock::Clock;
 use crate::error::ServeError;
@@ -114,6 +117,13 @@ impl Outboxes {
         if let Some(session) = self.known(to).and_then(|outbox| outbox.outgoing().session) {
             self.send(to, session, message_batch);
         }
+    }
+
+    pub(crate) fn send_to_all(&self, message_batch: &[u8]) {
+        let all = self.0.read().expect("no holder of this lock panics");
+        let nodes = Vec::from_iter(all.keys().copied());
+        drop(all);
+        nodes.into_iter().for_each(|node| self.send_now(node, message_batch.to_vec()));
     }
 
     fn known(&self, node: NodeId) -> Option<Arc<Outbox>> {

@@ -85,12 +85,6 @@ pub(crate) const QUERY_BUFFER_BYTES_MAX: usize = 1 << 30;
 /// At the bound: the client is closed if it reads nothing for 2 s.
 const UNREAD_BYTES_MAX: usize = 1 << 30;
 
-/// Returns monotonic milliseconds, for script timeouts.
-fn watch_ms() -> u64 {
-    static STARTED: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    STARTED.get_or_init(Instant::now).elapsed().as_millis() as u64
-}
-
 /// Ends the process after an unrecoverable error.
 #[derive(Clone)]
 pub(crate) struct Fatal;
@@ -639,7 +633,7 @@ pub(crate) fn node_config(
         idle_timeout_s: config.listening.idle_timeout_s,
         unread_bytes_max: UNREAD_BYTES_MAX.min(memory.unread_bytes()),
         unread_bytes_total: memory.unread_bytes(),
-        script_watch: Some(watch_ms),
+        script_watch: Some(crate::script_clock::read),
         worker_clock: Some(crate::config::cpu::worker_clock(config.worker_count())),
         trust_local: config.trust_local,
         level: config.level,

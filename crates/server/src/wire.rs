@@ -4,6 +4,7 @@ use crate::tls::{self, Tls};
 use quorate_base::ids::NodeId;
 use rustls::Connection;
 use std::io::{ErrorKind, IoSlice, Read as _, Write};
+use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
@@ -16,7 +17,7 @@ const SEALED_BYTES_MAX: usize = 1 << 20;
 
 /// A connection to a peer.
 pub(crate) struct Wire {
-    stream: TcpStream,
+    stream: Arc<TcpStream>,
     tls: Option<Box<Encrypted>>,
 }
 
@@ -98,7 +99,7 @@ impl Wire {
                 is_readable: false,
             })
         };
-        let mut wire = Self { stream, tls: tls.zip(connection).map(sealed) };
+        let mut wire = Self { stream: Arc::new(stream), tls: tls.zip(connection).map(sealed) };
         wire.shake_hands().await?;
         Ok(wire)
     }
@@ -148,15 +149,16 @@ impl Wire {
         self.stream.peer_addr().map_or_else(|_| "?".into(), |address| address.to_string())
     }
 
-    pub(crate) async fn readable(&self) -> std::io::Result<()> {
-        if self.tls.as_ref().is_some_and(|sealed| sealed.is_readable) {
-            return Ok(());
-        }
-        self.stream.readable().await
+    /// Waits for input, without borrowing the connection.
+    pub(crate) fn readable(&self) -> impl Future<Output = std::io::Result<()>> + use<> {
+        let is_buffered = self.tls.as_ref().is_some_and(|sealed| sealed.is_readable);
+        let stream = Arc::clone(&self.stream);
+        async move { if is_buffered { Ok(()) } else { stream.readable().await } }
     }
 
-    pub(crate) async fn writable(&self) -> std::io::Result<()> {
-        self.stream.writable().await
+    pub(crate) fn writable(&self) -> impl Future<Output = std::io::Result<()>> + use<> {
+        let stream = Arc::clone(&self.stream);
+        async move { stream.writable().await }
     }
 
     /// Reads without blocking. Returns 0 at EOF, and `WouldBlock` if no data is ready.

@@ -88,6 +88,16 @@ pub fn ping(stamp: u64) -> Vec<u8> {
     message_batch
 }
 
+/// Returns the batch with which a worker says that it is alive, but inside a script.
+pub fn running_script(worker: WorkerId, workers: WorkerId) -> Vec<u8> {
+    let mut message_batch = Vec::new();
+    let running = message::PeerMessage::RunningScript { worker, workers };
+    for message in [message::PeerMessage::Busy, running] {
+        put_message(&mut message_batch, Address::Worker(0), &message);
+    }
+    message_batch
+}
+
 /// Whether the sender of a message batch says that it may be silent for [`BUSY_MS`].
 pub fn says_busy(message_batch: &[u8]) -> bool {
     let mut reader = Reader::new(message_batch);
@@ -101,6 +111,7 @@ pub(crate) fn split_urgent(message_batch: &[u8]) -> (Vec<u8>, Vec<u8>) {
     while let Some((_, body)) = next(&mut reader) {
         let is_urgent = match body {
             [message::LOG, bytes @ ..] => quorate_log::raft::is_urgent(bytes),
+            [message::RUNNING_SCRIPT, ..] => true,
             _ => body == [message::BUSY],
         };
         let (message, after) = rest.split_at(rest.len() - reader.rest().len());
@@ -130,8 +141,8 @@ pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, V
         let before = reader.rest();
         let (address, body) = next(&mut reader)?;
         let message = &before[..before.len() - reader.rest().len()];
-        if body.first() == Some(&message::MARKER) {
-            // Every worker must see the marker before any later message.
+        if matches!(body, [message::MARKER | message::RUNNING_SCRIPT, ..]) {
+            // Every worker must see these, and a marker before any later message.
             for worker in 0..workers {
                 add(&mut parts, worker, message, share);
             }

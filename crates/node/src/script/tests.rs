@@ -1,6 +1,6 @@
 //! Scripts on a whole node of two workers, and on a cluster.
 
-use super::SCRIPT_INSTRUCTIONS_MAX;
+use super::limits::SCRIPT_INSTRUCTIONS_MAX;
 use crate::testing::Node;
 
 fn resp(args: &[&str]) -> Vec<u8> {
@@ -129,6 +129,19 @@ fn flushing_scripts_ends_what_they_set() {
     bench.check(&encode, "$5|0.333|");
     bench.check(&["SCRIPT", "FLUSH"], "+OK|");
     bench.check(&encode, "$16|0.33333333333333|");
+}
+
+#[test]
+fn the_instruction_limit_is_a_persistent_setting() {
+    let mut bench = Bench::new();
+    let script = ["EVAL", "for i = 1, 3000000 do end return 1", "1", "a"];
+    assert!(bench.ask(0, &script).contains("aborted at the limit"));
+    assert!(bench.ask(0, &["CONFIG", "SET", "script-instruction-limit", "0"]).contains("between"));
+    bench.check(&["CONFIG", "SET", "script-instruction-limit", "9000000"], "+OK|");
+    bench.node.restart();
+    bench.clients = [bench.node.client(), bench.node.client()];
+    bench.check(&script, ":1|");
+    bench.check(&["CONFIG", "GET", "script-ins*"], "*2|$24|script-instruction-limit|$7|9000000|");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::cluster::layout::NewSize;
 use crate::cluster::{Change, EVENT_TAGS_LEVEL, EVENTS_LEVEL};
 use crate::config::{Config, Durability, SizeLimit};
 use crate::protocol::message::Question;
+use crate::script::limits;
 use crate::users::DEFAULT;
 use crate::worker::Worker;
 use accepted::{ACCEPTED, Accepted};
@@ -161,12 +162,14 @@ impl Worker {
         if conn.in_exec {
             return conn.error(&format!("ERR {name} cannot change in a transaction"));
         }
-        let is_new = CHOICES.iter().any(|it| it.0 == name);
-        if !self.topology.has_level(if is_new {
-            crate::cluster::ONE_SERVER_LEVEL
+        let is_known = if limits::Setting::find(&name).is_some() {
+            self.topology.all_know(&self.links, crate::cluster::SCRIPT_LIMITS_LEVEL)
+        } else if CHOICES.iter().any(|it| it.0 == name) {
+            self.topology.has_level(crate::cluster::ONE_SERVER_LEVEL)
         } else {
-            EVENTS_LEVEL
-        }) {
+            self.topology.has_level(EVENTS_LEVEL)
+        };
+        if !is_known {
             return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
         }
         self.change_definitions(
@@ -315,7 +318,9 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ("unixsocket", config.about.unix_socket.clone()),
         (BY_ADDRESS, text(if worker.notifications.listeners.by_address { "yes" } else { "no" })),
     ];
-    let mut shared = shared_settings::values(&worker.functions.known.definitions.settings);
+    let settings = &worker.functions.known.definitions.settings;
+    all.extend(limits::SETTINGS.map(|limit| (limit.name, limit.value(settings).to_string())));
+    let mut shared = shared_settings::values(settings);
     let is_upgrading =
         worker.topology.in_cluster() && !worker.topology.has_coordinators(&worker.links);
     if is_upgrading && worker.clients.settings.order == PipelineOrder::Strong {
@@ -411,7 +416,9 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         return worker.ask_meta(conn, Change::SizeDefault(new_size(&values)), true);
     }
     let is_shared = |(name, _): &(String, String)| {
-        [NOTIFY, BY_ADDRESS].contains(&&**name) || CHOICES.iter().any(|it| it.0 == name)
+        [NOTIFY, BY_ADDRESS].contains(&&**name)
+            || CHOICES.iter().any(|it| it.0 == name)
+            || limits::Setting::find(name).is_some()
     };
     if let [(one, _), (other, _), ..] = Vec::from_iter(values.iter().filter(|it| is_shared(it)))[..]
     {
@@ -458,6 +465,8 @@ fn valid(worker: &Worker, pairs: &[(String, &[u8])]) -> Result<Vec<(String, Stri
             notify(text)
         } else if let Some((_, words)) = CHOICES.iter().find(|it| it.0 == name) {
             shared_settings::parse(words, text)
+        } else if let Some(limit) = limits::Setting::find(name) {
+            limit.parse(text).map(|value| value.to_string())
         } else if name == BY_ADDRESS {
             accepted::one_of(&["yes", "no"], text).ok_or("argument must be 'yes' or 'no'".into())
         } else if [MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name) {

@@ -5,7 +5,7 @@ use crate::cluster::LEVEL;
 use crate::cluster::rollout::worker as rollout;
 use crate::links::VERY_LONG_BYTES;
 use crate::protocol::event::Effect;
-use crate::protocol::ids::WorkerId;
+use crate::protocol::ids::{Time, WorkerId, home};
 use crate::protocol::message::{Asker, SizeReport};
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::{self, Address, BUSY_MS};
@@ -164,6 +164,17 @@ impl Worker {
                 rollout::on_confirmed(self, from, version, (by, of));
             }
             PeerMessage::Marker(moment) => self.hear_moment(moment),
+            PeerMessage::RunningScript { worker, workers } => {
+                let now = self.turn.now.mono;
+                for slot in self.shards.iter_mut().filter(|it| home(it.id, workers) == worker) {
+                    slot.log.wait_for(from, now + BUSY_MS);
+                    let gateway = slot.replica.as_mut().map(|replica| &mut replica.gateway);
+                    gateway
+                        .filter(|it| it.is_aimed_at(from))
+                        .into_iter()
+                        .for_each(|it| it.goes_on(now));
+                }
+            }
             PeerMessage::About(about) => self.on_about(from, about),
             PeerMessage::Source(facts) => self.on_source_of_node(from, &facts),
             PeerMessage::Sizes { worker, sizes } => {
@@ -267,6 +278,7 @@ impl Worker {
             | PeerMessage::Source(_)
             | PeerMessage::Taken { .. }
             | PeerMessage::Busy
+            | PeerMessage::RunningScript { .. }
             | PeerMessage::Marker(_)
             | PeerMessage::About(_)
             | PeerMessage::Ping { .. }
@@ -324,6 +336,14 @@ impl Worker {
         for &node in replica.rounds.keys() {
             self.links.post(node, Address::Shard(shard), &PeerMessage::GoesOn);
         }
+    }
+
+    /// Records that scripts have made the last turn long, and that the runtime has told the peers. That
+    /// is no sign of a slow node, and its own requests had no chance to be answered.
+    pub fn note_long_scripts(&mut self, now: Time) {
+        self.links.note_long_work(now.mono);
+        let replicas = self.shards.iter_mut().filter_map(|slot| slot.replica.as_mut());
+        replicas.for_each(|replica| replica.gateway.goes_on(now.mono));
     }
 
     /// Warns peers if processing `bytes` of input may stall this worker.

@@ -195,6 +195,35 @@ fn killing_leaders_loses_no_acknowledged_write() {
 
 #[test]
 #[ignore = "long"]
+fn slow_scripts_cause_no_failover() {
+    const ENDLESS: &str = "redis.call('SET', KEYS[1], 'lost') while true do end";
+    let _turn = alone();
+    for workers in ["1", "2"] {
+        let cluster = Cluster::start(&["--workers", workers, "--shards", "1"]);
+        let mut client = cluster.client((cluster.leader_of_most().expect("a leader") + 1) % NODES);
+        for (name, value) in
+            [("script-instruction-limit", "1000000000000"), ("script-time-limit", "2500")]
+        {
+            assert_eq!(client.call(&["CONFIG", "SET", name, value]).bytes(), b"OK");
+        }
+        let term = |client: &mut Client| {
+            let status = client.line("QUORATE STATUS");
+            let status: serde_json::Value = serde_json::from_slice(status.bytes()).expect("JSON");
+            status["shards"][0]["term"].as_u64().expect("a term")
+        };
+        let before = term(&mut client);
+        for _ in 0..4 {
+            let reply = format!("{:?}", client.call(&["EVAL", ENDLESS, "1", "key"]));
+            assert!(reply.contains("at the limit of 2500 ms"), "{reply}");
+        }
+        assert_eq!(client.line("INCR key").number(), Some(1));
+        assert_eq!(term(&mut client), before, "{workers} workers");
+        assert!((0..NODES).all(|at| !cluster.log(at).contains("broke")), "{workers} workers");
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn a_frozen_leader_is_replaced_and_comes_back() {
     let _turn = alone();
     let seed = seed();

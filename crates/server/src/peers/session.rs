@@ -1,5 +1,6 @@
 //! A session: one connection of a link to a peer.
 
+use super::line::Line;
 use super::{Outbox, Shared, Stranger};
 use crate::inbox::Input;
 use crate::tls::{LinkTrust, Tls};
@@ -11,8 +12,10 @@ use quorate_node::peer::{BUSY_MS, ping, says_busy, split};
 use quorate_node::peer_session::{HANDSHAKE_MS, Incarnation, Link, LinkError, LinkEvent};
 use quorate_node::process_identity::{Greeted, Greeting, Process, TurnedAway};
 use quorate_node::status::StatusQuery;
+use std::cell::{RefCell, RefMut};
 use std::io::ErrorKind;
 use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
@@ -22,9 +25,6 @@ const READ_BYTES: usize = 256 << 10;
 
 /// Reads of one socket before yielding.
 const READS_MAX: usize = 8;
-
-/// Frames are gathered up to this many bytes for one write.
-const GATHER_BYTES: usize = 1 << 20;
 
 /// How often the round trip to the other node is measured.
 const PING_MS: Millis = 1_000;
@@ -81,16 +81,13 @@ impl Broken {
 /// A session and its socket.
 pub(super) struct Session<'a> {
     shared: &'a Shared,
-    wire: Wire,
-    link: Link,
+    /// Never borrowed across an await.
+    line: Rc<RefCell<Line>>,
     /// Set while an accepted connection's peer is unidentified.
     stranger: Option<Stranger<'a>>,
     /// The exchange of process identities in progress, and its deadline.
     greeting: Option<(Greeting, Millis)>,
     up: Option<Up>,
-    /// Frames to write, and how much of them is written.
-    out: Vec<u8>,
-    written: usize,
     events: Vec<LinkEvent>,
     /// When the round trip is measured next.
     ping_at: Millis,
@@ -122,17 +119,12 @@ impl<'a> Session<'a> {
             Err(stranger) => (None, Some(stranger)),
         };
         let link = Link::new(shared.hello(), expected, now);
-        let mut link = link.with_incarnation(shared.own.incarnation);
-        let out = link.start(now);
         Self {
             shared,
-            wire,
-            link,
+            line: Line::new(wire, link.with_incarnation(shared.own.incarnation), now),
             stranger,
             greeting: None,
             up: None,
-            out,
-            written: 0,
             events: Vec::new(),
             ping_at: 0,
             rests_until: now,
@@ -141,7 +133,7 @@ impl<'a> Session<'a> {
 
     /// Returns the node id that the peer claims.
     pub(super) fn peer(&self) -> Option<NodeId> {
-        self.link.peer()
+        self.line.borrow().link.peer()
     }
 
     /// Carries message batches until the session breaks.
@@ -174,17 +166,18 @@ impl<'a> Session<'a> {
         // Do not count the peer's silence while this node was not reading.
         let deaf = self.shared.inboxes.peers_must_wait();
         if deaf || now > self.rests_until + LATE_MS {
-            self.link.hold(now);
+            self.line().link.hold(now);
         }
-        self.link.tick(now, &mut self.out)?;
+        self.line().tick(now)?;
         if self.greeting.as_ref().is_some_and(|(_, until)| now >= *until) {
             return Err(Broken::NoAnswer);
         }
-        self.gather(now)?;
+        self.line().gather(now)?;
         self.ping_and_verify(now)?;
-        self.write()?;
-        let unsent = self.written < self.out.len() || self.wire.has_unsent();
-        self.rests_until = self.link.next_deadline().max(now);
+        self.line().write()?;
+        let unsent = self.line().has_unsent();
+        let deadline = self.line().link.next_deadline();
+        self.rests_until = deadline.max(now);
         // Nearly every turn postpones the deadline, and waking early is cheaper than resetting the
         // timer.
         let due = Instant::now() + Duration::from_millis(self.rests_until - now);
@@ -193,15 +186,17 @@ impl<'a> Session<'a> {
         }
         let shared = self.shared;
         let outbox = self.up.as_ref().map(|up| &*up.outbox);
+        let readable = self.line().wire.readable();
+        let writable = self.line().wire.writable();
         tokio::select! {
             biased;
-            ready = self.wire.readable(), if !deaf => {
+            ready = readable, if !deaf => {
                 ready?;
                 if self.read(buffer)? {
                     tokio::task::yield_now().await;
                 }
             }
-            ready = self.wire.writable(), if unsent => ready?,
+            ready = writable, if unsent => ready?,
             () = woken(outbox) => {}
             () = shared.inboxes.peer_capacity(), if deaf => {}
             () = timer => {}
@@ -215,10 +210,10 @@ impl<'a> Session<'a> {
         let Some(up) = self.up.as_mut().filter(|_| now >= self.ping_at) else { return Ok(()) };
         self.ping_at = now + PING_MS;
         let message_batch = ping(self.shared.clock.now().mono_us);
-        self.link.seal_into(now, &message_batch, &mut self.out);
+        self.line.borrow_mut().send(now, &message_batch);
         if let Some(trust) = &mut up.trust {
             if let Some(proof) = trust.next_proof() {
-                self.link.seal_into(now, &proof.encode(), &mut self.out);
+                self.line.borrow_mut().send(now, &proof.encode());
             }
             if trust.has_expired(now) {
                 return Err(Broken::Untrusted);
@@ -230,48 +225,11 @@ impl<'a> Session<'a> {
         if now >= up.listed_at + REMOVED_MS { Err(Broken::Removed) } else { Ok(()) }
     }
 
-    /// Takes waiting message batches for the next write.
-    fn gather(&mut self, now: Millis) -> Result<(), Broken> {
-        let Some(up) = &self.up else { return Ok(()) };
-        while self.out.len() - self.written < GATHER_BYTES {
-            let mut outgoing = up.outbox.outgoing();
-            if outgoing.session != Some(up.session) {
-                return Err(if outgoing.overflowed {
-                    LinkError::Overflow.into()
-                } else {
-                    Broken::Replaced
-                });
-            }
-            let Some(message_batch) = outgoing.message_batches.pop_front() else { break };
-            outgoing.bytes -= message_batch.len();
-            drop(outgoing);
-            self.link.seal_into(now, &message_batch, &mut self.out);
-        }
-        Ok(())
-    }
-
-    /// Writes until the socket would block.
-    fn write(&mut self) -> Result<(), Broken> {
-        while self.written < self.out.len() {
-            match self.wire.try_write(&self.out[self.written..]) {
-                Ok(bytes) => self.written += bytes,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        self.wire.flush()?;
-        self.written = 0;
-        self.out.clear();
-        if self.out.capacity() > 2 * GATHER_BYTES {
-            self.out = Vec::new();
-        }
-        Ok(())
-    }
-
     /// Reads up to [`READS_MAX`] times. Returns whether more input may be waiting.
     fn read(&mut self, buffer: &mut [u8]) -> Result<bool, Broken> {
         for _ in 0..READS_MAX {
-            let bytes = match self.wire.try_read(buffer) {
+            let read = self.line().wire.try_read(buffer);
+            let bytes = match read {
                 Ok(0) if self.up.is_none() => return Err(Broken::TurnedAway),
                 Ok(0) => return Err(Broken::Closed),
                 Ok(bytes) => bytes,
@@ -279,7 +237,8 @@ impl<'a> Session<'a> {
                 Err(error) => return Err(error.into()),
             };
             let now = self.now();
-            let received = self.link.received(now, &buffer[..bytes], &mut self.events);
+            let received =
+                self.line.borrow_mut().link.received(now, &buffer[..bytes], &mut self.events);
             // Frames that preceded an error are valid.
             self.deliver()?;
             received?;
@@ -293,7 +252,7 @@ impl<'a> Session<'a> {
 
     /// Rejects a peer that lost its data directory, before replying to it.
     fn check_peer(&self) -> Result<(), Broken> {
-        let peer = self.link.peer().zip(self.link.peer_incarnation());
+        let peer = self.peer().zip(self.line.borrow().link.peer_incarnation());
         match peer.filter(|_| self.up.is_none()) {
             Some((node, incarnation)) if !self.shared.own.known.accepts(node, incarnation) => {
                 Err(Broken::Forgetful(node))
@@ -312,7 +271,7 @@ impl<'a> Session<'a> {
                 }
                 LinkEvent::MessageBatch(message_batch) => self.on_message_batch(&message_batch)?,
                 LinkEvent::RoundTrip(round_trip_ms) => {
-                    let node = self.link.peer().expect("a link that is up has a peer");
+                    let node = self.peer().expect("a link that is up has a peer");
                     self.shared.inboxes.send_all(|| Input::PeerDistance { node, round_trip_ms });
                 }
             }
@@ -325,7 +284,7 @@ impl<'a> Session<'a> {
     fn greet(&mut self, node: NodeId) -> Result<(), Broken> {
         // An accepted connection must come from a member with a lower id.
         let is_peer = node < self.shared.own.node && self.shared.is_listed(node);
-        if self.stranger.is_some() && !(is_peer && self.wire.may_be(node)) {
+        if self.stranger.is_some() && !(is_peer && self.line().wire.may_be(node)) {
             return Err(LinkError::Node { expected: None, found: node }.into());
         }
         // The first frame may have arrived in the same read as the hello.
@@ -335,7 +294,7 @@ impl<'a> Session<'a> {
         let directory = self.incarnation().id;
         let (greeting, message_batch) =
             Greeting::begin(&starts, self.shared.own.node, node, directory);
-        self.link.seal_into(now, &message_batch, &mut self.out);
+        self.line().send(now, &message_batch);
         self.greeting = Some((greeting, now + HANDSHAKE_MS));
         Ok(())
     }
@@ -346,7 +305,7 @@ impl<'a> Session<'a> {
         match greeted {
             Ok(Greeted::Answer(answer)) => {
                 let now = self.now();
-                self.link.seal_into(now, &answer, &mut self.out);
+                self.line().send(now, &answer);
                 Ok(())
             }
             Ok(Greeted::Welcome(process)) => self.on_up(Some(process)),
@@ -356,19 +315,19 @@ impl<'a> Session<'a> {
             }
             Err(turned_away) => {
                 // Flush, so that the peer learns of the rejection too.
-                self.write()?;
+                self.line().write()?;
                 Err(turned_away.into())
             }
         }
     }
 
     fn incarnation(&self) -> Incarnation {
-        self.link.peer_incarnation().expect("a link that is up has a peer")
+        self.line().link.peer_incarnation().expect("a link that is up has a peer")
     }
 
     fn on_up(&mut self, process: Option<Process>) -> Result<(), Broken> {
-        let node = self.link.peer().expect("a link that is up has a peer");
-        let trust = match (&self.shared.own.tls, self.wire.connection()) {
+        let node = self.peer().expect("a link that is up has a peer");
+        let trust = match (&self.shared.own.tls, self.line().wire.connection()) {
             (Some(Tls::Issued(issued)), Some(connection)) => {
                 Some(LinkTrust::new(issued, connection, node).ok_or(Broken::Untrusted)?)
             }
@@ -380,12 +339,13 @@ impl<'a> Session<'a> {
         noted.map_err(|error| Broken::CannotNote(node, error))?;
         self.greeting = None;
         self.stranger = None;
-        self.link.start_probing(self.now());
+        self.line().link.start_probing(self.now());
         let outbox = self.shared.outboxes.of(node);
         let session = self.shared.on_up(node, process, &outbox);
+        Line::attach(&self.line, Arc::clone(&outbox), session);
         self.up = Some(Up { node, session, outbox, listed_at: self.now(), trust });
         self.shared.complaints.borrow_mut().clear();
-        let address = self.wire.peer();
+        let address = self.line().wire.peer();
         tracing::info!("linked with node {node} at {address}");
         Ok(())
     }
@@ -411,12 +371,16 @@ impl<'a> Session<'a> {
         let inboxes = &self.shared.inboxes;
         let parts = split(message_batch, inboxes.len()).ok_or(Broken::Malformed)?;
         if says_busy(message_batch) {
-            self.link.wait_until(self.now() + BUSY_MS);
+            self.line().link.wait_until(self.now() + BUSY_MS);
         }
         for (worker, bytes) in parts {
             inboxes.send_peer(worker, node, bytes);
         }
         Ok(())
+    }
+
+    fn line(&self) -> RefMut<'_, Line> {
+        self.line.borrow_mut()
     }
 
     fn now(&self) -> Millis {

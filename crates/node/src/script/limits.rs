@@ -1,0 +1,68 @@
+//! The limits of a script, two of which are persistent, cluster-wide settings.
+
+use super::SCRIPT_BYTES_MAX;
+use crate::cluster::definitions::SharedSettings;
+use quorate_data::parse::integer;
+use quorate_script::{Limits, Stop};
+use std::ops::RangeInclusive;
+
+/// VM instructions per script by default, including charges for native functions.
+/// At the bound: the script is aborted and rolled back.
+pub(crate) const SCRIPT_INSTRUCTIONS_MAX: u64 = if cfg!(test) { 2_000_000 } else { 50_000_000 };
+
+/// Run time of a script by default, if a clock is configured.
+/// At the bound: the script is aborted and rolled back.
+const SCRIPT_MS_MAX: u64 = 1_000;
+
+/// A limit that `CONFIG SET` changes.
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    default: u64,
+    allowed: RangeInclusive<i64>,
+}
+
+const INSTRUCTIONS: Setting = Setting {
+    name: "script-instruction-limit",
+    default: SCRIPT_INSTRUCTIONS_MAX,
+    allowed: 1_000_000..=i64::MAX,
+};
+
+const TIME: Setting =
+    Setting { name: "script-time-limit", default: SCRIPT_MS_MAX, allowed: 100..=60_000 };
+
+pub(crate) const SETTINGS: [&Setting; 2] = [&INSTRUCTIONS, &TIME];
+
+impl Setting {
+    pub(crate) fn find(name: &str) -> Option<&'static Self> {
+        SETTINGS.into_iter().find(|setting| setting.name == name)
+    }
+
+    pub(crate) fn parse(&self, text: &[u8]) -> Result<u64, String> {
+        let value = integer(text).ok_or("argument couldn't be parsed into an integer")?;
+        let (min, max) = (self.allowed.start(), self.allowed.end());
+        let valid = self.allowed.contains(&value).then_some(value.unsigned_abs());
+        valid.ok_or_else(|| format!("argument must be between {min} and {max} inclusive"))
+    }
+
+    pub(crate) fn value(&self, settings: &SharedSettings) -> u64 {
+        let text = settings.get(self.name.as_bytes());
+        text.and_then(|text| self.parse(text).ok()).unwrap_or(self.default)
+    }
+}
+
+pub(super) fn of(settings: &SharedSettings, watch: Option<fn() -> u64>) -> Limits {
+    let (instructions, time_ms) = (INSTRUCTIONS.value(settings), TIME.value(settings));
+    Limits { instructions, time_ms, memory_bytes: SCRIPT_BYTES_MAX, watch }
+}
+
+/// Returns the error reply for an aborted script.
+pub(super) fn stopped_text(why: Stop, limits: &Limits) -> String {
+    let limit = match why {
+        Stop::Instructions => format!("{} instructions", limits.instructions),
+        Stop::Time => format!("{} ms", limits.time_ms),
+        Stop::Memory => format!("{} MiB (not enough memory)", limits.memory_bytes >> 20),
+        // Never reaches the client: the script is retried.
+        Stop::Host => return "ERR The script needs other shards".into(),
+    };
+    format!("ERR The script was aborted at the limit of {limit}; its writes were rolled back")
+}

@@ -1,0 +1,109 @@
+//! The socket of a session and its output. A session shares them with its thread, so that a worker that
+//! is inside a long script can still write to its peers.
+
+use super::Outbox;
+use super::session::Broken;
+use crate::wire::Wire;
+use quorate_base::Millis;
+use quorate_node::peer_session::{Link, LinkError};
+use std::cell::RefCell;
+use std::io::ErrorKind;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+/// Frames are gathered up to this many bytes for one write.
+const GATHER_BYTES: usize = 1 << 20;
+
+thread_local! {
+    /// The lines of this thread's sessions that have come up.
+    static LINES: RefCell<Vec<Weak<RefCell<Line>>>> = RefCell::default();
+}
+
+pub(super) struct Line {
+    pub(super) wire: Wire,
+    pub(super) link: Link,
+    /// Frames to write, and how much of them is written.
+    out: Vec<u8>,
+    written: usize,
+    /// The outbox and the number of the session, once the workers know of it.
+    source: Option<(Arc<Outbox>, u64)>,
+}
+
+/// Writes what waits in the outboxes of this thread's sessions, without running their tasks.
+pub(crate) fn flush_here(now: Millis) {
+    LINES.with_borrow(|lines| {
+        for line in lines.iter().filter_map(Weak::upgrade) {
+            let mut line = line.borrow_mut();
+            // The outbox has woken the session's task, which meets the same error.
+            if line.link.is_up() && line.gather(now).is_ok() {
+                let _ = line.write();
+            }
+        }
+    });
+}
+
+impl Line {
+    pub(super) fn new(wire: Wire, mut link: Link, now: Millis) -> Rc<RefCell<Self>> {
+        let out = link.start(now);
+        Rc::new(RefCell::new(Self { wire, link, out, written: 0, source: None }))
+    }
+
+    /// Makes the line carry the message batches of this session.
+    pub(super) fn attach(line: &Rc<RefCell<Self>>, outbox: Arc<Outbox>, session: u64) {
+        line.borrow_mut().source = Some((outbox, session));
+        LINES.with_borrow_mut(|lines| {
+            lines.retain(|line| line.strong_count() > 0);
+            lines.push(Rc::downgrade(line));
+        });
+    }
+
+    pub(super) fn tick(&mut self, now: Millis) -> Result<(), LinkError> {
+        self.link.tick(now, &mut self.out)
+    }
+
+    pub(super) fn send(&mut self, now: Millis, message_batch: &[u8]) {
+        self.link.seal_into(now, message_batch, &mut self.out);
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        self.written < self.out.len() || self.wire.has_unsent()
+    }
+
+    /// Takes waiting message batches for the next write.
+    pub(super) fn gather(&mut self, now: Millis) -> Result<(), Broken> {
+        let Some((outbox, session)) = &self.source else { return Ok(()) };
+        while self.out.len() - self.written < GATHER_BYTES {
+            let mut outgoing = outbox.outgoing();
+            if outgoing.session != Some(*session) {
+                return Err(if outgoing.overflowed {
+                    LinkError::Overflow.into()
+                } else {
+                    Broken::Replaced
+                });
+            }
+            let Some(message_batch) = outgoing.message_batches.pop_front() else { break };
+            outgoing.bytes -= message_batch.len();
+            drop(outgoing);
+            self.link.seal_into(now, &message_batch, &mut self.out);
+        }
+        Ok(())
+    }
+
+    /// Writes until the socket would block.
+    pub(super) fn write(&mut self) -> Result<(), Broken> {
+        while self.written < self.out.len() {
+            match self.wire.try_write(&self.out[self.written..]) {
+                Ok(bytes) => self.written += bytes,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.wire.flush()?;
+        self.written = 0;
+        self.out.clear();
+        if self.out.capacity() > 2 * GATHER_BYTES {
+            self.out = Vec::new();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,60 @@
+//! The clock that scripts read as they run. It also tells the peers that their worker is alive.
+//!
+//! A worker sends no heartbeats during a turn. A script that makes progress keeps reading this clock,
+//! and a hung worker does not, so only the latter causes a failover.
+
+use crate::clock::Clock;
+use crate::peers::{self, Outboxes};
+use quorate_base::Millis;
+use std::cell::{Cell, OnceCell};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+/// The interval between a worker's signs of life during scripts, well below the election timeout.
+const PULSE_MS: Millis = 50;
+
+/// What a worker's thread needs to send a sign of life.
+struct Pulse {
+    outboxes: Arc<Outboxes>,
+    clock: Clock,
+    message_batch: Vec<u8>,
+}
+
+thread_local! {
+    static PULSE: OnceCell<Pulse> = const { OnceCell::new() };
+    /// When the next sign of life is due, if a script has run in this turn.
+    static DUE: Cell<Option<Millis>> = const { Cell::new(None) };
+    static HAS_SENT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes this thread send `message_batch` to all peers during long scripts.
+pub(crate) fn install(outboxes: Arc<Outboxes>, clock: Clock, message_batch: Vec<u8>) {
+    PULSE.with(|pulse| _ = pulse.set(Pulse { outboxes, clock, message_batch }));
+}
+
+/// Returns monotonic milliseconds.
+pub(crate) fn read() -> u64 {
+    static STARTED: OnceLock<Instant> = OnceLock::new();
+    let now = STARTED.get_or_init(Instant::now).elapsed().as_millis() as u64;
+    match DUE.get() {
+        Some(due) if now < due => return now,
+        Some(_) => PULSE.with(|pulse| pulse.get().into_iter().for_each(Pulse::send)),
+        None => {}
+    }
+    DUE.set(Some(now + PULSE_MS));
+    now
+}
+
+/// Returns whether scripts have made the turn long.
+pub(crate) fn end_turn() -> bool {
+    DUE.set(None);
+    HAS_SENT.take()
+}
+
+impl Pulse {
+    fn send(&self) {
+        HAS_SENT.set(true);
+        self.outboxes.send_to_all(&self.message_batch);
+        peers::flush_here(self.clock.now().mono);
+    }
+}
