@@ -343,7 +343,7 @@ fn commands_that_need_keys_of_several_shards_together_are_atomic_and_execute_onc
         assert_sound(&outcome);
         stats.add(&outcome.stats);
     }
-    assert!(stats.reached.count(RarePath::TogetherLocked) > 0);
+    assert!(stats.reached.count(RarePath::TransactionHandedOver) > 0);
     // On slow links a whole pipeline takes longer than one answer may.
     assert_sound(&run_seed(98, &Options { faults_us: 20 * SECOND, ..options }));
 }

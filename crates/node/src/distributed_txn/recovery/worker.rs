@@ -203,8 +203,8 @@ impl Participant<'_> {
         }
         if keyspace.fate(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
             keyspace.void_request(id);
-            self.turn.mark(RarePath::TransactionVoid);
         }
+        self.turn.mark(RarePath::TransactionVoid);
         Done { reply: b":0\r\n".to_vec(), changed: true, observed: 0 }
     }
 }

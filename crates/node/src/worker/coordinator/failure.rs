@@ -34,6 +34,8 @@ pub(super) enum Failure {
     Stalled,
     /// Its scripts together would block the worker for too long.
     TooSlow,
+    /// Its members together take too many slow rounds.
+    Dragging,
     /// A member's request id can no longer execute.
     Voided,
     /// The coordinator's shard is being merged away.
@@ -106,6 +108,7 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
                 (member.class.cohort, member.needs) = (Cohort::Alone, Needs::default());
                 return Fate::Retry;
             }
+            Failure::Dragging => member.class.cohort = Cohort::Alone,
             Failure::Stalled => member.class.cohort = Cohort::Stalled,
             Failure::Conflict => member.class.access = member.class.access.max(Access::Held),
             Failure::Moved(_) => member.retry_at = now + RETRY_MS,

@@ -7,7 +7,7 @@
 //! ```
 
 use super::failure::{self, Failure, Fate};
-use super::{Step, state};
+use super::{STALL_MS, Step, state};
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::distributed_txn::driver::{args_of, begins_with, replies_of, tokens_of};
 use crate::distributed_txn::read_set::{
@@ -300,6 +300,10 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     else {
         return refuse(INVALID);
     };
+    // Each command on a remote key may take a round, so sharing saves little and delays the first.
+    let is_tried =
+        executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
+    let is_dragging = is_shared && is_tried && worker.turn.now.mono >= batch.started_at + STALL_MS;
     if is_shared {
         worker.turn.mark(RarePath::ScriptsTogether);
         state(worker, batch.id.coordinator).resize(stopwatch.is_quick());
@@ -308,6 +312,8 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return refuse(&abort_text(batch.members[0].exec, failure));
     } else if executed.replies.len() < whole.commands.len() {
         return Step::Abort(Failure::TooSlow);
+    } else if is_dragging {
+        return Step::Abort(Failure::Dragging);
     }
     let lacks_listing = batch.division.missing_listing().is_some();
     if !lacks_listing && executed.lacks.is_none() {
@@ -325,7 +331,6 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         whole.pages_ahead = whole.listings.len() - 1;
         return Step::Execute;
     };
-    let is_tried = remote.values().any(|commands| !commands.is_empty());
     worker.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
     let mut whole = whole.clone();
     whole.more.extend(wanted);
