@@ -191,7 +191,15 @@ impl Shared {
         }
         // The first reading sets the turn's time. Later ones measure each step.
         let now = self.clock.now();
-        self.worker.borrow_mut().step(now, event, &mut self.effects.borrow_mut());
+        let mut worker = self.worker.borrow_mut();
+        worker.step(now, event, &mut self.effects.borrow_mut());
+        self.note_long_scripts(&mut worker);
+    }
+
+    fn note_long_scripts(&self, worker: &mut Worker) {
+        if script_clock::take_sent() {
+            worker.note_long_scripts(self.clock.now());
+        }
     }
 
     /// The tail: ends turns until the worker has shut down.
@@ -208,9 +216,8 @@ impl Shared {
             let (saturated, deadline, stopped) = {
                 let mut worker = self.worker.borrow_mut();
                 worker.end_turn(self.clock.now(), &mut effects);
-                if script_clock::end_turn() {
-                    worker.note_long_scripts(self.clock.now());
-                }
+                self.note_long_scripts(&mut worker);
+                script_clock::end_turn();
                 // All workers see the same markers.
                 if self.id == 0
                     && let Some(bytes) = worker.backup_history().take_change()

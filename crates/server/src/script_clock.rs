@@ -45,10 +45,13 @@ pub(crate) fn read() -> u64 {
     now
 }
 
-/// Returns whether scripts have made the turn long.
-pub(crate) fn end_turn() -> bool {
-    DUE.set(None);
+/// Returns whether a sign of life was sent since the last call.
+pub(crate) fn take_sent() -> bool {
     HAS_SENT.take()
+}
+
+pub(crate) fn end_turn() {
+    DUE.set(None);
 }
 
 impl Pulse {

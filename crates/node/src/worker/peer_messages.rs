@@ -338,12 +338,14 @@ impl Worker {
         }
     }
 
-    /// Records that scripts have made the last turn long, and that the runtime has told the peers. That
-    /// is no sign of a slow node, and its own requests had no chance to be answered.
+    /// Records that scripts have taken long, and that the runtime has told the peers. That is no sign of a
+    /// slow node, nor of silent peers.
     pub fn note_long_scripts(&mut self, now: Time) {
         self.links.note_long_work(now.mono);
-        let replicas = self.shards.iter_mut().filter_map(|slot| slot.replica.as_mut());
-        replicas.for_each(|replica| replica.gateway.goes_on(now.mono));
+        for slot in self.shards.iter_mut() {
+            slot.log.skip_to(now.mono);
+            slot.replica.iter_mut().for_each(|replica| replica.gateway.goes_on(now.mono));
+        }
     }
 
     /// Warns peers if processing `bytes` of input may stall this worker.

@@ -207,9 +207,8 @@ fn slow_scripts_cause_no_failover() {
             assert_eq!(client.call(&["CONFIG", "SET", name, value]).bytes(), b"OK");
         }
         let term = |client: &mut Client| {
-            let status = client.line("QUORATE STATUS");
-            let status: serde_json::Value = serde_json::from_slice(status.bytes()).expect("JSON");
-            status["shards"][0]["term"].as_u64().expect("a term")
+            let shard = client.line("QUORATE SHARDS").items()[0].text();
+            shard.split(' ').find(|field| field.starts_with("term=")).expect("a term").to_owned()
         };
         let before = term(&mut client);
         for _ in 0..4 {
