@@ -1,6 +1,5 @@
 //! The limits of a script, two of which are persistent, cluster-wide settings.
 
-use super::SCRIPT_BYTES_MAX;
 use crate::cluster::definitions::SharedSettings;
 use quorate_data::parse::integer;
 use quorate_script::{Limits, Stop};
@@ -13,6 +12,10 @@ pub(crate) const SCRIPT_INSTRUCTIONS_MAX: u64 = if cfg!(test) { 2_000_000 } else
 /// Run time of a script by default, if a clock is configured.
 /// At the bound: the script is aborted and rolled back.
 const SCRIPT_MS_MAX: u64 = 1_000;
+
+/// Bytes of a script's memory, and of its reply.
+/// At the bound: the script is aborted and rolled back.
+const SCRIPT_BYTES_MAX: usize = 64 << 20;
 
 /// A limit that `CONFIG SET` changes.
 pub(crate) struct Setting {

@@ -7,13 +7,14 @@
 //! ```
 
 use super::failure::{self, Failure, Fate};
-use super::{STALL_MS, Step, state};
+use super::{Step, state};
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::distributed_txn::driver::{args_of, begins_with, replies_of, tokens_of};
 use crate::distributed_txn::read_set::{
     ADOPT, Executed, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS, WIDENED_MAX,
 };
 use crate::distributed_txn::script_batches::Stopwatch;
+use crate::protocol::blocking::CONTENTION_MS;
 use crate::protocol::message::Requested;
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, MOVED, TOKENS, contender};
 use crate::protocol::peer::message::{Body, Hold};
@@ -303,7 +304,8 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     // Each command on a remote key may take a round, so sharing saves little and delays the first.
     let is_tried =
         executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
-    let is_dragging = is_shared && is_tried && worker.turn.now.mono >= batch.started_at + STALL_MS;
+    let is_dragging =
+        is_shared && is_tried && worker.turn.now.mono >= batch.started_at + CONTENTION_MS;
     if is_shared {
         worker.turn.mark(RarePath::ScriptsTogether);
         state(worker, batch.id.coordinator).resize(stopwatch.is_quick());
