@@ -8,7 +8,7 @@ use quorate_base::ids::NodeId;
 use quorate_data::prepared::TransactionId;
 use std::collections::BTreeMap;
 
-/// How long a hold lasts whose coordinator stays linked but never releases it.
+/// How long a hold lasts whose coordinator neither releases it nor says that its batch has ended.
 /// At the bound: it ends, and its transaction retries.
 const HOLD_MS: Millis = 15_000;
 

@@ -74,12 +74,12 @@ impl Worker {
         Shown { shard, index, time: self.shards.db.shard(shard).now() }.append_to(&mut done.reply);
         if hold > Hold::Nothing {
             let (peer, now) = (asked.reply_to.peer(), self.turn.now.mono);
-            self.shards.replica(shard).holds.take(
-                id,
-                peer,
-                (hold == Hold::Keys).then_some(keys),
-                now,
-            );
+            let replica = self.shards.replica(shard);
+            if !replica.holds.has(id) {
+                replica.duties.expect_release(now, id);
+            }
+            replica.holds.take(id, peer, (hold == Hold::Keys).then_some(keys), now);
+            self.shards.mark_ready(shard);
         }
         done
     }

@@ -40,7 +40,7 @@ pub(crate) struct Duties {
     /// Decisions that all have settled.
     settled: Vec<RequestId>,
     forget_at: Option<Millis>,
-    /// When to query the coordinator of each prepared transaction.
+    /// When to query the coordinator of each transaction that is prepared or has a hold.
     ask: VecDeque<(Millis, TransactionId, Option<Grace>)>,
     /// The `NOLOOP` clients that made prepared changes.
     pub(crate) authors: BTreeMap<TransactionId, Author>,
@@ -65,6 +65,11 @@ impl Grace {
 }
 
 impl Duties {
+    /// Schedules a query about a new hold, whose release may get lost.
+    pub(crate) fn expect_release(&mut self, now: Millis, id: TransactionId) {
+        self.ask.push_back((now + PATIENCE_MS, id, None));
+    }
+
     /// Returns when the next duty is due.
     pub(crate) fn deadline(&self) -> Option<Millis> {
         let again = self.again.front().map(|(at, ..)| *at);

@@ -452,6 +452,14 @@ fn elements_go_to_one_of_those_that_wait_for_keys_of_several_shards() {
     assert_sound(&run_seed(1087, &Options { faults_us: 20 * SECOND, ..options }));
 }
 
+/// The release of a hold was refused during a partition, and its key stayed held for 15 s.
+#[test]
+#[ignore = "long"]
+fn a_hold_does_not_outlast_its_batch() {
+    let options = Options { load: Some("cold"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(390172579321, &Options { shrink_max: 0, ..options }));
+}
+
 /// A leader executed a pop and stepped down. The gateway took that for a rejection, and replied nil.
 #[test]
 #[ignore = "long"]

@@ -50,7 +50,8 @@ impl Worker {
         }
         again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
         for (id, grace) in asked {
-            if !self.shards.db.get(shard).is_some_and(|keyspace| keyspace.is_prepared(id)) {
+            let is_prepared = self.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
+            if !is_prepared && !self.shards.replica(shard).holds.has(id) {
                 continue;
             }
             self.shards.replica(shard).duties.ask.push_back((now + PATIENCE_MS, id, grace));
