@@ -460,6 +460,14 @@ fn a_hold_does_not_outlast_its_batch() {
     assert_sound(&run_seed(390172579321, &Options { shrink_max: 0, ..options }));
 }
 
+/// A query crossed the release of a batch that had ended, and was counted as its timeout.
+#[test]
+#[ignore = "long"]
+fn no_batch_times_out_between_far_regions_without_faults() {
+    let options = Options { load: Some("pipelines"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(891762763842, &Options { far: true, shrink_max: 0, ..options }));
+}
+
 /// A leader executed a pop and stepped down. The gateway took that for a rejection, and replied nil.
 #[test]
 #[ignore = "long"]

@@ -192,7 +192,8 @@ impl Participant<'_> {
     /// never queried.
     pub(crate) fn report_decision(&mut self, shard: ShardId, id: RequestId) -> Done {
         self.shards.touch(self.turn, shard);
-        let is_running = self.shards.replica(shard).coordinator.is_running(id);
+        let coordinator = &self.shards.replica(shard).coordinator;
+        let (is_running, is_own) = (coordinator.is_running(id), coordinator.id_of(id.number) == id);
         let keyspace = self.shards.db.shard(shard);
         if let Some(decided) = keyspace.decision(id) {
             let observed = decided.index;
@@ -204,8 +205,11 @@ impl Participant<'_> {
         }
         if keyspace.fate(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
             keyspace.void_request(id);
+            self.turn.mark(RarePath::TransactionVoid);
+        } else if keyspace.fate(id) == RequestState::NoSession && !is_own {
+            // It is a batch of an earlier leader.
+            self.turn.mark(RarePath::TransactionVoid);
         }
-        self.turn.mark(RarePath::TransactionVoid);
         Done { reply: b":0\r\n".to_vec(), changed: true, observed: 0 }
     }
 }
