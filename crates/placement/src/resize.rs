@@ -81,7 +81,7 @@ impl Planner<'_> {
     }
 
     /// Whether a shard is as healthy as it can be with fewer nodes than its space asks for. That may
-    /// last for good, so it does not prevent a split.
+    /// be permanent, so it does not prevent a split.
     fn lacks_only_nodes(&self, shard: usize) -> bool {
         let allowed = || (0..self.state.nodes.len()).filter(|site| self.is_allowed(shard, *site));
         allowed().count() < self.rules_of(shard).wanted
