@@ -100,6 +100,7 @@ pub(crate) fn backup(plan: &Plan<'_>) -> Outcome<Section> {
             guarantee: Guarantee::Synced.words(),
             equal: true,
         }],
+        pairs: Vec::new(),
         cells,
         notes: vec![format!(
             "Backing up {bytes:.1} GB under this load took {:.1} s; restoring it took {:.1} s.",

@@ -75,6 +75,7 @@ pub(crate) fn byzantine(plan: &Plan<'_>) -> Outcome<Section> {
         systems: SYSTEMS
             .map(|(name, guarantee, _)| Competitor { name: name.into(), guarantee, equal: true })
             .into(),
+        pairs: Vec::new(),
         cells: cells.into(),
     })
 }

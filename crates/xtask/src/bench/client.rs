@@ -44,6 +44,14 @@ impl Client {
         self.receive()
     }
 
+    /// Like [`Self::ask`], but an error reply is a failure too.
+    pub(crate) fn demand(&mut self, words: &[&str]) -> Outcome<Value> {
+        match self.ask(words).map_err(|e| format!("{}: {e}", words.join(" ")))? {
+            Value::Error(error) => Err(format!("{}: {error}", words.join(" "))),
+            reply => Ok(reply),
+        }
+    }
+
     /// Waits for the next reply.
     pub(crate) fn receive(&mut self) -> io::Result<Value> {
         loop {

@@ -1,4 +1,4 @@
-//! The families `cluster`, `forwarding` and `spans`: durable linearizable writes and reads on three nodes.
+//! The families `cluster` and `forwarding`: durable linearizable writes and reads on three nodes.
 //!
 //! Both clusters are up at once with the same keys loaded; one of them works at a time. The rounds
 //! are those of the other families, but a run lasts a fixed time instead of a fixed number of
@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::client::VALUE_BYTES;
-use super::drive::{Action, Driver, Place, Verb};
+use super::drive::{Action, Driven, Driver};
+use super::failover::RANGES;
 use super::families::{CPU, METRICS, OPS, P99, Plan, disturbance, metrics_of, thread_medians};
 use super::load::Sample;
 use super::machine::{CpuTime, cpu_of_machine, write_back};
@@ -87,39 +88,14 @@ pub(crate) fn forwarding(plan: &Plan<'_>) -> Outcome<Section> {
     fill(plan, section, &[Product::Quorate(&plan.programs.subject)], &[work(64), work(256)])
 }
 
-/// Measures the extra cost of keys in two shards over keys in one.
-pub(crate) fn spans(plan: &Plan<'_>) -> Outcome<Section> {
-    let verbs = [("MSET", Verb::Mset), ("MULTI, SET, SET, EXEC", Verb::Exec), ("MGET", Verb::Mget)];
-    let mut works = Vec::new();
-    for clients in [1, 64] {
-        for (name, verb) in verbs {
-            let side = |place| (0, Action::Both(verb, place));
-            works.push(Work {
-                name: work_name(name, clients),
-                sides: vec![side(Place::TwoShards), side(Place::OneShard)],
-                clients,
-                shared: false,
-                wanted: if clients == 1 { vec![(P99, 1.0 / 3.0)] } else { vec![] },
-            });
-        }
-    }
-    let method = format!(
-        "Two {VALUE_BYTES}-byte values in one command or transaction, {} random pairs, {NODES} nodes, \
-         16 shards. A common `{{tag}}` keeps a pair in one shard.",
-        grouped(plan.scaled(KEYS) as f64, 0)
-    );
-    let systems = variants(["two shards", "one shard"]);
-    let section = section("spans", "Keys in several shards", method, systems);
-    fill(plan, section, &[Product::Quorate(&plan.programs.subject)], &works)
-}
-
 fn section(
     id: &'static str,
     title: &'static str,
     method: String,
     systems: Vec<Competitor>,
 ) -> Section {
-    Section { id, title, method, metrics: metrics(), systems, cells: Vec::new(), notes: Vec::new() }
+    let (pairs, cells, notes) = (Vec::new(), Vec::new(), Vec::new());
+    Section { id, title, method, metrics: metrics(), systems, pairs, cells, notes }
 }
 
 /// Labels two ways of using one cluster for the report.
@@ -157,7 +133,8 @@ fn fill(
 fn method(keys: u64, run: Duration) -> String {
     format!(
         "SET and GET of {VALUE_BYTES}-byte values on {} random keys (etcd: `Put` and \
-         linearizable `Range`), clients spread over {NODES} nodes, {:.1} s per run. *Shared \
+         linearizable `Range`), clients spread over {NODES} nodes, {:.1} s per run. Quorate is a \
+         static cluster, which has {RANGES} shards. *Shared \
          connections* means one connection per node, with Quorate's clients routing to the \
          leader. CPU is summed over all nodes.",
         grouped(keys as f64, 0),
@@ -245,7 +222,7 @@ fn measure(
     })
 }
 
-/// Runs once. Returns the sample and the generator's CPU per request in microseconds.
+/// Runs once, and returns what [`observe`] does.
 fn run_once(
     cluster: &mut Cluster<'_>,
     driver: &mut Driver,
@@ -258,14 +235,24 @@ fn run_once(
         // Leaders may have moved since the last run.
         driver.learn_leaders(&cluster.ports())?;
     }
+    let observed = observe(&cluster.pids(), || driver.run(action, keys, time))?;
+    cluster.check_alive()?;
+    Ok(observed)
+}
+
+/// Calls `run`, and reads the CPU time of the servers `pids` and of this process around it. Returns
+/// the sample and the generator's CPU per request in microseconds.
+pub(crate) fn observe(
+    pids: &[u32],
+    run: impl FnOnce() -> Outcome<Driven>,
+) -> Outcome<(Sample, f64)> {
     let own_pid = std::process::id();
-    let (own_before, before) = (CpuTime::of(own_pid)?, cpu_of(cluster)?);
+    let (own_before, before) = (CpuTime::of(own_pid)?, cpu_of(pids)?);
     let machine_before = cpu_of_machine();
-    let driven = driver.run(action, keys, time)?;
+    let driven = run()?;
     let machine = cpu_of_machine() - machine_before;
     let own = CpuTime::of(own_pid)?.since(&own_before).total;
-    let after = cpu_of(cluster)?;
-    cluster.check_alive()?;
+    let after = cpu_of(pids)?;
 
     let mut total = 0.0;
     let mut threads: BTreeMap<String, f64> = BTreeMap::new();
@@ -290,6 +277,6 @@ fn run_once(
     Ok((sample, per_request(own)))
 }
 
-fn cpu_of(cluster: &Cluster<'_>) -> Outcome<Vec<CpuTime>> {
-    cluster.pids().into_iter().map(CpuTime::of).collect()
+fn cpu_of(pids: &[u32]) -> Outcome<Vec<CpuTime>> {
+    pids.iter().copied().map(CpuTime::of).collect()
 }

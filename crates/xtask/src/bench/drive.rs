@@ -29,26 +29,16 @@ pub(crate) enum Action {
     Get,
     /// Read a key that the client's node leads (`true`) or does not lead (`false`).
     GetLed(bool),
-    /// Access two keys atomically.
-    Both(Verb, Place),
+    /// Store two keys atomically, which share a shard only by chance.
+    Both(Verb),
 }
 
 /// The operation on two keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
     Mset,
-    Mget,
     /// Two SETs in MULTI.
     Exec,
-}
-
-/// The placement of two keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// A common tag puts them together.
-    OneShard,
-    /// Untagged keys, which share a shard only by chance.
-    TwoShards,
 }
 
 /// The results of a run.
@@ -227,17 +217,10 @@ impl Client {
                         return Err(format!("{key} is lost"));
                     }
                 }
-                Action::Both(verb, place) => {
-                    let [a, b] = match place {
-                        Place::OneShard => [format!("{{{key}}}a"), format!("{{{key}}}b")],
-                        Place::TwoShards => [format!("{key}a"), format!("{key}b")],
-                    };
+                Action::Both(verb) => {
+                    let [a, b] = [format!("{key}a"), format!("{key}b")];
                     let keys = [a.as_bytes(), b.as_bytes()];
-                    let done = match verb {
-                        Verb::Mset => session.put_both(keys, &value(index), false).await,
-                        Verb::Exec => session.put_both(keys, &value(index), true).await,
-                        Verb::Mget => session.get_both(keys).await,
-                    };
+                    let done = session.put_both(keys, &value(index), verb == Verb::Exec).await;
                     done.map_err(|e| format!("{verb:?} of {a} and {b}: {}", e.text()))?;
                 }
             }

@@ -9,7 +9,7 @@ use quorate_resp::Value;
 use super::client::{Client, info_field, load};
 use super::drive::{Action, Driver};
 use super::families::Plan;
-use super::growth::Nodes;
+use super::growth::{Nodes, Shards};
 use super::machine::CpuTime;
 use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
@@ -117,6 +117,7 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
             .into_iter()
             .map(|name| Competitor { name, guarantee, equal: true })
             .collect(),
+        pairs: Vec::new(),
         cells,
     })
 }
@@ -124,7 +125,8 @@ pub(crate) fn eventual(plan: &Plan<'_>) -> Outcome<Section> {
 impl<'a> Setup<'a> {
     fn eventual(plan: &Plan<'a>, round: usize) -> Outcome<Self> {
         let directory = plan.run_directory.join(format!("eventual-{round}"));
-        let mut nodes = Nodes::start_with_delay(&plan.programs.subject, directory, Some(DELAY))?;
+        let mut nodes =
+            Nodes::start_with(&plan.programs.subject, directory, Shards::Ranges, Some(DELAY))?;
         nodes.grow_to(3)?;
         let create = "QUORATE SPACE CREATE keys PREFIX key: CONSISTENCY eventual";
         nodes.ask(0, &Vec::from_iter(create.split(' ')))?;

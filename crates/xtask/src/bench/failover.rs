@@ -107,6 +107,7 @@ pub(crate) fn failover(plan: &Plan<'_>) -> Outcome<Section> {
             metric("worst shard when it returns ms", false),
         ],
         systems: trials.iter().map(|trial| competitor(trial.cluster.product)).collect(),
+        pairs: Vec::new(),
         cells: vec![Cell {
             work: "kill -9 of the leader".into(),
             values: trials.into_iter().map(|trial| trial.gaps).collect(),

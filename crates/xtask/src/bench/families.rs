@@ -271,8 +271,8 @@ fn empty_section(
     method: String,
     systems: Vec<Competitor>,
 ) -> Section {
-    let (cells, notes) = (Vec::new(), Vec::new());
-    Section { id, title, method, metrics: METRICS.to_vec(), systems, cells, notes }
+    let (pairs, cells, notes) = (Vec::new(), Vec::new(), Vec::new());
+    Section { id, title, method, metrics: METRICS.to_vec(), systems, pairs, cells, notes }
 }
 
 /// Starts and loads the systems of a section, and measures all workloads on them.
@@ -305,8 +305,13 @@ fn fill(
 
 /// Returns a warning if other programs used significant CPU during the runs.
 pub(crate) fn disturbance(cells: &[Cell]) -> Option<String> {
+    disturbance_in(cells, OTHERS)
+}
+
+/// Like [`disturbance`], for cells that have the CPU of other programs at index `metric`.
+pub(crate) fn disturbance_in(cells: &[Cell], metric: usize) -> Option<String> {
     let rounds = cells.iter().flat_map(|cell| &cell.values).flatten().flatten();
-    let others: Vec<f64> = rounds.map(|values| values[OTHERS]).collect();
+    let others: Vec<f64> = rounds.map(|values| values[metric]).collect();
     let others = summary(&others).filter(|others| others.median > OTHERS_BUSY_LIMIT_PERCENT)?;
     Some(format!(
         "**the machine was not idle**: other programs used {} % of a core during the runs",

@@ -21,7 +21,7 @@ use super::failover::{Load, RANGES, read_back};
 use super::families::Plan;
 use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
-use super::servers::{Program, free_ports, launch_sharded, log_tail};
+use super::servers::{Program, free_ports, launch, launch_sharded, log_tail};
 use super::session::Protocol;
 use super::stats::Better;
 use crate::Outcome;
@@ -99,6 +99,7 @@ pub(crate) fn growth(plan: &Plan<'_>) -> Outcome<Section> {
             guarantee: "on the disks of a majority before the reply",
             equal: true,
         }],
+        pairs: Vec::new(),
         cells,
         notes,
     })
@@ -118,9 +119,19 @@ pub(super) struct Nodes<'a> {
     program: &'a Program,
     directory: PathBuf,
     nodes: Vec<Node>,
+    shards: Shards,
     /// The one-way delay between nodes, which `relays` add.
     delay: Option<Duration>,
     pub(super) relays: Vec<Relay>,
+}
+
+/// The shards that the default space starts with.
+#[derive(Clone, Copy)]
+pub(super) enum Shards {
+    /// One, which is the default.
+    Default,
+    /// [`RANGES`].
+    Ranges,
 }
 
 struct Node {
@@ -129,18 +140,20 @@ struct Node {
 }
 
 impl<'a> Nodes<'a> {
-    /// Starts the first node.
+    /// Starts the first node of a cluster with [`RANGES`] shards.
     pub(super) fn start(program: &'a Program, directory: PathBuf) -> Outcome<Self> {
-        Self::start_with_delay(program, directory, None)
+        Self::start_with(program, directory, Shards::Ranges, None)
     }
 
-    /// Like [`Self::start`], with a network delay between nodes.
-    pub(super) fn start_with_delay(
+    /// Starts the first node. `delay` is added to the network between nodes.
+    pub(super) fn start_with(
         program: &'a Program,
         directory: PathBuf,
+        shards: Shards,
         delay: Option<Duration>,
     ) -> Outcome<Self> {
-        let mut nodes = Self { program, directory, nodes: Vec::new(), delay, relays: Vec::new() };
+        let mut nodes =
+            Self { program, directory, nodes: Vec::new(), shards, delay, relays: Vec::new() };
         nodes.add(&[])?;
         Ok(nodes)
     }
@@ -159,7 +172,12 @@ impl<'a> Nodes<'a> {
         while self.nodes.len() < size {
             self.join()?;
         }
-        self.rest(Instant::now(), STEP_MAX, RANGES, None).map(|_| ())
+        let shards = match self.shards {
+            Shards::Default => 1,
+            Shards::Ranges => RANGES,
+        };
+        let seconds = self.rest(Instant::now(), STEP_MAX, shards, None)?;
+        seconds.map(drop).ok_or_else(|| format!("{size} nodes do not converge in {STEP_MAX:?}"))
     }
 
     /// Runs a step and returns the seconds until the cluster converged.
@@ -251,7 +269,13 @@ impl<'a> Nodes<'a> {
             words.extend(["--advertise".into(), format!("127.0.0.1:{}", relay.port)]);
             self.relays.push(relay);
         }
-        let child = launch_sharded(&self.program.path, &words, &home)?;
+        if let Some(workers) = self.program.workers {
+            words.extend(["--workers".into(), workers.to_string()]);
+        }
+        let child = match self.shards {
+            Shards::Default => launch(&self.program.path, None, &words, &home)?,
+            Shards::Ranges => launch_sharded(&self.program.path, &words, &home)?,
+        };
         let at = self.nodes.len();
         self.nodes.push(Node { port, child });
         let begun = Instant::now();
@@ -285,11 +309,7 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn ask(&self, at: usize, words: &[&str]) -> Outcome<Value> {
-        let mut client = Client::connect(self.nodes[at].port).map_err(|e| e.to_string())?;
-        match client.ask(words).map_err(|e| format!("{}: {e}", words.join(" ")))? {
-            Value::Error(error) => Err(format!("{}: {error}", words.join(" "))),
-            reply => Ok(reply),
-        }
+        Client::connect(self.nodes[at].port).map_err(|e| e.to_string())?.demand(words)
     }
 }
 

@@ -75,6 +75,7 @@ pub(crate) fn idle(plan: &Plan<'_>) -> Outcome<Section> {
             guarantee: super::cluster::GUARANTEE,
             equal: true,
         }],
+        pairs: Vec::new(),
         cells,
         notes: Vec::new(),
     })

@@ -84,6 +84,7 @@ pub(crate) fn restart(plan: &Plan<'_>) -> Outcome<Section> {
             metric("stop ms", false),
         ],
         systems: systems.iter().map(|s| competitor(s, Guarantee::WithinSecond)).collect(),
+        pairs: Vec::new(),
         cells,
         notes,
     })
@@ -257,6 +258,7 @@ pub(crate) fn memory(plan: &Plan<'_>) -> Outcome<Section> {
                 .to_owned(),
         metrics: vec![metric("bytes per key", 1, true), metric("empty server MiB", 1, false)],
         systems: systems.iter().map(|s| competitor(s, guarantee)).collect(),
+        pairs: Vec::new(),
         cells: cells.into(),
         notes,
     })

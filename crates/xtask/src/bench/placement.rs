@@ -91,6 +91,7 @@ fn section(nodes: u64, shards: u64, cells: Vec<Cell>, memory: &(Vec<f64>, Vec<f6
             guarantee: "planning only; an in-memory model executes the moves",
             equal: true,
         }],
+        pairs: Vec::new(),
         cells,
         notes: vec![
             format!(

@@ -3,7 +3,7 @@
 //! Each of the [`scenarios`] runs [`traffic`] against its own [`deployment`] on a simulated
 //! [`network`], and inspects it through [`admin`]. They mostly wait, so they run concurrently.
 
-mod admin;
+pub(super) mod admin;
 mod deployment;
 mod network;
 mod scenarios;
@@ -71,6 +71,7 @@ pub(crate) fn regions(plan: &Plan<'_>) -> Outcome<Section> {
             compared: true,
         }],
         systems: Product::all(plan.programs).into_iter().map(competitor).collect(),
+        pairs: Vec::new(),
         cells: Vec::new(),
         notes: notes(plan),
     };

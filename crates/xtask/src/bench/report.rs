@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! Section   one family                     systems[0] is the subject, the rest are its peers
+//! │                                        (unless it names its own pairs)
 //! └ Cell    one workload                   values[system][round] = one number per metric
 //! ```
 //!
@@ -57,6 +58,13 @@ pub(crate) struct Competitor {
     pub(crate) equal: bool,
 }
 
+/// Two systems that are compared, by their indexes.
+#[derive(Clone, Copy)]
+pub(crate) struct Pair {
+    pub(crate) subject: usize,
+    pub(crate) peer: usize,
+}
+
 /// A column of a family's table in the documentation.
 enum Column {
     Median {
@@ -68,6 +76,8 @@ enum Column {
         metric: usize,
         system: usize,
     },
+    /// How many times better a pair's subject is in the first metric.
+    Paired(Pair),
 }
 
 /// One family's results.
@@ -77,6 +87,8 @@ pub(crate) struct Section {
     pub(crate) method: String,
     pub(crate) metrics: Vec<Metric>,
     pub(crate) systems: Vec<Competitor>,
+    /// The comparisons of a family with several subjects, grouped by peer. Otherwise empty.
+    pub(crate) pairs: Vec<Pair>,
     pub(crate) cells: Vec<Cell>,
     pub(crate) notes: Vec<String>,
 }
@@ -90,12 +102,17 @@ impl Cell {
             .collect()
     }
 
-    fn summary(&self, system: usize, metric: usize) -> Option<Summary> {
+    pub(crate) fn summary(&self, system: usize, metric: usize) -> Option<Summary> {
         summary(&self.series(system, metric).into_iter().flatten().collect::<Vec<_>>())
     }
 
     fn ratio(&self, system: usize, metric: usize, better: Better) -> Option<Summary> {
-        summary(&ratios(&self.series(0, metric), &self.series(system, metric), better))
+        self.ratio_of(Pair { subject: 0, peer: system }, metric, better)
+    }
+
+    fn ratio_of(&self, pair: Pair, metric: usize, better: Better) -> Option<Summary> {
+        let [subject, peer] = [pair.subject, pair.peer].map(|system| self.series(system, metric));
+        summary(&ratios(&subject, &peer, better))
     }
 }
 
@@ -106,6 +123,7 @@ impl Section {
         out.push_str("Figures are medians (min–max). Systems and their guarantees:\n\n");
         for (index, system) in self.systems.iter().enumerate() {
             let equal = match (index, system.equal) {
+                _ if !self.pairs.is_empty() => "",
                 (0, _) => "",
                 (_, true) => " (equal guarantee)",
                 (_, false) => " (**not** an equal guarantee)",
@@ -114,7 +132,11 @@ impl Section {
         }
         out.push('\n');
         self.figures(&mut out);
-        self.advantages(&mut out);
+        if self.pairs.is_empty() {
+            self.advantages(&mut out);
+        } else {
+            self.table(&mut out);
+        }
         self.own_goals(&mut out);
         self.threads(&mut out);
         for note in &self.notes {
@@ -127,20 +149,35 @@ impl Section {
     /// guarantee.
     pub(crate) fn brief(&self, measured: &str) -> String {
         let mut out = format!("### {}\n\n{}\n\n", self.title, self.method);
-        let columns = self.columns();
-        let names: Vec<_> = columns.iter().map(|column| self.heading(column)).collect();
-        line(&mut out, &format!("| | {} |", names.join(" | ")));
-        line(&mut out, &format!("|---|{}", "---:|".repeat(names.len())));
-        for cell in &self.cells {
-            let values: Vec<_> = columns.iter().map(|column| self.value(cell, column)).collect();
-            line(&mut out, &format!("| {} | {} |", cell.work, values.join(" | ")));
-        }
-        out.push('\n');
+        self.table(&mut out);
         for note in &self.notes {
             line(&mut out, &format!("- {note}"));
         }
         line(&mut out, &format!("- `cargo xtask bench {}`, {measured}", self.id));
         out
+    }
+
+    /// Writes a line for each workload.
+    fn table(&self, out: &mut String) {
+        let columns = if self.pairs.is_empty() { self.columns() } else { self.paired_columns() };
+        let names: Vec<_> = columns.iter().map(|column| self.heading(column)).collect();
+        line(out, &format!("| | {} |", names.join(" | ")));
+        line(out, &format!("|---|{}", "---:|".repeat(names.len())));
+        for cell in &self.cells {
+            let values: Vec<_> = columns.iter().map(|column| self.value(cell, column)).collect();
+            line(out, &format!("| {} | {} |", cell.work, values.join(" | ")));
+        }
+        out.push('\n');
+    }
+
+    /// Each peer's median in the first metric, followed by the ratios of its subjects.
+    fn paired_columns(&self) -> Vec<Column> {
+        let mut columns = Vec::new();
+        for pairs in self.pairs.chunk_by(|a, b| a.peer == b.peer) {
+            columns.push(Column::Median { metric: 0, system: pairs[0].peer });
+            columns.extend(pairs.iter().copied().map(Column::Paired));
+        }
+        columns
     }
 
     /// Chooses the columns: medians of the subject and its equal peers, plus ratios for the first
@@ -171,11 +208,12 @@ impl Section {
             Column::Median { metric, .. } if self.systems.len() == 1 => {
                 self.metrics[metric].name.into()
             }
-            Column::Median { metric, system: 0 } => {
-                format!("{}: {}", self.metrics[metric].name, self.short_name(0))
+            Column::Median { metric, system } if system == 0 || !self.pairs.is_empty() => {
+                format!("{}: {}", self.metrics[metric].name, self.short_name(system))
             }
             Column::Median { system, .. } => self.short_name(system).into(),
             Column::Ratio { system, .. } => format!("× {}", self.short_name(system)),
+            Column::Paired(pair) => format!("{}, ×", self.short_name(pair.subject)),
         }
     }
 
@@ -186,6 +224,9 @@ impl Section {
             }),
             Column::Ratio { metric, system } => {
                 cell.ratio(system, metric, self.metrics[metric].better).map(|s| spread(s, 2))
+            }
+            Column::Paired(pair) => {
+                cell.ratio_of(pair, 0, self.metrics[0].better).map(|s| spread(s, 2))
             }
         };
         text.unwrap_or_else(|| "–".into())
@@ -325,7 +366,11 @@ impl Section {
                         "rounds": cell.series(system, metric),
                         "summary": cell.summary(system, metric).map(summary_json),
                     });
-                    if system > 0 && definition.compared {
+                    if let Some(pair) = self.pairs.iter().find(|pair| pair.subject == system) {
+                        let ratio = cell.ratio_of(*pair, metric, definition.better);
+                        entry["peer"] = json!(self.systems[pair.peer].name);
+                        entry["advantage_over_peer"] = json!(ratio.map(summary_json));
+                    } else if self.pairs.is_empty() && system > 0 && definition.compared {
                         let ratio = cell.ratio(system, metric, definition.better);
                         entry["advantage_of_subject"] = json!(ratio.map(summary_json));
                     }

@@ -74,6 +74,7 @@ pub(crate) fn scale(plan: &Plan<'_>) -> Outcome<Section> {
             guarantee: "on the disks of a majority before the reply",
             equal: true,
         }],
+        pairs: Vec::new(),
         cells,
         notes: Vec::new(),
     })

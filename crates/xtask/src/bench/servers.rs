@@ -29,6 +29,8 @@ const LOG: &str = "server.log";
 /// Its certificate and key there.
 const CERT: &str = "cert.pem";
 const KEY: &str = "key.pem";
+/// The setting for the initial shards of Quorate's default space.
+const SHARDS: &str = "QUORATE_SHARDS";
 /// Names another Redis-like server as the subject: for trying this harness without Quorate.
 const STAND_IN: &str = "XTASK_BENCH_SUBJECT";
 
@@ -43,7 +45,7 @@ enum Dialect {
 }
 
 /// An installed server program.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Program {
     /// Name and version, as printed in the report.
     pub(crate) name: String,
@@ -176,6 +178,11 @@ impl<'a> System<'a> {
 }
 
 impl Program {
+    /// Returns this program with another number of worker threads.
+    pub(crate) fn with_workers(&self, workers: usize) -> Self {
+        Self { workers: Some(workers), ..self.clone() }
+    }
+
     pub(crate) fn is_kvrocks(&self) -> bool {
         self.dialect == Dialect::Kvrocks
     }
@@ -492,7 +499,7 @@ pub(crate) fn launch(
     directory: &Path,
 ) -> Outcome<Child> {
     let preload = preload.map(|library| ("LD_PRELOAD", library.as_os_str()));
-    launch_with(path, preload, arguments, directory)
+    launch_with(path, preload.as_slice(), arguments, directory)
 }
 
 /// Like [`launch`], for a benchmark that needs a cluster of [`RANGES`] shards. Releases without the
@@ -503,12 +510,13 @@ pub(crate) fn launch_sharded(
     directory: &Path,
 ) -> Outcome<Child> {
     let shards = RANGES.to_string();
-    launch_with(path, Some(("QUORATE_SHARDS", shards.as_ref())), arguments, directory)
+    launch_with(path, &[(SHARDS, shards.as_ref())], arguments, directory)
 }
 
-fn launch_with(
+/// Like [`launch`], with these environment variables.
+pub(crate) fn launch_with(
     path: &Path,
-    variable: Option<(&str, &OsStr)>,
+    variables: &[(&str, &OsStr)],
     arguments: &[String],
     directory: &Path,
 ) -> Outcome<Child> {
@@ -526,7 +534,9 @@ fn launch_with(
     } else {
         Command::new(path)
     };
-    command.envs(variable).args(arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
+    // The report states the number of shards, so the caller's shell must not change it.
+    command.env_remove(SHARDS).envs(variables.iter().copied());
+    command.args(arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
     command.spawn().map_err(|e| format!("cannot start {}: {e}", path.display()))
 }
 

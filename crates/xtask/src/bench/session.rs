@@ -4,10 +4,12 @@
 //! Everything runs on a single-threaded `tokio` runtime. [`Failure`] distinguishes rejected writes
 //! from those that may have been executed.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::net::Ipv4Addr;
+use std::pin::Pin;
 
+use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 
@@ -17,7 +19,7 @@ use super::etcd::EtcdSession;
 use super::shared::SharedSession;
 use crate::Outcome;
 
-const READ_BYTES: usize = 4096;
+const READ_BYTES: usize = 16 << 10;
 
 /// A connection's protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,8 +78,7 @@ pub(crate) enum Session {
 impl Session {
     /// Connects to `127.0.0.1:port`.
     pub(crate) async fn connect(protocol: Protocol, port: u16) -> io::Result<Self> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-        stream.set_nodelay(true)?;
+        let stream = open(port).await?;
         Ok(match protocol {
             Protocol::Resp => Session::Resp(RespSession::new(stream)),
             Protocol::SharedResp => Session::Shared(SharedSession::new(stream)),
@@ -155,15 +156,6 @@ impl Session {
         }
     }
 
-    /// Reads two values atomically.
-    pub(crate) async fn get_both(&mut self, keys: [&[u8]; 2]) -> Result<Option<()>, Failure> {
-        let Session::Resp(session) = self else { return Ok(None) };
-        match session.ask(&[b"MGET", keys[0], keys[1]]).await? {
-            Value::Array(values) if values.len() == 2 => Ok(Some(())),
-            other => Err(unexpected(&other)),
-        }
-    }
-
     /// Increments a counter and returns its value, or `None` if the session has no counters.
     pub(crate) async fn increment(&mut self, key: &[u8]) -> Result<Option<i64>, Failure> {
         match self {
@@ -176,20 +168,33 @@ impl Session {
     }
 }
 
+async fn open(port: u16) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
 fn unexpected(reply: &Value) -> Failure {
     Failure::Unknown(format!("unexpected reply {reply:?}"))
 }
 
-/// A connection to Quorate.
+/// A RESP connection.
 pub(crate) struct RespSession {
     stream: TcpStream,
     request: Vec<u8>,
     replies: ReplyDecoder,
+    buffer: Vec<u8>,
 }
 
 impl RespSession {
+    /// Connects to `127.0.0.1:port`.
+    pub(crate) async fn connect(port: u16) -> io::Result<Self> {
+        open(port).await.map(Self::new)
+    }
+
     fn new(stream: TcpStream) -> Self {
-        Self { stream, request: Vec::with_capacity(256), replies: ReplyDecoder::default() }
+        let (request, buffer) = (Vec::with_capacity(256), vec![0; READ_BYTES]);
+        Self { stream, request, replies: ReplyDecoder::default(), buffer }
     }
 
     async fn ask(&mut self, arguments: &[&[u8]]) -> Result<Value, Failure> {
@@ -200,7 +205,7 @@ impl RespSession {
     async fn ask_all(&mut self, commands: &[&[&[u8]]]) -> Result<Value, Failure> {
         self.request.clear();
         commands.iter().for_each(|arguments| write_request(&mut self.request, arguments));
-        self.send().await?;
+        self.send(&self.request).await?;
         let mut missing = commands.len();
         loop {
             let Some(reply) = self.replies.next_value().map_err(io::Error::other)? else {
@@ -219,8 +224,9 @@ impl RespSession {
         }
     }
 
-    async fn send(&mut self) -> io::Result<()> {
-        let mut rest = self.request.as_slice();
+    /// Sends encoded commands.
+    pub(crate) async fn send(&self, commands: &[u8]) -> io::Result<()> {
+        let mut rest = commands;
         while !rest.is_empty() {
             match self.stream.try_write(rest) {
                 Ok(sent) => rest = &rest[sent..],
@@ -231,20 +237,23 @@ impl RespSession {
         Ok(())
     }
 
-    async fn receive(&mut self) -> io::Result<()> {
-        let mut buffer = [0; READ_BYTES];
-        loop {
-            self.stream.readable().await?;
-            match self.stream.try_read(&mut buffer) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => {
-                    self.replies.feed(&buffer[..count]);
-                    return Ok(());
-                }
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
-                Err(e) => return Err(e),
-            }
+    /// Waits for the next reply, and returns it without parsing it.
+    pub(crate) async fn next_reply(&mut self) -> io::Result<&[u8]> {
+        while !self.replies.has_next().map_err(io::Error::other)? {
+            self.receive().await?;
         }
+        Ok(self.replies.next_bytes().map_err(io::Error::other)?.expect("a reply is buffered"))
+    }
+
+    async fn receive(&mut self) -> io::Result<()> {
+        let mut buffer = ReadBuf::new(&mut self.buffer);
+        // Unlike `try_read`, this needs no second system call to learn that the socket is empty.
+        poll_fn(|context| Pin::new(&mut self.stream).poll_read(context, &mut buffer)).await?;
+        if buffer.filled().is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.replies.feed(buffer.filled());
+        Ok(())
     }
 }
 

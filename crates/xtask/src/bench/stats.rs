@@ -55,6 +55,12 @@ pub(crate) fn ratios(subject: &[Option<f64>], peer: &[Option<f64>], better: Bett
         .collect()
 }
 
+/// Returns the geometric mean of a series; `None` if it is empty.
+pub(crate) fn geometric_mean(values: &[f64]) -> Option<f64> {
+    let logarithms: f64 = values.iter().map(|value| value.ln()).sum();
+    (!values.is_empty()).then(|| (logarithms / values.len() as f64).exp())
+}
+
 /// The order in which `count` systems run in a round: rotated by one each round, so that none
 /// always follows the same neighbour's heat and write-back.
 pub(crate) fn order(round: usize, count: usize) -> impl Iterator<Item = usize> {

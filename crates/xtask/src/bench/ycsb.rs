@@ -75,6 +75,7 @@ pub(crate) fn ycsb(plan: &Plan<'_>) -> Outcome<Section> {
         metrics: METRICS.to_vec(),
         systems: systems.iter().map(|system| competitor(system, GUARANTEE)).collect(),
         notes: disturbance(&cells).into_iter().collect(),
+        pairs: Vec::new(),
         cells,
     })
 }

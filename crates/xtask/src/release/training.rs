@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::Outcome;
 use crate::bench::client::Client;
-use crate::bench::drive::{Action, Driver, Place, Verb};
+use crate::bench::drive::{Action, Driver, Verb};
 use crate::bench::load::{Generator, Run, Traffic};
 use crate::bench::nodes::{Cluster, Product};
 use crate::bench::root;
@@ -76,7 +76,7 @@ fn use_cluster(program: &Program, directory: &Path) -> Outcome<()> {
     write_and_read(Protocol::SharedResp, &ports, 4)?;
     let mut driver = Driver::connect(Protocol::Resp, &ports, CLIENTS)?;
     for verb in [Verb::Mset, Verb::Exec] {
-        driver.run(Action::Both(verb, Place::TwoShards), KEYS, Duration::from_secs(1))?;
+        driver.run(Action::Both(verb), KEYS, Duration::from_secs(1))?;
     }
     exercise(ports[0]).map_err(|e| e.to_string())?;
     // A process writes its profile only on a clean exit.

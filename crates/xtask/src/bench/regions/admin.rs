@@ -51,15 +51,31 @@ pub(super) fn join_arguments(port: u16) -> Outcome<Vec<String>> {
     Ok(vec!["--join".into(), text(&reply[0]), "--token".into(), text(&reply[1])])
 }
 
-/// Counts the default space's shards that each node leads. Fails unless these nodes lead all
-/// shards, each with three voters and `readers` other replicas. With readers, the voters must be
-/// these nodes.
+/// Returns the number of shards in the default space.
+pub(crate) fn shard_count(port: u16) -> Outcome<usize> {
+    let status = ask(port, "QUORATE STATUS")?;
+    let count = default_space(&status).and_then(|space| space["shards"].as_u64());
+    count.map(|count| count as usize).ok_or_else(|| "QUORATE STATUS has no default space".into())
+}
+
+fn default_space(status: &Json) -> Option<&Json> {
+    items(&status["spaces"]).find(|space| space["name"] == "default")
+}
+
+/// Like [`led_of`], for a default space of [`RANGES`] shards.
 pub(super) fn led_shards(ports: &[u16], readers: usize) -> Outcome<Vec<usize>> {
+    led_of(RANGES, ports, readers)
+}
+
+/// Counts the default space's shards that each node leads. Fails unless these nodes lead all
+/// `shards`, each with three voters and `readers` other replicas. With readers, the voters must be
+/// these nodes.
+pub(crate) fn led_of(shards: usize, ports: &[u16], readers: usize) -> Outcome<Vec<usize>> {
     let statuses = ports.iter().map(|port| ask(*port, "QUORATE STATUS"));
     let statuses = statuses.collect::<Outcome<Vec<_>>>()?;
     let is_asked = |node: &Json| statuses.iter().any(|status| status["node"] == *node);
     let count = |status: &Json| {
-        let space = items(&status["spaces"]).find(|space| space["name"] == "default");
+        let space = default_space(status);
         let is_placed = |shard: &&Json| {
             space.is_some_and(|space| space["id"] == shard["space"])
                 && shard["role"] == "leader"
@@ -70,9 +86,9 @@ pub(super) fn led_shards(ports: &[u16], readers: usize) -> Outcome<Vec<usize>> {
         items(&status["shards"]).filter(is_placed).count()
     };
     let led: Vec<usize> = statuses.iter().map(count).collect();
-    match led.iter().sum() {
-        RANGES => Ok(led),
-        placed => Err(format!("{placed} of {RANGES} shards have their replicas and leader")),
+    match led.iter().sum::<usize>() {
+        placed if placed == shards => Ok(led),
+        placed => Err(format!("{placed} of {shards} shards have their replicas and leader")),
     }
 }
 

@@ -10,6 +10,7 @@ fn section() -> Section {
         method: "m".into(),
         metrics: vec![metric("ops/s", Better::Higher, true), metric("ms", Better::Lower, false)],
         systems: vec![competitor("Q", true), competitor("R", true), competitor("S", false)],
+        pairs: Vec::new(),
         cells: vec![Cell {
             work: "SET".into(),
             values: vec![
@@ -55,6 +56,20 @@ fn the_documentation_gets_medians_and_ratios_but_no_goals() {
          - n\n\
          - `cargo xtask bench durable`, here\n"
     );
+}
+
+#[test]
+fn pairs_show_each_peer_once_and_then_its_subjects() {
+    let mut section = section();
+    section.pairs = vec![Pair { subject: 0, peer: 1 }, Pair { subject: 2, peer: 1 }];
+    section.cells[0].values[2][1] = Some(vec![500.0, 1.0]);
+    let table = "| | ops/s: R | Q, × | S, × |\n|---|---:|---:|---:|\n\
+         | SET | 1,000 | 2.00 (1.50–4.00) | 0.25 |\n";
+    assert!(section.brief("here").contains(table), "{}", section.brief("here"));
+    assert!(section.markdown("here").contains(table));
+    let of_s = &section.json()["cells"][0]["results"][2]["metrics"][0];
+    assert_eq!(of_s["advantage_over_peer"]["median"], json!(0.25));
+    assert_eq!(of_s["advantage_of_subject"], Value::Null);
 }
 
 #[test]
