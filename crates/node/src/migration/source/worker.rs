@@ -185,6 +185,7 @@ impl Worker {
         let Some(mut outgoing) = moves.outgoing.take() else { return Ok(None) };
         let is_ready = outgoing.ready && self.turn.now.mono >= moves.notice.1;
         let tracker = self.shards.db.shard(shard).interest().tracker();
+        let has_big_values = tracker.as_ref().is_some_and(|tracker| tracker.is_copying());
         if tracker.is_none_or(|tracker| tracker.cleared) {
             // The shard was cleared, so the keys sent so far are stale. Restart.
             self.shards.db.shard(shard).interest().end_change_tracking();
@@ -192,7 +193,9 @@ impl Worker {
             return Ok(None);
         }
         let part = &outgoing.migration.part;
-        let factor = outgoing.pace.next(self.turn.now.mono, outgoing.from, &part.places());
+        // Big values can outgrow the migration after it has passed their places.
+        let position = outgoing.from.or(has_big_values.then_some(part.places().end));
+        let factor = outgoing.pace.next(self.turn.now.mono, position, &part.places());
         let limits =
             Limits { bytes: factor * self.config.piece_bytes, loads: self.config.load_pairs };
         let mut items = Vec::new();
