@@ -124,6 +124,8 @@ pub struct Conditions {
     pub is_healthy: bool,
     /// When a process last ended, in µs. A removed node closes its connections without any fault.
     pub last_exit_us: u64,
+    /// A number that changes whenever a shard gets a new leader.
+    pub terms: u64,
     /// The oldest and the newest version of users, functions and settings among the running nodes.
     pub definitions: (u64, u64),
     /// The load should make its final checks.

@@ -342,7 +342,7 @@ fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) ->
     let name = draw_load(seed, shape, options);
     let tolerance_us = match name {
         // Clocks may jump by 1,000 s several times.
-        "equivalence" if shape.kinds.contains(&Kind::Clock) => 20_000 * SECOND,
+        "equivalence" | "expiry" if shape.kinds.contains(&Kind::Clock) => 20_000 * SECOND,
         // The reference executes a command when its outcome is known.
         "equivalence" => 100 * SECOND,
         // A liar can move a block's time 5 s away from clocks that are themselves 2 s off.

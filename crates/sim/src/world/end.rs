@@ -22,6 +22,9 @@ const ANSWER_MAX: Micros = 10 * SECOND;
 /// The request timeout between far regions (`docs/regions.md`).
 const REQUEST_ROUND_TRIPS: u64 = 40;
 
+/// How long the end of a run waits for leaders to stay.
+const REST_SECONDS_MAX: u32 = 20;
+
 /// The deadline for a clean shutdown.
 const STOP_MAX: Micros = 20 * SECOND;
 
@@ -133,7 +136,21 @@ impl World {
         for node in 0..self.shape.nodes {
             self.deliver_all(node, || Input::Throttled(true));
         }
-        self.run_until(self.now + SECOND);
+        // A node that was slow keeps handing over its shards, and each new leader resends decisions.
+        for _ in 0..REST_SECONDS_MAX {
+            let before = self.terms();
+            self.run_until(self.now + SECOND);
+            if self.terms() == before {
+                break;
+            }
+        }
+    }
+
+    /// Returns the sum of the running replicas' terms, which changes with any leader.
+    pub(super) fn terms(&self) -> u64 {
+        let processes = self.machines[..self.shape.nodes].iter().flat_map(|it| &it.process);
+        let replicas = processes.flat_map(|it| &it.slots).flat_map(|slot| slot.worker.replicas());
+        replicas.map(|replica| replica.term).sum()
     }
 
     /// Shuts down all nodes, and checks that each table has reached its replica's commit index.

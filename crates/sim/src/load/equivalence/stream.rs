@@ -49,8 +49,7 @@ pub(super) struct Pair {
     pub(super) ledger: Ledger,
     /// It has had tracking on, so the reference may remember keys that it read.
     has_tracked: bool,
-    /// Since when it watches keys, and whether one of them is a stream or did not exist.
-    watch: Option<(Micros, bool)>,
+    watch: Option<Watch>,
     /// When it last changed what it listens to.
     pub(super) listening_since: Micros,
 }
@@ -66,6 +65,14 @@ pub(super) enum Fate {
     Different,
     /// The cluster may have executed it, and the reference has not. Holds the request id, if any.
     Unknown(Option<String>),
+}
+
+/// The keys that a client watches.
+#[derive(Clone, Copy)]
+struct Watch {
+    since: Micros,
+    has_stream: bool,
+    has_missing: bool,
 }
 
 /// The state of the comparison.
@@ -87,6 +94,8 @@ pub(super) struct Stream {
     pub(super) ids: BTreeMap<i64, i64>,
     /// The arguments of the commands that a fault refused.
     pub(super) refused_args: BTreeSet<Vec<u8>>,
+    /// When a command that may flush a database was last sent.
+    flushed_at: Micros,
     generator: Generator,
     history: VecDeque<String>,
     tally: Rc<Cell<Tally>>,
@@ -113,6 +122,7 @@ impl Stream {
             is_evicting: false,
             redirects: false,
             keys_move: !options.ranked_walks,
+            flushed_at: 0,
             history: VecDeque::new(),
             tally,
         }
@@ -275,6 +285,12 @@ impl Stream {
     /// Sends a command to the cluster and, if that executes it, to the reference.
     pub(super) async fn attempt(&mut self, client: usize, call: &Call) -> Checked<Fate> {
         let (began, conn) = (self.cluster.now(), self.pairs[&client].conn);
+        let queued = self.pairs[&client].queued.iter().filter(|_| call.is("exec"));
+        let names_flush =
+            |arg: &Vec<u8>| arg.windows(5).any(|it| it.eq_ignore_ascii_case(b"flush"));
+        if queued.chain([call]).flat_map(|it| &it.args).any(names_flush) {
+            self.flushed_at = began;
+        }
         let reply = self.cluster.call(conn, &call.args).await;
         self.record(client, call, reply.as_ref());
         let Some(reply) = reply else { return Ok(Fate::Unknown(None)) };
@@ -312,7 +328,12 @@ impl Stream {
 
     /// Whether this `EXEC` may fail though its watched keys are unchanged.
     fn may_lose_watch(&self, client: usize, call: &Call) -> bool {
-        let Some((since, is_fragile)) = self.pairs[&client].watch else { return false };
+        let Some(Watch { since, has_stream, has_missing }) = self.pairs[&client].watch else {
+            return false;
+        };
+        let is_absence_forgotten =
+            self.flushed_at >= since || !self.cluster.has_kept_leaders(since);
+        let is_fragile = has_stream || has_missing && is_absence_forgotten;
         call.is("exec") && (is_fragile || self.keys_move || !self.cluster.was_healthy(since))
     }
 
@@ -363,9 +384,13 @@ impl Stream {
             let scan = command!["SCAN", 0, "COUNT", 1_000, "TYPE", "stream"];
             let streams = strings(&self.reference.inspect(database, &scan));
             let pair = self.pairs.get_mut(&client).expect("the client is connected");
-            let watch = pair.watch.get_or_insert((began, false));
-            watch.1 |=
-                call.args[1..].iter().any(|key| !keys.contains(key) || streams.contains(key));
+            let watch = pair.watch.get_or_insert(Watch {
+                since: began,
+                has_stream: false,
+                has_missing: false,
+            });
+            watch.has_stream |= call.args[1..].iter().any(|key| streams.contains(key));
+            watch.has_missing |= call.args[1..].iter().any(|key| !keys.contains(key));
         }
         let (now, is_queueing) = (self.cluster.now(), self.session(client).in_multi);
         let pair = self.pairs.get_mut(&client).expect("the client is connected");
