@@ -4,6 +4,7 @@
 //! coordinator.rs        at a leader: the queue of requests, and their batches
 //! holds.rs              at the leaders: locks in memory on what a batch has read
 //! hot_keys.rs           at the client's node: which coordinator has a contended key
+//! known_commits.rs      at a leader: when a read needs no second round
 //! read_set.rs           indivisible commands, executed on a fetched read set
 //! remote_key.rs         keys too big to fetch
 //! multi_pop.rs          commands that pop from the first non-empty key
@@ -59,7 +60,7 @@
 //! - *No shared fate*: after an error, the suspected members run alone, and only that result is final.
 //!
 //! A read without writes is optimistic at first: it takes no holds, and succeeds if no version changes
-//! between its two rounds.
+//! between its two rounds. It skips the second if its keys were last changed before it began.
 //!
 //! # Without a coordinator
 //!
@@ -72,6 +73,7 @@ pub(crate) mod coordinator;
 pub(crate) mod driver;
 pub(crate) mod holds;
 pub(crate) mod hot_keys;
+pub(crate) mod known_commits;
 pub(crate) mod locks;
 pub(crate) mod multi_pop;
 mod one_by_one;

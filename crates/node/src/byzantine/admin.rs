@@ -140,7 +140,7 @@ fn scan(
         let Some(Command::Data(spec)) = worker.commands.get(&name) else {
             unreachable!("SCAN is a data command");
         };
-        fan_out_for(worker, Origin::Remote { worker: worker.id, conn, slot }, spec, &args);
+        fan_out_for(worker, Origin::Remote { worker: worker.id, conn, slot }, None, spec, &args);
     } else {
         let forwarded = Forwarded { conn, slot, args: Args::new(&args), proto: Proto::Resp2 };
         worker.turn.send(worker.id, Message::Forward(forwarded));

@@ -13,6 +13,7 @@ use crate::protocol::request::{Args, Origin};
 use crate::residency::admission::RuleCheck;
 use crate::server_commands::cluster::own_slots;
 use crate::worker::Worker;
+use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::command::{Keys, Split, flag};
@@ -52,6 +53,8 @@ struct Whole {
     origin: Origin,
     /// Only the shards that begin in these ranges of slots take part.
     share: Option<Vec<(u16, u16)>>,
+    /// The client's node, if it is another.
+    client_node: Option<NodeId>,
     proto: Proto,
     how: How,
     scope: Scope,
@@ -86,6 +89,7 @@ impl Whole {
         Self {
             origin,
             share: None,
+            client_node: None,
             proto: Proto::Resp2,
             how,
             scope,
@@ -120,7 +124,7 @@ impl Whole {
         }
     }
 
-    /// Leaves out the shards whose keys this node may not list. Fails if the command asks only for those.
+    /// Leaves out the shards whose keys the client's node may not list. Fails if the command asks only for those.
     fn apply_rules(&self, rules: RuleCheck<'_>, shards: &mut Vec<ShardId>) -> Result<(), String> {
         let (database, prefix) = match self.scope {
             Scope::Matching(database) => (database, scan::literal_prefix(self.command.slices()[1])),
@@ -300,7 +304,7 @@ impl Worker {
             return whole.answer(self, replies::error(text));
         }
         if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
-            && let Err(text) = whole.apply_rules(rules, &mut shards)
+            && let Err(text) = whole.apply_rules(rules.of_client(whole.client_node), &mut shards)
         {
             return self.turn.replies.push((whole.origin, replies::error(&text)));
         }
@@ -404,9 +408,17 @@ impl Worker {
 }
 
 /// Executes a command over the whole keyspace for a transaction. The reply is in RESP2.
-pub(crate) fn fan_out_for(worker: &mut Worker, origin: Origin, spec: &Spec, args: &[&[u8]]) {
+pub(crate) fn fan_out_for(
+    worker: &mut Worker,
+    origin: Origin,
+    client_node: Option<NodeId>,
+    spec: &Spec,
+    args: &[&[u8]],
+) {
     match plan(worker, spec, args) {
-        Ok((how, scope, command)) => worker.gather(Whole::new(worker, origin, how, scope, command)),
+        Ok((how, scope, command)) => {
+            worker.gather(Whole { client_node, ..Whole::new(worker, origin, how, scope, command) })
+        }
         Err(text) => worker.turn.replies.push((origin, replies::error(&text))),
     }
 }

@@ -24,6 +24,18 @@ pub(crate) struct Pipeline {
     /// The last request that has, or may have, executed.
     executed: u64,
     stall: Option<Stall>,
+    gathering: Gathering,
+}
+
+/// Whether the first requests of an input are kept until it is clear which shards they need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Gathering {
+    #[default]
+    Off,
+    /// The input has several commands, and none was a request so far.
+    Begun,
+    /// The kept requests all need only this shard.
+    For(ShardId),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +60,9 @@ pub(crate) enum Route {
     Own,
     /// To this shard, which has its keys.
     Shard(ShardId),
-    /// To this coordinator.
+    /// To this coordinator, because the next requests need other shards.
+    Spanning(ShardId),
+    /// To this coordinator, which has a contended key.
     Contended(ShardId),
     /// This node executes it, with these undeclared keys.
     Here(BTreeSet<Vec<u8>>),
@@ -85,6 +99,11 @@ impl Pipeline {
     }
 
     #[inline]
+    pub(crate) fn has_messages(&self) -> bool {
+        !self.messages.is_empty()
+    }
+
+    #[inline]
     pub(crate) fn target(&self) -> Option<Target> {
         (!self.sent.is_empty()).then_some(self.target)
     }
@@ -110,6 +129,21 @@ impl Pipeline {
         if self.remove_sent(slot) && !is_refusal() {
             (self.executed, self.stall) = (self.executed.max(slot), None);
         }
+    }
+
+    #[inline]
+    pub(crate) fn gathering(&self) -> Gathering {
+        self.gathering
+    }
+
+    /// Returns the earlier state.
+    #[inline]
+    pub(crate) fn set_gathering(&mut self, gathering: Gathering) -> Gathering {
+        std::mem::replace(&mut self.gathering, gathering)
+    }
+
+    pub(crate) fn route_first(&mut self, route: Route) {
+        self.unsent.first_entry().expect("a request is unsent").get_mut().route = route;
     }
 
     pub(crate) fn keep(&mut self, slot: u64, request: Unsent) {

@@ -72,7 +72,7 @@ impl KnownMap {
 
     /// A shard that is being merged away belongs to no space, and has the settings of the one that
     /// gets its keys.
-    pub(super) fn settings_of(&self, shard: ShardId) -> Option<&Space> {
+    pub(crate) fn settings_of(&self, shard: ShardId) -> Option<&Space> {
         let target = || self.moving.iter().find(|migration| migration.from == shard);
         self.space_of(shard).or_else(|| self.space_of(target()?.to))
     }

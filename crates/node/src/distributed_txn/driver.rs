@@ -447,6 +447,12 @@ fn is_refusal(reply: &[u8], division: &Division) -> bool {
     }
 }
 
+/// Decodes the existence and version of consecutive keys.
+pub(crate) fn versions(tokens: &[u8]) -> impl Iterator<Item = (bool, u64)> {
+    let mut reader = Reader::new(tokens);
+    std::iter::from_fn(move || Some((reader.u8()? == 1, reader.varint()?)))
+}
+
 /// The tokens in an answer to [`Body::Look`].
 pub(crate) fn tokens_of(seen: &[u8]) -> &[u8] {
     Reader::new(&seen[1..]).bytes().unwrap_or_default()

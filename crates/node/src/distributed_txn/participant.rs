@@ -1,6 +1,7 @@
 //! The participant and coordinator roles of two-phase commit, at the shards' leaders.
 
-use crate::distributed_txn::driver::args_of;
+use crate::distributed_txn::driver::{args_of, tokens_of, versions};
+use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::read_set::ADOPT;
 use crate::executor::Done;
 use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, REFUSED};
@@ -18,11 +19,11 @@ use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
 use quorate_base::mutation::NodeGuard;
-use quorate_data::Error;
 use quorate_data::command::Split;
 use quorate_data::prepared::{Foreseen, Foresight, TransactionId};
 use quorate_data::requests::RequestState;
 use quorate_data::table::TableError;
+use quorate_data::{Error, Keyspace};
 use quorate_resp::{Proto, Reply};
 
 /// The reply when the shard's prepared transactions exceed their size limit.
@@ -71,6 +72,9 @@ impl Worker {
             return done;
         }
         let index = done.observed.min(self.shards.latest_index(shard));
+        let vouches = versions_show_all(self.shards.db.shard(shard), &keys, &done.reply);
+        let commit = if vouches { self.shards.commits[shard as usize] } else { UNVOUCHED };
+        append_commit(&mut done.reply, commit);
         Shown { shard, index, time: self.shards.db.shard(shard).now() }.append_to(&mut done.reply);
         if hold > Hold::Nothing {
             let (peer, now) = (asked.reply_to.peer(), self.turn.now.mono);
@@ -255,6 +259,14 @@ impl Worker {
             self.admit_waiters(shard);
         }
     }
+}
+
+/// Returns false if expiry or a migration, which change no version, may have affected a fetch's answer.
+fn versions_show_all(keyspace: &mut Keyspace, keys: &[Vec<u8>], answer: &[u8]) -> bool {
+    let now = keyspace.now();
+    let mut absent = keys.iter().zip(versions(tokens_of(answer))).filter(|(_, (live, _))| !live);
+    keyspace.ownership().is_settled()
+        && absent.all(|(key, _)| matches!(keyspace.expires_by(key, now), Ok(false)))
 }
 
 /// Keeps a shard's locks, prepared writes and decisions for distributed transactions.

@@ -52,11 +52,12 @@ use crate::worker::command::Command;
 use crate::worker::routing::CROSS_SLOT;
 use crate::worker::routing::has_key_patterns;
 use quorate_base::codec::Reader;
+use quorate_base::ids::NodeId;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
-use quorate_data::db::READ_SET_TOO_LARGE;
+use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
 use quorate_data::{Db, Error, Spec};
@@ -97,6 +98,8 @@ pub(crate) struct ActiveReadSet {
     /// See `worker/listings.rs`.
     pub(crate) listings: Listings,
     pub(crate) lacks_listing: bool,
+    /// See [`Whole::client_node`].
+    pub(crate) client_node: Option<NodeId>,
     /// The keys that existed at the start, if there are listings.
     pub(crate) existed: std::sync::Arc<BTreeSet<Vec<u8>>>,
     /// Commands executed speculatively.
@@ -168,7 +171,7 @@ impl ActiveReadSet {
         self.lacks_listing
             || !self.wanted.is_empty()
             || !self.bulky.is_empty()
-            || self.remote.values().any(|remote| remote.is_guess)
+            || self.remote.values().any(RemoteKey::is_guess)
     }
 
     /// Sets the rollback point for a script.
@@ -188,10 +191,19 @@ impl ActiveReadSet {
         self.has_ended_script = true;
     }
 
-    /// Takes the missing inputs, or returns `None` if the execution is valid.
-    fn lacks(&mut self) -> Option<MissingInputs> {
+    /// Takes the missing inputs, or returns `None` if the execution is valid. It was made on
+    /// `fetched_bytes`, after `rounds` rounds on remote keys.
+    fn lacks(&mut self, rounds: u32, mut fetched_bytes: usize) -> Option<MissingInputs> {
         if !self.is_guess() && self.remote.values().all(RemoteKey::is_settled) {
             return None;
+        }
+        for (key, remote) in &self.remote {
+            // The other half is for the keys and effects that are still to come.
+            let fits = |bytes: &usize| fetched_bytes + bytes <= READ_SET_BYTES_MAX / 2;
+            if let Some(bytes) = remote.worth_fetching(rounds).filter(fits) {
+                fetched_bytes += bytes;
+                self.bulky.insert(key.clone());
+            }
         }
         let remote = self.remote.iter_mut();
         let remote = remote.map(|(key, remote)| (key.clone(), std::mem::take(&mut remote.done)));
@@ -386,6 +398,7 @@ impl Worker {
             wanted: BTreeSet::new(),
             listings: whole.listings.clone(),
             lacks_listing: false,
+            client_node: whole.client_node,
             existed,
             guesses: 0,
             remote: copied.remote,
@@ -436,7 +449,8 @@ impl Worker {
         self.turn.restore_chance(real);
         let mut read_set =
             self.cluster.transactions.read_set.take().expect("it was just put there");
-        let lacks = read_set.lacks();
+        let lacks = read_set.lacks(whole.remote_rounds, copied.items.values().map(Vec::len).sum());
+        whole.remote_rounds += u32::from(read_set.remote.values().any(RemoteKey::is_guess));
         whole.listings = read_set.listings;
         let copies = std::mem::replace(&mut self.shards.db, read_set.db);
         let mut effects = copies.into_effects();

@@ -13,6 +13,8 @@
 //!
 //! - *Termination*: without concurrent writes, each round gives at least one more command its real
 //!   reply. After repeated conflicts the keys are locked, as for any read set.
+//! - *Few rounds*: a speculative command gets the reply that it got in the last round, if it was in
+//!   that. A key whose commands still change after several rounds is fetched, sooner if it is smaller.
 //! - *Correctness*: the final run uses no speculative reply. Its effects commit only if the key's
 //!   version is unchanged.
 //!
@@ -36,38 +38,77 @@ use quorate_data::commands::{ByStream, demand::key_positions};
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_resp::Reply;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Larger keys stay remote unless they must be fetched.
 const SMALL_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 32 << 10 };
+
+/// The rounds on remote keys after which keys of twice the size are worth fetching.
+const ROUNDS_PER_DOUBLING: u32 = 2;
 
 /// A key that is too big to fetch.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteKey {
     /// The commands that the shard has tried, with their replies and effects.
-    pub(crate) asked: Vec<Vec<u8>>,
+    asked: Vec<Vec<u8>>,
     /// An error stands for a failure of the server.
-    pub(crate) replies: Vec<Result<Vec<u8>, Error>>,
+    replies: Vec<Result<Vec<u8>, Error>>,
     pub(crate) effects: Vec<u8>,
+    /// The size of its value, or 0 if that is unknown.
+    bytes: usize,
     /// The commands of the current run.
     pub(crate) done: Vec<Vec<u8>>,
     /// The length of `done` when the current script began.
     pub(crate) before_script: usize,
-    /// `done` has diverged from `asked`.
-    pub(crate) is_guess: bool,
+    /// Once `done` has diverged from `asked`: the positions of the remaining commands of `asked`.
+    unmatched: Option<BTreeMap<Vec<u8>, VecDeque<usize>>>,
 }
 
 impl RemoteKey {
+    pub(crate) fn new(
+        asked: Vec<Vec<u8>>,
+        replies: Vec<Result<Vec<u8>, Error>>,
+        effects: Vec<u8>,
+        bytes: usize,
+    ) -> Self {
+        Self { asked, replies, effects, bytes, ..Self::default() }
+    }
+
+    /// Whether the current run has executed a command that the shard has not tried in that place.
+    pub(crate) fn is_guess(&self) -> bool {
+        self.unmatched.is_some()
+    }
+
     /// Records the next command, and returns its reply if the shard has tried it.
     fn reply_to(&mut self, command: Vec<u8>) -> Option<&Result<Vec<u8>, Error>> {
         let at = self.done.len();
-        self.is_guess |= self.asked.get(at) != Some(&command);
+        if !self.is_guess() && self.asked.get(at) != Some(&command) {
+            let unmatched = self.unmatched.insert(BTreeMap::new());
+            for (position, asked) in self.asked.iter().enumerate().skip(at) {
+                unmatched.entry(asked.clone()).or_default().push_back(position);
+            }
+        }
+        let reply = match &mut self.unmatched {
+            None => self.replies.get(at),
+            Some(unmatched) => {
+                let position = unmatched.get_mut(&command).and_then(VecDeque::pop_front);
+                position.and_then(|at| self.replies.get(at)).filter(|reply| reply.is_ok())
+            }
+        };
         self.done.push(command);
-        if self.is_guess { None } else { self.replies.get(at) }
+        reply
+    }
+
+    /// Returns its size if fetching it is cheaper than going on after this many rounds.
+    pub(crate) fn worth_fetching(&self, rounds: u32) -> Option<usize> {
+        let doublings = (rounds / ROUNDS_PER_DOUBLING).min(READ_SET_BYTES_MAX.ilog2());
+        Some(self.bytes)
+            .filter(|bytes| self.is_guess() && (1..=SMALL_BYTES_MAX << doublings).contains(bytes))
     }
 
     /// Whether exactly what the shard has tried was executed.
     pub(crate) fn is_settled(&self) -> bool {
-        !self.is_guess && self.done.len() == self.asked.len()
+        !self.is_guess() && self.done.len() == self.asked.len()
     }
 }
 

@@ -18,7 +18,7 @@
 
 use super::{Link, Links};
 use crate::protocol::ids::WorkerId;
-use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::message::{CHUNK, PeerMessage};
 use crate::protocol::peer::{self, Address};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -82,12 +82,18 @@ impl Links {
         Some((total, if left == 0 { coming.remove(&worker) } else { None }))
     }
 
-    /// Whether a chunk of the shard's snapshot waits behind a long message to `to`.
+    /// Whether a chunk of the shard's snapshot is the long message to `to`, or waits behind it.
     pub(crate) fn has_queued_chunk(&self, to: NodeId, shard: ShardId) -> bool {
-        let mut waiting = self.links.get(&to).into_iter().flat_map(|link| &link.long.waiting);
-        waiting.any(|(address, message)| {
-            *address == Address::Shard(shard) && matches!(message, PeerMessage::Chunk(_))
-        })
+        let Some(Link { long, .. }) = self.links.get(&to) else { return false };
+        let leaving = long.leaving.iter().filter(|it| it.bytes[0] == CHUNK).map(|it| it.to);
+        let waiting = long.waiting.iter().filter(|it| matches!(it.1, PeerMessage::Chunk(_)));
+        leaving.chain(waiting.map(|it| it.0)).any(|address| address == Address::Shard(shard))
+    }
+
+    /// Whether the long message that `worker` of node `from` is sending is a snapshot chunk.
+    pub(crate) fn is_receiving_chunk(&self, from: NodeId, worker: WorkerId) -> bool {
+        let coming = self.links.get(&from).and_then(|link| link.long.coming.get(&worker));
+        coming.is_some_and(|bytes| bytes.first() == Some(&CHUNK))
     }
 
     /// Handles the acknowledgement of a piece. Returns the length of the message being sent, or 0.

@@ -11,6 +11,7 @@
 use crate::protocol::parts::{members_of, number_of};
 use crate::protocol::request::{Args, Origin};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_resp::{Proto, Reply, take_value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -177,6 +178,8 @@ pub(crate) struct Whole {
     pub(crate) chance: Option<Chance>,
     /// The commands executed on remote keys, which are too big to fetch.
     pub(crate) remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    /// How many executions have changed those commands.
+    pub(crate) remote_rounds: u32,
     /// Big keys that must be fetched anyway.
     pub(crate) bulky: BTreeSet<Vec<u8>>,
     /// The replies of terminated scripts, by command position. These scripts are not re-executed,
@@ -187,6 +190,8 @@ pub(crate) struct Whole {
     /// The commands must not share a transaction with those of other clients.
     pub(crate) is_alone: bool,
     pub(crate) listings: Listings,
+    /// The client's node, if it is another. Residency rules decide what that may list.
+    pub(crate) client_node: Option<NodeId>,
     /// The keys in those.
     pub(crate) listed: BTreeSet<Vec<u8>>,
     /// How many further pages of a `SCAN` are fetched before the next execution.

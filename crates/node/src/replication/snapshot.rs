@@ -118,13 +118,10 @@ impl crate::replication::replica::Replica {
         self.sending.retain(|peer, one| *peer != to || one.is_installed());
     }
 
-    /// Records progress of a long chunk to or from node `with`.
-    pub(crate) fn note_transfer(&mut self, with: NodeId, now: Millis) {
-        if let Some(sending) = self.sending.get_mut(&with) {
-            sending.tail.moved = now;
-        }
+    /// Records that a piece of a chunk has arrived from node `from`.
+    pub(crate) fn note_chunk_piece(&mut self, from: NodeId, now: Millis) {
         if let Phase::Installing(install) = &mut self.phase
-            && install.from == with
+            && install.from == from
         {
             install.moved = now;
         }

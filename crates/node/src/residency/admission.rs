@@ -51,6 +51,21 @@ impl<'a> RuleCheck<'a> {
         Self { node, ..self }
     }
 
+    /// Checks the requests of a client at `node`, or at this node.
+    pub(crate) fn of_client(self, node: Option<NodeId>) -> Self {
+        node.map_or(self, |node| self.of_peer(node))
+    }
+
+    /// Whether the node may read a shard's keys.
+    pub(crate) fn may_read(self, shard: ShardId) -> bool {
+        self.map.excludes(shard, self.node).is_none()
+    }
+
+    /// Whether a shard is strict, and its replicas are where its rule says.
+    pub(crate) fn is_confined(self, shard: ShardId) -> bool {
+        self.map.rule_index.is_settled && self.map.strict_space_of_shard(shard).is_some()
+    }
+
     /// Checks a command as its client wrote it, before `MONITOR` or the slow log can show it.
     #[inline]
     pub(crate) fn check_command(
@@ -125,6 +140,7 @@ impl<'a> RuleCheck<'a> {
     pub(crate) fn may_coordinate(self, shard: ShardId, division: &Division) -> bool {
         let mut names = self.names_in(division);
         match self.map.strict_space_of_shard(shard) {
+            _ if names.strict.is_none() => {}
             Some(space) => names.add_space(space),
             None => names.has_other_rule = true,
         }

@@ -5,6 +5,7 @@
 use crate::maintenance::script_misses::Misses;
 use crate::script::reach::Reaches;
 use quorate_base::ShardId;
+use quorate_base::hash::hash64;
 use quorate_script::header::Flags;
 use quorate_script::{Engine, Limits, Script, header};
 use std::borrow::Cow;
@@ -23,6 +24,8 @@ pub(crate) const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Scripts {
     engine: Option<Box<Engine>>,
     kept: BTreeMap<String, CachedScript>,
+    /// The digests in `kept` by a hash of the text, which is much faster than SHA-1.
+    digests: BTreeMap<u64, String>,
     bytes: usize,
     uses: u64,
     /// Undeclared shards that the last script used, each with its prior batch size.
@@ -97,6 +100,12 @@ impl Scripts {
         self.kept.contains_key(sha)
     }
 
+    /// Returns the SHA-1 of a cached script's source.
+    pub(super) fn digest_of(&self, body: &[u8]) -> Option<&str> {
+        let sha = self.digests.get(&hash64(0, body))?;
+        (*self.kept.get(sha)?.body == *body).then_some(sha)
+    }
+
     /// Returns a script's declared flags; `sha` is case-insensitive.
     pub(super) fn flags(&self, sha: &[u8]) -> Option<Flags> {
         self.kept.get(&*lowercase(sha)?).map(|kept| kept.flags)
@@ -151,6 +160,7 @@ impl Scripts {
             wide: false,
             is_loaded: false,
         };
+        self.digests.insert(hash64(0, body), sha.clone());
         self.kept.insert(sha, kept);
         self.evict(false);
         Ok(())
@@ -181,6 +191,7 @@ impl Scripts {
             let oldest =
                 class.into_iter().min_by_key(|(_, it)| it.used).map(|(sha, _)| sha.clone());
             if let Some(kept) = oldest.and_then(|sha| self.kept.remove(&sha)) {
+                self.digests.remove(&hash64(0, &kept.body));
                 self.bytes -= kept.body.len();
                 self.wide -= usize::from(kept.wide);
             }
@@ -190,6 +201,7 @@ impl Scripts {
     /// Empties the cache and resets the engine's settings.
     pub(crate) fn flush(&mut self) {
         self.kept.clear();
+        self.digests.clear();
         if let Some(engine) = &self.engine {
             engine.reset();
         }

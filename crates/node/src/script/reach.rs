@@ -7,8 +7,8 @@
 //!     │                   │ retries on a read set: `distributed_txn/read_set.rs`
 //! ```
 //!
-//! That is the path of unordered scripts: below level 17, in eventual spaces and with a weaker
-//! `pipeline-order`. The leader passes an ordered script to its coordinator instead.
+//! That is the path below level 17 and in eventual spaces. Any other script is ordered, whatever
+//! `pipeline-order` says, since its keys are unknown. Its leader passes it to its coordinator instead.
 //!
 //! Each worker remembers these scripts and runs them on a read set from the start, unless a key has
 //! a `{tag}`, which derived keys are likely to share.
@@ -86,7 +86,7 @@ impl Worker {
         let shard = match shards[..] {
             [] => return self.execute_without_keys(conn, spec, args),
             [shard] => shard,
-            _ if ordered::takes(self, conn, shards) => {
+            _ if is_ordered(self, conn, shards) => {
                 return self.order_script(conn, args, shards);
             }
             _ => return self.execute_together_with(conn, args, BTreeSet::new()),
@@ -94,7 +94,7 @@ impl Worker {
         if let Some(text) = self.redirect(conn, spec, args, positions, shard) {
             return conn.error(&text);
         }
-        if ordered::takes(self, conn, shards) {
+        if is_ordered(self, conn, shards) {
             return self.order_script(conn, args, shards);
         }
         let id = self.script_id(spec, args);
@@ -105,9 +105,6 @@ impl Worker {
             SpaceKind::Eventual => true,
         };
         if reach == Some(Reach::Others) && !may_be_content {
-            if ordered::may_coordinate(self, shards) && !conn.is_trusted {
-                return self.order_script(conn, args, shards);
-            }
             return self.execute_together_with(conn, args, BTreeSet::new());
         }
         let script = self.travelling_script(spec, args);
@@ -130,7 +127,7 @@ impl Worker {
         self.execute_now(conn, spec, args, &ShardList::new());
         let Some(wanted) = self.scripts.take_wanted() else { return };
         let first = wanted.first().map(|key| self.shards.db.map().place(key).shard);
-        if ordered::takes(self, conn, first.as_slice()) {
+        if is_ordered(self, conn, first.as_slice()) {
             conn.written.note(first.as_slice());
             self.order_script(conn, args, first.as_slice());
         } else {
@@ -246,6 +243,10 @@ impl Worker {
             Err(text) => self.turn.replies.push((origin, replies::error(&text))),
         }
     }
+}
+
+fn is_ordered(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
+    !conn.is_trusted && ordered::may_coordinate(worker, shards)
 }
 
 /// Whether the gateway of a request understands [`MORE_KEYS`], if that is known yet.

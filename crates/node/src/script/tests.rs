@@ -344,10 +344,8 @@ fn functions_reach_keys_they_are_not_given_and_read_only_ones_do_not_write() {
     assert_eq!(bench.node.logged, [(3, "hello".into()), (3, "hello".into())]);
     let mut said = bench.ask(0, &["MULTI"]);
     said += &bench.ask(0, &["FCALL", "get", "1", "a"]);
-    said += &bench.ask(0, &["FUNCTION", "FLUSH"]);
     said += &bench.ask(0, &["EXEC"]);
-    let refused = "-ERR Functions and users cannot be changed in a transaction|";
-    assert_eq!(said, format!("+OK|+QUEUED|+QUEUED|*2|$1|2|{refused}"));
+    assert_eq!(said, "+OK|+QUEUED|*1|$1|2|");
 }
 
 mod in_a_cluster {

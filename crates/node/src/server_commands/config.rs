@@ -159,9 +159,6 @@ pub(super) fn size(text: &[u8]) -> Option<i64> {
 impl Worker {
     /// Proposes a change to a cluster-wide setting.
     fn set_shared(&mut self, conn: &mut Conn, (name, value): (String, String)) {
-        if conn.in_exec {
-            return conn.error(&format!("ERR {name} cannot change in a transaction"));
-        }
         let is_known = if limits::Setting::find(&name).is_some() {
             self.topology.all_know(&self.links, crate::cluster::SCRIPT_LIMITS_LEVEL)
         } else if CHOICES.iter().any(|it| it.0 == name) {
@@ -385,15 +382,34 @@ fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if !args.len().is_multiple_of(2) {
         return conn.error("ERR syntax error");
     }
-    let pairs: Vec<(String, &[u8])> = args[2..]
-        .chunks_exact(2)
-        .map(|pair| (String::from_utf8_lossy(pair[0]).to_lowercase(), pair[1]))
-        .collect();
-    match valid(worker, &pairs) {
+    match valid(worker, &pairs_of(args)) {
         Ok(values) if values.is_empty() => conn.reply().ok(),
         Ok(values) => change(worker, conn, values),
         Err(text) => conn.error(&text),
     }
+}
+
+/// Whether a setting is stored with the users and functions.
+fn is_shared(name: &str) -> bool {
+    [NOTIFY, BY_ADDRESS].contains(&name)
+        || CHOICES.iter().any(|it| it.0 == name)
+        || limits::Setting::find(name).is_some()
+}
+
+/// Whether this `CONFIG SET` is valid, and would change a persistent setting.
+pub(crate) fn stores_change(worker: &Worker, args: &[&[u8]]) -> bool {
+    let pairs = pairs_of(args);
+    let is_stored = |(name, _): &(String, String)| {
+        is_shared(name)
+            || [MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name) && worker.topology.is_dynamic()
+    };
+    matches!(&pairs[..], [(name, _)] if name == "requirepass")
+        || valid(worker, &pairs).is_ok_and(|values| values.iter().any(is_stored))
+}
+
+fn pairs_of<'a>(args: &[&'a [u8]]) -> Vec<(String, &'a [u8])> {
+    let pairs = args[2..].chunks_exact(2);
+    pairs.map(|pair| (String::from_utf8_lossy(pair[0]).to_lowercase(), pair[1])).collect()
 }
 
 /// Changes settings whose values are valid.
@@ -415,11 +431,7 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         }
         return worker.ask_meta(conn, Change::SizeDefault(new_size(&values)), true);
     }
-    let is_shared = |(name, _): &(String, String)| {
-        [NOTIFY, BY_ADDRESS].contains(&&**name)
-            || CHOICES.iter().any(|it| it.0 == name)
-            || limits::Setting::find(name).is_some()
-    };
+    let is_shared = |(name, _): &(String, String)| is_shared(name);
     if let [(one, _), (other, _), ..] = Vec::from_iter(values.iter().filter(|it| is_shared(it)))[..]
     {
         return conn.error(&format!("ERR CONFIG SET failed - set {one} and {other} one at a time"));

@@ -2,6 +2,8 @@
 
 use super::cluster::Cluster;
 use super::distributed_txn::{deliver_until_locked, is_at_rest, key_in, reached};
+use super::layout::{check, cluster_of};
+use crate::protocol::event::Event;
 use crate::protocol::ids::ConnId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -234,4 +236,147 @@ fn a_batch_whose_coordinator_is_gone_is_aborted() {
     cluster.crash(0);
     assert_eq!(call(&mut cluster, 1, &format!("MGET {a} {b} {c}")), "*3|$1|1|$1|1|$1|1|");
     assert!(reached(&cluster, RarePath::FateAsked) > 0);
+}
+
+#[test]
+fn a_read_of_keys_that_have_not_changed_lately_takes_one_round() {
+    let mut cluster = far_cluster();
+    let [a, b] = [1, 2].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());
+    let round_trips = |cluster: &mut Cluster, lines: &str, expected: &str| {
+        // Reads at each leader renew its lease.
+        [(1, &a), (2, &b)]
+            .into_iter()
+            .for_each(|(at, key)| _ = call(cluster, at, &format!("TYPE {key}")));
+        let (replies, ms) = timed(cluster, 0, lines);
+        assert_eq!(replies, expected);
+        (ms + ROUND_TRIP_MS / 2) / ROUND_TRIP_MS
+    };
+    let (mget, gets) = (format!("MGET {a} {b}"), format!("GET {a}; GET {b}"));
+    call(&mut cluster, 0, &format!("SET {a} 1; SET {b} 2; ECHO x"));
+    cluster.advance(500);
+    assert_eq!(round_trips(&mut cluster, &mget, "*2|$1|1|$1|2|"), 2);
+    assert_eq!(round_trips(&mut cluster, &mget, "*2|$1|1|$1|2|"), 1);
+    assert_eq!(round_trips(&mut cluster, &gets, "$1|1|$1|2|"), 1);
+    call(&mut cluster, 2, &format!("SET {b} 3"));
+    assert_eq!(round_trips(&mut cluster, &gets, "$1|1|$1|3|"), 2);
+}
+
+#[test]
+fn the_pipelines_of_a_worker_share_a_batch_whatever_their_first_keys() {
+    let mut cluster = far_cluster();
+    let entries = |cluster: &Cluster| -> u64 {
+        cluster.nodes[0].workers[0].replicas().iter().map(|it| it.commit).sum()
+    };
+    let (before, node) = (entries(&cluster), &mut cluster.nodes[0]);
+    let inputs =
+        Vec::from_iter((0..30).map(|n| {
+            (node.client(), format!("SET a{n} 1\r\nSET b{n} 1\r\nMSET c{n} 1 d{n} 1\r\n"))
+        }));
+    let events =
+        inputs.iter().map(|(conn, lines)| Event::Received { conn: *conn, bytes: lines.as_bytes() });
+    node.turn(0, events.collect());
+    cluster.advance(2_000);
+    inputs
+        .iter()
+        .for_each(|(client, _)| assert_eq!(cluster.nodes[0].text(*client), "+OK|+OK|+OK|"));
+    // A prepare and a settle in each shard, and a few entries at the coordinator.
+    assert!(
+        entries(&cluster) - before <= 2 * u64::from(SHARDS) + 4,
+        "{}",
+        entries(&cluster) - before
+    );
+}
+
+#[test]
+fn a_new_leader_repeats_a_pipelined_read_if_no_later_write_has_executed() {
+    let mut cluster = far_cluster();
+    let [key] = keys_led_by(&cluster, 1);
+    let client = send(&mut cluster, 0, &format!("GET {key}; INCR {key}; GET {key}"));
+    cluster.advance(10);
+    cluster.crash(1);
+    cluster.advance(8_000);
+    assert_eq!(cluster.nodes[0].text(client), "$-1|:1|$1|1|");
+}
+
+#[test]
+fn no_command_overtakes_a_script_that_uses_its_key_undeclared() {
+    let mut cluster = far_cluster();
+    assert_eq!(call(&mut cluster, 0, "CONFIG SET pipeline-order per-key"), "+OK|");
+    let [a, b] = [1, 2].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());
+    let script = format!("EVAL \"return redis.call('SET', ARGV[1], 'first')\" 1 {a}");
+    assert_eq!(call(&mut cluster, 0, &format!("{script} {a}")), "+OK|");
+    let lines = format!("{script} {b}; GET {b}; SET {b} second; GET {b}");
+    assert_eq!(call(&mut cluster, 0, &lines), "+OK|$5|first|+OK|$6|second|");
+}
+
+#[test]
+fn a_long_script_travels_once_and_again_after_its_leader_has_lost_it() {
+    let mut cluster = cluster(1);
+    let [key] = keys_led_by(&cluster, 1);
+    let line =
+        format!("EVAL \"return redis.call('INCR', KEYS[1]) --{}\" 1 {key}", "x".repeat(2_000));
+    let bytes_of_call = |cluster: &mut Cluster, expected: &str| {
+        let client = send(cluster, 0, &line);
+        cluster.nodes[0].settle();
+        let bytes =
+            cluster.nodes[0].message_batches.iter().map(|(_, batch)| batch.len()).sum::<usize>();
+        cluster.advance(200);
+        assert_eq!(cluster.nodes[0].text(client), expected);
+        bytes
+    };
+    assert!(bytes_of_call(&mut cluster, ":1|") > 2_000);
+    assert!(bytes_of_call(&mut cluster, ":2|") < 200);
+    cluster.nodes[1].workers[0].scripts.flush();
+    bytes_of_call(&mut cluster, ":3|");
+    assert!(bytes_of_call(&mut cluster, ":4|") < 200);
+}
+
+#[test]
+fn the_messages_of_a_pipeline_keep_their_order() {
+    let mut cluster = far_cluster();
+    let subscriber = send(&mut cluster, 0, "SUBSCRIBE news");
+    cluster.advance(500);
+    cluster.nodes[0].text(subscriber);
+    let [key] = keys_led_by(&cluster, 1);
+    let lines = format!(
+        "SET {key} 1; PUBLISH news 1; MULTI; SET {key} 2; PUBLISH news 2; EXEC; PUBLISH news 3; \
+         EVAL \"redis.call('PUBLISH', 'news', 4)\" 1 {key}"
+    );
+    call(&mut cluster, 0, &lines);
+    cluster.advance(500);
+    let expected = (1..=4).map(|n| format!("*3|$7|message|$4|news|$1|{n}|"));
+    assert_eq!(cluster.nodes[0].text(subscriber), String::from_iter(expected));
+}
+
+#[test]
+fn a_pipelined_script_with_a_long_chain_on_a_big_key_goes_to_its_own_shard() {
+    let mut cluster = cluster(1);
+    let [a, b] = [0, 1].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());
+    let fill = "for n=1,2000 do redis.call('ZADD',KEYS[1],n,string.rep('x',100)..n) end";
+    call(&mut cluster, 0, &format!("EVAL \"{fill}\" 1 {b}"));
+    let drain = "local n=0 while redis.call('ZPOPMIN',KEYS[1])[1] do n=n+1 end return n";
+    assert_eq!(
+        call(&mut cluster, 0, &format!("SET {a} 1; EVAL \"{drain}\" 1 {b}; EXISTS {b}")),
+        "+OK|:2000|:0|"
+    );
+    assert!((1..=10).contains(&reached(&cluster, RarePath::KeyTried)));
+    assert!(reached(&cluster, RarePath::PipelineReturned) > 0);
+}
+
+#[test]
+fn a_space_with_fewer_replicas_decides_no_writes_of_another() {
+    let mut cluster = cluster_of(3, 1);
+    check(&mut cluster, 0, "QUORATE SPACE CREATE cache PREFIX cache: SHARDS 1 REPLICAS 1", ":1|");
+    cluster.advance(30_000);
+    let shard = cluster.nodes[0].workers[0].shards.db.map().place(b"cache:x").shard;
+    let holder = cluster.leader(shard).unwrap();
+    let decisions = |cluster: &Cluster| {
+        cluster.nodes[holder].workers[0].shards.db.get(shard).unwrap().decisions().count()
+    };
+    for at in 0..3 {
+        for lines in ["GET cache:x; INCR a; INCR b", "MSET cache:x 1 a 1"] {
+            assert!(!call(&mut cluster, at, lines).contains("-ERR"));
+            assert_eq!(decisions(&cluster), 0, "{lines}");
+        }
+    }
 }

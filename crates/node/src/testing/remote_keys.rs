@@ -107,3 +107,26 @@ fn reads_of_several_streams_fetch_no_big_streams() {
     );
     assert!(pair.check(0, "XPENDING A other").contains("402-0"));
 }
+
+#[test]
+fn many_reads_of_big_streams_take_the_rounds_of_one() {
+    let mut pair = Pair::new();
+    pair.fill("A", "XADD", "n, 'f',");
+    pair.fill("B", "XADD", "n, 'f',");
+    pair.check(0, "XGROUP CREATE A g 0; XGROUP CREATE B g 0");
+    let before = reached(&pair.cluster, RarePath::KeyTried);
+    let reads = "XREADGROUP GROUP g c COUNT 1 STREAMS A B > >; ".repeat(20);
+    assert!(pair.check(0, &format!("MULTI; {reads}EXEC")).contains("20-0"));
+    let rounds = reached(&pair.cluster, RarePath::KeyTried) - before;
+    assert!((1..=3).contains(&rounds), "{rounds}");
+}
+
+#[test]
+fn a_long_chain_of_commands_on_a_big_key_ends_by_fetching_it() {
+    let mut pair = Pair::new();
+    pair.check(0, "EVAL \"for n=1,1000 do redis.call('ZADD',KEYS[1],n,'member'..n) end\" 1 A");
+    let script = "local n=0 while redis.call('ZPOPMIN',KEYS[1])[1] do n=redis.call('INCR',KEYS[2]) end return n";
+    assert_eq!(pair.check(0, &format!("EVAL \"{script}\" 2 A B; EXISTS A")), ":1000|:0|");
+    let rounds = reached(&pair.cluster, RarePath::KeyTried);
+    assert!((1..=16).contains(&rounds), "{rounds}");
+}

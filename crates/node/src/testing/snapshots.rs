@@ -157,3 +157,25 @@ fn a_follower_gets_entries_though_its_acknowledgement_of_a_snapshot_was_lost() {
     assert!(log.followers().iter().all(|follower| follower.matched == log.last_index()));
     assert_eq!(count(&cluster, RarePath::SnapshotBegun), 1);
 }
+
+#[test]
+fn a_stalled_snapshot_restarts_while_its_follower_receives_long_replies() {
+    let mut cluster = fall_behind(1, 2, 5_000, 16_000);
+    let leader = cluster.leader(0).unwrap();
+    cluster.reconnect_without_delivering(BEHIND);
+    while count(&cluster, RarePath::SnapshotBegun) == 0 {
+        cluster.nodes.iter_mut().for_each(|node| node.advance(20));
+        cluster.nodes.iter_mut().for_each(Node::settle);
+        if count(&cluster, RarePath::SnapshotBegun) == 0 {
+            cluster.advance_one_hop();
+        }
+    }
+    cluster.nodes[leader].message_batches.clear();
+    let client = cluster.nodes[BEHIND].client();
+    for _ in 0..15 {
+        assert!(cluster.wait(BEHIND, client, "MGET k0 k1 k0 k1", 1_000).len() > 16_000);
+        cluster.advance(1_000);
+    }
+    assert_eq!(count(&cluster, RarePath::SnapshotStalled), 1);
+    assert_eq!(count(&cluster, RarePath::SnapshotInstalled), 1);
+}

@@ -76,6 +76,34 @@ fn an_outside_node_counts_and_flushes_but_names_no_key() {
 }
 
 #[test]
+fn a_script_that_lists_keys_is_isolated_under_a_rule() {
+    for (pattern, prefix, nodes) in [
+        ("seat:*", "seat:", [INSIDE, OUTSIDE]),
+        ("*seat:*", "seat:", [INSIDE, OUTSIDE]),
+        ("user:seat:*", "user:seat:", [INSIDE; 2]),
+    ] {
+        let mut cluster = with_rule("");
+        cluster.set_round_trip(OUTSIDE, INSIDE, 20);
+        let take_seat = format!(
+            "if #redis.call('KEYS', '{pattern}') < 2 then redis.call('SET', KEYS[1], 1) return 1 end return 0"
+        );
+        let clients = Vec::from_iter((0..8).map(|n| {
+            let node = &mut cluster.nodes[nodes[n % 2]];
+            let client = node.client();
+            node.feed(client, format!("EVAL \"{take_seat}\" 1 {prefix}{n}\r\n").as_bytes());
+            (nodes[n % 2], client)
+        }));
+        cluster.advance(4_000);
+        let mut replies =
+            Vec::from_iter(clients.into_iter().map(|(at, it)| cluster.nodes[at].text(it)));
+        replies.sort();
+        assert_eq!(replies.concat(), ":0|".repeat(6) + ":1|:1|", "{pattern}");
+        let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
+        assert_eq!(workers.map(|worker| worker.links.fence.blocked).sum::<u64>(), 0);
+    }
+}
+
+#[test]
 fn no_request_combines_keys_under_different_rules() {
     let mut cluster = with_rule("");
     for lines in [

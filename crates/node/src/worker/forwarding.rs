@@ -14,6 +14,7 @@ use crate::protocol::replies::{forgotten, no_quorum};
 use crate::protocol::request::{Args, InternalRequest, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
+use crate::script::digests;
 use crate::stats::calls::Caller;
 use crate::worker::command::Command;
 use crate::worker::{Worker, departure, ordered, stale_reads};
@@ -187,8 +188,8 @@ impl Worker {
             Target::Here => {
                 let reply_to = ReplyTo::Here(request.ticket);
                 let asked = PendingRequest::new(shard, reply_to, self.links.node, &request);
-                let Request { ticket, round, proto, body, .. } = request;
-                if let Err(why) = self.serve_sent(asked, proto, body) {
+                let (ticket, round) = (request.ticket, request.round);
+                if let Err(why) = self.serve_sent(asked, request) {
                     self.refused(shard, None, round, ticket, why);
                 }
             }
@@ -201,6 +202,7 @@ impl Worker {
                     return gateway.end_unsupported(&mut self.turn, shard, request.ticket);
                 }
                 request.author = request.author.filter(|_| self.topology.has_level(AUTHORS_LEVEL));
+                digests::abbreviate(self, shard, &mut request);
                 self.links.post_in_order(
                     node,
                     Address::Shard(shard),

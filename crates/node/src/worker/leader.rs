@@ -12,6 +12,7 @@ use crate::cluster::SpaceKind;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
+use crate::gateway;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS, is_returned};
 use crate::protocol::peer::message::{
@@ -21,7 +22,7 @@ use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::scheduler::{meter, origins};
-use crate::script::functions;
+use crate::script::{digests, functions};
 use crate::stats::calls::Caller;
 use crate::turn::Turn;
 use crate::worker::atomic_unit::abort_text;
@@ -45,7 +46,7 @@ const UNKNOWN_COMMAND: &str = "ERR the leader of this shard does not know this c
 
 impl Worker {
     /// Handles a request from another node's gateway.
-    pub(crate) fn on_request_of(&mut self, node: NodeId, shard: ShardId, request: Request) {
+    pub(crate) fn on_request_of(&mut self, node: NodeId, shard: ShardId, mut request: Request) {
         let Some(link) = self.links.session(node) else { return };
         let (ticket, round) = (request.ticket, request.round);
         let replica = self.shards.replica(shard);
@@ -62,7 +63,12 @@ impl Worker {
         entry.1 = round;
         let asked =
             PendingRequest::new(shard, ReplyTo::Peer { node, link, ticket }, node, &request);
-        let Err(why) = self.serve_sent(asked, request.proto, request.body) else { return };
+        let served = match digests::expand(self, &mut request) {
+            true => self.serve_sent(asked, request),
+            // The next round brings the text.
+            false => Err(Refusal::NotLeader),
+        };
+        let Err(why) = served else { return };
         self.shards.replica(shard).rounds.insert(node, (link, round + 1));
         let message = PeerMessage::Refused { round, ticket, why };
         self.links.post_in_order(node, Address::Shard(shard), message);
@@ -73,8 +79,7 @@ impl Worker {
     pub(crate) fn serve_sent(
         &mut self,
         asked: PendingRequest,
-        proto: Proto,
-        body: Body,
+        Request { proto, body, later_writes, .. }: Request,
     ) -> Result<(), Refusal> {
         origins::note(&mut self.shards, &self.topology, self.turn.now.mono, &asked, &body);
         let comes_again = |other: &ReplyTo| other.is_at_or_after(asked.reply_to);
@@ -88,7 +93,21 @@ impl Worker {
         if replica.coordinator.may_have(asked.reply_to) {
             coordinator::cancel(self, asked.shard, comes_again, Cancel::Gone);
         }
+        if !later_writes.is_empty() && self.may_have_executed(asked.shard, &later_writes) {
+            self.turn.mark(RarePath::ReadOvertaken);
+            self.hold_behind_all(asked, gateway::overtaken());
+            return Ok(());
+        }
         self.serve(asked, proto, body)
+    }
+
+    /// Returns false at a replica that does not lead, which refuses the request anyway.
+    fn may_have_executed(&mut self, shard: ShardId, ids: &[RequestId]) -> bool {
+        self.shards.may_execute(shard)
+            && ids.iter().any(|id| {
+                let state = self.shards.db.shard(shard).fate(*id);
+                !matches!(state, RequestState::New | RequestState::Executed(_, Outcome::Void))
+            })
     }
 
     /// Executes a request, or refuses it.

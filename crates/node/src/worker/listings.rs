@@ -16,10 +16,11 @@ use crate::distributed_txn::driver::{Next, Stage, Transaction};
 use crate::distributed_txn::read_set::ActiveReadSet;
 use crate::executor::Call;
 use crate::protocol::parts::{bulks, members_of, number_of};
-use crate::protocol::plan::Division;
+use crate::protocol::plan::{Division, Listings};
 use crate::protocol::replies;
-use crate::protocol::request::{InternalRequest, Origin};
+use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::residency::admission::RuleCheck;
+use quorate_base::ShardId;
 use quorate_data::command::{KeyPositions, Keys, Spec, Split};
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::parse::{glob, is_word};
@@ -96,13 +97,14 @@ pub(crate) fn await_database(worker: &mut Worker, database: u8) -> bool {
 
 /// Fetches the first listing that a transaction lacks.
 pub(crate) fn fetch(worker: &mut Worker, number: u64, transaction: &mut Transaction) -> Next {
-    let words = transaction.what.division.missing_listing().expect("the caller has seen one");
-    request(worker, InternalRequest::Listed { transaction: number }, words);
+    request(worker, InternalRequest::Listed { transaction: number }, &transaction.what.division);
     transaction.stage = Stage::Listing;
     Next::Wait
 }
 
-pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, words: &[Vec<u8>]) {
+/// Requests the first missing listing.
+pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, division: &Division) {
+    let words = division.missing_listing().expect("the caller has seen one");
     let args = Vec::from_iter(words.iter().map(Vec::as_slice));
     let Some(Command::Data(spec)) = worker.commands.get(args[0]) else {
         unreachable!("it has executed")
@@ -110,9 +112,32 @@ pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, words: &[V
     fanout::fan_out_for(
         worker,
         Origin::InternalRequest { worker: worker.id, internal },
+        division.whole.as_ref().and_then(|whole| whole.client_node),
         spec,
         &args,
     );
+}
+
+/// Returns the shards of all spaces that may have keys of these listings.
+pub(crate) fn shards_of(worker: &Worker, listings: &Listings) -> BTreeSet<ShardId> {
+    let scope_of = |words: &Vec<Vec<u8>>| {
+        let args = Vec::from_iter(words.iter().map(Vec::as_slice));
+        let prefix = match worker.commands.get(args[0]).map(Command::split) {
+            Some(Split::Join) => scan::literal_prefix(args[1]),
+            Some(Split::Walk) => scan::prefix_of(&Args::new(&args)),
+            _ => Vec::new(),
+        };
+        (database::of_command(&args), prefix)
+    };
+    let (map, mut shards) = (worker.shards.db.map(), BTreeSet::new());
+    let space_of = |shard: ShardId| map.space_of_shard(shard).map(|space| space.id);
+    for (database, prefix) in BTreeSet::from_iter(listings.keys().map(scope_of)) {
+        let matching = map.shards_with_prefix(database, &prefix).into_iter().map(space_of);
+        // The target of a migration may belong to no space yet.
+        let spaces = BTreeSet::from_iter(matching.chain([None]));
+        shards.extend(map.shards_of(database).filter(|shard| spaces.contains(&space_of(*shard))));
+    }
+    shards
 }
 
 /// Stores the first missing listing, or returns the error that ends the transaction.
@@ -164,8 +189,10 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
         return Err(Error::Syntax);
     }
     let is_all = matches!(call.spec.keys, Keys::Everywhere);
+    let client_node = read_set(worker).client_node;
     if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
         rules
+            .of_client(client_node)
             .check_all_keys((!is_all).then_some(selected))
             .map_err(|text| Error::Failure(text.into()))?;
     }

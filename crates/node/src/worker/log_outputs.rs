@@ -7,6 +7,7 @@ use crate::cluster::rollout::{Rollouts, worker as rollout};
 use crate::distributed_txn::driver::Transactions;
 use crate::distributed_txn::holds::Holds;
 use crate::distributed_txn::hot_keys::HotKeys;
+use crate::distributed_txn::known_commits::KnownCommits;
 use crate::distributed_txn::locks::Waiting;
 use crate::distributed_txn::recovery::Duties;
 use crate::membership::members::Dynamic;
@@ -52,6 +53,7 @@ pub(crate) struct ClusterParts {
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) transactions: Transactions,
     pub(crate) hot_keys: HotKeys,
+    pub(crate) known_commits: KnownCommits,
     /// When to route the returned requests of clients again.
     pub(crate) pipeline_retries: BTreeSet<(Millis, ConnId)>,
     pub(crate) relay: stale_reads::Relay,

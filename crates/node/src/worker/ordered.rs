@@ -4,6 +4,12 @@
 //! first. Its leader executes them in order. It coordinates those that need other shards, in batches
 //! (`coordinator.rs`), so a pipeline takes a few commits whatever its keys.
 //!
+//! A coordinator's log alone holds a decision for a while. So a request waits instead of following if
+//! that shard's replicas are placed differently from its own.
+//!
+//! A request or pipeline with keys in several shards prefers one shard that its worker leads, always the
+//! same, so that all of them share batches.
+//!
 //! A leader that returns a request, because its keys have moved or are contended, returns the
 //! connection's later ones too. Once all are back, they are routed again.
 
@@ -13,7 +19,7 @@ use super::listings::needs_whole_keyspace;
 use super::routing::request_bytes;
 use super::{Worker, stale_reads};
 use crate::clients::conn::Conn;
-use crate::clients::pipeline::{Route, Target, Turn, Unsent};
+use crate::clients::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::clients::shared_settings::PipelineOrder;
 use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
@@ -33,11 +39,19 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::{Channels, KeyPositions, flag};
 use quorate_data::{Spec, database, timeout};
-use quorate_resp::Proto;
+use quorate_resp::{Proto, look_ahead};
 use std::collections::BTreeSet;
 
 /// Server commands that neither see nor affect what earlier commands do.
 pub(super) const INDEPENDENT: [&str; 5] = ["discard", "echo", "multi", "ping", "select"];
+
+/// Requests of one input that are kept to see whether they need several shards.
+/// At the bound: they go to their own shard, and the rest of the pipeline follows them.
+const GATHERED_MAX: usize = 16;
+
+/// The shards of a space among which a worker looks for one that it leads.
+/// At the bound: a request goes to one of its own shards.
+const COORDINATORS_SEARCHED_MAX: usize = 128;
 
 const OVERTAKEN: &str = "TRYAGAIN a later command of the pipeline has overtaken this one during a \
      failover; it was not executed";
@@ -94,7 +108,9 @@ pub(crate) fn admission(
         Command::Server(spec) if INDEPENDENT.contains(&spec.name) => return Admission::Proceed,
         Command::Server(spec) => is_busy && can_publish_later(worker, spec),
     };
-    if is_ordered
+    if is_busy && conn.pipeline.has_messages() && may_publish(conn, command) {
+        Admission::Wait
+    } else if is_ordered
         && (is_busy || orders_all(worker))
         && worker.topology.has_coordinators(&worker.links)
     {
@@ -104,6 +120,13 @@ pub(crate) fn admission(
     } else {
         Admission::Unordered
     }
+}
+
+/// Whether a script or `EXEC` could publish a message, which would overtake one that is held.
+fn may_publish(conn: &Conn, command: Command) -> bool {
+    let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
+    command.is(flag::SCRIPT)
+        || queued.any(|(it, _)| it.is(flag::SCRIPT) || it.channels() == Channels::Published)
 }
 
 fn can_order(worker: &Worker, conn: &Conn, spec: &Spec, args: &[&[u8]]) -> bool {
@@ -170,9 +193,10 @@ pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &
     if conn.pipeline.first_unsent().is_some() {
         order_reads(worker, conn);
     }
+    let is_gathered = conn.pipeline.gathering() != Gathering::Off && gather(worker, conn, shards);
     let slot = conn.output.reserve(request_bytes(&body));
     let mut request = Unsent { proto: conn.proto, body, route: Route::Usual };
-    if conn.pipeline.first_unsent().is_none() {
+    if !is_gathered && conn.pipeline.first_unsent().is_none() {
         let target = match conn.pipeline.target() {
             Some(target) => may_follow(worker, target, &mut request, shards).then_some(target),
             None if conn.output.owed() == 1 => first_target(worker, &request, shards),
@@ -189,7 +213,56 @@ pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &
         request.route = Route::Shard(*shard);
     }
     conn.pipeline.keep(slot, request);
-    if conn.output.owed() == 1 {
+    if !is_gathered && conn.output.owed() == 1 {
+        worker.cluster.pipeline_retries.insert((worker.turn.now.mono, conn.id));
+    }
+}
+
+/// Whether to keep a request until the next ones of its input show whether the pipeline needs several
+/// shards. Otherwise sends those that were kept.
+fn gather(worker: &mut Worker, conn: &mut Conn, shards: &[ShardId]) -> bool {
+    let has_others = |shard: ShardId| {
+        let space = worker.shards.db.map().space_of_shard(shard);
+        space.is_some_and(|space| space.shards().nth(1).is_some())
+    };
+    match (conn.pipeline.gathering(), shards) {
+        (Gathering::Begun, &[shard]) if conn.output.owed() == 0 && has_others(shard) => {
+            conn.pipeline.set_gathering(Gathering::For(shard));
+            return true;
+        }
+        (Gathering::For(first), &[shard])
+            if shard == first && conn.pipeline.len() < GATHERED_MAX =>
+        {
+            return true;
+        }
+        (Gathering::For(first), _) if shards.iter().any(|shard| *shard != first) => {
+            let all = ShardList::from_iter(shards.iter().copied().chain([first]));
+            if let Some(shard) = local_coordinator(worker, &all) {
+                conn.pipeline.route_first(Route::Spanning(shard));
+            }
+        }
+        _ => {}
+    }
+    end_gathering(worker, conn);
+    false
+}
+
+/// Prepares for an input with several commands.
+#[inline]
+pub(crate) fn begin_gathering(worker: &Worker, conn: &mut Conn, input: &[u8]) {
+    if worker.topology.in_cluster() && look_ahead(input, |_| false) < input.len() {
+        conn.pipeline.set_gathering(Gathering::Begun);
+    }
+}
+
+/// Sends the requests that were kept by [`gather`].
+#[inline]
+pub(crate) fn end_gathering(worker: &mut Worker, conn: &mut Conn) {
+    if matches!(conn.pipeline.set_gathering(Gathering::Off), Gathering::For(_))
+        && let Some(slot) = conn.pipeline.first_unsent()
+        && let Some(request) = send_unsent(worker, conn)
+    {
+        conn.pipeline.keep(slot, request);
         worker.cluster.pipeline_retries.insert((worker.turn.now.mono, conn.id));
     }
 }
@@ -250,15 +323,20 @@ fn first_target(worker: &Worker, request: &Unsent, shards: &[ShardId]) -> Option
             return ((shard as usize) < worker.shards.len())
                 .then_some(Target { shard, is_contended: false });
         }
-        Route::Contended(shard) => Some(shard).filter(|it| may_host(worker, *it, shards)),
+        Route::Contended(shard) => Some(shard).filter(|it| may_hand_over(worker, *it, shards)),
         Route::Usual if worker.cluster.hot_keys.is_empty(worker.turn.now.mono) => None,
         // Other commands on one shard merely wait for its locks.
         Route::Usual if shards.len() > 1 || request.body.commands().iter().any(is_script) => {
             hot_coordinator(worker, &request.body, shards)
         }
+        Route::Spanning(_) => hot_coordinator(worker, &request.body, shards),
         Route::Usual | Route::Own | Route::Here(_) => None,
     };
-    let shard = contended.unwrap_or_else(|| own_coordinator(worker, &request.body, shards));
+    let shard = contended.unwrap_or_else(|| match request.route {
+        Route::Spanning(shard) => shard,
+        Route::Usual => usual_coordinator(worker, &request.body, shards),
+        _ => own_coordinator(worker, &request.body, shards),
+    });
     Some(Target { shard, is_contended: contended.is_some() })
 }
 
@@ -281,6 +359,14 @@ fn may_follow(worker: &Worker, target: Target, request: &mut Unsent, shards: &[S
     !matches!(request.route, Route::Here(_))
         && request_bytes(&request.body) <= BATCH_BYTES_MAX / 4
         && shares_rule(worker, target.shard, shards)
+        && match shards {
+            [] => is_placed_alike(
+                worker,
+                target.shard,
+                &[own_coordinator(worker, &request.body, shards)],
+            ),
+            _ => is_placed_alike(worker, target.shard, shards),
+        }
 }
 
 /// Returns the coordinator for a request that is not part of a pipeline.
@@ -288,8 +374,27 @@ pub(crate) fn coordinator_for(worker: &Worker, body: &Body, shards: &[ShardId]) 
     hot_coordinator(worker, body, shards).unwrap_or_else(|| own_coordinator(worker, body, shards))
 }
 
-/// Chooses among a request's own shards: one that this node leads, and always the same one, so that its
-/// requests share batches.
+#[inline]
+fn usual_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
+    let local = (shards.len() > 1).then(|| local_coordinator(worker, shards)).flatten();
+    local.unwrap_or_else(|| own_coordinator(worker, body, shards))
+}
+
+/// Returns the first shard that this worker leads in the space of `shards`, if they have one space.
+fn local_coordinator(worker: &Worker, shards: &[ShardId]) -> Option<ShardId> {
+    let map = worker.shards.db.map();
+    let space = map.space_of_shard(shards[0])?;
+    let is_inside =
+        |shard: &ShardId| map.space_of_shard(*shard).is_some_and(|it| it.id == space.id);
+    if !shards[1..].iter().all(is_inside) {
+        return None;
+    }
+    let mut candidates = space.shards().take(COORDINATORS_SEARCHED_MAX);
+    let led = candidates.find(|it| worker.shards.is_home(*it) && worker.shards.may_execute(*it));
+    led.filter(|it| worker.reaches_quorum(*it) && may_host(worker, *it, shards))
+}
+
+/// Chooses among a request's best replicated shards, if possible one that this node leads.
 #[inline]
 fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
     match shards {
@@ -299,7 +404,10 @@ fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId 
         }
         [only] => *only,
         _ => {
-            let node = worker.links.node;
+            let best = ShardList::from_iter(
+                shards.iter().copied().filter(|it| is_placed_alike(worker, *it, shards)),
+            );
+            let (node, shards) = (worker.links.node, &best[..]);
             let local = shards.iter().filter(|shard| worker.route_to(**shard) == Some(node));
             let nearest = local.min_by_key(|shard| !worker.shards.is_home(**shard));
             *nearest.unwrap_or(&shards[node as usize % shards.len()])
@@ -322,10 +430,41 @@ fn hot_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> Option<S
 
 /// Whether a shard that may be none of a request's own can coordinate it.
 fn may_host(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
+    is_available(worker, shard)
+        && shares_rule(worker, shard, shards)
+        && is_placed_alike(worker, shard, shards)
+}
+
+/// Like [`may_host`], for a coordinator that another has named. A strict one also takes keys without
+/// a rule, which a script may use beside a listing of its space.
+fn may_hand_over(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
+    let takes_unruled = |rules: RuleCheck<'_>| {
+        rules.is_confined(shard)
+            && rules.may_read(shard)
+            && !shards.iter().any(|own| rules.is_confined(*own))
+    };
+    may_host(worker, shard, shards)
+        || is_available(worker, shard)
+            && RuleCheck::local(&worker.topology, &worker.commands).is_some_and(takes_unruled)
+}
+
+fn is_available(worker: &Worker, shard: ShardId) -> bool {
     worker.route_to(shard).is_some()
         && worker.shards.db.map().space_of_shard(shard).is_some()
         && worker.topology.are_strong([shard].into_iter())
-        && shares_rule(worker, shard, shards)
+}
+
+/// Whether a shard survives the same failures as the best replicated one of `shards`.
+fn is_placed_alike(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
+    let Some(map) = worker.topology.cluster_map() else { return true };
+    let placement = |shard| {
+        let space = map.settings_of(shard)?;
+        Some((space.replicas, &space.regions, &space.locality.voters))
+    };
+    let (host, own) = (placement(shard), || shards.iter().map(|own| placement(*own)));
+    let replicas = |placement: Option<(u8, _, _)>| placement.map(|it| it.0);
+    shards.is_empty()
+        || own().any(|it| it == host) && own().all(|it| replicas(it) <= replicas(host))
 }
 
 /// Whether a shard's nodes may see the keys in `shards`.

@@ -190,7 +190,7 @@ impl Worker {
                 self.turn.effects.push(Effect::RoundTrip { node: from, stamp });
             }
             PeerMessage::Taken { shard } => {
-                self.note_going_on(from, shard);
+                self.note_going_on(shard);
                 note_queue_progress(&mut self.shards, &self.links, from, self.turn.now.mono);
                 let leaving_bytes = self.links.on_piece_taken(from);
                 self.warn_of_long_work(leaving_bytes);
@@ -294,8 +294,14 @@ impl Worker {
         sender: (WorkerId, usize),
         bytes: &[u8],
     ) -> Option<PeerMessage> {
-        self.note_going_on(from, shard);
+        self.note_going_on(shard);
         let (total_bytes, message) = self.links.on_piece(from, shard, sender, bytes)?;
+        let slot = shard.and_then(|shard| self.shards.get_mut(shard));
+        if let Some(replica) = slot.and_then(|slot| slot.replica.as_mut())
+            && self.links.is_receiving_chunk(from, sender.0)
+        {
+            replica.note_chunk_piece(from, self.turn.now.mono);
+        }
         self.warn_of_long_work(total_bytes);
         let message = message?;
         self.turn.mark(RarePath::LongMessage);
@@ -303,13 +309,12 @@ impl Worker {
         self.links.accept(address, PeerMessage::decode_long(message)?)
     }
 
-    /// Records progress of a long transfer with a peer, which extends the shard's timeouts.
-    fn note_going_on(&mut self, with: NodeId, shard: Option<ShardId>) {
+    /// Records progress of a long transfer with a peer, which extends the shard's request timeouts.
+    fn note_going_on(&mut self, shard: Option<ShardId>) {
         let now = self.turn.now.mono;
         let slot = shard.and_then(|shard| self.shards.get_mut(shard));
         if let Some(replica) = slot.and_then(|slot| slot.replica.as_mut()) {
             replica.gateway.goes_on(now);
-            replica.note_transfer(with, now);
         }
     }
 

@@ -725,3 +725,44 @@ fn a_persist_that_outlasts_a_slow_disk_is_not_a_failed_shutdown() {
     let (load, faults_us) = (Some("waits"), 10 * SECOND);
     assert_sound(&run_seed(5_900_072, &Options { load, faults_us, ..Options::default() }));
 }
+
+#[test]
+#[ignore = "long"]
+fn long_replies_do_not_keep_a_stalled_snapshot_alive() {
+    let (load, faults_us) = (Some("outcomes"), 10 * SECOND);
+    let options = Options { grows: true, reshapes: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(891_899_763_846, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_migration_catches_up_with_big_values_that_grow() {
+    let (load, faults_us) = (Some("feeds"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(891_941_763_846, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn reads_of_big_streams_take_few_rounds_across_regions() {
+    let (load, faults_us) = (Some("feeds"), 10 * SECOND);
+    let options = Options { grows: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(891_873_763_844, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn replicas_are_compared_after_slow_nodes_stop_handing_over() {
+    let (load, faults_us) = (Some("lists"), 10 * SECOND);
+    let options = Options { copies: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(891_774_763_844, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_named_expiry_load_allows_for_clock_jumps() {
+    let (load, faults_us) = (Some("expiry"), 10 * SECOND);
+    let options = Options { copies: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(891_779_763_844, &options));
+}

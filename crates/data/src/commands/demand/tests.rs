@@ -320,7 +320,8 @@ fn a_command_of_a_distributed_transaction_loads_only_what_it_touches() {
             let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 10;
             let mut reader = quorate_base::codec::Reader::new(&reply[start..]);
             reader.bytes().expect("a preview");
-            reader.rest().to_vec()
+            // Only the size, which follows, tells whether the value is in memory.
+            [(); 3].map(|()| reader.bytes().expect("effects, a reply and failures").to_vec())
         });
         assert_eq!(ours, theirs, "{line}");
     }

@@ -8,14 +8,15 @@
 //!
 //! command  protocol u8 │ argument …
 //! reply    time u64 │ 0 whole u8 │ item
-//!          time u64 │ 1 remote u8 │ item │ effects │ reply … │ [failures]
+//!          time u64 │ 1 remote u8 │ item │ effects │ reply … │ [failures │ size]
 //! failures the positions of the replies that are failures of the server, as varints
+//! size     the bytes of the value as a varint, or 0 if it is not all in memory
 //! ```
 //!
 //! Items are encoded as in `db/migration.rs`; byte strings have a varint length. A preview holds
 //! both ends of a list, so that the coordinator can predict replies. Other types have none. A command
 //! may be speculative, so only the coordinator knows whether its failure counts. Older coordinators
-//! ignore `failures`.
+//! ignore `failures` and `size`.
 //!
 //! The entry is lent to a temporary keyspace without watchers or a log. The commands execute there
 //! in a savepoint (`keyspace/savepoint.rs`), and the restored entry is returned, so neither the shard
@@ -57,7 +58,8 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let shard = only(ctx);
     let (key, max) = (args[1], number(args[2])?);
     let mut out = ctx.now.to_le_bytes().to_vec();
-    let is_whole = ctx.db.entry(key)?.is_none_or(|it| it.is_whole() && it.bytes() as u64 <= max);
+    let size = ctx.db.entry(key)?.map_or(Some(0), |it| it.is_whole().then(|| it.bytes() as u64));
+    let is_whole = size.is_some_and(|size| size <= max);
     let [now, seed, commands @ ..] = &args[3..] else {
         out.push(if is_whole { WHOLE } else { REMOTE });
         if is_whole {
@@ -94,9 +96,8 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     put_bytes(&mut out, &preview);
     put_bytes(&mut out, &effects);
     out.extend(replies);
-    if !failures.is_empty() {
-        put_bytes(&mut out, &failures);
-    }
+    put_bytes(&mut out, &failures);
+    put_varint(&mut out, size.unwrap_or(0));
     ctx.reply.bulk(&out);
     Ok(())
 }

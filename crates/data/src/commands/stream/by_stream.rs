@@ -41,9 +41,10 @@ impl ByStream<'_> {
         if is_grouped {
             streams = self.readable(request.group.ok_or(MISSING_GROUP)?.0, streams)?;
         }
+        // An error may be speculative, and must not hide the later pieces.
+        let read = streams.iter().map(|stream| (self.run)(&[options, stream].concat()));
         let (mut count, mut served) = (0, Vec::new());
-        for stream in streams {
-            let reply = (self.run)(&[options, &stream].concat());
+        for reply in Vec::from_iter(read) {
             let mut rest = &reply[..];
             match Token::take(&mut rest) {
                 Ok(Some(Token::Array(1) | Token::Map(1))) => {

@@ -1,5 +1,6 @@
 //! A batch: requests that execute in sequence and commit as one distributed transaction.
 
+use crate::distributed_txn::known_commits::KnownCommits;
 use crate::protocol::peer::message::Hold;
 use crate::protocol::peer::stale::Shown;
 use crate::protocol::plan::{Division, Part, Replies};
@@ -138,6 +139,8 @@ pub(crate) struct Batch {
     /// The place hashes of the keys that have changed since an optimistic read.
     pub(crate) changed: BTreeSet<u64>,
     pub(crate) shown: BTreeMap<ShardId, Shown>,
+    /// What was committed when an optimistic read began, as long as the answers show nothing newer.
+    pub(crate) snapshot: Option<KnownCommits>,
 }
 
 impl Batch {
@@ -168,6 +171,7 @@ impl Batch {
             prepared: BTreeSet::new(),
             changed: BTreeSet::new(),
             shown: BTreeMap::new(),
+            snapshot: None,
         }
     }
 

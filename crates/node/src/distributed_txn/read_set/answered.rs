@@ -87,7 +87,8 @@ impl FetchedKeys {
                 let effects = reader.bytes()?.to_vec();
                 let asked = Vec::from_iter(args.iter().skip(5).map(|command| command.to_vec()));
                 let replies = tried_replies(&mut reader, asked.len())?;
-                let remote = RemoteKey { asked, replies, effects, ..RemoteKey::default() };
+                let bytes = reader.varint().unwrap_or(0).try_into().ok()?;
+                let remote = RemoteKey::new(asked, replies, effects, bytes);
                 self.remote.insert(args.get(1)?.to_vec(), remote);
             }
             _ => return None,

@@ -54,6 +54,8 @@ fn requests() -> Vec<PeerMessage> {
     let request = |body| Request {
         sequence: None,
         on_behalf_of: None,
+        has_digests: false,
+        later_writes: Vec::new(),
         ticket: 1,
         round: 2,
         name: None,

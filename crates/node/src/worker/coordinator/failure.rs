@@ -34,7 +34,7 @@ pub(super) enum Failure {
     Stalled,
     /// Its scripts together would block the worker for too long.
     TooSlow,
-    /// Its members together take too many slow rounds.
+    /// It takes too many rounds on remote keys.
     Dragging,
     /// A member's request id can no longer execute.
     Voided,
@@ -100,6 +100,9 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
             _ if !is_suspect => return Fate::Retry,
             Failure::Voided => return Fate::Returned(vec![MOVED]),
             Failure::Moved(_) | Failure::Error(..) if member.is_plain => {
+                return Fate::Returned(vec![MOVED]);
+            }
+            Failure::Dragging if member.is_plain && member.is_script => {
                 return Fate::Returned(vec![MOVED]);
             }
             Failure::Error(_, reply) if is_alone => return Fate::Refused(reply.clone()),

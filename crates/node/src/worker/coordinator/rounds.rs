@@ -9,7 +9,8 @@
 use super::failure::{self, Failure, Fate};
 use super::{Step, state};
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
-use crate::distributed_txn::driver::{args_of, begins_with, replies_of, tokens_of};
+use crate::distributed_txn::driver::{args_of, begins_with, replies_of, tokens_of, versions};
+use crate::distributed_txn::known_commits::split_commit;
 use crate::distributed_txn::read_set::{
     ADOPT, Executed, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS, WIDENED_MAX,
 };
@@ -25,16 +26,18 @@ use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::residency::admission::RuleCheck;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
-use crate::worker::dispatch::ShardList;
 use crate::worker::routing::has_key_patterns;
 use crate::worker::{Worker, listings};
 use quorate_base::ShardId;
-use quorate_base::codec::Reader;
 use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
 use quorate_data::db::READ_SET_TOO_LARGE;
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Rounds on remote keys of a batch with a script whose keys are all in one shard.
+/// At the bound: the script goes to that shard, where it needs none.
+const PLAIN_ROUNDS_MAX: u32 = 8;
 
 fn refuse(text: &str) -> Step {
     Step::Abort(Failure::Error(None, replies::error(text)))
@@ -96,7 +99,12 @@ pub(super) fn on_answer(
             (known.index, known.time) = (known.index.max(shown.index), known.time.max(shown.time));
             match batch.stage {
                 Stage::Preparing => _ = batch.replies.insert(shard, replies_of(&answer, false)),
-                _ => _ = batch.fetched.insert(shard, answer),
+                _ => {
+                    let Some(commit) = split_commit(&mut answer) else { return refuse(INVALID) };
+                    batch.snapshot.take_if(|known| !known.covers(shard, shown.index, commit));
+                    worker.cluster.known_commits.note(shard, commit);
+                    batch.fetched.insert(shard, answer);
+                }
             }
         }
         (Stage::Validating, Some(TOKENS)) if is_unchanged(batch, shard, &answer[1..]) => {
@@ -128,12 +136,6 @@ pub(super) fn on_answer(
         Stage::Preparing => Step::Validate,
         _ => Step::Decide,
     }
-}
-
-/// Decodes the existence and version of consecutive keys.
-fn versions(tokens: &[u8]) -> impl Iterator<Item = (bool, u64)> {
-    let mut reader = Reader::new(tokens);
-    std::iter::from_fn(move || Some((reader.u8()? == 1, reader.varint()?)))
 }
 
 /// Answers the members whose watched keys have changed, and defers those whose keys an earlier member
@@ -180,10 +182,11 @@ pub(super) fn plan(worker: &mut Worker, batch: &mut Batch) -> Step {
         let listed = batch.members.iter().flat_map(|member| &member.needs.shards);
         let listed = Vec::from_iter(listed.copied().filter(|it| is_listable(worker, *it)));
         batch.division = Division::default();
+        let client_node = batch.members[0].asked.reply_to.peer();
         return fetch_read_set(
             worker,
             batch,
-            Whole { exec: true, watched, commands, more, ..Whole::default() },
+            Whole { exec: true, watched, commands, more, client_node, ..Whole::default() },
             &listed,
         );
     };
@@ -198,6 +201,10 @@ pub(super) fn plan(worker: &mut Worker, batch: &mut Batch) -> Step {
         return prepare(worker, batch, parts);
     }
     batch.begin_stage(Stage::Fetching, worker.turn.now.mono);
+    if batch.class.access == Access::Optimistic {
+        batch.snapshot =
+            Some(worker.cluster.known_commits.select(batch.division.parts.keys().copied()));
+    }
     Vec::from_iter(batch.division.parts.keys().copied())
         .into_iter()
         .for_each(|it| fetch(worker, batch, it));
@@ -235,8 +242,8 @@ fn check_placement(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
     all.parts
         .insert(AT_DECISION, Part { watched: Vec::new(), commands: batch.at_decision.clone() });
     for peer in BTreeSet::from_iter(peers.chain([None])) {
-        let rules = peer.map_or(rules, |node| rules.of_peer(node));
         rules
+            .of_client(peer)
             .check_transaction(&all)
             .map_err(|text| Failure::Error(None, replies::error(&text)))?;
     }
@@ -304,8 +311,10 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     // Each command on a remote key may take a round, so sharing saves little and delays the first.
     let is_tried =
         executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
-    let is_dragging =
-        is_shared && is_tried && worker.turn.now.mono >= batch.started_at + CONTENTION_MS;
+    let is_late = is_shared && worker.turn.now.mono >= batch.started_at + CONTENTION_MS;
+    let has_shortcut = whole.remote_rounds > PLAIN_ROUNDS_MAX
+        && batch.members.iter().any(|it| it.is_plain && it.is_script);
+    let is_dragging = is_tried && (is_late || has_shortcut);
     if is_shared {
         worker.turn.mark(RarePath::ScriptsTogether);
         state(worker, batch.id.coordinator).resize(stopwatch.is_quick());
@@ -348,24 +357,24 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
     if batch.class.access == Access::Optimistic {
         return Some(Step::Abort(Failure::Conflict));
     }
-    let mut shards = ShardList::new();
-    for name in BTreeSet::from_iter(whole.listings.keys().map(|words| &words[0][..])) {
-        let (Some(Command::Data(spec)), mut some) = (worker.commands.get(name), ShardList::new())
-        else {
-            continue;
-        };
-        worker.shards_of(spec, &[name], &mut some);
-        shards.extend(some);
-    }
+    let mut shards = Vec::from_iter(listings::shards_of(worker, &whole.listings));
     if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
-        // A listing omits the shards that its node may not see, so only the client's node can make it.
-        let peers = batch.members.iter().filter_map(|member| member.asked.reply_to.peer());
-        let mut all = peers.map(|node| rules.of_peer(node)).chain([rules]);
-        if all.any(|rules| {
-            shards.iter().any(|shard| rules.check_request(*shard, &Body::Probe).is_err())
-        }) {
+        // A listing omits the shards that the client's node may not read.
+        let view = |node| {
+            Vec::from_iter(shards.iter().copied().filter(|it| rules.of_client(node).may_read(*it)))
+        };
+        let visible = view(whole.client_node);
+        if batch.members.iter().any(|member| view(member.asked.reply_to.peer()) != visible) {
+            return Some(Step::Abort(Failure::Unsupported));
+        } else if let Some(strict) = visible.iter().find(|it| rules.is_confined(**it))
+            && !rules.is_confined(batch.id.coordinator)
+        {
+            // Only a strict shard may record strict keys.
+            return Some(Step::Abort(Failure::Contended((*strict, Vec::new()))));
+        } else if !visible.iter().all(|shard| rules.may_read(*shard)) {
             return Some(Step::Abort(Failure::Unsupported));
         }
+        shards = visible;
     }
     shards
         .retain(|shard| batch.held.get(shard) != Some(&Hold::Shard) && is_listable(worker, *shard));
@@ -374,8 +383,8 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
         let whole = whole.clone();
         return Some(fetch_read_set(worker, batch, whole, &shards));
     }
-    let words = batch.division.missing_listing()?;
-    listings::request(worker, InternalRequest::BatchListing(batch.name()), words);
+    batch.division.missing_listing()?;
+    listings::request(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
     batch.begin_stage(Stage::Listing, worker.turn.now.mono);
     Some(Step::Wait)
 }
@@ -386,12 +395,10 @@ pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) 
     if let Err(failure) = recorded.and_then(|()| check_placement(worker, batch)) {
         return Step::Abort(failure);
     }
-    match batch.division.missing_listing() {
-        Some(words) => {
-            listings::request(worker, InternalRequest::BatchListing(batch.name()), words);
-        }
-        None => return Step::Execute,
+    if batch.division.missing_listing().is_none() {
+        return Step::Execute;
     }
+    listings::request(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
     Step::Wait
 }
 
@@ -438,7 +445,9 @@ fn prepare(worker: &mut Worker, batch: &mut Batch, parts: BTreeMap<ShardId, Part
 pub(super) fn validate(worker: &mut Worker, batch: &mut Batch) -> Step {
     batch.begin_stage(Stage::Validating, worker.turn.now.mono);
     let is_optimistic = batch.class.access == Access::Optimistic;
-    if is_optimistic && batch.division.parts.len() == 1 && batch.rounds == 0 {
+    if batch.snapshot.is_some()
+        || is_optimistic && batch.division.parts.len() == 1 && batch.rounds == 0
+    {
         return Step::Decide;
     }
     let listed =

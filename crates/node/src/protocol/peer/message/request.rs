@@ -32,6 +32,10 @@ pub(crate) struct Request {
     pub(crate) sequence: Option<Sequence>,
     /// For a coordinator's request, the node of the clients that it serves.
     pub(crate) on_behalf_of: Option<NodeId>,
+    /// Each script's text is replaced by its digest (`script/digests.rs`).
+    pub(crate) has_digests: bool,
+    /// For a resent read, writes that followed it. It must fail if one of them has executed.
+    pub(crate) later_writes: Vec<RequestId>,
     pub(crate) proto: Proto,
     pub(crate) body: Body,
 }
@@ -110,7 +114,7 @@ impl Request {
         body: impl FnOnce(&mut Reader<'_>) -> Option<Body>,
     ) -> Option<Self> {
         let (ticket, round) = (reader.varint()?, reader.varint()?);
-        let follows = reader.u8().filter(|follows| *follows < 64)?;
+        let follows = reader.u8()?;
         let name = if follows & 1 != 0 {
             let id = RequestId { session: reader.u64()?, number: reader.varint()? };
             Some((id, reader.varint()?))
@@ -127,6 +131,10 @@ impl Request {
             None
         };
         let on_behalf_of = if follows & 32 != 0 { Some(reader.varint()?) } else { None };
+        let count = if follows & 128 != 0 { reader.varint()? } else { 0 };
+        let later_writes = (0..count)
+            .map(|_| Some(RequestId { session: reader.u64()?, number: reader.varint()? }))
+            .collect::<Option<_>>()?;
         let proto = match reader.u8()? {
             2 => Proto::Resp2,
             3 => Proto::Resp3,
@@ -141,6 +149,8 @@ impl Request {
             swaps_known,
             sequence,
             on_behalf_of,
+            has_digests: follows & 64 != 0,
+            later_writes,
             proto,
             body: body(reader)?,
         })
@@ -160,6 +170,17 @@ impl Body {
             | Self::Transact { part, .. }
             | Self::Fetch { part, .. } => &part.commands,
             _ => &[],
+        }
+    }
+
+    /// Returns the commands of a client's request.
+    pub(crate) fn client_commands_mut(&mut self) -> &mut [Args] {
+        match self {
+            Self::Command(args) => std::slice::from_mut(args),
+            Self::Exec { commands, .. } | Self::Transact { part: Part { commands, .. }, .. } => {
+                commands
+            }
+            _ => &mut [],
         }
     }
 

@@ -17,6 +17,8 @@ pub(in crate::protocol::peer) fn samples() -> Vec<PeerMessage> {
         PeerMessage::Request(Request {
             sequence: None,
             on_behalf_of: None,
+            has_digests: false,
+            later_writes: Vec::new(),
             ticket: 7,
             round: 2,
             name: Some((id, 299)),
@@ -210,7 +212,14 @@ fn the_requests_of_coordinators_round_trip() {
             unreachable!("the samples have requests")
         };
         let sequence = Some(Sequence { client: 300, place: Place::Recalled });
-        PeerMessage::Request(Request { sequence, on_behalf_of: Some(9), body, ..plain })
+        PeerMessage::Request(Request {
+            sequence,
+            on_behalf_of: Some(9),
+            has_digests: true,
+            later_writes: vec![RequestId { session: 3, number: 4 }],
+            body,
+            ..plain
+        })
     });
     let shown = crate::protocol::peer::stale::Shown { shard: 300, index: 400, time: 500 };
     for message in

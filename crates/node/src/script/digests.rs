@@ -1,0 +1,95 @@
+//! Sends a long script's text to a shard's leader once, and its digest from then on.
+//!
+//! The gateway remembers what it has sent in its current round. A leader that has lost a script refuses
+//! the request, so the next round brings the text again.
+
+use super::own_args;
+use crate::protocol::peer::message::Request;
+use crate::protocol::request::Args;
+use crate::worker::Worker;
+use crate::worker::command::{Command, Commands};
+use quorate_base::ShardId;
+use quorate_data::command::flag;
+use std::collections::BTreeSet;
+
+/// Requests with fewer bytes are sent as they are.
+const SHORT_BYTES: usize = 256;
+
+/// Scripts that a gateway remembers having sent.
+/// At the bound: it forgets them, and sends each text again.
+const SENT_MAX: usize = 1_024;
+
+/// The digests of the scripts that one shard's gateway has sent in a round.
+#[derive(Debug, Default)]
+pub(crate) struct SentScripts {
+    round: u64,
+    digests: BTreeSet<String>,
+}
+
+impl SentScripts {
+    /// Records that a script is sent, and returns whether it was before.
+    fn note(&mut self, round: u64, digest: &str) -> bool {
+        if self.round != round || self.digests.len() >= SENT_MAX {
+            *self = Self { round, digests: BTreeSet::new() };
+        }
+        self.digests.contains(digest) || !self.digests.insert(digest.to_owned())
+    }
+}
+
+/// Returns the position of the script's text among a command's arguments, if it has one.
+fn text_position(commands: &Commands, args: &Args) -> Option<usize> {
+    let Command::Data(spec) = commands.get(args.first())? else { return None };
+    if spec.flags & (flag::SCRIPT | flag::FUNCTION | flag::BY_SHA) != flag::SCRIPT {
+        return None;
+    }
+    let args = args.slices();
+    spec.accepts(args.len()).then(|| args.len() - own_args(spec, &args).len() + 1)
+}
+
+fn replace(args: &Args, at: usize, new: &[u8]) -> Args {
+    let mut slices = args.slices();
+    slices[at] = new;
+    Args::new(&slices)
+}
+
+/// Replaces the scripts of an ordered request by their digests, if the leader has had them all.
+pub(crate) fn abbreviate(worker: &mut Worker, shard: ShardId, request: &mut Request) {
+    if request.sequence.is_none() || request.body.content_bytes() < SHORT_BYTES {
+        return;
+    }
+    let (commands, sent) =
+        (request.body.client_commands_mut(), &mut worker.shards.replica(shard).sent_scripts);
+    let (mut shortened, mut are_sent) = (Vec::new(), true);
+    for (number, args) in commands.iter().enumerate() {
+        let Some(at) = text_position(&worker.commands, args) else { continue };
+        let Some(digest) = worker.scripts.digest_of(args.slices()[at]) else { return };
+        are_sent &= sent.note(request.round, digest);
+        shortened.push((number, replace(args, at, digest.as_bytes())));
+    }
+    request.has_digests = are_sent && !shortened.is_empty();
+    if request.has_digests {
+        shortened.into_iter().for_each(|(number, args)| commands[number] = args);
+    }
+}
+
+/// Restores the scripts of a received request, or caches those that it brings. Returns false if one is
+/// unknown.
+pub(crate) fn expand(worker: &mut Worker, request: &mut Request) -> bool {
+    let may_bring_text = request.sequence.is_some() && request.body.content_bytes() >= SHORT_BYTES;
+    if !request.has_digests && !may_bring_text {
+        return true;
+    }
+    for args in request.body.client_commands_mut() {
+        let Some(at) = text_position(&worker.commands, args) else { continue };
+        let sent = args.slices()[at];
+        if !request.has_digests {
+            // The request may wait in a queue while the next one arrives. Its execution reports errors.
+            let _ = worker.learn_script(sent);
+        } else if let Some(text) = worker.scripts.body(sent) {
+            *args = replace(args, at, &text);
+        } else {
+            return false;
+        }
+    }
+    true
+}
