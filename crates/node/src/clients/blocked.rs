@@ -74,6 +74,9 @@ impl Worker {
             replica.offers.retain(|offer| offer.key != key);
         }
         let woken = slot.blocked.get_mut(key).map(Waiters::on_change).unwrap_or_default();
+        if woken.iter().any(|(home, _)| *home != self.id) {
+            self.jobs.loan.yield_shard(shard);
+        }
         woken.into_iter().for_each(|waiter| wake_anywhere(self, waiter));
     }
 

@@ -16,6 +16,8 @@ pub(crate) struct Loan {
     /// The job that acquires or holds the shards, and those shards, ascending.
     current: Option<(JobId, Vec<ShardId>)>,
     is_open: bool,
+    /// The shards that no further job of the open loan may use.
+    yielded: BTreeSet<ShardId>,
 }
 
 impl Loan {
@@ -24,6 +26,14 @@ impl Loan {
     pub(crate) fn has(&self, shard: ShardId) -> bool {
         self.is_open
             && self.current.as_ref().is_some_and(|(_, all)| all.binary_search(&shard).is_ok())
+            && !self.yielded.contains(&shard)
+    }
+
+    /// Leaves a shard to another worker's blocked client, which goes before this worker's next commands.
+    pub(crate) fn yield_shard(&mut self, shard: ShardId) {
+        if self.has(shard) {
+            self.yielded.insert(shard);
+        }
     }
 
     pub(crate) fn add_rider(&mut self, job: JobId, shards: &[ShardId]) {
@@ -50,6 +60,7 @@ impl Loan {
 
     /// Ends an open loan, and returns its job and shards.
     pub(crate) fn close(&mut self) -> Option<(JobId, Vec<ShardId>)> {
+        self.yielded.clear();
         self.current.take_if(|_| std::mem::take(&mut self.is_open))
     }
 }

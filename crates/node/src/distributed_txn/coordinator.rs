@@ -280,6 +280,9 @@ impl Coordinator {
             return None;
         }
         let of_sender = member.sender.and_then(|sender| forming.owners.get(&sender).copied());
+        if member.is_separate && of_sender.is_some() {
+            return None;
+        }
         let class = of_sender.map_or(member.class, |at| forming.batches[at].0);
         let mut shared = of_sender;
         for key in member.keys.iter().filter(|_| class.access > Access::Optimistic) {

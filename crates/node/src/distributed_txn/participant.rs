@@ -130,6 +130,8 @@ impl Worker {
         if keys.is_empty() {
             return refused(self.participant().amend(shard, id, part));
         }
+        let blocked = &self.shards[shard].blocked;
+        let is_awaited = !blocked.is_empty() && keys.iter().any(|key| blocked.contains_key(key));
         let replies = match self.try_part(shard, proto, id, exec, part, keys) {
             Ok(replies) => replies,
             Err(failure) => return refused(replies::error(&abort_text(exec, &failure))),
@@ -139,6 +141,7 @@ impl Worker {
         let mut reply = vec![HELD];
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
         if asked.on_behalf_of.is_some() {
+            reply.push(u8::from(is_awaited));
             let (index, time) =
                 (self.shards.latest_index(shard), self.shards.db.shard(shard).now());
             Shown { shard, index, time }.append_to(&mut reply);

@@ -166,6 +166,10 @@ impl ActiveReadSet {
         self.keys.iter().chain(&self.wanted)
     }
 
+    pub(crate) fn uses(&self, key: &[u8]) -> bool {
+        self.keys.contains(key) || self.wanted.contains(key)
+    }
+
     /// Whether execution has become speculative.
     fn is_guess(&self) -> bool {
         self.lacks_listing

@@ -380,3 +380,19 @@ fn a_space_with_fewer_replicas_decides_no_writes_of_another() {
         }
     }
 }
+
+#[test]
+fn a_blocked_client_gets_what_a_pipeline_pushes_and_then_removes() {
+    let mut cluster = cluster(1);
+    let [a, b, queue] = [0, 1, 2].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());
+    for first in [format!("MSET {a} 1 {b} 1"), format!("COPY {a} {b} REPLACE")] {
+        for (removal, reply) in [("LPOP", "$-1|"), ("DEL", ":0|")] {
+            let blocked = send(&mut cluster, 1, &format!("BLPOP {queue} 0"));
+            cluster.advance(100);
+            let replies =
+                call(&mut cluster, 0, &format!("{first}; RPUSH {queue} x; {removal} {queue}"));
+            assert!(replies.ends_with(&format!("|:1|{reply}")), "{first}, {removal}: {replies}");
+            assert!(cluster.nodes[1].text(blocked).ends_with("|$1|x|"));
+        }
+    }
+}

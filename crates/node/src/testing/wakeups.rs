@@ -36,3 +36,14 @@ fn only_consumers_that_can_be_served_are_woken() {
         assert_eq!((many.0, many.1), (10 * few.0, few.1), "{wait}");
     }
 }
+
+#[test]
+fn a_blocked_client_goes_before_the_pipeline_that_borrowed_its_shard() {
+    let mut node = Node::new(2);
+    let (queue, other) = (node.key_at(1, "queue"), node.key_at(0, "other"));
+    let (blocked, pusher) = (node.client_at(1), node.client_at(0));
+    assert_eq!(node.run(blocked, &format!("BLPOP {queue} 0")), "");
+    let lines = format!("MULTI\r\nRPUSH {queue} x\r\nSET {other} 1\r\nEXEC\r\nLPOP {queue}");
+    assert!(node.run(pusher, &lines).ends_with("|*2|:1|+OK|$-1|"));
+    assert!(node.text(blocked).ends_with("|$1|x|"));
+}

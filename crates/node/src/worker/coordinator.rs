@@ -116,6 +116,7 @@ pub(crate) fn enqueue(
         shards,
         part,
         is_script,
+        is_separate: false,
         needs: Needs { keys: more, ..Needs::default() },
         since: now,
         reported_at: now,

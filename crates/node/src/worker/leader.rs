@@ -596,8 +596,7 @@ impl Worker {
         let mut all = Done { reply: Vec::new(), changed: false, observed: 0 };
         let mut replies = Vec::with_capacity(commands.len());
         let start = self.turn.changed_bytes;
-        let mut conn = Conn::new(0, String::new(), String::new(), self.turn.now.mono);
-        (conn.proto, conn.in_exec) = (proto, true);
+        let mut conn = None;
         for args in commands {
             let args = args.slices();
             match self.commands.get(args[0]).ok_or(Error::failure(UNKNOWN_COMMAND))? {
@@ -617,10 +616,20 @@ impl Worker {
                     all.observed = all.observed.max(done.observed);
                 }
                 Command::Server(spec) => {
+                    let conn = conn.get_or_insert_with(|| {
+                        let mut conn = Box::new(Conn::new(
+                            0,
+                            String::new(),
+                            String::new(),
+                            self.turn.now.mono,
+                        ));
+                        (conn.proto, conn.in_exec) = (proto, true);
+                        conn
+                    });
                     if spec.channels == Channels::Published {
                         conn.reply().int(self.publish_at_commit(spec, &args));
                     } else {
-                        self.run_server_command(&mut conn, spec, &args);
+                        self.run_server_command(conn, spec, &args);
                     }
                     replies.push(conn.output.take(|_| Index::MAX));
                 }

@@ -53,9 +53,16 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
             let page = listing(worker, args)?;
             let (cursor, _) = scan::page_of(&page).ok_or(UNLISTED)?;
             let mut keys = keys_in(database, &page);
-            // New keys go on the last page.
+            // New keys go on the last page. The others cost only what they hold.
             let existed = read_set(worker).existed.clone();
-            for (key, kind) in own_keys(worker, call, database, walk.pattern().unwrap_or(b"*")) {
+            let own = if cursor == 0 {
+                own_keys(worker, call, database, walk.pattern().unwrap_or(b"*"))
+            } else {
+                let used =
+                    Vec::from_iter(keys.iter().filter(|key| read_set(worker).uses(key)).cloned());
+                with_kinds(worker, call, used)
+            };
+            for (key, kind) in own {
                 if kind.is_none_or(|kind| walk.kind.is_some_and(|wanted| !is_word(wanted, &kind))) {
                     keys.remove(&key);
                 } else if cursor == 0 && (walk.cursor == 0 || !existed.contains(&key)) {
@@ -251,6 +258,14 @@ fn own_keys(
         database::split(key).0 == database && glob(pattern, database::name_in(database, key))
     };
     let keys = Vec::from_iter(read_set(worker).used_keys().filter(matches).cloned());
+    with_kinds(worker, call, keys)
+}
+
+fn with_kinds(
+    worker: &mut Worker,
+    call: &Call<'_>,
+    keys: Vec<Vec<u8>>,
+) -> Vec<(Vec<u8>, Option<String>)> {
     let with_kind = |key: Vec<u8>| {
         let kind = match read_set(worker).remote.contains_key(&key) {
             true => Some(

@@ -32,6 +32,8 @@ pub(crate) struct Member {
     pub(crate) is_script: bool,
     /// It would execute at its own shard's leader, had it not followed another request here.
     pub(crate) is_plain: bool,
+    /// It shares no batch with earlier requests of its connection.
+    pub(crate) is_separate: bool,
     /// What earlier attempts have found that it needs.
     pub(crate) needs: Needs,
     pub(crate) since: Millis,

@@ -36,6 +36,8 @@ pub(super) enum Failure {
     TooSlow,
     /// It takes too many rounds on remote keys.
     Dragging,
+    /// Blocked clients must see what lies between its members.
+    Awaited,
     /// A member's request id can no longer execute.
     Voided,
     /// The coordinator's shard is being merged away.
@@ -88,6 +90,9 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
         _ => RarePath::TransactionBusy,
     });
     dissolve(worker, batch, |member| {
+        if matches!(failure, Failure::Awaited) {
+            return Fate::Retry;
+        }
         let is_suspect = suspects_all || is_named(member);
         member.attempts += 1;
         let is_weary = member.attempts >= QUICK_ATTEMPTS_MAX;
@@ -115,7 +120,7 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
             Failure::Stalled => member.class.cohort = Cohort::Stalled,
             Failure::Conflict => member.class.access = member.class.access.max(Access::Held),
             Failure::Moved(_) => member.retry_at = now + RETRY_MS,
-            Failure::Contended(_) | Failure::TooSlow => {}
+            Failure::Contended(_) | Failure::TooSlow | Failure::Awaited => {}
         }
         if is_weary {
             member.retry_at = now + RETRY_MS;

@@ -98,7 +98,12 @@ pub(super) fn on_answer(
             let known = batch.shown.entry(shard).or_insert(shown);
             (known.index, known.time) = (known.index.max(shown.index), known.time.max(shown.time));
             match batch.stage {
-                Stage::Preparing => _ = batch.replies.insert(shard, replies_of(&answer, false)),
+                Stage::Preparing => {
+                    if answer.pop() == Some(1) && separate_removals(worker, batch, shard) {
+                        return Step::Abort(Failure::Awaited);
+                    }
+                    batch.replies.insert(shard, replies_of(&answer, false));
+                }
                 _ => {
                     let Some(commit) = split_commit(&mut answer) else { return refuse(INVALID) };
                     batch.snapshot.take_if(|known| !known.covers(shard, shown.index, commit));
@@ -267,8 +272,11 @@ fn fetch_read_set(
     whole: Whole,
     listed: &[ShardId],
 ) -> Step {
+    let has_undeclared = !whole.more.is_empty();
     let division = match worker.driver().plan_read_set(whole) {
         Ok(division) => division,
+        // A residency rule may exclude this node, but not the client's.
+        Err(_) if has_undeclared => return Step::Abort(Failure::Unsupported),
         Err(text) => return refuse(&text),
     };
     let old = std::mem::replace(&mut batch.division, division);
@@ -439,6 +447,34 @@ fn prepare(worker: &mut Worker, batch: &mut Batch, parts: BTreeMap<ShardId, Part
         ask(worker, batch, shard, Body::Prepare { id: batch.id, patient: true, exec, part });
     }
     await_answers(batch, Step::Validate)
+}
+
+/// Marks the members that remove from a key of `shard` what their connection may have added earlier in the
+/// batch, and returns whether there are any. Blocked clients must get their turn in between.
+fn separate_removals(worker: &Worker, batch: &mut Batch, shard: ShardId) -> bool {
+    let (mut written, mut is_found) = (BTreeSet::new(), false);
+    for member in
+        batch.members.iter_mut().filter(|it| it.sender.is_some() && it.shards.contains(&shard))
+    {
+        let mut added = Vec::new();
+        for args in &member.part.commands {
+            let flags = worker.commands.get(args.first()).map_or(0, Command::flags);
+            worker.commands.for_each_key_of(args, |key| {
+                let place = worker.shards.db.map().place(key);
+                if flags & flag::FREES_SPACE != 0 && written.contains(&(member.sender, place.hash))
+                {
+                    (member.is_separate, is_found) = (true, true);
+                } else if flags & flag::WRITES != 0
+                    && flags & flag::FREES_SPACE == 0
+                    && place.shard == shard
+                {
+                    added.push((member.sender, place.hash));
+                }
+            });
+        }
+        written.extend(added);
+    }
+    is_found
 }
 
 /// Checks that what the batch has only read is unchanged, now that it has all its locks.
