@@ -196,7 +196,10 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "undos" => shape.fit_undos(),
         // Older feature levels do not order pipelines.
         "pipelines" => shape.level = quorate_node::cluster::LEVEL,
-        "cold" | "feeds" => shape.knobs.memory_bytes = 12 << 10,
+        "cold" => shape.knobs.memory_bytes = 12 << 10,
+        "feeds" => shape.fit_big_streams(),
+        // After a jump of over 10 s an expired key may reappear, as `docs/durability.md` says.
+        "expiry" => shape.kinds.retain(|kind| *kind != Kind::Clock),
         _ => {}
     }
     let mut faults = schedule(seed, &shape, options.faults_us);
@@ -342,7 +345,7 @@ fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) ->
     let name = draw_load(seed, shape, options);
     let tolerance_us = match name {
         // Clocks may jump by 1,000 s several times.
-        "equivalence" | "expiry" if shape.kinds.contains(&Kind::Clock) => 20_000 * SECOND,
+        "equivalence" if shape.kinds.contains(&Kind::Clock) => 20_000 * SECOND,
         // The reference executes a command when its outcome is known.
         "equivalence" => 100 * SECOND,
         // A liar can move a block's time 5 s away from clocks that are themselves 2 s off.

@@ -130,10 +130,8 @@ impl Worker {
         if keys.is_empty() {
             return refused(self.participant().amend(shard, id, part));
         }
-        let blocked = &self.shards[shard].blocked;
-        let is_awaited = !blocked.is_empty() && keys.iter().any(|key| blocked.contains_key(key));
-        let replies = match self.try_part(shard, proto, id, exec, part, keys) {
-            Ok(replies) => replies,
+        let (replies, hides_push) = match self.try_part(shard, proto, id, exec, part, keys) {
+            Ok(tried) => tried,
             Err(failure) => return refused(replies::error(&abort_text(exec, &failure))),
         };
         let round_trip_ms = self.links.farthest_ms();
@@ -141,7 +139,7 @@ impl Worker {
         let mut reply = vec![HELD];
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
         if asked.on_behalf_of.is_some() {
-            reply.push(u8::from(is_awaited));
+            reply.push(u8::from(hides_push));
             let (index, time) =
                 (self.shards.latest_index(shard), self.shards.db.shard(shard).now());
             Shown { shard, index, time }.append_to(&mut reply);
@@ -149,6 +147,7 @@ impl Worker {
         Done { reply, changed: true, observed: 0 }
     }
 
+    /// Returns the replies, and whether blocked clients would miss a key that the part creates and removes.
     fn try_part(
         &mut self,
         shard: ShardId,
@@ -157,7 +156,8 @@ impl Worker {
         exec: bool,
         part: &Part,
         keys: Vec<Vec<u8>>,
-    ) -> Result<Vec<Vec<u8>>, Error> {
+    ) -> Result<(Vec<Vec<u8>>, bool), Error> {
+        let awaited = self.participant().awaited_absences(shard, &keys);
         if let ([only], false) = (&part.commands[..], exec)
             && let Some((foreseen, effects)) = self.participant().foresee(shard, only)?
         {
@@ -166,14 +166,21 @@ impl Worker {
                 Foreseen::Done => Reply::new(&mut reply, proto).ok(),
                 Foreseen::Count(count) => Reply::new(&mut reply, proto).int(count),
             }
+            let mut hides_push = false;
+            if !awaited.is_empty() && only.first() == ADOPT {
+                self.run_commands(shard, proto, &part.commands)?;
+                hides_push = self.participant().has_come_and_gone(shard, &awaited);
+                self.unit.roll_back(&mut self.shards.db);
+            }
             self.shards.db.shard(shard).hold(id, keys, effects);
-            return Ok(vec![reply]);
+            return Ok((vec![reply], hides_push));
         }
         let (replies, _) = self.run_commands(shard, proto, &part.commands)?;
+        let hides_push = self.participant().has_come_and_gone(shard, &awaited);
         let effects = self.shards.db.shard(shard).tentative_effects();
         self.unit.roll_back(&mut self.shards.db);
         self.shards.db.shard(shard).hold(id, keys, effects);
-        Ok(replies)
+        Ok((replies, hides_push))
     }
 
     /// Checks that the disk and the prepare budget can take a part.
@@ -281,6 +288,24 @@ pub(crate) struct Participant<'a> {
 }
 
 impl Participant<'_> {
+    /// Returns the missing keys that clients are blocked on, with their versions.
+    fn awaited_absences(&mut self, shard: ShardId, keys: &[Vec<u8>]) -> Vec<(Vec<u8>, u64)> {
+        let (blocked, keyspace) = (&self.shards.logs[shard].blocked, self.shards.db.shard(shard));
+        let absence = |key: &Vec<u8>| match keyspace.watch_token(key) {
+            Ok((false, version)) => Some((key.clone(), version)),
+            _ => None,
+        };
+        keys.iter().filter(|key| blocked.contains_key(*key)).filter_map(absence).collect()
+    }
+
+    /// Whether one of those keys has been written, and is no collection now.
+    fn has_come_and_gone(&mut self, shard: ShardId, absences: &[(Vec<u8>, u64)]) -> bool {
+        absences.iter().any(|(key, before)| {
+            self.shards.db.loaded(key).is_none_or(|entry| entry.coll().is_none())
+                && self.shards.db.shard(shard).watch_token(key).is_ok_and(|(_, now)| now != *before)
+        })
+    }
+
     /// Deletes expired keys, which the read set treated as absent.
     fn drop_expired(&mut self, shard: ShardId, part: &Part) -> Result<(), TableError> {
         let keyspace = self.shards.db.shard(shard);

@@ -30,6 +30,8 @@
 //! are open, they are given. Otherwise the old attempt can never be opened, and the seal is lifted.
 //! A deposed leader may begin attempts too; that costs time, but it cannot commit a seal.
 //!
+//! A replica that is recovered by force may have missed a seal, so it makes one before it serves.
+//!
 //! A request that preceded the seal is answered from the request record. A redirected request was
 //! not executed here and never will be, because every later leader has the seal.
 //!
@@ -133,6 +135,8 @@ pub(crate) struct Moves {
     rests_until: Millis,
     /// A `MayFound` request is in flight.
     pub(crate) asks: bool,
+    /// The replica was recovered by force, and has not led since.
+    pub(crate) is_recovered: bool,
     /// The key at which attempts fail.
     pub(crate) blocker: Option<Blocker>,
     /// By migration id.

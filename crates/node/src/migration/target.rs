@@ -76,6 +76,8 @@ impl Worker {
             self.turn.mark(RarePath::MapTooOld);
             return Err(Refusal::NotLeader);
         }
+        self.migrator().seal_after_recovery(shard);
+        let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
         if let Body::Part { map, .. } = body {
             if *map >= ownership.floor && ownership.is_settled() {
                 return Ok(true);

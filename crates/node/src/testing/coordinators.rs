@@ -386,12 +386,22 @@ fn a_blocked_client_gets_what_a_pipeline_pushes_and_then_removes() {
     let mut cluster = cluster(1);
     let [a, b, queue] = [0, 1, 2].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());
     for first in [format!("MSET {a} 1 {b} 1"), format!("COPY {a} {b} REPLACE")] {
-        for (removal, reply) in [("LPOP", "$-1|"), ("DEL", ":0|")] {
+        let pop = "EVAL \"return redis.call('LPOP', ARGV[1])\" 0";
+        for (removal, rest, reply) in [
+            ("DEL", "", ":0|"),
+            (pop, "", "$-1|"),
+            ("LMOVE", "d LEFT LEFT", "$-1|"),
+            ("SET", "v PX 1", "+OK|"),
+        ] {
             let blocked = send(&mut cluster, 1, &format!("BLPOP {queue} 0"));
             cluster.advance(100);
-            let replies =
-                call(&mut cluster, 0, &format!("{first}; RPUSH {queue} x; {removal} {queue}"));
+            let replies = call(
+                &mut cluster,
+                0,
+                &format!("{first}; RPUSH {queue} x; {removal} {queue} {rest}"),
+            );
             assert!(replies.ends_with(&format!("|:1|{reply}")), "{first}, {removal}: {replies}");
+            cluster.advance(500);
             assert!(cluster.nodes[1].text(blocked).ends_with("|$1|x|"));
         }
     }

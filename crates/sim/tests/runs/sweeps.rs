@@ -761,8 +761,24 @@ fn replicas_are_compared_after_slow_nodes_stop_handing_over() {
 
 #[test]
 #[ignore = "long"]
-fn a_named_expiry_load_allows_for_clock_jumps() {
+fn a_named_expiry_load_runs_without_clock_jumps() {
     let (load, faults_us) = (Some("expiry"), 10 * SECOND);
     let options = Options { copies: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(891_779_763_844, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_returned_script_takes_no_strict_key_name_outside() {
+    let (load, faults_us) = (Some("residency"), 10 * SECOND);
+    let options = Options { grows: true, reshapes: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(249_547_394_582, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_pipeline_continues_after_its_loan_has_yielded_a_shard() {
+    let (load, faults_us) = (Some("waits"), 10 * SECOND);
+    let options = Options { load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(249_362_394_582, &options));
 }

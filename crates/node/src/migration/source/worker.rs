@@ -86,6 +86,7 @@ impl Worker {
         if !ownership.is_plain() {
             self.conclude_migrations(shard);
         }
+        self.migrator().seal_after_recovery(shard);
         self.tick_cancellations(shard);
         let outgoing = self.shards.replica(shard).moves.outgoing.as_ref();
         if let Some(id) = outgoing.filter(|g| g.sealed.is_none()).map(|g| g.migration.id)
@@ -582,6 +583,18 @@ impl Migrator<'_> {
         let own = moving.filter(|h| h.from == shard && !h.done && ownership.share(h.id).is_none());
         let cancelling = &self.topology.cluster_map()?.cancelling;
         own.filter(|it| !cancelling.contains_key(&it.id)).min_by_key(|it| it.id).cloned()
+    }
+
+    /// Seals the keys of the current migration if this leader was recovered by force. The target may be
+    /// serving them already.
+    pub(crate) fn seal_after_recovery(&mut self, shard: ShardId) {
+        if std::mem::take(&mut self.shards.replica(shard).moves.is_recovered)
+            && let Some(Migration { id, to: other, part, .. }) = self.next_migration(shard)
+            && !self.shards.db.shard(shard).ownership().is_sealed()
+        {
+            let role = Role::Sealed(self.turn.prng.next_u64() | 1);
+            self.note_share(shard, Share { id, other, part, role, keys: 0 });
+        }
     }
 
     /// Returns the index of this turn's entry.

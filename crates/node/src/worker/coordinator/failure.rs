@@ -7,6 +7,7 @@ use crate::executor::Done;
 use crate::protocol::peer::answer::{MORE_KEYS, MOVED, contended};
 use crate::protocol::peer::message::Hold;
 use crate::protocol::replies;
+use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
 use quorate_base::codec::put_bytes;
 use quorate_base::rare::RarePath;
@@ -66,6 +67,13 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
     let (own, now, is_alone) =
         (batch.id.coordinator, worker.turn.now.mono, batch.members.len() == 1);
     remember_needs(worker, &mut batch);
+    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+        // A member may go back to its client's node with these names.
+        for member in &mut batch.members {
+            let rules = rules.of_client(member.asked.reply_to.peer());
+            member.needs.keys.retain(|key| rules.check_key(key).is_ok());
+        }
+    }
     let missing = std::mem::take(&mut batch.missing);
     let mut voided = BTreeSet::new();
     if matches!(failure, Failure::Voided) {

@@ -99,7 +99,7 @@ pub(super) fn on_answer(
             (known.index, known.time) = (known.index.max(shown.index), known.time.max(shown.time));
             match batch.stage {
                 Stage::Preparing => {
-                    if answer.pop() == Some(1) && separate_removals(worker, batch, shard) {
+                    if answer.pop() == Some(1) && separate_pipelines(batch, shard) {
                         return Step::Abort(Failure::Awaited);
                     }
                     batch.replies.insert(shard, replies_of(&answer, false));
@@ -449,30 +449,14 @@ fn prepare(worker: &mut Worker, batch: &mut Batch, parts: BTreeMap<ShardId, Part
     await_answers(batch, Step::Validate)
 }
 
-/// Marks the members that remove from a key of `shard` what their connection may have added earlier in the
-/// batch, and returns whether there are any. Blocked clients must get their turn in between.
-fn separate_removals(worker: &Worker, batch: &mut Batch, shard: ShardId) -> bool {
-    let (mut written, mut is_found) = (BTreeSet::new(), false);
-    for member in
-        batch.members.iter_mut().filter(|it| it.sender.is_some() && it.shards.contains(&shard))
-    {
-        let mut added = Vec::new();
-        for args in &member.part.commands {
-            let flags = worker.commands.get(args.first()).map_or(0, Command::flags);
-            worker.commands.for_each_key_of(args, |key| {
-                let place = worker.shards.db.map().place(key);
-                if flags & flag::FREES_SPACE != 0 && written.contains(&(member.sender, place.hash))
-                {
-                    (member.is_separate, is_found) = (true, true);
-                } else if flags & flag::WRITES != 0
-                    && flags & flag::FREES_SPACE == 0
-                    && place.shard == shard
-                {
-                    added.push((member.sender, place.hash));
-                }
-            });
+/// Gives each member that may use `shard` a later batch than the earlier ones of its connection, so that
+/// blocked clients get their turn in between. Returns whether there is such a member.
+fn separate_pipelines(batch: &mut Batch, shard: ShardId) -> bool {
+    let (mut senders, mut is_found) = (BTreeSet::new(), false);
+    for member in batch.members.iter_mut().filter(|it| it.is_script || it.shards.contains(&shard)) {
+        if member.sender.is_some_and(|sender| !senders.insert(sender)) {
+            (member.is_separate, is_found) = (true, true);
         }
-        written.extend(added);
     }
     is_found
 }
