@@ -138,13 +138,24 @@ impl<'a> RuleCheck<'a> {
 
     /// Whether a shard that has none of a transaction's keys may record its replies.
     pub(crate) fn may_coordinate(self, shard: ShardId, division: &Division) -> bool {
-        let mut names = self.names_in(division);
+        self.may_record(shard, self.names_in(division))
+    }
+
+    fn may_record(self, shard: ShardId, mut names: Names<'a>) -> bool {
         match self.map.strict_space_of_shard(shard) {
             _ if names.strict.is_none() => {}
             Some(space) => names.add_space(space),
             None => names.has_other_rule = true,
         }
         names.finish().is_ok()
+    }
+
+    /// Whether a strict shard may coordinate a request of this node that lists its keys.
+    pub(crate) fn may_take_listing(self, shard: ShardId, body: &Body) -> bool {
+        let (mut names, mut watched) = (self.names(), Vec::new());
+        body.for_each_watched(|key| watched.push((key.to_vec(), false, 0)));
+        names.add_all(&watched, body.commands());
+        self.is_confined(shard) && self.may_read(shard) && self.may_record(shard, names)
     }
 
     fn names_in(self, division: &Division) -> Names<'a> {

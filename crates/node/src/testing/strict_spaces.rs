@@ -116,6 +116,9 @@ fn no_request_combines_keys_under_different_rules() {
         "EVAL \"redis.call('incr', KEYS[1]) return redis.call('get', 'user:1')\" 1 n",
         "EVAL \"redis.call('set', 'n', redis.call('get', KEYS[1]))\" 1 user:1",
         "RPUSH ids 1; SORT ids GET user:*",
+        "MULTI; INCR n; KEYS *; EXEC",
+        "MULTI; FLUSHDB; EXEC",
+        "EVAL \"return redis.call('keys', '*')\" 1 n",
         "SELECT 1; SET user:1 a",
         "SELECT 1; WATCH user:1",
         "SELECT 1; EVAL \"redis.call('set', 'user:1', 1)\" 1 n",
@@ -124,6 +127,9 @@ fn no_request_combines_keys_under_different_rules() {
         assert_rejected(&mut cluster, INSIDE, lines);
     }
     check(&mut cluster, INSIDE, "EXISTS n", ":0|");
+    let client = cluster.nodes[INSIDE].client();
+    cluster.run(INSIDE, client, "MULTI\r\nSET seat 1\r\nKEYS *eat");
+    assert_eq!(cluster.wait(INSIDE, client, "EXEC", 1_000), "*2|+OK|*1|$4|seat|");
     check(&mut cluster, INSIDE, "MSET user:1 a user:2 b user:3 c user:4 d", "+OK|");
 }
 

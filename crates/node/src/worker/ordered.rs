@@ -323,7 +323,9 @@ fn first_target(worker: &Worker, request: &Unsent, shards: &[ShardId]) -> Option
             return ((shard as usize) < worker.shards.len())
                 .then_some(Target { shard, is_contended: false });
         }
-        Route::Contended(shard) => Some(shard).filter(|it| may_hand_over(worker, *it, shards)),
+        Route::Contended(shard) => {
+            Some(shard).filter(|it| may_hand_over(worker, *it, &request.body, shards))
+        }
         Route::Usual if worker.cluster.hot_keys.is_empty(worker.turn.now.mono) => None,
         // Other commands on one shard merely wait for its locks.
         Route::Usual if shards.len() > 1 || request.body.commands().iter().any(is_script) => {
@@ -437,15 +439,10 @@ fn may_host(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
 
 /// Like [`may_host`], for a coordinator that another has named. A strict one also takes keys without
 /// a rule, which a script may use beside a listing of its space.
-fn may_hand_over(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
-    let takes_unruled = |rules: RuleCheck<'_>| {
-        rules.is_confined(shard)
-            && rules.may_read(shard)
-            && !shards.iter().any(|own| rules.is_confined(*own))
-    };
+fn may_hand_over(worker: &Worker, shard: ShardId, body: &Body, shards: &[ShardId]) -> bool {
+    let rules = RuleCheck::local(&worker.topology, &worker.commands);
     may_host(worker, shard, shards)
-        || is_available(worker, shard)
-            && RuleCheck::local(&worker.topology, &worker.commands).is_some_and(takes_unruled)
+        || is_available(worker, shard) && rules.is_some_and(|it| it.may_take_listing(shard, body))
 }
 
 fn is_available(worker: &Worker, shard: ShardId) -> bool {

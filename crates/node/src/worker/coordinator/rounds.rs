@@ -382,6 +382,10 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
         } else if !visible.iter().all(|shard| rules.may_read(*shard)) {
             return Some(Step::Abort(Failure::Unsupported));
         }
+        if rules.is_confined(batch.id.coordinator) {
+            // Their own shards would only hand them over again.
+            batch.members.iter_mut().for_each(|member| member.is_plain &= !member.is_script);
+        }
         shards = visible;
     }
     shards
