@@ -43,6 +43,8 @@ pub(crate) struct Target {
     pub(crate) shard: ShardId,
     /// It was chosen for a contended key.
     pub(crate) is_contended: bool,
+    /// A request that went there may change data.
+    pub(crate) has_writes: bool,
 }
 
 #[derive(Debug)]

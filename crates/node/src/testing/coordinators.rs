@@ -382,6 +382,31 @@ fn a_space_with_fewer_replicas_decides_no_writes_of_another() {
 }
 
 #[test]
+fn a_shard_with_one_replica_decides_no_pipelined_writes_of_another_node() {
+    let mut cluster = cluster_of(3, 1);
+    check(&mut cluster, 0, "QUORATE SPACE CREATE cache PREFIX cache: SHARDS 6 REPLICAS 1", ":1|");
+    cluster.advance(60_000);
+    let holder = |cluster: &Cluster, key: &str| {
+        cluster.leader(cluster.nodes[0].workers[0].shards.db.map().place(key.as_bytes()).shard)
+    };
+    let keys = [0, 1, 2].map(|at| {
+        (0..100)
+            .map(|n| format!("cache:{n}"))
+            .find(|key| holder(&cluster, key) == Some(at))
+            .unwrap()
+    });
+    let [_, a, b] = &keys;
+    assert_eq!(call(&mut cluster, 0, &format!("INCR {a}; INCR {b}; INCR {a}")), ":1|:1|:2|");
+    let keyspaces = cluster.nodes.iter().flat_map(|node| node.workers[0].shards.db.iter());
+    assert_eq!(keyspaces.map(|keyspace| keyspace.decisions().count()).sum::<usize>(), 0);
+
+    cluster.set_round_trip(0, 1, ROUND_TRIP_MS);
+    let (replies, ms) = timed(&mut cluster, 0, &vec![format!("GET {a}; GET {b}"); 10].join("; "));
+    assert_eq!(replies, "$1|2|$1|1|".repeat(10));
+    assert!(ms <= 3 * ROUND_TRIP_MS, "reads still share their rounds: {ms}");
+}
+
+#[test]
 fn a_blocked_client_gets_what_a_pipeline_pushes_and_then_removes() {
     let mut cluster = cluster(1);
     let [a, b, queue] = [0, 1, 2].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());

@@ -5,7 +5,7 @@
 //! (`coordinator.rs`), so a pipeline takes a few commits whatever its keys.
 //!
 //! A coordinator's log alone holds a decision for a while. So a request waits instead of following if
-//! that shard's replicas are placed differently from its own.
+//! that shard is easier to lose than its own, unless the pipeline only reads.
 //!
 //! A request or pipeline with keys in several shards prefers one shard that its worker leads, always the
 //! same, so that all of them share batches.
@@ -237,7 +237,9 @@ fn gather(worker: &mut Worker, conn: &mut Conn, shards: &[ShardId]) -> bool {
         }
         (Gathering::For(first), _) if shards.iter().any(|shard| *shard != first) => {
             let all = ShardList::from_iter(shards.iter().copied().chain([first]));
-            if let Some(shard) = local_coordinator(worker, &all) {
+            if let Some(shard) = local_coordinator(worker, &all)
+                && is_placed_alike(worker, shard, &[first])
+            {
                 conn.pipeline.route_first(Route::Spanning(shard));
             }
         }
@@ -282,7 +284,8 @@ fn send(
         shards.iter().all(|own| *own == shard) || is_first && matches!(route, Route::Shard(_));
     let body = if is_local { body.into_local() } else { body.into_transact() };
     let ordering = Ordering { is_first, is_guest: !is_local && !shards.contains(&shard) };
-    conn.pipeline.on_sent(slot, target);
+    let has_writes = target.has_writes || worker.commands.changes_data(&body);
+    conn.pipeline.on_sent(slot, Target { has_writes, ..target });
     let to = home(shard, worker.config.workers);
     if !conn.forwarded.contains(&to) {
         conn.forwarded.push(to);
@@ -321,7 +324,7 @@ fn first_target(worker: &Worker, request: &Unsent, shards: &[ShardId]) -> Option
     let contended = match request.route {
         Route::Shard(shard) => {
             return ((shard as usize) < worker.shards.len())
-                .then_some(Target { shard, is_contended: false });
+                .then_some(Target { shard, ..Target::default() });
         }
         Route::Contended(shard) => {
             Some(shard).filter(|it| may_hand_over(worker, *it, &request.body, shards))
@@ -339,7 +342,7 @@ fn first_target(worker: &Worker, request: &Unsent, shards: &[ShardId]) -> Option
         Route::Usual => usual_coordinator(worker, &request.body, shards),
         _ => own_coordinator(worker, &request.body, shards),
     });
-    Some(Target { shard, is_contended: contended.is_some() })
+    Some(Target { shard, is_contended: contended.is_some(), has_writes: false })
 }
 
 /// Whether a request can go to the shard of those in flight. If a contended key is in the way, its route
@@ -362,6 +365,7 @@ fn may_follow(worker: &Worker, target: Target, request: &mut Unsent, shards: &[S
         && request_bytes(&request.body) <= BATCH_BYTES_MAX / 4
         && shares_rule(worker, target.shard, shards)
         && match shards {
+            _ if !target.has_writes && !worker.commands.changes_data(&request.body) => true,
             [] => is_placed_alike(
                 worker,
                 target.shard,
@@ -456,10 +460,13 @@ fn is_placed_alike(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool 
     let Some(map) = worker.topology.cluster_map() else { return true };
     let placement = |shard| {
         let space = map.settings_of(shard)?;
-        Some((space.replicas, &space.regions, &space.locality.voters))
+        let replicas = map.nodes.len().min(space.replicas.into());
+        // Fewer than three replicas survive no failure, so it matters which node has them.
+        let node = (replicas < 3).then(|| worker.route_to(shard));
+        Some((replicas, (node, space.durability, &space.regions, &space.locality.voters)))
     };
     let (host, own) = (placement(shard), || shards.iter().map(|own| placement(*own)));
-    let replicas = |placement: Option<(u8, _, _)>| placement.map(|it| it.0);
+    let replicas = |placement: Option<(usize, _)>| placement.map(|it| it.0);
     shards.is_empty()
         || own().any(|it| it == host) && own().all(|it| replicas(it) <= replicas(host))
 }
