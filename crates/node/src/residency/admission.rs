@@ -150,6 +150,15 @@ impl<'a> RuleCheck<'a> {
         names.finish().is_ok()
     }
 
+    /// Returns a test for the shards under the rule of a request's keys: of one strict key, or else none.
+    pub(crate) fn under_rule_of(self, body: &Body) -> impl Fn(&ShardId) -> bool + use<'a> {
+        let mut strict = None;
+        self.commands
+            .for_each_key(body, |key| strict = strict.or(self.map.strict_space_of_key(key)));
+        let id = strict.map(|space| space.id);
+        move |shard| self.map.strict_space_of_shard(*shard).map(|space| space.id) == id
+    }
+
     /// Whether a strict shard may coordinate a request of this node that lists its keys.
     pub(crate) fn may_take_listing(self, shard: ShardId, body: &Body) -> bool {
         let (mut names, mut watched) = (self.names(), Vec::new());

@@ -10,31 +10,9 @@ use crate::worker::Worker;
 use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_data::command::flag;
-use std::collections::BTreeSet;
 
 /// Requests with fewer bytes are sent as they are.
 const SHORT_BYTES: usize = 256;
-
-/// Scripts that a gateway remembers having sent.
-/// At the bound: it forgets them, and sends each text again.
-const SENT_MAX: usize = 1_024;
-
-/// The digests of the scripts that one shard's gateway has sent in a round.
-#[derive(Debug, Default)]
-pub(crate) struct SentScripts {
-    round: u64,
-    digests: BTreeSet<String>,
-}
-
-impl SentScripts {
-    /// Records that a script is sent, and returns whether it was before.
-    fn note(&mut self, round: u64, digest: &str) -> bool {
-        if self.round != round || self.digests.len() >= SENT_MAX {
-            *self = Self { round, digests: BTreeSet::new() };
-        }
-        self.digests.contains(digest) || !self.digests.insert(digest.to_owned())
-    }
-}
 
 /// Returns the position of the script's text among a command's arguments, if it has one.
 fn text_position(commands: &Commands, args: &Args) -> Option<usize> {

@@ -360,7 +360,14 @@ fn a_pipelined_script_with_a_long_chain_on_a_big_key_goes_to_its_own_shard() {
         "+OK|:2000|:0|"
     );
     assert!((1..=10).contains(&reached(&cluster, RarePath::KeyTried)));
-    assert!(reached(&cluster, RarePath::PipelineReturned) > 0);
+    let returned = reached(&cluster, RarePath::PipelineReturned);
+    assert!(returned > 0);
+
+    // One that also needs another shard stays.
+    call(&mut cluster, 0, &format!("EVAL \"{fill}\" 1 {b}"));
+    let spanning = format!("SET {a} 1; EVAL \"redis.call('GET','{a}') {drain}\" 1 {b}");
+    assert_eq!(call(&mut cluster, 0, &spanning), "+OK|:2000|");
+    assert_eq!(reached(&cluster, RarePath::PipelineReturned), returned);
 }
 
 #[test]

@@ -400,7 +400,8 @@ fn local_coordinator(worker: &Worker, shards: &[ShardId]) -> Option<ShardId> {
     led.filter(|it| worker.reaches_quorum(*it) && may_host(worker, *it, shards))
 }
 
-/// Chooses among a request's best replicated shards, if possible one that this node leads.
+/// Chooses among a request's shards: one under the residency rule of its keys, with the most replicas,
+/// and if possible led by this node.
 #[inline]
 fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
     match shards {
@@ -410,9 +411,15 @@ fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId 
         }
         [only] => *only,
         _ => {
-            let best = ShardList::from_iter(
-                shards.iter().copied().filter(|it| is_placed_alike(worker, *it, shards)),
-            );
+            let mut allowed = ShardList::from_slice(shards);
+            if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+                let is_allowed = rules.under_rule_of(body);
+                if shards.iter().any(&is_allowed) {
+                    allowed.retain(|shard| is_allowed(shard));
+                }
+            }
+            let is_best = |shard: &ShardId| is_placed_alike(worker, *shard, &allowed);
+            let best = ShardList::from_iter(allowed.iter().copied().filter(is_best));
             let (node, shards) = (worker.links.node, &best[..]);
             let local = shards.iter().filter(|shard| worker.route_to(**shard) == Some(node));
             let nearest = local.min_by_key(|shard| !worker.shards.is_home(**shard));

@@ -320,8 +320,16 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     let is_tried =
         executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
     let is_late = is_shared && worker.turn.now.mono >= batch.started_at + CONTENTION_MS;
-    let has_shortcut = whole.remote_rounds > PLAIN_ROUNDS_MAX
-        && batch.members.iter().any(|it| it.is_plain && it.is_script);
+    let is_long = whole.remote_rounds > PLAIN_ROUNDS_MAX;
+    if is_tried && (is_late || is_long) {
+        // A script with undeclared keys in other shards would only come back from its own.
+        let map = worker.shards.db.map();
+        let undeclared = BTreeSet::from_iter(whole.more.iter().map(|key| map.place(key).shard));
+        for member in batch.members.iter_mut().filter(|it| it.is_script) {
+            member.is_plain &= undeclared.iter().all(|shard| member.shards.contains(shard));
+        }
+    }
+    let has_shortcut = is_long && batch.members.iter().any(|it| it.is_plain && it.is_script);
     let is_dragging = is_tried && (is_late || has_shortcut);
     if is_shared {
         worker.turn.mark(RarePath::ScriptsTogether);
