@@ -417,7 +417,7 @@ pub(crate) fn fan_out_for(
 ) {
     match plan(worker, spec, args) {
         Ok((how, scope, command)) => {
-            worker.gather(Whole { client_node, ..Whole::new(worker, origin, how, scope, command) })
+            worker.gather(Whole { client_node, ..Whole::new(worker, origin, how, scope, command) });
         }
         Err(text) => worker.turn.replies.push((origin, replies::error(&text))),
     }

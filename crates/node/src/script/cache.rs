@@ -101,7 +101,7 @@ impl Scripts {
     }
 
     /// Returns the SHA-1 of a cached script's source.
-    pub(super) fn digest_of(&self, body: &[u8]) -> Option<&str> {
+    pub(crate) fn digest_of(&self, body: &[u8]) -> Option<&str> {
         let sha = self.digests.get(&hash64(0, body))?;
         (*self.kept.get(sha)?.body == *body).then_some(sha)
     }
@@ -112,7 +112,7 @@ impl Scripts {
     }
 
     /// Returns a script's source; `sha` is case-insensitive.
-    pub(super) fn body(&self, sha: &[u8]) -> Option<Arc<[u8]>> {
+    pub(crate) fn body(&self, sha: &[u8]) -> Option<Arc<[u8]>> {
         self.kept.get(&*lowercase(sha)?).map(|kept| Arc::clone(&kept.body))
     }
 

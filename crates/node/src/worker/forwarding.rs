@@ -14,10 +14,9 @@ use crate::protocol::replies::{forgotten, no_quorum};
 use crate::protocol::request::{Args, InternalRequest, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
-use crate::script::digests;
 use crate::stats::calls::Caller;
 use crate::worker::command::Command;
-use crate::worker::{Worker, departure, ordered, stale_reads};
+use crate::worker::{Worker, departure, ordered, script_digests, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
@@ -202,7 +201,7 @@ impl Worker {
                     return gateway.end_unsupported(&mut self.turn, shard, request.ticket);
                 }
                 request.author = request.author.filter(|_| self.topology.has_level(AUTHORS_LEVEL));
-                digests::abbreviate(self, shard, &mut request);
+                script_digests::abbreviate(self, shard, &mut request);
                 self.links.post_in_order(
                     node,
                     Address::Shard(shard),

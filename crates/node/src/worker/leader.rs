@@ -22,14 +22,14 @@ use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::scheduler::{meter, origins};
-use crate::script::{digests, functions};
+use crate::script::functions;
 use crate::stats::calls::Caller;
 use crate::turn::Turn;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
 use crate::worker::dispatch::{READ_ONLY, ShardList};
 use crate::worker::routing::has_key_patterns;
-use crate::worker::{Worker, coordinator};
+use crate::worker::{Worker, coordinator, script_digests};
 use quorate_base::codec::put_varint;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};
@@ -63,7 +63,7 @@ impl Worker {
         entry.1 = round;
         let asked =
             PendingRequest::new(shard, ReplyTo::Peer { node, link, ticket }, node, &request);
-        let served = match digests::expand(self, &mut request) {
+        let served = match script_digests::expand(self, &mut request) {
             true => self.serve_sent(asked, request),
             // The next round brings the text.
             false => Err(Refusal::NotLeader),

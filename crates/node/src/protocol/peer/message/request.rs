@@ -32,7 +32,7 @@ pub(crate) struct Request {
     pub(crate) sequence: Option<Sequence>,
     /// For a coordinator's request, the node of the clients that it serves.
     pub(crate) on_behalf_of: Option<NodeId>,
-    /// Each script's text is replaced by its digest (`script/digests.rs`).
+    /// Each script's text is replaced by its digest (`worker/script_digests.rs`).
     pub(crate) has_digests: bool,
     /// For a resent read, writes that followed it. It must fail if one of them has executed.
     pub(crate) later_writes: Vec<RequestId>,

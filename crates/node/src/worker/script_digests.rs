@@ -3,9 +3,9 @@
 //! The gateway remembers what it has sent in its current round. A leader that has lost a script refuses
 //! the request, so the next round brings the text again.
 
-use super::own_args;
 use crate::protocol::peer::message::Request;
 use crate::protocol::request::Args;
+use crate::script::own_args;
 use crate::worker::Worker;
 use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
