@@ -418,9 +418,9 @@ fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId 
                     allowed.retain(|shard| is_allowed(shard));
                 }
             }
-            let is_best = |shard: &ShardId| is_placed_alike(worker, *shard, &allowed);
-            let best = ShardList::from_iter(allowed.iter().copied().filter(is_best));
-            let (node, shards) = (worker.links.node, &best[..]);
+            let most = allowed.iter().map(|shard| replicas_of(worker, *shard)).max();
+            allowed.retain(|shard| Some(replicas_of(worker, *shard)) == most);
+            let (node, shards) = (worker.links.node, &allowed[..]);
             let local = shards.iter().filter(|shard| worker.route_to(**shard) == Some(node));
             let nearest = local.min_by_key(|shard| !worker.shards.is_home(**shard));
             *nearest.unwrap_or(&shards[node as usize % shards.len()])
@@ -462,20 +462,25 @@ fn is_available(worker: &Worker, shard: ShardId) -> bool {
         && worker.topology.are_strong([shard].into_iter())
 }
 
+/// Returns how many replicas a shard's space can have, or `None` in a static cluster.
+fn replicas_of(worker: &Worker, shard: ShardId) -> Option<usize> {
+    let map = worker.topology.cluster_map()?;
+    Some(map.nodes.len().min(map.settings_of(shard)?.replicas.into()))
+}
+
 /// Whether a shard survives the same failures as the best replicated one of `shards`.
 fn is_placed_alike(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
-    let Some(map) = worker.topology.cluster_map() else { return true };
     let placement = |shard| {
-        let space = map.settings_of(shard)?;
-        let replicas = map.nodes.len().min(space.replicas.into());
+        let space = worker.topology.cluster_map()?.settings_of(shard)?;
+        let replicas = replicas_of(worker, shard)?;
         // Fewer than three replicas survive no failure, so it matters which node has them.
         let node = (replicas < 3).then(|| worker.route_to(shard));
-        Some((replicas, (node, space.durability, &space.regions, &space.locality.voters)))
+        Some((replicas, node, space.durability, &space.regions, &space.locality.voters))
     };
-    let (host, own) = (placement(shard), || shards.iter().map(|own| placement(*own)));
-    let replicas = |placement: Option<(usize, _)>| placement.map(|it| it.0);
+    let (host, replicas) = (placement(shard), replicas_of(worker, shard));
     shards.is_empty()
-        || own().any(|it| it == host) && own().all(|it| replicas(it) <= replicas(host))
+        || shards.iter().any(|own| placement(*own) == host)
+            && shards.iter().all(|own| replicas_of(worker, *own) <= replicas)
 }
 
 /// Whether a shard's nodes may see the keys in `shards`.
