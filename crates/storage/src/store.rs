@@ -16,8 +16,8 @@
 //! - A clearing flush starts a new generation; the old one stays current on disk until the next
 //!   `persist` switches the pointer. Emptying a shard therefore takes constant time.
 //! - Removing a prefix costs at most a few thousand tombstones at once (see `gone`).
-//! - A directory without a pointer, and a generation the pointer does not name, are leftovers and
-//!   are removed when the store opens.
+//! - A directory without a pointer, and a generation the pointer does not name, are leftovers,
+//!   unless the caller's journal needs the table (see `leftovers`).
 //! - The first failed write or sync makes a shard read-only until it is reopened. A full disk is
 //!   not such a failure, unless the manifest was already switched (see `generation`).
 //! - Readers hold a [`snapshot`] and take no lock that is held across disk work.
@@ -33,6 +33,7 @@ mod files;
 mod generation;
 mod gone;
 mod keys;
+mod leftovers;
 mod policy;
 mod reader;
 mod recent;
@@ -108,9 +109,23 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens every shard found in `dir`, which is created if absent. `dir` must belong to this
-    /// process alone.
+    /// Opens every shard found in `dir`, which is created if absent, and removes leftovers. `dir`
+    /// must belong to this process alone.
     pub fn open(dir: impl AsRef<Path>, options: StoreOptions) -> Result<Self, StoreError> {
+        let (store, damaged) = Self::open_intact(dir, options, &|_| false)?;
+        damaged.into_values().next().map_or(Ok(()), Err)?;
+        store.remove_leftovers()?;
+        Ok(store)
+    }
+
+    /// Opens the intact shards in `dir`, and returns the damage of the others, which read as empty.
+    /// A shard without a pointer is opened only if it `is_needed`. Before writing, move the damaged
+    /// shards' directories away and call [`Store::remove_leftovers`].
+    pub fn open_intact(
+        dir: impl AsRef<Path>,
+        options: StoreOptions,
+        is_needed: &dyn Fn(ShardId) -> bool,
+    ) -> Result<(Self, BTreeMap<ShardId, StoreError>), StoreError> {
         let dir = std::path::absolute(dir.as_ref())
             .map_err(|e| StoreError::io("find", dir.as_ref(), e))?;
         files::create_dir(&dir)?;
@@ -120,15 +135,31 @@ impl Store {
             allows_chunks: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
         });
-        let mut shards = BTreeMap::new();
+        let (mut shards, mut damaged) = (BTreeMap::new(), BTreeMap::new());
         for (path, name) in files::list(&dir)? {
             // Ignore unrelated files.
             let Ok(id) = name.parse::<ShardId>() else { continue };
-            if let Some(shard) = Shard::open(id, path, Arc::clone(&shared))? {
-                shards.insert(id, Arc::new(shard));
+            let open = |number| Shard::open(id, path.clone(), number, Arc::clone(&shared));
+            match leftovers::open_current(&path, is_needed(id), open) {
+                Ok(shard) => shards.extend(shard.map(|shard| (id, Arc::new(shard)))),
+                Err(error @ StoreError::Damaged { .. }) => drop(damaged.insert(id, error)),
+                Err(error) => return Err(error),
             }
         }
-        Ok(Self { dir, shared, shards: RwLock::new(shards) })
+        Ok((Self { dir, shared, shards: RwLock::new(shards) }, damaged))
+    }
+
+    /// Removes the generations that [`Store::open_intact`] did not open. Returns the shards whose
+    /// pointer had to be rebuilt.
+    pub fn remove_leftovers(&self) -> Result<Vec<ShardId>, StoreError> {
+        let mut rebuilt = Vec::new();
+        for (path, name) in files::list(&self.dir)? {
+            let Ok(id) = name.parse::<ShardId>() else { continue };
+            if leftovers::remove(&path, self.shard(id).pointed())? {
+                rebuilt.push(id);
+            }
+        }
+        Ok(rebuilt)
     }
 
     /// Stores long values in chunks from now on. Older releases would misread them, so the caller

@@ -107,22 +107,14 @@ impl Shard {
         }
     }
 
-    /// Opens the shard in `dir`. Returns `None` if no persist ever completed there.
+    /// Opens generation `number` of the shard in `dir`.
     pub(super) fn open(
         id: ShardId,
         dir: PathBuf,
+        number: u64,
         shared: Arc<Shared>,
-    ) -> Result<Option<Self>, StoreError> {
-        let Some(number) = files::read_pointer(&dir)? else {
-            files::remove_dir(&dir)?;
-            return Ok(None);
-        };
+    ) -> Result<Self, StoreError> {
         files::sync_dir(&dir)?;
-        for (path, name) in files::list(&dir)? {
-            if name.parse::<u64>().is_ok_and(|n| n != number) {
-                files::remove_dir(&path)?;
-            }
-        }
         let tree_dir = dir.join(number.to_string());
         // A crash may have left a rename unsynced. Opening deletes files based on the names it
         // sees, so make those durable first.
@@ -147,7 +139,12 @@ impl Shard {
             (writer.live, writer.gone) = (Some(generation), gone);
             shard.publish(&mut writer);
         }
-        Ok(Some(shard))
+        Ok(shard)
+    }
+
+    /// Returns the generation that is current on disk.
+    pub(super) fn pointed(&self) -> Option<u64> {
+        self.writer().pointed
     }
 
     pub(super) fn published(&self) -> Published {

@@ -522,9 +522,10 @@ fn a_truncated_or_missing_file_is_an_error() {
     for path in files_of(dir.path()) {
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, &whole[..whole.len() / 2]).unwrap();
-        assert!(read_all(dir.path()).is_err(), "{} was truncated", path.display());
-        // Without its pointer a shard is a leftover by definition.
-        if !path.ends_with("pointer") {
+        if path.ends_with("pointer") {
+            assert_eq!(read_all(dir.path()).unwrap().1.len(), 1, "a pointer is rebuilt");
+        } else {
+            assert!(read_all(dir.path()).is_err(), "{} was truncated", path.display());
             std::fs::remove_file(&path).unwrap();
             let error = read_all(dir.path()).unwrap_err();
             assert!(error.contains("damaged"), "{error}");

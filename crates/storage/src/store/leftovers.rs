@@ -1,0 +1,81 @@
+//! Tells a shard's current generation from the leftovers of a crash.
+//!
+//! The pointer decides. If it is corrupt or names a missing generation, and the directory has only
+//! one, that one is current. A missing pointer usually means that no persist completed or that the
+//! shard was dropped, so the generation then counts only if the caller needs it. Any generation that
+//! opens is a consistent state; the caller checks its checkpoint against the journal.
+
+use super::{StoreError, files};
+use std::path::Path;
+
+/// Calls `open` with the current generation in `shard_dir`, if there is one.
+pub(super) fn open_current<T>(
+    shard_dir: &Path,
+    is_needed: bool,
+    open: impl FnOnce(u64) -> Result<T, StoreError>,
+) -> Result<Option<T>, StoreError> {
+    let numbers = generations(shard_dir)?;
+    match (files::read_pointer(shard_dir), &numbers[..]) {
+        (Ok(Some(number)), all) if all.contains(&number) => open(number).map(Some),
+        (Ok(Some(_)) | Err(StoreError::Damaged { .. }), &[only]) => open(only).map(Some),
+        (Ok(Some(number)), _) => {
+            Err(StoreError::damaged(shard_dir, format!("its generation {number} is missing")))
+        }
+        (Ok(None), &[only]) if is_needed => match open(only) {
+            // Its first persist may have been interrupted.
+            Err(StoreError::Damaged { .. }) => Ok(None),
+            opened => opened.map(Some),
+        },
+        (Ok(None), _) => Ok(None),
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// Removes all of `shard_dir` but the `current` generation. Returns whether its pointer was rebuilt.
+pub(super) fn remove(shard_dir: &Path, current: Option<u64>) -> Result<bool, StoreError> {
+    let Some(current) = current else { return files::remove_dir(shard_dir).map(|()| false) };
+    let is_wrong = files::read_pointer(shard_dir).ok() != Some(Some(current));
+    if is_wrong {
+        files::write_pointer(shard_dir, current)?;
+    }
+    for number in generations(shard_dir)?.into_iter().filter(|number| *number != current) {
+        files::remove_dir(&shard_dir.join(number.to_string()))?;
+    }
+    Ok(is_wrong)
+}
+
+fn generations(shard_dir: &Path) -> Result<Vec<u64>, StoreError> {
+    Ok(files::list(shard_dir)?.into_iter().filter_map(|(_, name)| name.parse().ok()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::{Store, StoreOptions};
+    use quorate_data::table::{Checkpoint, Flush};
+    use std::fs;
+
+    #[test]
+    fn a_lost_corrupt_or_stale_pointer_is_rebuilt_and_opening_deletes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (pointer, options) = (dir.path().join("3/pointer"), StoreOptions::default());
+        let store = Store::open(dir.path(), options).unwrap();
+        let pointers = [1, 2].map(|applied| {
+            let mark = Checkpoint { applied, term: 1, keys: 0 };
+            store.write(Flush { shard: 3, mark, clear: true, durable: true, ops: vec![] }).unwrap();
+            store.persist(3).unwrap();
+            while store.maintain(3).unwrap() {}
+            fs::read(&pointer).unwrap()
+        });
+        drop(store);
+        for wrong in [None, Some(&pointers[0][..]), Some(&pointers[1][..9])] {
+            wrong.map_or_else(|| fs::remove_file(&pointer), |it| fs::write(&pointer, it)).unwrap();
+            let (unneeded, _) = Store::open_intact(dir.path(), options, &|_| false).unwrap();
+            assert_eq!(unneeded.shards().is_empty(), wrong.is_none());
+            drop(unneeded);
+            let (store, damaged) = Store::open_intact(dir.path(), options, &|_| true).unwrap();
+            assert_eq!((store.table(3).mark().applied, damaged.len()), (2, 0));
+            assert_eq!(store.remove_leftovers().unwrap(), [3]);
+            assert_eq!(fs::read(&pointer).unwrap(), pointers[1]);
+        }
+    }
+}
