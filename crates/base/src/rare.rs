@@ -222,6 +222,8 @@ rare_paths! {
         "A multi-shard command locked its read set after repeated conflicts.";
     ScriptWidened, "script needed further keys",
         "A multi-shard script used undeclared keys and ran again with them.";
+    ScriptStepped, "script waited for a key",
+        "A multi-shard script with a long chain of reads was suspended until its next key arrived.";
     KeyTried, "commands tried on a big key",
         "A key was too large to fetch, so its shard ran the script's commands.";
     ScriptsTogether, "scripts committed together",

@@ -7,6 +7,7 @@
 //! known_commits.rs      at a leader: when a read needs no second round
 //! read_set.rs           indivisible commands, executed on a fetched read set
 //! remote_key.rs         keys too big to fetch
+//! scouting.rs           long chains of dependent reads
 //! multi_pop.rs          commands that pop from the first non-empty key
 //! waiting.rs            blocking commands
 //! participant.rs        at the leaders: read, prepare, decide, settle
@@ -83,5 +84,6 @@ pub(crate) mod read_set;
 pub(crate) mod recovery;
 pub(crate) mod remote_key;
 mod resharded;
+pub(crate) mod scouting;
 pub(crate) mod script_batches;
 pub(crate) mod waiting;

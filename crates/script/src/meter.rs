@@ -58,6 +58,16 @@ impl Meter {
         self.check()
     }
 
+    /// Reads the clock, or returns 0 if there is none.
+    pub(crate) fn now(&self) -> u64 {
+        self.watch.get().map_or(0, |now| now())
+    }
+
+    /// Leaves the time since `start` out of the limit.
+    pub(crate) fn exclude_since(&self, start: u64) {
+        self.until_ms.set(self.until_ms.get().saturating_add(self.now().saturating_sub(start)));
+    }
+
     /// Aborts the script at the next check.
     pub(crate) fn stop(&self, why: Stop) {
         if self.stopped.get().is_none() {

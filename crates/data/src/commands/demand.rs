@@ -246,7 +246,11 @@ impl<'a> Use<'a> {
                     let (args, demand) = (&call.args, Demand::of(call.spec, &call.args));
                     Use { args, at: call.key_at, demand, ..*self }.request(db)
                 });
-                waits.max().unwrap_or_default()
+                let wait = waits.max().unwrap_or_default();
+                remote_key::loaded_bytes_max(self.args).map_or(wait, |max| {
+                    let max = max.min(self.settings.load_bytes_max);
+                    wait.max(db.at(key).1.request_whole(self.place, key, max))
+                })
             }
             _ => Wait::No,
         }

@@ -3,7 +3,6 @@
 use super::spaces::{Goal, Search};
 use crate::clients::conn::Conn;
 use crate::clients::fanout::fan_out_for;
-use crate::clients::scan::page_of;
 use crate::cluster::change::NOT_YET;
 use crate::cluster::reserved::{check_apart, check_name};
 use crate::cluster::{BYZANTINE_LEVEL, CHECKED_SWAP_LEVEL, Change, definitions};
@@ -11,6 +10,7 @@ use crate::protocol::byzantine::{Space, Task, Verb};
 use crate::protocol::event::Effect;
 use crate::protocol::ids::ConnId;
 use crate::protocol::message::{Forwarded, Message};
+use crate::protocol::parts::page_of;
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};

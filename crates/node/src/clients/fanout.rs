@@ -125,7 +125,8 @@ impl Whole {
     }
 
     /// Leaves out the shards whose keys the client's node may not list. Fails if the command asks only for those.
-    fn apply_rules(&self, rules: RuleCheck<'_>, shards: &mut Vec<ShardId>) -> Result<(), String> {
+    fn apply_rules(&self, own: RuleCheck<'_>, shards: &mut Vec<ShardId>) -> Result<(), String> {
+        let rules = own.of_client(self.client_node);
         let (database, prefix) = match self.scope {
             Scope::Matching(database) => (database, scan::literal_prefix(self.command.slices()[1])),
             Scope::Place(database, _) => (database, scan::prefix_of(&self.command)),
@@ -135,8 +136,12 @@ impl Whole {
             rules.check_name(database, &prefix)?;
         }
         let (body, first) = (self.request(0, shards.len()), shards[0]);
-        shards.retain(|shard| rules.check_request(*shard, &body).is_ok());
-        if shards.is_empty() { rules.check_request(first, &body) } else { Ok(()) }
+        shards.retain(|shard| rules.check_part(*shard, &body).is_ok());
+        if self.how == How::Any && shards.iter().any(|shard| own.may_read(*shard)) {
+            // Any key will do, so a coordinator draws among those that it may see.
+            shards.retain(|shard| own.may_read(*shard));
+        }
+        if shards.is_empty() { rules.check_part(first, &body) } else { Ok(()) }
     }
 
     /// The reply when a shard has failed. That shard's error may say that nothing was executed.
@@ -304,7 +309,7 @@ impl Worker {
             return whole.answer(self, replies::error(text));
         }
         if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
-            && let Err(text) = whole.apply_rules(rules.of_client(whole.client_node), &mut shards)
+            && let Err(text) = whole.apply_rules(rules, &mut shards)
         {
             return self.turn.replies.push((whole.origin, replies::error(&text)));
         }

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 
 use crate::clients::fanout::{How, Scope};
 use crate::cluster::WALK_LEVEL;
-use crate::protocol::parts::bulks;
+use crate::protocol::parts::{bulks, page_of};
 use crate::protocol::request::Args;
 use crate::worker::Worker;
 use quorate_data::commands::element_scan::KeyWalk;
@@ -18,7 +18,7 @@ use quorate_data::database;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::place::group_start;
 use quorate_data::place::{PLACES, place_hash};
-use quorate_resp::{Reply, Token};
+use quorate_resp::Reply;
 
 /// About how many keys a page has at most, whatever COUNT says.
 /// At the bound: the next page has the rest.
@@ -135,14 +135,4 @@ impl Progress {
         let header = format!("*2\r\n${}\r\n{cursor}\r\n*{}\r\n", cursor.len(), self.found);
         ControlFlow::Break([header.as_bytes(), &self.names].concat())
     }
-}
-
-/// The cursor in a shard's answer to SCAN, and the bytes of the names.
-pub(crate) fn page_of(mut part: &[u8]) -> Option<(u64, &[u8])> {
-    let mut next = || Token::take(&mut part).ok().flatten();
-    let (Token::Array(2), Token::Bulk(cursor), Token::Array(_)) = (next()?, next()?, next()?)
-    else {
-        return None;
-    };
-    Some((std::str::from_utf8(cursor).ok()?.parse().ok()?, part))
 }

@@ -27,6 +27,10 @@ pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The initial size of a batch that executes on a read set. It adapts to the time that scripts take.
 const READ_SET_MEMBERS_FIRST: usize = 8;
 
+/// The rounds for which a batch's scripts may delay others.
+/// At the bound: its members run alone, beside other batches.
+pub(crate) const SHARED_ROUNDS_MAX: u32 = 32;
+
 /// The interval at which deadlines and stalled batches are checked.
 const CHECK_MS: Millis = 250;
 
@@ -254,7 +258,8 @@ impl Coordinator {
         }
         candidates.extend(self.arrived.drain(..));
         // Scripts that have used undeclared keys are likely to use those of any other script.
-        let holds_scripts = self.running.values().any(|batch| batch.rounds > 0);
+        let is_brief = |batch: &Batch| (1..=SHARED_ROUNDS_MAX).contains(&batch.rounds);
+        let holds_scripts = self.running.values().any(is_brief);
         let (mut forming, mut ended) = (Forming::default(), Vec::new());
         for member in candidates {
             let progress = member.sender.and_then(|it| self.senders.get(&it)).map_or(0, |it| it.1);

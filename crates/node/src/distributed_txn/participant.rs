@@ -4,7 +4,7 @@ use crate::distributed_txn::driver::{args_of, tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::read_set::ADOPT;
 use crate::executor::Done;
-use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, REFUSED};
+use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, HOLDS, LOOKED, REFUSED};
 use crate::protocol::peer::message::Hold;
 use crate::protocol::peer::stale::Shown;
 use crate::protocol::plan::{Part, Plan, Replies};
@@ -76,6 +76,9 @@ impl Worker {
         let commit = if vouches { self.shards.commits[shard as usize] } else { UNVOUCHED };
         append_commit(&mut done.reply, commit);
         Shown { shard, index, time: self.shards.db.shard(shard).now() }.append_to(&mut done.reply);
+        if part.is_empty() {
+            done.reply = HOLDS.to_vec();
+        }
         if hold > Hold::Nothing {
             let (peer, now) = (asked.reply_to.peer(), self.turn.now.mono);
             let replica = self.shards.replica(shard);

@@ -28,21 +28,23 @@
 //! instead, see `waiting.rs`.
 
 pub(crate) mod answered;
+mod execution;
+
+pub(crate) use execution::Execution;
 
 use crate::cluster::{PROBE_LEVEL, SCRIPT_KEYS_LEVEL, TOGETHER_LEVEL, WAITING_LEVEL};
 use crate::distributed_txn::driver::{
     AbortReason, Driver, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
 };
-use crate::distributed_txn::read_set::answered::FetchedKeys;
 use crate::distributed_txn::remote_key::RemoteKey;
+use crate::distributed_txn::scouting::{Scouting, WIDENED_MAX};
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::distributed_txn::waiting::Again;
-use crate::executor;
-use crate::executor::{Call, Mode, keys_of, owned};
+use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
 use crate::protocol::peer::message::Body;
 use crate::protocol::plan::Listings;
-use crate::protocol::plan::{Chance, Division, Part, Step, Whole};
+use crate::protocol::plan::{Division, Part, Step, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::Args;
 use crate::residency::admission::RuleCheck;
@@ -53,13 +55,13 @@ use crate::worker::routing::CROSS_SLOT;
 use crate::worker::routing::has_key_patterns;
 use quorate_base::codec::Reader;
 use quorate_base::ids::NodeId;
-use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
+use quorate_data::remote_key::{encode, is_on_one_key};
 use quorate_data::{Db, Error, Spec};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +70,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 
 /// The reply when a script exceeds [`WIDENED_MAX`].
-pub(crate) const TOO_MANY_STEPS: &str = "ERR The script follows too long a chain of undeclared keys across \
+pub(crate) const TOO_MANY_STEPS: &str = "ERR The script takes too many dependent steps across \
      shards; nothing was changed. Use a common {tag} to keep its keys in one shard";
 
 pub(crate) const TOO_MANY_PAGES: &str = "ERR The script calls SCAN or KEYS too often for a cluster; nothing was \
@@ -79,17 +81,13 @@ pub(crate) const INVALID: &str = "ERR invalid answer from another node";
 /// The internal command that fetches keys.
 pub(crate) const COPY: &[u8] = quorate_data::read_set::COPY.name.as_bytes();
 
-/// Retries of a script that keeps discovering keys in other shards.
-/// At the bound: an error that suggests `{tags}`.
-pub(crate) const WIDENED_MAX: u32 = if cfg!(test) { 600 } else { 2_000 };
-
 /// Commands that a script executes speculatively after using a key outside its read set.
 /// At the bound: it restarts with the keys found so far.
 const GUESSES_MAX: usize = 20_000;
 
 /// A worker's state while commands execute on a read set.
 pub(crate) struct ActiveReadSet {
-    /// The worker's own data, swapped out.
+    /// The worker's own data, swapped out. Between two steps of an execution, the read set.
     db: Db,
     /// The keys in the read set.
     keys: BTreeSet<Vec<u8>>,
@@ -102,6 +100,9 @@ pub(crate) struct ActiveReadSet {
     pub(crate) client_node: Option<NodeId>,
     /// The keys that existed at the start, if there are listings.
     pub(crate) existed: std::sync::Arc<BTreeSet<Vec<u8>>>,
+    /// Commands that scripts have executed.
+    calls: usize,
+    scouting: Option<Scouting>,
     /// Commands executed speculatively.
     guesses: usize,
     /// The remote keys, and those among them that must be fetched despite their size.
@@ -148,10 +149,13 @@ pub(crate) struct Executed {
     pub(crate) lacks: Option<MissingInputs>,
     /// If set, the commands are aborted.
     pub(crate) failure: Option<Error>,
+    /// The commands that its scripts have executed.
+    pub(crate) calls: usize,
     again: Option<Again>,
 }
 
 /// The inputs that a speculative execution lacked.
+#[derive(Debug)]
 pub(crate) struct MissingInputs {
     /// Further keys.
     pub(crate) wanted: BTreeSet<Vec<u8>>,
@@ -168,6 +172,29 @@ impl ActiveReadSet {
 
     pub(crate) fn uses(&self, key: &[u8]) -> bool {
         self.keys.contains(key) || self.wanted.contains(key)
+    }
+
+    pub(crate) fn scouting(&mut self) -> Option<&mut Scouting> {
+        self.scouting.as_mut()
+    }
+
+    /// Returns whether a script's command waits for a step of a scouting execution.
+    pub(crate) fn waits_for(&mut self, spec: &Spec, args: &[&[u8]], proto: Proto) -> bool {
+        let Self { scouting: Some(scouting), keys, wanted, remote, .. } = self else {
+            return false;
+        };
+        scouting.wait_for(|| {
+            let used = keys_of(spec, args);
+            if let Some(key) = used.first().filter(|_| is_on_one_key(spec, args))
+                && let Some(remote) = remote.get(key)
+            {
+                return Vec::from_iter(
+                    remote.step_to(encode(args, proto)).map(|it| (key.clone(), it)),
+                );
+            }
+            let lacking = used.into_iter().filter(|it| !keys.contains(it) && !wanted.contains(it));
+            BTreeSet::from_iter(lacking).into_iter().map(|key| (key, Vec::new())).collect()
+        })
     }
 
     /// Whether execution has become speculative.
@@ -292,9 +319,10 @@ impl Worker {
         );
         let whole = transaction.what.division.whole.as_mut().expect("it was just seen");
         let stopwatch = Stopwatch::new(self.config.script_watch.filter(|_| is_shared));
-        let Some(mut executed) = self.execute_on_read_set(whole, mode, copied, &stopwatch) else {
+        let Some(execution) = Execution::new(self, whole, mode, copied, None) else {
             return end(replies::error(INVALID));
         };
+        let mut executed = execution.run(self, whole, &stopwatch).finish(whole);
         if is_shared {
             self.cluster.transactions.lines.learn(&stopwatch);
         }
@@ -366,146 +394,6 @@ impl Worker {
             return self.driver().amend_all(number, transaction, executed);
         }
         self.driver().commit_or_check(transaction, executed)
-    }
-
-    /// Executes the commands with the read set in place of the worker's data, until the stopwatch is
-    /// over. Returns `None` if the read set is malformed.
-    pub(crate) fn execute_on_read_set(
-        &mut self,
-        whole: &mut Whole,
-        (proto, retried): (Proto, bool),
-        copied: FetchedKeys,
-        stopwatch: &Stopwatch,
-    ) -> Option<Executed> {
-        let turn = &mut self.turn;
-        let chance = || Chance {
-            time_us: turn.next_time_us(),
-            now: Db::time_of_read_set(&copied.items, turn.now.wall),
-            seed: turn.prng.next_u64(),
-        };
-        let chance = *whole.chance.get_or_insert_with(chance);
-        let now = chance.now;
-        let mut copies = Db::of_read_set(self.shards.db.map(), &copied.items, now)?;
-        copies.want_events(self.shards.db.wanted_events());
-        copies.keep_expired(self.redis_sync.source().is_some());
-        let keys = self.driver().keys_of_whole(whole);
-        let exists =
-            |key: &&Vec<u8>| copied.remote.contains_key(*key) || copies.loaded(key).is_some();
-        let existed = BTreeSet::from_iter(
-            keys.iter().take_while(|_| !whole.listings.is_empty()).filter(exists).cloned(),
-        )
-        .into();
-        let db = std::mem::replace(&mut self.shards.db, copies);
-        self.cluster.transactions.read_set = Some(ActiveReadSet {
-            db,
-            keys,
-            wanted: BTreeSet::new(),
-            listings: whole.listings.clone(),
-            lacks_listing: false,
-            client_node: whole.client_node,
-            existed,
-            guesses: 0,
-            remote: copied.remote,
-            bulky: BTreeSet::new(),
-            now,
-            later: Vec::new(),
-            later_before_script: 0,
-            has_ended_script: false,
-            again: None,
-            failed_piece: None,
-            failure: None,
-        });
-        let real = self.turn.override_chance(chance);
-        // A full disk here does not limit effects that the shards' leaders record; they check theirs.
-        let local_bytes_max =
-            std::mem::replace(&mut self.settings.command_bytes_max, COMMAND_BYTES_MAX);
-        let shards: Vec<ShardId> = copied.items.keys().copied().collect();
-        let mode = Mode { in_transaction: whole.exec, retried, may_miss: false };
-        let protos = whole.riders.iter().map(|rider| rider.proto);
-        let protos = protos.chain(std::iter::repeat(proto));
-        let mut replies = Vec::with_capacity(whole.commands.len());
-        let mut ended = BTreeMap::new();
-        for (at, (args, proto)) in whole.commands.iter().zip(protos).enumerate() {
-            if stopwatch.is_over() {
-                break;
-            }
-            if let Some(reply) = whole.ended.get(&at) {
-                replies.push(Ok(reply.clone()));
-                continue;
-            }
-            let reply = self.execute_or_defer(args, (&shards, now), mode, proto);
-            let read_set =
-                self.cluster.transactions.read_set.as_mut().expect("a read set is active");
-            if std::mem::take(&mut read_set.has_ended_script)
-                && let Ok(reply) = &reply
-            {
-                ended.insert(at, reply.clone());
-            }
-            replies.push(reply);
-            // Each script of a batch is an atomic unit of its own, and has rolled itself back.
-            read_set.failure.take_if(|_| !whole.riders.is_empty());
-            if read_set.failure.is_some() {
-                break;
-            }
-        }
-        self.settings.command_bytes_max = local_bytes_max;
-        whole.ended.extend(ended);
-        self.turn.restore_chance(real);
-        let mut read_set =
-            self.cluster.transactions.read_set.take().expect("it was just put there");
-        let lacks = read_set.lacks(whole.remote_rounds, copied.items.values().map(Vec::len).sum());
-        whole.remote_rounds += u32::from(read_set.remote.values().any(RemoteKey::is_guess));
-        whole.listings = read_set.listings;
-        let copies = std::mem::replace(&mut self.shards.db, read_set.db);
-        let mut effects = copies.into_effects();
-        for (key, remote) in
-            read_set.remote.into_iter().filter(|(_, remote)| !remote.effects.is_empty())
-        {
-            let shard = self.shards.db.map().place(&key).shard;
-            effects.entry(shard).or_default().extend(remote.effects);
-        }
-        let ActiveReadSet { later, failure, again, .. } = read_set;
-        Some(Executed { replies, effects, later, lacks, failure, again })
-    }
-
-    /// Executes a data command on the read set. Defers a server command and returns its index.
-    fn execute_or_defer(
-        &mut self,
-        args: &Args,
-        (shards, now): (&[ShardId], Millis),
-        mode: Mode,
-        proto: Proto,
-    ) -> Result<Vec<u8>, usize> {
-        let Some(Command::Data(spec)) = self.commands.get(args.first()) else {
-            let later = &mut self
-                .cluster
-                .transactions
-                .read_set
-                .as_mut()
-                .expect("a read set is active")
-                .later;
-            later.push(args.clone());
-            return Err(later.len() - 1);
-        };
-        let (args, mut reply) = (args.slices(), Vec::new());
-        let call = Call { spec, args: &args, shards, proto, now, mode };
-        let done = match spec.is(flag::SCRIPT) {
-            true => self.run_call(&call, &mut reply),
-            false => self.run_on_read_set(&call, &mut reply),
-        };
-        self.driver().note_referred();
-        let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
-        match done {
-            Ok(block) => read_set.again = block.map(|block| (owned(&args, &block), block)),
-            Err(error) => {
-                executor::refuse(&mut reply, 0, proto, &error);
-                read_set.failure = Some(error).filter(|it| it.is_failure() && !read_set.is_guess());
-            }
-        }
-        if !reply.is_empty() {
-            self.note_call(spec, &args, &reply, None);
-        }
-        Ok(reply)
     }
 
     // --- scripts -----------------------------------------------------------------------------
@@ -587,7 +475,7 @@ impl Driver<'_> {
         Some(self.shards.db.map().place(&key).shard)
     }
 
-    fn keys_of_whole(&self, whole: &Whole) -> BTreeSet<Vec<u8>> {
+    pub(super) fn keys_of_whole(&self, whole: &Whole) -> BTreeSet<Vec<u8>> {
         let mut keys = whole.more.clone();
         for args in &whole.commands {
             if let Some(Command::Data(spec)) = self.commands.get(args.first()) {
@@ -719,6 +607,7 @@ impl Driver<'_> {
                 read_set.wanted.insert(key);
             }
         }
+        read_set.calls += 1;
         read_set.guesses += usize::from(read_set.is_guess());
         read_set.guesses <= GUESSES_MAX
     }

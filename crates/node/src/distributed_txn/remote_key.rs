@@ -15,6 +15,7 @@
 //!   reply. After repeated conflicts the keys are locked, as for any read set.
 //! - *Few rounds*: a speculative command gets the reply that it got in the last round, if it was in
 //!   that. A key whose commands still change after several rounds is fetched, sooner if it is smaller.
+//!   Its shard first loads it if it is on disk. For the largest keys, see `scouting.rs`.
 //! - *Correctness*: the final run uses no speculative reply. Its effects commit only if the key's
 //!   version is unchanged.
 //!
@@ -25,6 +26,7 @@
 //! Otherwise the key is fetched after all, up to the size limit of a read set.
 
 use super::multi_pop::with_key;
+use super::scouting::FIRST_ROUND;
 use crate::executor::{self, Call, Mode, keys_of};
 use crate::protocol::parts::{bulks, members_of, number_of};
 use crate::protocol::plan::Whole;
@@ -33,7 +35,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::listings::{self, needs_whole_keyspace};
 use quorate_data::Error;
-use quorate_data::command::{Block, Halves, Keys, Split, Wait};
+use quorate_data::command::{Block, Halves, Keys, Split, Wait, flag};
 use quorate_data::commands::{ByStream, demand::key_positions};
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
@@ -45,6 +47,16 @@ const SMALL_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 32 << 10 };
 
 /// The rounds on remote keys after which keys of twice the size are worth fetching.
 const ROUNDS_PER_DOUBLING: u32 = 2;
+
+/// The writes to a remote key that a step of a scouting execution repeats.
+/// At the bound: further commands on the key are speculative.
+const REPEATED_WRITES_MAX: usize = 64;
+
+/// Returns the size of the keys that are worth fetching after this many rounds.
+fn fetched_bytes_max(rounds: u32) -> usize {
+    let doublings = (rounds / ROUNDS_PER_DOUBLING).min(READ_SET_BYTES_MAX.ilog2());
+    (SMALL_BYTES_MAX << doublings).min(READ_SET_BYTES_MAX / 2)
+}
 
 /// A key that is too big to fetch.
 #[derive(Debug, Default)]
@@ -58,6 +70,8 @@ pub(crate) struct RemoteKey {
     bytes: usize,
     /// The commands of the current run.
     pub(crate) done: Vec<Vec<u8>>,
+    /// The positions of the writes among those.
+    writes: Vec<usize>,
     /// The length of `done` when the current script began.
     pub(crate) before_script: usize,
     /// Once `done` has diverged from `asked`: the positions of the remaining commands of `asked`.
@@ -79,15 +93,43 @@ impl RemoteKey {
         self.unmatched.is_some()
     }
 
-    /// Records the next command, and returns its reply if the shard has tried it.
-    fn reply_to(&mut self, command: Vec<u8>) -> Option<&Result<Vec<u8>, Error>> {
-        let at = self.done.len();
-        if !self.is_guess() && self.asked.get(at) != Some(&command) {
-            let unmatched = self.unmatched.insert(BTreeMap::new());
-            for (position, asked) in self.asked.iter().enumerate().skip(at) {
+    /// Returns the tried commands that remain, once the run has diverged from them.
+    fn diverge(&mut self) -> &mut BTreeMap<Vec<u8>, VecDeque<usize>> {
+        self.unmatched.get_or_insert_with(|| {
+            let mut unmatched: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+            for (position, asked) in self.asked.iter().enumerate().skip(self.done.len()) {
                 unmatched.entry(asked.clone()).or_default().push_back(position);
             }
+            unmatched
+        })
+    }
+
+    /// Returns what the shard must try to give the next command a reply, unless it has one.
+    pub(crate) fn step_to(&self, command: Vec<u8>) -> Option<Vec<Vec<u8>>> {
+        let has_reply = match &self.unmatched {
+            None => self.asked.get(self.done.len()) == Some(&command),
+            Some(unmatched) => unmatched.get(&command).is_some_and(|it| !it.is_empty()),
+        };
+        let writes = self.writes.iter().filter_map(|at| self.done.get(*at).cloned());
+        (!has_reply && self.writes.len() <= REPEATED_WRITES_MAX)
+            .then(|| writes.chain([command]).collect())
+    }
+
+    /// Takes the reply to the next command from the answer to [`Self::step_to`].
+    pub(crate) fn add_step(&mut self, mut step: Self) -> Option<()> {
+        let position = self.replies.len();
+        self.replies.push(step.replies.pop()?);
+        self.diverge().entry(step.asked.pop()?).or_default().push_front(position);
+        Some(())
+    }
+
+    /// Records the next command, and returns its reply if the shard has tried it.
+    fn reply_to(&mut self, command: Vec<u8>, is_write: bool) -> Option<&Result<Vec<u8>, Error>> {
+        let at = self.done.len();
+        if self.asked.get(at) != Some(&command) {
+            self.diverge();
         }
+        self.writes.extend(is_write.then_some(at));
         let reply = match &mut self.unmatched {
             None => self.replies.get(at),
             Some(unmatched) => {
@@ -101,9 +143,8 @@ impl RemoteKey {
 
     /// Returns its size if fetching it is cheaper than going on after this many rounds.
     pub(crate) fn worth_fetching(&self, rounds: u32) -> Option<usize> {
-        let doublings = (rounds / ROUNDS_PER_DOUBLING).min(READ_SET_BYTES_MAX.ilog2());
         Some(self.bytes)
-            .filter(|bytes| self.is_guess() && (1..=SMALL_BYTES_MAX << doublings).contains(bytes))
+            .filter(|it| self.is_guess() && (1..=fetched_bytes_max(rounds)).contains(it))
     }
 
     /// Whether exactly what the shard has tried was executed.
@@ -115,15 +156,28 @@ impl RemoteKey {
 impl Whole {
     /// Builds the command that fetches `key` or tries commands on it.
     pub(crate) fn ask_for(&self, key: &[u8]) -> Args {
-        let is_bulky = self.bulky.contains(key);
-        let max = if is_bulky { READ_SET_BYTES_MAX } else { SMALL_BYTES_MAX }.to_string();
-        let mut args = vec![TRY.name.as_bytes(), key, max.as_bytes()];
-        let commands = self.remote.get(key).filter(|commands| !is_bulky && !commands.is_empty());
-        let chance = self.chance.map(|chance| [chance.now, chance.seed].map(|n| n.to_string()));
-        if let (Some(commands), Some([now, seed])) = (commands, &chance) {
-            args.extend([now.as_bytes(), seed.as_bytes()]);
-            args.extend(commands.iter().map(Vec::as_slice));
+        if self.bulky.contains(key) {
+            return Args::new(&[
+                TRY.name.as_bytes(),
+                key,
+                READ_SET_BYTES_MAX.to_string().as_bytes(),
+            ]);
         }
+        self.ask_to_try(key, self.remote.get(key).map_or(&[], Vec::as_slice))
+    }
+
+    /// Builds the command that tries `commands` on `key`. Without any, it fetches the key if that is small.
+    pub(crate) fn ask_to_try(&self, key: &[u8], commands: &[Vec<u8>]) -> Args {
+        let Some(chance) = self.chance.filter(|_| !commands.is_empty()) else {
+            return Args::new(&[TRY.name.as_bytes(), key, SMALL_BYTES_MAX.to_string().as_bytes()]);
+        };
+        // Most scripts end sooner, and load only what they use.
+        let is_long = self.remote_rounds >= FIRST_ROUND;
+        let max = if is_long { fetched_bytes_max(self.remote_rounds) as u64 } else { 0 };
+        let numbers = [max, chance.now, chance.seed].map(|n| n.to_string());
+        let mut args = vec![TRY.name.as_bytes(), key];
+        args.extend(numbers.iter().map(String::as_bytes));
+        args.extend(commands.iter().map(Vec::as_slice));
         Args::new(&args)
     }
 }
@@ -158,7 +212,7 @@ impl Worker {
         let Some(key) = big.first() else { return self.run_data_call(call, out) };
         if is_on_one_key(spec, args) {
             let remote = read_set.remote.get_mut(key).expect("it was just seen");
-            match remote.reply_to(encode(args, call.proto)) {
+            match remote.reply_to(encode(args, call.proto), spec.is(flag::WRITE)) {
                 Some(Ok(reply)) => out.extend_from_slice(reply),
                 Some(Err(failure)) => return Err(failure.clone()),
                 None => return self.run_data_call(call, out),

@@ -5,8 +5,9 @@
 //! `residency/admission.rs` rejects the requests that would cause one.
 
 use crate::cluster::known::KnownMap;
+use crate::protocol::parts::is_empty_listing;
 use crate::protocol::peer::Address;
-use crate::protocol::peer::answer::RESTART;
+use crate::protocol::peer::answer::{BUSY, CHANGED, MOVED, RESTART, TOKENS, contender};
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::scope::{Name, Scope};
 use crate::protocol::replies;
@@ -14,7 +15,8 @@ use quorate_base::ids::NodeId;
 use std::sync::Arc;
 
 /// Errors about the state of a node, which quote no data.
-const STATE_ERRORS: [&[u8]; 7] = [
+const STATE_ERRORS: [&[u8]; 8] = [
+    b"-LOADING ",
     b"-RESIDENCY ",
     b"-NOQUORUM ",
     b"-UNKNOWN ",
@@ -99,9 +101,12 @@ fn is_within_fence(map: &KnownMap, address: Address, node: NodeId) -> bool {
     rule.is_none_or(|rule| rule.fence.is_empty() || map.is_inside(&rule.fence, node))
 }
 
-/// Whether a reply is one that an outside node gets for counting, flushing or delivering keys.
+/// Whether a reply is one that an outside node gets for counting, flushing, delivering or holding keys,
+/// or for listing none.
 fn is_status_or_count(reply: &[u8]) -> bool {
-    matches!(reply, b"+OK\r\n" | [RESTART] | [b':', ..])
+    matches!(reply, b"+OK\r\n" | [RESTART | TOKENS | BUSY | CHANGED | MOVED] | [b':', ..])
+        || contender(reply).is_some_and(|(_, keys)| keys.is_empty())
+        || is_empty_listing(reply)
         || reply == replies::forgotten()
         || STATE_ERRORS.iter().any(|it| reply.starts_with(it))
 }

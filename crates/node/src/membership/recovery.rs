@@ -105,7 +105,7 @@ impl Worker {
                     "this node's replica is incomplete or not on disk yet; try again".into()
                 );
             }
-            self.shards.replica(shard).moves.is_recovered = true;
+            self.shards.replica(shard).moves.has_led = false;
             self.shards.mark_ready(shard);
             return Ok(());
         }

@@ -135,8 +135,8 @@ pub(crate) struct Moves {
     rests_until: Millis,
     /// A `MayFound` request is in flight.
     pub(crate) asks: bool,
-    /// The replica was recovered by force, and has not led since.
-    pub(crate) is_recovered: bool,
+    /// The replica has led since it started or was recovered by force.
+    pub(crate) has_led: bool,
     /// The key at which attempts fail.
     pub(crate) blocker: Option<Blocker>,
     /// By migration id.

@@ -26,3 +26,19 @@ pub(crate) fn bulks(mut row: &[u8]) -> Vec<&[u8]> {
     }
     texts
 }
+
+/// The cursor in a shard's answer to SCAN, and the bytes of the names.
+pub(crate) fn page_of(mut part: &[u8]) -> Option<(u64, &[u8])> {
+    let mut next = || Token::take(&mut part).ok().flatten();
+    let (Token::Array(2), Token::Bulk(cursor), Token::Array(_)) = (next()?, next()?, next()?)
+    else {
+        return None;
+    };
+    Some((std::str::from_utf8(cursor).ok()?.parse().ok()?, part))
+}
+
+/// Whether a reply is that of `KEYS`, `SCAN` or `RANDOMKEY`, and has no key.
+pub(crate) fn is_empty_listing(reply: &[u8]) -> bool {
+    matches!(reply, b"*0\r\n" | b"$-1\r\n" | b"_\r\n")
+        || page_of(reply).is_some_and(|(_, names)| names.is_empty())
+}

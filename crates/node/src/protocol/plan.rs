@@ -162,6 +162,12 @@ impl Step {
     }
 }
 
+impl Part {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.watched.is_empty() && self.commands.is_empty()
+    }
+}
+
 /// Commands that need keys of several shards at once, and so execute on a read set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Whole {

@@ -6,6 +6,7 @@
 use crate::cluster::Space;
 use crate::cluster::known::KnownMap;
 use crate::cluster::residency::outside;
+use crate::protocol::parts::is_empty_listing;
 use crate::protocol::peer::message::Body;
 use crate::protocol::plan::{Division, Part};
 use crate::protocol::request::Args;
@@ -61,9 +62,16 @@ impl<'a> RuleCheck<'a> {
         self.map.excludes(shard, self.node).is_none()
     }
 
-    /// Whether a shard is strict, and its replicas are where its rule says.
-    pub(crate) fn is_confined(self, shard: ShardId) -> bool {
-        self.map.rule_index.is_settled && self.map.strict_space_of_shard(shard).is_some()
+    /// Checks a shard's reply to a listing. An outside node asks only as the coordinator of a transaction
+    /// under another rule, which needs to know that no key matches.
+    pub(crate) fn check_listed(self, shard: ShardId, reply: &[u8]) -> Result<(), String> {
+        let space = self.map.excludes(shard, self.node).filter(|_| !is_empty_listing(reply));
+        space.map_or(Ok(()), |space| Err(mixed(space)))
+    }
+
+    /// Returns the shards of the strict space whose rule the names of a transaction have.
+    pub(crate) fn strict_shards_of(self, division: &Division) -> Vec<ShardId> {
+        self.names_in(division).strict.map_or(Vec::new(), |it| it.places().shards().collect())
     }
 
     /// Checks a command as its client wrote it, before `MONITOR` or the slow log can show it.
@@ -102,6 +110,19 @@ impl<'a> RuleCheck<'a> {
             return self.check_inside(self.map.strict_space_of_key(name));
         }
         self.check_key(&database::key(database, name)).map(drop)
+    }
+
+    /// Checks that a shard takes part in this node's command over all keys.
+    pub(crate) fn check_part(self, shard: ShardId, body: &Body) -> Result<(), String> {
+        match self.map.excludes(shard, self.node) {
+            Some(space) if self.is_listing(body) => Err(outside(self.map, space)),
+            _ => self.check_request(shard, body),
+        }
+    }
+
+    fn is_listing(self, body: &Body) -> bool {
+        let Body::Part { args, .. } = body else { return false };
+        self.commands.get(args.first()).is_some_and(Command::lists_keys)
     }
 
     /// Checks a request for one shard, at its gateway and again at the shard's leader.
@@ -159,12 +180,14 @@ impl<'a> RuleCheck<'a> {
         move |shard| self.map.strict_space_of_shard(*shard).map(|space| space.id) == id
     }
 
-    /// Whether a strict shard may coordinate a request of this node that lists its keys.
-    pub(crate) fn may_take_listing(self, shard: ShardId, body: &Body) -> bool {
+    /// Whether a strict shard may coordinate a request of this node that uses its keys without naming them.
+    pub(crate) fn may_take_over(self, shard: ShardId, body: &Body) -> bool {
         let (mut names, mut watched) = (self.names(), Vec::new());
         body.for_each_watched(|key| watched.push((key.to_vec(), false, 0)));
         names.add_all(&watched, body.commands());
-        self.is_confined(shard) && self.may_read(shard) && self.may_record(shard, names)
+        self.map.strict_space_of_shard(shard).is_some()
+            && self.may_read(shard)
+            && self.may_record(shard, names)
     }
 
     fn names_in(self, division: &Division) -> Names<'a> {
@@ -197,6 +220,9 @@ impl<'a> RuleCheck<'a> {
             // Keys may migrate inwards, and transactions from before the rule must end.
             Body::Open(_) | Body::Deliver(_) | Body::Settle { .. } | Body::RequestState(_) => true,
             Body::Release { keys, .. } => keys.slices().is_empty(),
+            Body::Fetch { part, .. } => part.is_empty(),
+            // See `check_listed`.
+            _ if self.is_listing(body) => true,
             // The probe that precedes a flush.
             Body::Outcome(id) => id.session == 0,
             Body::Part { args, .. } => matches!(
@@ -284,14 +310,18 @@ impl<'a> Names<'a> {
         self.result?;
         match self.strict {
             Some(space) if self.has_other_rule && !ResidencyBug::MixedTransaction.is_active() => {
-                Err(format!(
-                    "RESIDENCY the strict space '{}' is confined to {}, and cannot share a command or \
-                 transaction with keys under another rule",
-                    space.name,
-                    space.regions.join(", ")
-                ))
+                Err(mixed(space))
             }
             strict => Ok(strict),
         }
     }
+}
+
+fn mixed(space: &Space) -> String {
+    format!(
+        "RESIDENCY the strict space '{}' is confined to {}, and cannot share a command or \
+         transaction with keys under another rule",
+        space.name,
+        space.regions.join(", ")
+    )
 }

@@ -117,26 +117,6 @@ fn a_swap_does_not_close_a_subscriber_that_has_become_another_user() {
 }
 
 #[test]
-fn a_change_that_cannot_commit_with_a_transaction_aborts_it() {
-    let mut cluster = cluster_of(3, 1);
-    let client = cluster.nodes[0].client();
-    for change in [
-        "ACL SETUSER shop on",
-        "ACL DELUSER shop",
-        "FUNCTION FLUSH",
-        "CONFIG SET maxmemory 0",
-        "CONFIG SET requirepass secret",
-        "CONFIG SET slowlog-max-len 5 notify-keyspace-events KEA",
-    ] {
-        let said = cluster.run(0, client, &format!("MULTI\r\nSET k v\r\n{change}\r\nEXEC"));
-        assert!(said.starts_with("+OK|+QUEUED|-ERR Users, functions"), "{change}: {said}");
-        assert!(said.contains("|-EXECABORT"), "{change}: {said}");
-    }
-    cluster.run(0, client, "MULTI\r\nCONFIG SET slowlog-max-len 5\r\nGET k");
-    assert_eq!(cluster.wait(0, client, "EXEC", 6_000), "*2|+OK|$-1|");
-}
-
-#[test]
 fn a_user_that_deletes_itself_is_answered_and_then_closed() {
     for (nodes, at) in [(1, 0), (3, 0), (3, 2)] {
         let mut cluster = cluster_of(nodes, 2);

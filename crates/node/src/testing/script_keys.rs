@@ -80,24 +80,52 @@ fn what_follows_such_a_script_in_its_pipeline_sees_what_it_did() {
     }
 }
 
+/// Runs a line that follows a chain. Returns its reply and the executions on a read set.
+fn follow(cluster: &mut Cluster, client: ConnId, line: &str) -> (String, u64) {
+    let executions = |cluster: &Cluster| {
+        reached(cluster, RarePath::ScriptWidened) + reached(cluster, RarePath::KeyTried)
+    };
+    let before = executions(cluster);
+    (cluster.wait(1, client, line, 60_000), executions(cluster) - before)
+}
+
 /// Each key names the next one, which may be in any shard.
 #[test]
-#[ignore = "long"]
-fn scripts_follow_long_chains_of_keys() {
+fn a_long_chain_of_keys_takes_few_executions() {
     let (mut cluster, clients) = cluster(1);
-    let client = clients[1];
-    let pairs: String = (0..700).map(|n| format!(" n{n} n{}", n + 1)).collect();
-    assert_eq!(cluster.wait(1, client, &format!("MSET{pairs}"), 5_000), "+OK|");
-    let follow = |count: u32| {
-        format!(
-            "EVAL \"local at = 'n0' for n = 1, {count} do at = redis.call('GET', at) end return \
-             redis.call('INCR', at .. '!')\" 0"
-        )
-    };
-    assert_eq!(cluster.wait(1, client, &follow(500), 60_000), ":1|");
-    let refused = cluster.wait(1, client, &follow(650), 60_000);
-    assert!(refused.contains("too long a chain of undeclared keys"), "{refused}");
-    assert_eq!(cluster.wait(1, client, "MGET n500! n650!", 5_000), "*2|$1|1|$-1|");
+    let pairs: String = (0..200).map(|n| format!(" n{n} n{}", n + 1)).collect();
+    assert_eq!(cluster.wait(1, clients[1], &format!("MSET{pairs}"), 5_000), "+OK|");
+    let walk = "local at = 'n0' for n = 1, 200 do at = select(2, pcall(redis.call, 'GET', at)) end \
+        return redis.call('INCR', at .. '!')";
+    let library = format!("#!lua name=l\\nredis.register_function('walk', function() {walk} end)");
+    cluster.wait(1, clients[1], &format!("FUNCTION LOAD \"{library}\""), 5_000);
+    for (line, expected) in [(format!("EVAL \"{walk}\" 0"), ":1|"), ("FCALL walk 0".into(), ":2|")]
+    {
+        let (reply, executions) = follow(&mut cluster, clients[1], &line);
+        assert_eq!(reply, expected);
+        assert!(executions < 35, "{executions}");
+    }
+    cluster.advance(3_000);
+    assert!(is_at_rest(&cluster));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_chain_may_be_longer_than_the_limit_of_executions() {
+    let (mut cluster, clients) = cluster(2);
+    // The hash is too big to fetch, and each second link is in it.
+    let fill = format!(
+        "for n = 0, 999 do redis.call('SET', 'n' .. n, n) redis.call('HSET', KEYS[1], n, 'n' .. n + 1) end \
+         return redis.call('HSET', KEYS[1], 'filler', string.rep('x', {}))",
+        quorate_data::db::READ_SET_BYTES_MAX / 2
+    );
+    assert_eq!(cluster.wait(1, clients[1], &format!("EVAL \"{fill}\" 1 big"), 5_000), ":1|");
+    let walk = "redis.call('HSET', 'big', 500, 'n502') local at, links = 'n0', 0 \
+        while at ~= 'n1000' do at = redis.call('HGET', 'big', redis.call('GET', at)) links = links + 1 end \
+        return links";
+    let (reply, executions) = follow(&mut cluster, clients[1], &format!("EVAL \"{walk}\" 0"));
+    assert_eq!(reply, ":999|");
+    assert!(executions < 80, "{executions}");
 }
 
 fn number(reply: &str) -> u64 {

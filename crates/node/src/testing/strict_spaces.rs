@@ -84,23 +84,72 @@ fn a_script_that_lists_keys_is_isolated_under_a_rule() {
     ] {
         let mut cluster = with_rule("");
         cluster.set_round_trip(OUTSIDE, INSIDE, 20);
-        let take_seat = format!(
-            "if #redis.call('KEYS', '{pattern}') < 2 then redis.call('SET', KEYS[1], 1) return 1 end return 0"
-        );
-        let clients = Vec::from_iter((0..8).map(|n| {
-            let node = &mut cluster.nodes[nodes[n % 2]];
-            let client = node.client();
-            node.feed(client, format!("EVAL \"{take_seat}\" 1 {prefix}{n}\r\n").as_bytes());
-            (nodes[n % 2], client)
-        }));
-        cluster.advance(4_000);
-        let mut replies =
-            Vec::from_iter(clients.into_iter().map(|(at, it)| cluster.nodes[at].text(it)));
-        replies.sort();
-        assert_eq!(replies.concat(), ":0|".repeat(6) + ":1|:1|", "{pattern}");
-        let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-        assert_eq!(workers.map(|worker| worker.links.fence.blocked).sum::<u64>(), 0);
+        assert_two_get_a_seat(&mut cluster, pattern, prefix, nodes);
     }
+}
+
+/// Sends eight scripts, each of which takes a seat if it lists fewer than two.
+fn assert_two_get_a_seat(cluster: &mut Cluster, pattern: &str, prefix: &str, nodes: [usize; 2]) {
+    let take_seat = format!(
+        "if #redis.call('KEYS', '{pattern}') < 2 then redis.call('SET', KEYS[1], 1) return 1 end return 0"
+    );
+    let clients = Vec::from_iter((0..8).map(|n| {
+        let node = &mut cluster.nodes[nodes[n % 2]];
+        let client = node.client();
+        node.feed(client, format!("EVAL \"{take_seat}\" 1 {prefix}{n}\r\n").as_bytes());
+        (nodes[n % 2], client)
+    }));
+    cluster.advance(4_500);
+    let mut replies =
+        Vec::from_iter(clients.into_iter().map(|(at, it)| cluster.nodes[at].text(it)));
+    replies.sort();
+    assert_eq!(replies.concat(), ":0|".repeat(6) + ":1|:1|", "{pattern} {prefix}");
+    let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
+    assert_eq!(workers.map(|worker| worker.links.fence.blocked).sum::<u64>(), 0);
+}
+
+#[test]
+fn a_listing_is_isolated_although_no_leader_may_see_all_its_spaces() {
+    let mut cluster = two_regions();
+    let others = ["us", "ap"].map(|region| {
+        join(&mut cluster, region);
+        (cluster.nodes.len() - 1, region)
+    });
+    cluster.advance(3_000);
+    for (_, region) in others {
+        let options = format!("SHARDS 2 REGIONS eu,{region} LEADERS {region} STRICT yes");
+        ask(
+            &mut cluster,
+            INSIDE,
+            &format!("QUORATE SPACE CREATE {region} PREFIX {region}: {options}"),
+        );
+    }
+    until(&mut cluster, "both spaces are led from their other regions", |cluster| {
+        let spaces = &cluster.nodes[INSIDE].map().unwrap().spaces[1..];
+        spaces.iter().zip(others).all(|(space, (at, _))| {
+            space.is_enforced() && space.places().shards().all(|it| cluster.leader(it) == Some(at))
+        })
+    });
+    others.iter().for_each(|(at, _)| cluster.set_round_trip(INSIDE, *at, 10));
+    assert_two_get_a_seat(&mut cluster, "*seat:*", "us:seat:", [INSIDE; 2]);
+    let scan = "EVAL \"return redis.call('SCAN', 0, 'MATCH', '*seat*', 'COUNT', 100)\" 1 ap:1";
+    assert_rejected(&mut cluster, INSIDE, scan);
+}
+
+#[test]
+fn a_listing_is_isolated_while_a_rule_is_being_applied() {
+    let mut cluster = two_regions();
+    let absent = cluster.nodes.len();
+    join(&mut cluster, "us");
+    cluster.advance(5_000);
+    cluster.crash(absent);
+    cluster.advance(3_000);
+    check(&mut cluster, OUTSIDE, CREATE, ":1|");
+    cluster.advance(10_000);
+    assert!(!cluster.nodes[INSIDE].map().unwrap().spaces[1].is_enforced());
+    cluster.set_round_trip(OUTSIDE, INSIDE, 10);
+    assert_two_get_a_seat(&mut cluster, "*seat:*", "seat:", [INSIDE; 2]);
+    assert_two_get_a_seat(&mut cluster, "*chair:*", "user:chair:", [INSIDE; 2]);
 }
 
 #[test]

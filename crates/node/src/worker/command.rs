@@ -115,6 +115,11 @@ impl Command {
         ask!(self, spec => spec.channels)
     }
 
+    /// Whether it is `KEYS`, `SCAN` or `RANDOMKEY`.
+    pub(crate) fn lists_keys(self) -> bool {
+        matches!(self.name(), "keys" | "scan" | "randomkey")
+    }
+
     pub(crate) fn split(self) -> Split {
         ask!(self, spec => spec.split)
     }

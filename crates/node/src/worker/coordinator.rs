@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! rounds.rs     watch, fetch, execute, prepare and validate
+//! steps.rs      fetches for a script that follows a long chain
 //! decision.rs   the commit, and each member's reply
 //! failure.rs    what becomes of the members of a batch that cannot commit
 //! ```
@@ -10,6 +11,9 @@
 mod decision;
 mod failure;
 mod rounds;
+mod steps;
+
+pub(crate) use steps::Scouts;
 
 use super::Worker;
 use super::command::Command;
@@ -18,7 +22,7 @@ use crate::distributed_txn::coordinator::batch::{
 };
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
-use crate::protocol::peer::answer::{LOOKED, PENDING};
+use crate::protocol::peer::answer::{HOLDS, LOOKED, PENDING};
 use crate::protocol::peer::message::{Body, Cancel};
 use crate::protocol::replies;
 use crate::protocol::request::{
@@ -54,6 +58,7 @@ enum Step {
     Wait,
     Plan,
     Execute,
+    Scout,
     Validate,
     Decide,
     Abort(Failure),
@@ -188,6 +193,7 @@ fn run(worker: &mut Worker, mut batch: Batch, mut step: Step) {
             Step::Wait => return state(worker, shard).put(batch),
             Step::Plan => rounds::plan(worker, &mut batch),
             Step::Execute => rounds::execute(worker, &mut batch),
+            Step::Scout => steps::scout(worker, &mut batch),
             Step::Validate => rounds::validate(worker, &mut batch),
             Step::Decide => decision::decide(worker, &mut batch),
             Step::Abort(failure) => return failure::abort(worker, batch, &failure),
@@ -199,6 +205,7 @@ fn run(worker: &mut Worker, mut batch: Batch, mut step: Step) {
 /// Gives up the locks, holds and claims of a batch that has no decision to deliver.
 fn end(worker: &mut Worker, batch: &mut Batch) {
     let id = batch.id;
+    worker.cluster.scouts.end(id);
     for shard in std::mem::take(&mut batch.prepared) {
         batch.held.remove(&shard);
         worker.driver().ask_shard_for(
@@ -230,7 +237,9 @@ pub(crate) fn on_answer(worker: &mut Worker, name: BatchId, shard: ShardId, answ
     if let Some(mut batch) = take(worker, name) {
         let step = rounds::on_answer(worker, &mut batch, shard, answer);
         run(worker, batch, step);
-    } else if answer.first() == Some(&LOOKED) && worker.shards.get(name.coordinator).is_some() {
+    } else if (answer.first() == Some(&LOOKED) || answer == HOLDS)
+        && worker.shards.get(name.coordinator).is_some()
+    {
         // A resent fetch may have taken its hold after the release.
         let request = state(worker, name.coordinator).id_of(name.number);
         release(worker, TransactionId { coordinator: name.coordinator, request }, shard);

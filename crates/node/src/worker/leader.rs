@@ -453,7 +453,14 @@ impl Worker {
             self.expect_wanted(&asked, std::iter::once(args[0]));
         }
         let mode = Mode { may_miss: true, ..Mode::default() };
-        let (done, result) = self.try_in(asked.shard, proto, spec, &args, mode, caller);
+        let (mut done, result) = self.try_in(asked.shard, proto, spec, &args, mode, caller);
+        if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
+            && Command::Data(spec).lists_keys()
+            && let Err(text) =
+                rules.of_client(asked.reply_to.peer()).check_listed(asked.shard, &done.reply)
+        {
+            done.reply = replies::error(&text);
+        }
         if let Some(wanted) = self.scripts.take_wanted() {
             return self.widen_script(asked, proto, Body::Command(kept.clone()), wanted);
         } else if std::mem::take(&mut self.scripts.wants_data) {

@@ -6,16 +6,18 @@
 //! corrected for what the transaction has changed. `FLUSHDB` deletes the listed keys.
 //!
 //! A coordinator holds the listed shards from before the listing until the commit, which isolates it.
-//! A client's node, which drives the transaction below level 17, does not.
+//! It may do so from outside a strict space's regions, since it may use no key of that space anyway.
+//! A client's node, which drives the transaction below level 17 or if it
+//! uses an eventual space, isolates nothing.
 
-use super::Worker;
 use super::command::Command;
 use super::routing::refers_to_keys;
+use super::{Worker, ordered};
 use crate::clients::{fanout, scan};
 use crate::distributed_txn::driver::{Next, Stage, Transaction};
 use crate::distributed_txn::read_set::ActiveReadSet;
 use crate::executor::Call;
-use crate::protocol::parts::{bulks, members_of, number_of};
+use crate::protocol::parts::{bulks, members_of, number_of, page_of};
 use crate::protocol::plan::{Division, Listings};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
@@ -35,6 +37,9 @@ const LISTED_KEYS_MAX: usize = if cfg!(test) { 200 } else { 250_000 };
 const TOO_MANY: &str = "ERR A script or transaction can list or flush at most 250,000 keys in a \
     database with several shards; nothing was changed. Run SCAN or FLUSHDB outside it";
 
+const NO_COORDINATOR: &str = "TRYAGAIN The keys cannot be listed until their strict space has a leader \
+    in its regions; nothing was changed";
+
 /// Ends a speculative run. No client sees it.
 const UNLISTED: Error = Error::text("ERR the keys have not been listed yet");
 
@@ -51,7 +56,7 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
         Split::Walk => {
             let walk = KeyWalk::parse(args)?;
             let page = listing(worker, args)?;
-            let (cursor, _) = scan::page_of(&page).ok_or(UNLISTED)?;
+            let (cursor, _) = page_of(&page).ok_or(UNLISTED)?;
             let mut keys = keys_in(database, &page);
             // New keys go on the last page. The others cost only what they hold.
             let existed = read_set(worker).existed.clone();
@@ -104,9 +109,20 @@ pub(crate) fn await_database(worker: &mut Worker, database: u8) -> bool {
 
 /// Fetches the first listing that a transaction lacks.
 pub(crate) fn fetch(worker: &mut Worker, number: u64, transaction: &mut Transaction) -> Next {
+    if needs_coordinator(worker, &transaction.what.division) {
+        return Next::Answer(replies::error(NO_COORDINATOR));
+    }
     request(worker, InternalRequest::Listed { transaction: number }, &transaction.what.division);
     transaction.stage = Stage::Listing;
     Next::Wait
+}
+
+/// Whether only a residency rule has kept a transaction from a coordinator, which would isolate it.
+fn needs_coordinator(worker: &Worker, division: &Division) -> bool {
+    let listed = division.whole.iter().flat_map(|whole| shards_of(worker, &whole.listings));
+    let shards = Vec::from_iter(listed.chain(division.parts.keys().copied()));
+    RuleCheck::local(&worker.topology, &worker.commands).is_some()
+        && ordered::may_coordinate(worker, &shards)
 }
 
 /// Requests the first missing listing.
@@ -159,7 +175,7 @@ pub(crate) fn record(division: &mut Division, reply: Vec<u8>) -> Result<(), Vec<
     } else if whole.listed.len() > LISTED_KEYS_MAX {
         return Err(replies::error(TOO_MANY));
     }
-    if let Some((cursor @ 1.., _)) = scan::page_of(&reply)
+    if let Some((cursor @ 1.., _)) = page_of(&reply)
         && whole.pages_ahead > 0
         && whole.listed.len() < LISTED_KEYS_MAX / 2
     {
@@ -288,7 +304,7 @@ fn listing(worker: &mut Worker, args: &[&[u8]]) -> Result<std::sync::Arc<[u8]>, 
 
 /// Returns the internal names of the keys in a reply to `SCAN`, `KEYS` or `RANDOMKEY`.
 fn keys_in(database: u8, reply: &[u8]) -> BTreeSet<Vec<u8>> {
-    let names = scan::page_of(reply).map(|it| it.1).or_else(|| Some(members_of(reply)?.1));
+    let names = page_of(reply).map(|it| it.1).or_else(|| Some(members_of(reply)?.1));
     bulks(names.unwrap_or(reply)).into_iter().map(|name| database::key(database, name)).collect()
 }
 

@@ -448,12 +448,12 @@ fn may_host(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
         && is_placed_alike(worker, shard, shards)
 }
 
-/// Like [`may_host`], for a coordinator that another has named. A strict one also takes keys without
-/// a rule, which a script may use beside a listing of its space.
+/// Like [`may_host`], for a coordinator that another has named. A strict one also takes a script
+/// that names none of its keys.
 fn may_hand_over(worker: &Worker, shard: ShardId, body: &Body, shards: &[ShardId]) -> bool {
     let rules = RuleCheck::local(&worker.topology, &worker.commands);
     may_host(worker, shard, shards)
-        || is_available(worker, shard) && rules.is_some_and(|it| it.may_take_listing(shard, body))
+        || is_available(worker, shard) && rules.is_some_and(|it| it.may_take_over(shard, body))
 }
 
 fn is_available(worker: &Worker, shard: ShardId) -> bool {

@@ -64,7 +64,7 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "script",
         inner: &["base", "resp"],
-        outer: &["mlua", "scoped-tls-hkt", "sha1_smol", "smallvec"],
+        outer: &["corosensei", "mlua", "scoped-tls-hkt", "sha1_smol", "smallvec"],
         rules: Rules::Pure,
     },
     // Beside the node: neither depends on the other.

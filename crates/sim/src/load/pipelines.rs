@@ -21,6 +21,10 @@ const ID_BYTES: usize = 6;
 const SCRIPT: &str = "local out = {} for i = 1, #ARGV, 2 do out[#out + 1] = ARGV[i + 1] == '' \
     and redis.call('STRLEN', ARGV[i]) or redis.call('APPEND', ARGV[i], ARGV[i + 1]) end return out";
 
+/// Comes before [`SCRIPT`]: follows a chain of keys, which each call makes longer up to 12 links.
+const CHAIN: &str =
+    "for n = 1, 12 do if redis.call('SETNX', 'link:' .. n, n) == 1 then break end end ";
+
 /// Returns the lengths of the keys in `ARGV[3…]` if they are listed, and then appends to its key.
 const LISTING_SCRIPT: &str = "local listed, out = {}, {} for _, key in ipairs(redis.call('KEYS', ARGV[1])) do \
     listed[key] = true end for i = 3, #ARGV do out[i - 2] = listed[ARGV[i]] and redis.call('STRLEN', ARGV[i]) \
@@ -146,7 +150,8 @@ impl Pipelines {
                 let declared = &steps[..prng.below(count + 1) as usize];
                 let value = |step: &Step| if step.appends { id_text(id) } else { String::new() };
                 let arguments = steps.iter().flat_map(|step| command![name(step.key), value(step)]);
-                [command!["EVAL", SCRIPT, declared.len()], names(declared), arguments.collect()]
+                let script = format!("{}{SCRIPT}", if id % 16 == 0 { CHAIN } else { "" });
+                [command!["EVAL", script, declared.len()], names(declared), arguments.collect()]
                     .concat()
             }
             18 => return requests.send(&command!["PUBLISH", "serial", id], Tag::Other),

@@ -476,6 +476,9 @@ fn a_pop_that_a_former_leader_has_executed_is_not_nil() {
     assert_sound(&run_seed(11, &Options { grows: true, reshapes: true, ..options }));
 }
 
+/// Rare paths that only concurrent pipelines reach.
+const OF_PIPELINES: [&str; 1] = ["script waited for a key"];
+
 #[test]
 #[ignore = "long"]
 fn concurrent_pipelines_are_those_of_one_sequential_server() {
@@ -489,7 +492,9 @@ fn concurrent_pipelines_are_those_of_one_sequential_server() {
         stats.add(&outcome.stats);
     }
     assert!(stats.tally.acknowledged > 10_000, "{:?}", stats.tally);
-    for path in [RarePath::TransactionHandedOver, RarePath::PipelineReturned] {
+    for path in
+        [RarePath::TransactionHandedOver, RarePath::PipelineReturned, RarePath::ScriptStepped]
+    {
         assert!(stats.reached.count(path) > 0, "not reached: {}", path.name());
     }
 }
@@ -550,7 +555,8 @@ fn assert_reaches_all_but(reached: &Reached, seldom: &[&str]) {
     let missing = missing.filter(|name| !OF_GROWTH.contains(name) && !OF_SPANS.contains(name));
     let missing =
         missing.filter(|name| !OF_OPERATORS.contains(name) && !OF_MIGRATIONS.contains(name));
-    let missing = missing.filter(|name| !OF_TOGETHER.contains(name));
+    let missing =
+        missing.filter(|name| !OF_TOGETHER.contains(name) && !OF_PIPELINES.contains(name));
     let missing: Vec<_> = missing.filter(|name| !seldom.contains(name)).collect();
     assert!(missing.is_empty(), "not reached: {missing:?}");
 }

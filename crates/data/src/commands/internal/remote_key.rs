@@ -4,7 +4,7 @@
 //! ```text
 //! keys|try key max                        a key that has no more than `max` bytes, or a preview of it
 //! keys|try key max time seed command …    what these commands reply and change, and a preview of what
-//!                                         they leave
+//!                                         they leave. A key of up to `max` bytes is loaded whole
 //!
 //! command  protocol u8 │ argument …
 //! reply    time u64 │ 0 whole u8 │ item
@@ -156,6 +156,11 @@ pub(crate) fn calls<'a>(args: &[&'a [u8]]) -> impl Iterator<Item = Call<'a>> {
 /// Whether the coordinator of a `keys|try` can do without the whole value.
 pub(crate) fn accepts_preview(args: &[&[u8]]) -> bool {
     number(args[2]).is_ok_and(|max| max < READ_SET_BYTES_MAX as u64)
+}
+
+/// Returns the size up to which a `keys|try` with commands loads its key, so that it can be fetched next.
+pub(crate) fn loaded_bytes_max(args: &[&[u8]]) -> Option<u64> {
+    number(args[2]).ok().filter(|max| *max > 0 && args.len() > 3)
 }
 
 /// Executes a command. The caller writes the reply for an error.

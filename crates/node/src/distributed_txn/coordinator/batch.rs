@@ -97,6 +97,8 @@ pub(crate) enum Stage {
     Watching,
     /// The replies to reads, or a read set.
     Fetching,
+    /// What a scouting execution lacks for its next command.
+    Stepping,
     /// The reply to a command over all keys.
     Listing,
     /// The votes of the shards that it changes.

@@ -588,7 +588,8 @@ impl Migrator<'_> {
     /// Seals the keys of the current migration if this leader was recovered by force. The target may be
     /// serving them already.
     pub(crate) fn seal_after_recovery(&mut self, shard: ShardId) {
-        if std::mem::take(&mut self.shards.replica(shard).moves.is_recovered)
+        if !std::mem::replace(&mut self.shards.replica(shard).moves.has_led, true)
+            && has_forced_members(&*self.shards[shard].log)
             && let Some(Migration { id, to: other, part, .. }) = self.next_migration(shard)
             && !self.shards.db.shard(shard).ownership().is_sealed()
         {
@@ -655,4 +656,12 @@ impl Migrator<'_> {
             dynamic.hurried.insert(shard);
         }
     }
+}
+
+/// Whether a log's members were set by force. Only then does a term's first entry change them, so a
+/// restart does not erase this.
+fn has_forced_members(log: &dyn quorate_log::Log) -> bool {
+    let index = log.members_index();
+    let terms = index.checked_sub(1).and_then(|before| log.term_at(before)).zip(log.term_at(index));
+    index > 1 && log.members().voters.len() == 1 && terms.is_some_and(|(before, at)| before != at)
 }

@@ -33,6 +33,9 @@ pub(crate) const CONTENDED: u8 = 19;
 /// The coordinator is still working on the request, whose answer comes later. Nothing follows.
 pub(crate) const PENDING: u8 = 20;
 
+/// To a fetch of no keys: the shard is held.
+pub(crate) const HOLDS: &[u8] = b"+OK\r\n";
+
 /// Whether an answer gives a request back to its client's node for routing.
 #[inline]
 pub(crate) fn is_returned(answer: &[u8]) -> bool {

@@ -8,16 +8,19 @@
 
 use super::failure::{self, Failure, Fate};
 use super::{Step, state};
+use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::distributed_txn::driver::{args_of, begins_with, replies_of, tokens_of, versions};
 use crate::distributed_txn::known_commits::split_commit;
+use crate::distributed_txn::read_set::answered::FetchedKeys;
 use crate::distributed_txn::read_set::{
-    ADOPT, Executed, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS, WIDENED_MAX,
+    ADOPT, Executed, Execution, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
 };
+use crate::distributed_txn::scouting::{Scouting, WIDENED_MAX};
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::protocol::blocking::CONTENTION_MS;
 use crate::protocol::message::Requested;
-use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, LOOKED, MOVED, TOKENS, contender};
+use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, HOLDS, LOOKED, MOVED, TOKENS, contender};
 use crate::protocol::peer::message::{Body, Hold};
 use crate::protocol::peer::stale::Shown;
 use crate::protocol::plan::{self, Division, Part, Whole};
@@ -52,11 +55,16 @@ fn ask(worker: &mut Worker, batch: &mut Batch, shard: ShardId, body: Body) {
 }
 
 fn fetch(worker: &mut Worker, batch: &mut Batch, shard: ShardId) {
-    let (hold, part) = (batch.hold_in(shard), batch.division.parts.get(&shard).cloned());
+    let part = batch.division.parts.get(&shard).cloned().unwrap_or_default();
+    ask_to_fetch(worker, batch, shard, part);
+}
+
+pub(super) fn ask_to_fetch(worker: &mut Worker, batch: &mut Batch, shard: ShardId, part: Part) {
+    let hold = batch.hold_in(shard);
     if hold > Hold::Nothing {
         batch.held.insert(shard, hold);
     }
-    ask(worker, batch, shard, Body::Fetch { id: batch.id, hold, part: part.unwrap_or_default() });
+    ask(worker, batch, shard, Body::Fetch { id: batch.id, hold, part });
 }
 
 /// Returns `next` if no shard was asked.
@@ -112,6 +120,13 @@ pub(super) fn on_answer(
                 }
             }
         }
+        (Stage::Fetching, _) if answer == HOLDS => {}
+        (Stage::Stepping, Some(LOOKED)) => {
+            if Shown::split_from(shard, &mut answer).and(split_commit(&mut answer)).is_none() {
+                return refuse(INVALID);
+            }
+            worker.cluster.scouts.on_answer(batch.id, shard, answer);
+        }
         (Stage::Validating, Some(TOKENS)) if is_unchanged(batch, shard, &answer[1..]) => {
             batch.held.remove(&shard);
         }
@@ -138,6 +153,7 @@ pub(super) fn on_answer(
             batch.replies = replies.collect();
             Step::Validate
         }
+        Stage::Stepping => Step::Scout,
         Stage::Preparing => Step::Validate,
         _ => Step::Decide,
     }
@@ -237,7 +253,6 @@ fn check_placement(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
         return Err(Failure::Unsupported);
     }
     let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) else { return Ok(()) };
-    let peers = batch.members.iter().map(|member| member.asked.reply_to.peer());
     // Server commands name channels.
     let mut all = Division {
         parts: division.parts.clone(),
@@ -246,16 +261,36 @@ fn check_placement(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
     };
     all.parts
         .insert(AT_DECISION, Part { watched: Vec::new(), commands: batch.at_decision.clone() });
-    for peer in BTreeSet::from_iter(peers.chain([None])) {
-        rules
-            .of_client(peer)
-            .check_transaction(&all)
-            .map_err(|text| Failure::Error(None, replies::error(&text)))?;
+    check_rules(worker, rules, batch, &all)
+}
+
+/// Checks that the clients may use the names in `division`. If this coordinator may not see or record
+/// them, names one that may.
+fn check_rules(
+    worker: &Worker,
+    rules: RuleCheck<'_>,
+    batch: &Batch,
+    division: &Division,
+) -> Result<(), Failure> {
+    for peer in BTreeSet::from_iter(batch.members.iter().map(|it| it.asked.reply_to.peer())) {
+        let checked = rules.of_client(peer).check_transaction(division);
+        checked.map_err(|text| Failure::Error(None, replies::error(&text)))?;
     }
-    let coordinator = batch.id.coordinator;
-    let is_allowed =
-        division.parts.contains_key(&coordinator) || rules.may_coordinate(coordinator, &all);
-    if is_allowed { Ok(()) } else { Err(Failure::Unsupported) }
+    let own = batch.id.coordinator;
+    if rules.check_transaction(division).is_ok()
+        && (division.parts.contains_key(&own) || rules.may_coordinate(own, division))
+    {
+        return Ok(());
+    }
+    // Each member may need another.
+    let [only] = &batch.members[..] else { return Err(Failure::Unsupported) };
+    let shards = rules.of_client(only.asked.reply_to.peer()).strict_shards_of(division);
+    let is_led_inside = |shard: &ShardId| {
+        worker.route_to(*shard).is_some_and(|leader| rules.of_peer(leader).may_read(*shard))
+    };
+    let other =
+        shards.into_iter().find(|it| *it != own && is_listable(worker, *it) && is_led_inside(it));
+    Err(other.map_or(Failure::Unsupported, |shard| Failure::Contended((shard, Vec::new()))))
 }
 
 // --- read sets -------------------------------------------------------------------------------
@@ -272,11 +307,15 @@ fn fetch_read_set(
     whole: Whole,
     listed: &[ShardId],
 ) -> Step {
-    let has_undeclared = !whole.more.is_empty();
-    let division = match worker.driver().plan_read_set(whole) {
+    let mut names = Division { whole: Some(whole), ..Division::default() };
+    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands)
+        && rules.check_transaction(&names).is_err()
+        && let Err(failure) = check_rules(worker, rules, batch, &names)
+    {
+        return Step::Abort(failure);
+    }
+    let division = match worker.driver().plan_read_set(names.whole.take().expect("it has one")) {
         Ok(division) => division,
-        // A residency rule may exclude this node, but not the client's.
-        Err(_) if has_undeclared => return Step::Abort(Failure::Unsupported),
         Err(text) => return refuse(&text),
     };
     let old = std::mem::replace(&mut batch.division, division);
@@ -305,23 +344,24 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     if let Some(step) = list(worker, batch) {
         return step;
     }
-    let copied = match batch.division.fetched(|shard| replies_of(&batch.fetched[&shard], true)) {
+    let copied = match read_set_of(batch) {
         Ok(copied) => copied,
         Err(reply) => return Step::Abort(Failure::Error(None, reply)),
     };
-    let (is_shared, proto) = (batch.members.len() > 1, batch.class.proto);
+    let (is_shared, mode) = (batch.members.len() > 1, (batch.class.proto, false));
     let whole = batch.division.whole.as_mut().expect("it has a read set");
     let stopwatch = Stopwatch::new(worker.config.script_watch.filter(|_| is_shared));
-    let Some(mut executed) = worker.execute_on_read_set(whole, (proto, false), copied, &stopwatch)
-    else {
+    let Some(execution) = Execution::new(worker, whole, mode, copied, None) else {
         return refuse(INVALID);
     };
+    let mut executed = execution.run(worker, whole, &stopwatch).finish(whole);
     // Each command on a remote key may take a round, so sharing saves little and delays the first.
     let is_tried =
         executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
     let is_late = is_shared && worker.turn.now.mono >= batch.started_at + CONTENTION_MS;
     let is_long = whole.remote_rounds > PLAIN_ROUNDS_MAX;
-    if is_tried && (is_late || is_long) {
+    let is_chain = is_shared && executed.lacks.is_some() && batch.rounds >= SHARED_ROUNDS_MAX;
+    if is_tried && (is_late || is_long) || is_chain {
         // A script with undeclared keys in other shards would only come back from its own.
         let map = worker.shards.db.map();
         let undeclared = BTreeSet::from_iter(whole.more.iter().map(|key| map.place(key).shard));
@@ -330,7 +370,7 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         }
     }
     let has_shortcut = is_long && batch.members.iter().any(|it| it.is_plain && it.is_script);
-    let is_dragging = is_tried && (is_late || has_shortcut);
+    let is_dragging = is_tried && (is_late || has_shortcut) || is_chain;
     if is_shared {
         worker.turn.mark(RarePath::ScriptsTogether);
         state(worker, batch.id.coordinator).resize(stopwatch.is_quick());
@@ -351,18 +391,35 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return refuse(if lacks_listing { TOO_MANY_PAGES } else { TOO_MANY_STEPS });
     }
     let whole = batch.division.whole.as_mut().expect("it has a read set");
-    let Some(MissingInputs { wanted, remote, bulky }) =
-        executed.lacks.take().filter(|_| !lacks_listing)
-    else {
+    let Some(lacked) = executed.lacks.take().filter(|_| !lacks_listing) else {
         // A loop over pages thus takes a logarithmic number of executions.
         whole.pages_ahead = whole.listings.len() - 1;
         return Step::Execute;
     };
     worker.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
-    let mut whole = whole.clone();
-    whole.more.extend(wanted);
-    whole.bulky.extend(bulky);
-    whole.remote = remote;
+    let scouting = Scouting::after(batch.rounds, executed.calls, worker.links.farthest_ms());
+    if scouting.is_some()
+        && !is_shared
+        && let Ok(copied) = read_set_of(batch)
+        && let Some(whole) = &mut batch.division.whole
+        && let Some(execution) = Execution::new(worker, whole, mode, copied, scouting)
+    {
+        worker.cluster.scouts.begin(batch.id, execution, lacked);
+        return Step::Scout;
+    }
+    widen(worker, batch, lacked)
+}
+
+fn read_set_of(batch: &Batch) -> Result<FetchedKeys, Vec<u8>> {
+    batch.division.fetched(|shard| replies_of(&batch.fetched[&shard], true))
+}
+
+/// Fetches what an execution has lacked.
+pub(super) fn widen(worker: &mut Worker, batch: &mut Batch, lacked: MissingInputs) -> Step {
+    let mut whole = batch.division.whole.clone().expect("it has a read set");
+    whole.more.extend(lacked.wanted);
+    whole.bulky.extend(lacked.bulky);
+    whole.remote = lacked.remote;
     fetch_read_set(worker, batch, whole, &[])
 }
 
@@ -382,17 +439,6 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
         let visible = view(whole.client_node);
         if batch.members.iter().any(|member| view(member.asked.reply_to.peer()) != visible) {
             return Some(Step::Abort(Failure::Unsupported));
-        } else if let Some(strict) = visible.iter().find(|it| rules.is_confined(**it))
-            && !rules.is_confined(batch.id.coordinator)
-        {
-            // Only a strict shard may record strict keys.
-            return Some(Step::Abort(Failure::Contended((*strict, Vec::new()))));
-        } else if !visible.iter().all(|shard| rules.may_read(*shard)) {
-            return Some(Step::Abort(Failure::Unsupported));
-        }
-        if rules.is_confined(batch.id.coordinator) {
-            // Their own shards would only hand them over again.
-            batch.members.iter_mut().for_each(|member| member.is_plain &= !member.is_script);
         }
         shards = visible;
     }

@@ -33,6 +33,7 @@ const KNOW_THE_WORKER: &[&str] = &[
     "distributed_txn::order::worker",
     "distributed_txn::participant",
     "distributed_txn::read_set",
+    "distributed_txn::read_set::execution",
     "distributed_txn::recovery::worker",
     "distributed_txn::remote_key",
     "distributed_txn::script_batches",

@@ -1,0 +1,222 @@
+//! One execution of commands, with a read set in place of the worker's data.
+
+use super::answered::FetchedKeys;
+use super::{ActiveReadSet, Executed, MissingInputs};
+use crate::distributed_txn::remote_key::RemoteKey;
+use crate::distributed_txn::scouting::{Scouting, Step};
+use crate::distributed_txn::script_batches::Stopwatch;
+use crate::executor::{self, Call, Mode, owned};
+use crate::protocol::plan::{Chance, Whole};
+use crate::protocol::request::Args;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use quorate_base::ShardId;
+use quorate_base::limits::COMMAND_BYTES_MAX;
+use quorate_data::Db;
+use quorate_data::command::flag;
+use quorate_resp::Proto;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An execution that has not started, has ended, or waits for a step.
+#[derive(Debug)]
+pub(crate) struct Execution {
+    read_set: ActiveReadSet,
+    chance: Chance,
+    shards: Vec<ShardId>,
+    fetched_bytes: usize,
+    proto: Proto,
+    mode: Mode,
+    replies: Vec<Result<Vec<u8>, usize>>,
+    /// See [`Whole::ended`].
+    ended: BTreeMap<usize, Vec<u8>>,
+}
+
+impl Execution {
+    /// Returns `None` if the read set is malformed.
+    pub(crate) fn new(
+        worker: &mut Worker,
+        whole: &mut Whole,
+        (proto, retried): (Proto, bool),
+        copied: FetchedKeys,
+        scouting: Option<Scouting>,
+    ) -> Option<Self> {
+        let turn = &mut worker.turn;
+        let chance = *whole.chance.get_or_insert_with(|| Chance {
+            time_us: turn.next_time_us(),
+            now: Db::time_of_read_set(&copied.items, turn.now.wall),
+            seed: turn.prng.next_u64(),
+        });
+        let mut db = Db::of_read_set(worker.shards.db.map(), &copied.items, chance.now)?;
+        db.want_events(worker.shards.db.wanted_events());
+        db.keep_expired(worker.redis_sync.source().is_some());
+        let keys = worker.driver().keys_of_whole(whole);
+        let exists = |key: &&Vec<u8>| copied.remote.contains_key(*key) || db.loaded(key).is_some();
+        let existed = keys.iter().take_while(|_| !whole.listings.is_empty()).filter(exists);
+        let existed = BTreeSet::from_iter(existed.cloned()).into();
+        let read_set = ActiveReadSet {
+            db,
+            keys,
+            wanted: BTreeSet::new(),
+            listings: whole.listings.clone(),
+            lacks_listing: false,
+            client_node: whole.client_node,
+            existed,
+            calls: 0,
+            scouting,
+            guesses: 0,
+            remote: copied.remote,
+            bulky: BTreeSet::new(),
+            now: chance.now,
+            later: Vec::new(),
+            later_before_script: 0,
+            has_ended_script: false,
+            again: None,
+            failed_piece: None,
+            failure: None,
+        };
+        Some(Self {
+            read_set,
+            chance,
+            shards: copied.items.keys().copied().collect(),
+            fetched_bytes: copied.items.values().map(Vec::len).sum(),
+            proto,
+            mode: Mode { in_transaction: whole.exec, retried, may_miss: false },
+            replies: Vec::with_capacity(whole.commands.len()),
+            ended: BTreeMap::new(),
+        })
+    }
+
+    /// Executes the remaining commands, until one fails or waits for a step, or the stopwatch is over.
+    pub(crate) fn run(mut self, worker: &mut Worker, whole: &Whole, stopwatch: &Stopwatch) -> Self {
+        std::mem::swap(&mut worker.shards.db, &mut self.read_set.db);
+        worker.cluster.transactions.read_set = Some(self.read_set);
+        let real = worker.turn.override_chance(self.chance);
+        // A full disk here does not limit effects that the shards' leaders record; they check theirs.
+        let local_bytes_max =
+            std::mem::replace(&mut worker.settings.command_bytes_max, COMMAND_BYTES_MAX);
+        for (at, args) in whole.commands.iter().enumerate().skip(self.replies.len()) {
+            if stopwatch.is_over() {
+                break;
+            }
+            if let Some(reply) = whole.ended.get(&at) {
+                self.replies.push(Ok(reply.clone()));
+                continue;
+            }
+            let proto = whole.riders.get(at).map_or(self.proto, |rider| rider.proto);
+            let reply = execute_or_defer(worker, args, &self.shards, self.mode, proto);
+            let read_set = active(worker);
+            if read_set.scouting.as_ref().is_some_and(Scouting::is_suspended) {
+                break;
+            }
+            if std::mem::take(&mut read_set.has_ended_script)
+                && let Ok(reply) = &reply
+            {
+                self.ended.insert(at, reply.clone());
+            }
+            self.replies.push(reply);
+            // Each script of a batch is an atomic unit of its own, and has rolled itself back.
+            read_set.failure.take_if(|_| !whole.riders.is_empty());
+            if read_set.failure.is_some() {
+                break;
+            }
+        }
+        worker.settings.command_bytes_max = local_bytes_max;
+        worker.turn.restore_chance(real);
+        self.read_set = worker.cluster.transactions.read_set.take().expect("it was put there");
+        std::mem::swap(&mut worker.shards.db, &mut self.read_set.db);
+        self
+    }
+
+    /// Returns the result, and records in `whole` what the next execution reuses.
+    pub(crate) fn finish(self, whole: &mut Whole) -> Executed {
+        let Self { mut read_set, replies, ended, fetched_bytes, .. } = self;
+        assert!(read_set.scouting.is_none(), "a scouting execution has no result");
+        whole.ended.extend(ended);
+        let lacks = read_set.lacks(whole.remote_rounds, fetched_bytes);
+        whole.remote_rounds += u32::from(read_set.remote.values().any(RemoteKey::is_guess));
+        let ActiveReadSet { db, remote, listings, later, failure, again, calls, .. } = read_set;
+        whole.listings = listings;
+        let remote = remote.into_iter().filter(|(_, remote)| !remote.effects.is_empty());
+        let remote = Vec::from_iter(remote.map(|(key, it)| (db.map().place(&key).shard, it)));
+        let mut effects = db.into_effects();
+        for (shard, remote) in remote {
+            effects.entry(shard).or_default().extend(remote.effects);
+        }
+        Executed { replies, effects, later, lacks, failure, calls, again }
+    }
+
+    // --- scouting ----------------------------------------------------------------------------
+
+    /// Returns what the execution waits for, which is nothing if it has ended.
+    pub(crate) fn take_awaited(&mut self) -> Vec<Step> {
+        self.read_set.scouting().map(Scouting::take_awaited).unwrap_or_default()
+    }
+
+    pub(crate) fn end_steps(&mut self) {
+        self.read_set.scouting().into_iter().for_each(Scouting::end_steps);
+    }
+
+    /// Adds the result of a step for `keys`. Returns `None` if it is malformed.
+    pub(crate) fn add(
+        &mut self,
+        keys: impl Iterator<Item = Vec<u8>>,
+        fetched: FetchedKeys,
+    ) -> Option<()> {
+        let read_set = &mut self.read_set;
+        read_set.wanted.extend(keys.filter(|key| !read_set.keys.contains(key)));
+        read_set.guesses = 0;
+        for (shard, items) in &fetched.items {
+            read_set.db.add_read_set_shard(*shard, read_set.now);
+            read_set.db.take_in(*shard, items.split_first_chunk::<8>()?.1).ok()??;
+        }
+        for (key, step) in fetched.remote {
+            match read_set.remote.get_mut(&key) {
+                Some(remote) => remote.add_step(step)?,
+                None => _ = read_set.remote.insert(key, step),
+            }
+        }
+        Some(())
+    }
+
+    pub(crate) fn into_missing_inputs(mut self) -> Option<MissingInputs> {
+        self.read_set.lacks(0, self.fetched_bytes)
+    }
+}
+
+fn active(worker: &mut Worker) -> &mut ActiveReadSet {
+    worker.cluster.transactions.read_set.as_mut().expect("a read set is active")
+}
+
+/// Executes a data command on the read set. Defers a server command and returns its index.
+fn execute_or_defer(
+    worker: &mut Worker,
+    args: &Args,
+    shards: &[ShardId],
+    mode: Mode,
+    proto: Proto,
+) -> Result<Vec<u8>, usize> {
+    let Some(Command::Data(spec)) = worker.commands.get(args.first()) else {
+        let later = &mut active(worker).later;
+        later.push(args.clone());
+        return Err(later.len() - 1);
+    };
+    let (args, mut reply, now) = (args.slices(), Vec::new(), active(worker).now);
+    let call = Call { spec, args: &args, shards, proto, now, mode };
+    let done = match spec.is(flag::SCRIPT) {
+        true => worker.run_call(&call, &mut reply),
+        false => worker.run_on_read_set(&call, &mut reply),
+    };
+    worker.driver().note_referred();
+    let read_set = active(worker);
+    match done {
+        Ok(block) => read_set.again = block.map(|block| (owned(&args, &block), block)),
+        Err(error) => {
+            executor::refuse(&mut reply, 0, proto, &error);
+            read_set.failure = Some(error).filter(|it| it.is_failure() && !read_set.is_guess());
+        }
+    }
+    if !reply.is_empty() {
+        worker.note_call(spec, &args, &reply, None);
+    }
+    Ok(reply)
+}
