@@ -115,7 +115,7 @@ impl StateMachine {
             Some(Self { time, leader, state_hash, answers, ..machine })
         };
         let mut machine =
-            { read }().ok_or_else(|| TableError("the table's head record is corrupt".into()))?;
+            { read }().ok_or_else(|| TableError::new("the table's head record is corrupt"))?;
         machine.executor.load()?;
         Ok(Some(machine))
     }

@@ -205,6 +205,8 @@ pub enum TableOp {
     Delete(Vec<u8>),
     /// Remove every key that starts with this prefix.
     DeletePrefix(Vec<u8>),
+    /// Remove every key in the range, readable or not. Puts of the same flush survive.
+    DeleteRange(KeyRange),
     /// Set and remove keys with a common prefix.
     Run(Run),
 }
@@ -295,16 +297,60 @@ impl Run {
     }
 }
 
+/// The table keys with `from ≤ key < to`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyRange {
+    /// The lowest key.
+    pub from: Vec<u8>,
+    /// The lowest key above the range.
+    pub to: Vec<u8>,
+}
+
+impl KeyRange {
+    /// The range of a whole table. No table key starts with `0xff`.
+    pub fn all() -> Self {
+        Self { from: Vec::new(), to: vec![0xff] }
+    }
+
+    /// The range of one key.
+    pub fn of(key: &[u8]) -> Self {
+        Self { from: key.to_vec(), to: [key, &[0]].concat() }
+    }
+
+    /// Whether `key` is in the range.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.from.as_slice() <= key && key < self.to.as_slice()
+    }
+}
+
 /// A failed table read: an I/O error or corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TableError(
-    /// What failed and where, for the operator.
-    pub String,
-);
+pub struct TableError {
+    text: String,
+    range: Box<KeyRange>,
+}
+
+impl TableError {
+    /// An error that may affect the whole table. `text` tells the operator what failed and where.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self::in_range(text, KeyRange::all())
+    }
+
+    /// An error that affects only `range`.
+    pub fn in_range(text: impl Into<String>, range: KeyRange) -> Self {
+        Self { text: text.into(), range: Box::new(range) }
+    }
+
+    /// The keys that this error makes unreadable. The range contains the key at which the read
+    /// failed, so a scan that resumes at its end makes progress.
+    pub fn range(&self) -> &KeyRange {
+        &self.range
+    }
+}
 
 impl std::fmt::Display for TableError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 

@@ -41,7 +41,7 @@ struct Content {
 impl Content {
     fn check(&self) -> Result<(), TableError> {
         self.reads.update(|reads| reads + 1);
-        if self.damaged { Err(TableError("the test damaged it".into())) } else { Ok(()) }
+        if self.damaged { Err(TableError::new("the test damaged it")) } else { Ok(()) }
     }
 }
 
@@ -58,6 +58,7 @@ impl MemoryTable {
                 TableOp::DeletePrefix(prefix) => {
                     content.pairs.retain(|key, _| !key.starts_with(prefix));
                 }
+                TableOp::DeleteRange(range) => content.pairs.retain(|key, _| !range.contains(key)),
                 TableOp::Delete(key) => drop(content.pairs.remove(key)),
                 TableOp::Run(run) => run.each(|key, value| {
                     if value.is_none() {
@@ -72,7 +73,7 @@ impl MemoryTable {
                 TableOp::Put(key, value) => {
                     content.pairs.insert(key.clone(), value.clone());
                 }
-                TableOp::Delete(_) | TableOp::DeletePrefix(_) => {}
+                TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
                 TableOp::Run(run) => run.each(|key, value| {
                     if let Some(value) = value {
                         content.pairs.insert(key.to_vec(), value.to_vec());

@@ -501,7 +501,7 @@ impl Shared {
             Input::FlushWanted(shard) => self.step(Event::FlushWanted { shard }),
             Input::JournalRead(read, entries) => self.step(Event::JournalRead(read, entries)),
             Input::Wiped => self.step(Event::Wiped),
-            Input::TableDamaged(shard) => self.step(Event::TableDamaged { shard }),
+            Input::TableDamaged(shard, error) => self.step(Event::TableDamaged { shard, error }),
             Input::DiskFull(full) => self.step(Event::DiskFull { full }),
             Input::PeerUp { node, session } => {
                 self.sessions.borrow_mut().insert(node, session);

@@ -3,7 +3,7 @@
 use crate::peers::Links;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
-use quorate_data::table::{Checkpoint, Table};
+use quorate_data::table::{Checkpoint, Table, TableError};
 use quorate_node::cluster::{Change, ClusterMap};
 use quorate_node::config::Cluster;
 use quorate_node::status::WorkerStatus;
@@ -39,7 +39,7 @@ pub(crate) enum Input {
     Persisted(u64),
     Flushed(ShardId, Checkpoint),
     FlushWanted(ShardId),
-    TableDamaged(ShardId),
+    TableDamaged(ShardId, TableError),
     Wiped,
     /// Entries from the journal for a lagging follower.
     JournalRead(quorate_node::JournalRead, Vec<quorate_node::LogEntry>),

@@ -202,7 +202,10 @@ impl CompactionThread {
                         );
                     }
                     // The worker rebuilds the replica from its peers, if it has any.
-                    self.inboxes.send(home(shard, self.inboxes.len()), Input::TableDamaged(shard));
+                    self.inboxes.send(
+                        home(shard, self.inboxes.len()),
+                        Input::TableDamaged(shard, error.into()),
+                    );
                     break true;
                 }
                 Err(error) => self.fatal.stop(&format!("the store failed: {error}")),

@@ -41,6 +41,10 @@ impl Content {
                         self.removed.push(key.clone());
                     }
                 }
+                TableOp::DeleteRange(range) => {
+                    pairs.retain(|key, _| !range.contains(key));
+                    Arc::make_mut(&mut self.damaged).retain(|key| !range.contains(key));
+                }
                 TableOp::Delete(key) => remove(pairs, &mut self.removed, key),
                 TableOp::Run(run) => run.each(|key, value| {
                     if value.is_none() {
@@ -53,7 +57,7 @@ impl Content {
         for op in &flush.ops {
             match op {
                 TableOp::Put(key, value) => drop(pairs.insert(key.clone(), Some(value.clone()))),
-                TableOp::Delete(_) | TableOp::DeletePrefix(_) => {}
+                TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
                 TableOp::Run(run) => run.each(|key, value| {
                     if let Some(value) = value {
                         pairs.insert(key.to_vec(), Some(value.to_vec()));
@@ -101,7 +105,7 @@ impl Content {
         if self.damaged.is_empty() || !self.damaged.contains(key) {
             return Ok(());
         }
-        Err(TableError(format!("a block with a pair of {} bytes is damaged", key.len())))
+        Err(TableError::new(format!("a block with a pair of {} bytes is damaged", key.len())))
     }
 }
 
@@ -138,6 +142,7 @@ impl SimTable {
         let op_bytes = |op: &TableOp| match op {
             TableOp::Put(key, value) => key.len() + value.len(),
             TableOp::Delete(key) | TableOp::DeletePrefix(key) => key.len(),
+            TableOp::DeleteRange(range) => range.from.len() + range.to.len(),
             TableOp::Run(run) => {
                 let mut bytes = 0;
                 run.each(|key, value| bytes += key.len() + value.map_or(0, <[u8]>::len));

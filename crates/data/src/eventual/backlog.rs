@@ -231,7 +231,7 @@ impl BacklogEntry {
             return Ok(Arc::clone(payload));
         }
         let missing =
-            || TableError(format!("backlog batch {} is missing from the table", self.index));
+            || TableError::new(format!("backlog batch {} is missing from the table", self.index));
         table.get(&key_of(self.index))?.map(Arc::new).ok_or_else(|| table.fail(missing()))
     }
 }

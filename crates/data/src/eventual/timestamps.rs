@@ -293,7 +293,7 @@ impl Timestamps {
             return Ok(record.clone());
         }
         let Some(bytes) = table.get(name)? else { return Ok(Record::default()) };
-        let damaged = || table.fail(TableError("a timestamp record is corrupt".into()));
+        let damaged = || table.fail(TableError::new("a timestamp record is corrupt"));
         Record::decode(&bytes).ok_or_else(damaged)
     }
 

@@ -13,7 +13,7 @@ use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::keyspace::fetching::{Fetch, Fetched};
-use quorate_data::table::{Checkpoint, Flush, Stretch, Table, read_stretch};
+use quorate_data::table::{Checkpoint, Flush, Stretch, Table, TableError, read_stretch};
 use quorate_log::{Entry, Record};
 use quorate_resp::Proto;
 use std::collections::BTreeSet;
@@ -96,6 +96,8 @@ pub enum Event<'a> {
     TableDamaged {
         /// The shard.
         shard: ShardId,
+        /// What failed, and for which keys.
+        error: TableError,
     },
     /// The journal cannot be trimmed before this shard is flushed.
     FlushWanted {

@@ -527,7 +527,13 @@ fn a_table_that_cannot_be_compacted_is_fetched_from_the_others_if_there_are_any(
     let leader = cluster.leader(0).unwrap();
     assert_eq!(cluster.wait(leader, clients[leader], &format!("SET {key} 1"), 1_000), "+OK|");
     cluster.advance(1_000);
-    cluster.nodes[leader].turn(0, vec![Event::TableDamaged { shard: 0 }]);
+    cluster.nodes[leader].turn(
+        0,
+        vec![Event::TableDamaged {
+            shard: 0,
+            error: quorate_data::table::TableError::new("a bad block"),
+        }],
+    );
     cluster.advance(5_000);
     assert_ne!(cluster.leader(0), Some(leader));
     let is_whole = |cluster: &super::cluster::Cluster| {
@@ -536,7 +542,13 @@ fn a_table_that_cannot_be_compacted_is_fetched_from_the_others_if_there_are_any(
     assert!(is_whole(&cluster));
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
     others.iter().for_each(|at| cluster.crash(*at));
-    cluster.nodes[leader].turn(0, vec![Event::TableDamaged { shard: 0 }]);
+    cluster.nodes[leader].turn(
+        0,
+        vec![Event::TableDamaged {
+            shard: 0,
+            error: quorate_data::table::TableError::new("a bad block"),
+        }],
+    );
     others.iter().for_each(|at| cluster.restart(*at));
     cluster.advance(5_000);
     let client = cluster.nodes[leader].client();
@@ -554,7 +566,13 @@ fn an_rdb_file_of_a_cluster_does_not_wait_for_a_table_of_this_node() {
     node.logged.clear();
     node.turn(0, vec![Event::Cut { on: true }]);
     assert_eq!(node.logged, [(0, "cut by backup".to_owned())]);
-    node.turn(0, vec![Event::TableDamaged { shard: 0 }]);
+    node.turn(
+        0,
+        vec![Event::TableDamaged {
+            shard: 0,
+            error: quorate_data::table::TableError::new("a bad block"),
+        }],
+    );
     let calls_off = |(_, why): &(u8, String)| why.contains("the flush of shard 0 was abandoned");
     assert!(!node.logged.iter().any(calls_off), "{:?}", node.logged);
 }

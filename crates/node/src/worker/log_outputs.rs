@@ -52,6 +52,7 @@ pub(crate) struct ClusterParts {
     pub(crate) tokens: crate::eventual::tokens::TokenWaits,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) transactions: Transactions,
+    pub(crate) scouts: coordinator::Scouts,
     pub(crate) hot_keys: HotKeys,
     pub(crate) known_commits: KnownCommits,
     /// When to route the returned requests of clients again.
@@ -525,7 +526,7 @@ impl Worker {
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         (replica.memory, replica.told, replica.phase) = (memory, memory, Phase::Serving);
         if let Err(error) = loaded {
-            self.abandon_table(shard, &error.0);
+            self.abandon_table(shard, &error.to_string());
         }
         self.shards.mark_ready(shard);
     }

@@ -19,7 +19,7 @@ impl Worker {
             && self.shards.is_serving(shard)
             && self.has_peer(shard)
         {
-            self.abandon_table(shard, &error.0);
+            self.abandon_table(shard, &error.to_string());
             return true;
         }
         let Some(slot) = self.shards.get_mut(shard) else { return false };

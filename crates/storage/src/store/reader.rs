@@ -94,6 +94,6 @@ impl Reader {
 
 impl From<StoreError> for TableError {
     fn from(error: StoreError) -> Self {
-        Self(error.to_string())
+        Self::new(error.to_string())
     }
 }

@@ -207,7 +207,9 @@ impl Batch {
                     None => self.delete(&keys::stored(key)),
                 }),
                 TableOp::Delete(key) => self.delete(&keys::stored(&key)),
-                TableOp::DeletePrefix(_) => unreachable!("prefixes were taken out before"),
+                TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {
+                    unreachable!("ranges were taken out before")
+                }
             }
         }
     }
@@ -310,6 +312,7 @@ fn key_of(pair: &InternalValue) -> &[u8] {
 fn op_key(op: &TableOp) -> &[u8] {
     match op {
         TableOp::Put(key, _) | TableOp::Delete(key) | TableOp::DeletePrefix(key) => key,
+        TableOp::DeleteRange(range) => &range.from,
         TableOp::Run(run) => run.first(),
     }
 }

@@ -94,6 +94,7 @@ fn apply(model: &mut Model, flush: &Flush) {
         match op {
             TableOp::Put(key, value) => puts.push((key.clone(), value.clone())),
             TableOp::Delete(key) => drop(model.remove(key)),
+            TableOp::DeleteRange(range) => model.retain(|key, _| !range.contains(key)),
             TableOp::DeletePrefix(prefix) => model.retain(|key, _| !key.starts_with(prefix)),
             TableOp::Run(run) => run.each(|key, value| match value {
                 Some(value) => puts.push((key.to_vec(), value.to_vec())),

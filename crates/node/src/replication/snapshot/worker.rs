@@ -19,7 +19,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::flush::REQUESTS_KEY;
-use quorate_data::table::{Checkpoint, Flush, TableOp};
+use quorate_data::table::{Checkpoint, Flush, TableError, TableOp};
 use quorate_log::ReplicaName;
 use std::collections::VecDeque;
 
@@ -106,7 +106,7 @@ impl Worker {
                 Err(error) => {
                     // The next leader sends its own table.
                     self.shards.replica(shard).sending.remove(&peer);
-                    return self.abandon_table(shard, &error.0);
+                    return self.abandon_table(shard, &error.to_string());
                 }
             }
         }
@@ -271,20 +271,20 @@ impl Worker {
         (replica.memory, replica.told) = (mark.applied, mark.applied);
         replica.phase = Phase::Serving;
         if let Err(error) = loaded {
-            self.abandon_table(shard, &error.0);
+            self.abandon_table(shard, &error.to_string());
         }
         self.replicator().start_local_replica(shard);
         self.replicator().follow_peers(shard);
         self.drain(shard);
     }
 
-    pub(crate) fn on_table_damaged(&mut self, shard: ShardId) {
+    pub(crate) fn on_table_damaged(&mut self, shard: ShardId, error: &TableError) {
         if self.topology.in_cluster()
             && self.shards.hosts(shard)
             && self.shards.is_serving(shard)
             && self.has_peer(shard)
         {
-            self.abandon_table(shard, "it cannot be compacted");
+            self.abandon_table(shard, &error.to_string());
         }
     }
 
