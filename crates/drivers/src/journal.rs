@@ -430,7 +430,7 @@ impl<W> JournalDriver<W> {
         self.batch.bytes = 0;
         if self.batch.closes {
             self.doing = Doing::Ended;
-            return journal.mark();
+            return journal.close();
         }
         self.is_end_marked &= records == 0;
         self.doing = Doing::Nothing;
@@ -531,6 +531,10 @@ impl<W> JournalDriver<W> {
     fn trim<D: Disk>(&mut self, journal: &mut Journal<D>) -> Result<(), JournalError> {
         if std::mem::take(&mut self.needs_trim) {
             self.needs_space_check = true;
+            // The table of a removed replica may be persisted once more before it is dropped.
+            let hosted = self.durable.iter().filter(|(shard, _)| journal.has_state(**shard));
+            journal
+                .require_tables(Vec::from_iter(hosted.map(|(shard, index)| (*shard, *index))))?;
             journal.trim(&|shard| self.durable.get(&shard).copied().unwrap_or(0))?;
         }
         Ok(())

@@ -1,18 +1,18 @@
-//! Opens a node's replicas at startup and handles any corruption found.
+//! Decides at startup which replicas are complete, and opens them.
 //!
-//! A standalone node refuses to start on corrupt data, since no other node has it. In a cluster the
-//! affected replicas start as *lost*: they neither vote nor lead until they have caught up
-//! (`quorate_log`).
+//! [`Start::plan`] compares the journal with the tables and changes nothing. A replica is incomplete
+//! if its table is unreadable or older than the journal requires, if damage to the journal may have
+//! cost it entries or votes, or if its log is malformed. Damage that no replica depends on costs
+//! nothing.
 //!
-//! | corrupt | what is lost |
-//! |---|---|
-//! | the journal, which holds the votes of all replicas | all of them: [`Start::begin_lost`] in a new journal |
-//! | a table | that replica: [`Start::lose`], then the table is dropped |
-//! | a log that is malformed or does not match its table | that replica: [`Start::open`] resets both |
+//! An incomplete replica starts as *lost* if its shard has others: it keeps what is usable, and
+//! neither votes nor leads until it has caught up (`quorate_log`). If it is the only one, the node
+//! refuses to start.
 //!
-//! If a table opens but a later read fails, the worker handles it in the same way (`quorate_node`).
+//! If a table opens but a later read fails, the worker handles it (`quorate_node`).
 //!
-//! Invariant: a replica durably records that it is lost before any of its data is deleted.
+//! Invariant: a replica durably records that it is lost ([`Plan::write`]) before any of its data is
+//! deleted ([`Start::open`]).
 
 #[cfg(test)]
 mod tests;
@@ -25,11 +25,16 @@ use quorate_data::table::Checkpoint;
 use quorate_log::{
     Body, ElectionRule, Engine, LocalLog, Log, Opening, Outputs, Record, RestoreError, Restored,
 };
-use quorate_node::cluster::ClusterMap;
+use quorate_node::cluster::replica_sets::EventualState;
+use quorate_node::cluster::{ClusterMap, SpaceKind};
 use quorate_node::{Config, ShardStart, home};
-use quorate_storage::journal::{Disk, Journal, JournalError, Recovered, RecoveredShard};
+use quorate_storage::journal::{Contents, Disk, Journal, JournalError, RecoveredShard, Shortfall};
 use quorate_storage::store::StoreError;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Bytes of entries in a frame of a rewritten journal, unless a single entry is larger.
+/// At the bound: the next frame takes the rest.
+const REWRITE_BYTES_MAX: usize = 4 << 20;
 
 /// Why a node cannot start from its data.
 #[derive(Debug, thiserror::Error)]
@@ -40,23 +45,50 @@ pub enum StartError {
     /// The store cannot be written.
     #[error("{0}")]
     Store(#[from] StoreError),
-    /// A log is malformed or does not match its table.
-    #[error(
-        "shard {shard} cannot be recovered: {source}; the journal and the store do not belong \
-             together: restore both from one backup"
-    )]
-    Restore {
+    /// The only replica of a shard is incomplete.
+    #[error("shard {shard} cannot be recovered: {defect}, and no other node has it")]
+    Incomplete {
         /// The affected shard.
         shard: ShardId,
         /// The cause.
-        source: RestoreError,
+        defect: Defect,
     },
+}
+
+/// Why a replica is incomplete.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Defect {
+    /// Its table does not open.
+    #[error("its table is corrupt")]
+    Table,
+    /// Its table and its entries do not add up to what it has acknowledged.
+    #[error("{0}")]
+    Shortfall(Shortfall),
+    /// Its table has entries that the journal never had.
+    #[error("its table is newer than the journal, so they do not belong together")]
+    TableAhead,
+    /// Its log is malformed or does not match its table.
+    #[error("{0}, so the journal and the table do not belong together")]
+    Log(RestoreError),
 }
 
 /// Recovers a node's replicas from its journal and tables.
 pub struct Start<'a> {
     config: &'a Config,
     prng: Prng,
+}
+
+/// How a node will start.
+#[derive(Default)]
+pub struct Plan {
+    /// The replicas that start as lost, and why.
+    pub lost: Vec<(ShardId, Defect)>,
+    logs: Vec<(ShardId, Box<dyn Log>)>,
+    /// The losses or, if the journal is damaged, everything that its successor needs.
+    records: Vec<Record>,
+    /// The tables that contradict their logs.
+    mismatched: BTreeSet<ShardId>,
+    replayed: usize,
 }
 
 /// The replicas of a node, ready for its workers.
@@ -68,8 +100,6 @@ pub struct Opened {
     pub durable: BTreeMap<ShardId, Index>,
     /// The number of entries to replay on top of the tables.
     pub replayed: usize,
-    /// Replicas that are lost because of their logs, and why.
-    pub lost: Vec<(ShardId, RestoreError)>,
 }
 
 /// Returns the records for a new journal that make `node` the only replica of a shard, with a log
@@ -92,7 +122,8 @@ pub fn only_replica(
         Some(copy) => LocalLog::open(shard, copy.name, restored).map(|log| Box::new(log) as _),
         None => opening.open(restored),
     };
-    log.map_err(|source| StartError::Restore { shard, source })?.take(&mut outputs);
+    let incomplete = |error| StartError::Incomplete { shard, defect: Defect::Log(error) };
+    log.map_err(incomplete)?.take(&mut outputs);
     Ok(outputs.persist)
 }
 
@@ -107,135 +138,196 @@ impl<'a> Start<'a> {
         self.config.cluster.as_ref().is_some_and(|cluster| cluster.nodes.len() > 1)
     }
 
-    /// Records in a new journal that the replicas of these shards are lost.
-    pub fn begin_lost<D: Disk>(
+    /// Decides which replicas the node has, and which are lost. `unreadable` are the shards whose
+    /// tables do not open; those read as empty in `tables`.
+    pub fn plan(
         &mut self,
-        journal: &mut Journal<D>,
-        shards: &[ShardId],
-    ) -> Result<(), StartError> {
-        let mut records = Vec::new();
-        for &shard in shards {
-            records.extend(self.loss(shard, &mut RecoveredShard::default())?);
+        journal: &mut Contents,
+        tables: &dyn Tables,
+        unreadable: &BTreeSet<ShardId>,
+    ) -> Result<Plan, StartError> {
+        let mut plan = Plan::default();
+        let stored = BTreeSet::from_iter(tables.shards());
+        for shard in 0..self.config.map.shards() {
+            let is_unreadable = unreadable.contains(&shard);
+            // A replica with neither state nor table is created again on demand, as lost.
+            let has_table = is_unreadable || stored.contains(&shard);
+            if self.config.starts_with(journal.has_state(shard).unwrap_or(has_table)) {
+                let mark = (!is_unreadable).then(|| tables.table(shard).mark());
+                self.plan_replica(shard, mark, journal, &mut plan)?;
+            }
         }
-        journal.append(&records, true)?;
-        Ok(journal.mark()?)
+        Ok(plan)
     }
 
-    /// Records in the journal that this node's replica of `shard` is lost. Does nothing if the node
-    /// has only leftovers of a removed replica.
-    pub fn lose<D: Disk>(
-        &mut self,
-        journal: &mut Journal<D>,
-        recovered: &mut Recovered,
-        shard: ShardId,
-    ) -> Result<(), StartError> {
-        let from_journal = recovered.shards.entry(shard).or_default();
-        if !self.config.starts_with(!from_journal.state.is_empty()) {
-            return Ok(());
-        }
-        Ok(journal.append(&self.loss(shard, from_journal)?, true)?)
-    }
-
-    /// Opens the node's replicas and drops the leftover tables of other shards.
+    /// Opens the replicas of a plan that was written to `journal`, and drops the tables that none of
+    /// them uses. Unreadable tables must be gone by now.
     pub fn open<D: Disk>(
-        &mut self,
+        &self,
+        plan: Plan,
         journal: &mut Journal<D>,
-        mut recovered: Recovered,
         tables: &dyn Tables,
     ) -> Result<Opened, StartError> {
-        let mut opened = Opened::default();
+        let mut opened = Opened { replayed: plan.replayed, ..Opened::default() };
         opened.starts.resize_with(self.config.workers.into(), Vec::new);
-        for shard in 0..self.config.map.shards() {
-            let from_journal = recovered.shards.remove(&shard).unwrap_or_default();
-            if self.config.starts_with(!from_journal.state.is_empty()) {
-                let start = self.open_shard(shard, from_journal, journal, tables, &mut opened)?;
-                opened.starts[usize::from(home(shard, self.config.workers))].push(start);
+        for (shard, log) in plan.logs {
+            if plan.mismatched.contains(&shard) {
+                tables.drop_shard(shard)?;
             }
+            let table = tables.table(shard);
+            opened.durable.insert(shard, table.mark().applied);
+            let keyspace = Box::new(Keyspace::new(shard, self.config.map.seed(), table));
+            let start = ShardStart { keyspace, log, durability: self.config.durability_of(shard) };
+            opened.starts[usize::from(home(shard, self.config.workers))].push(start);
         }
         for shard in tables.shards() {
             if !opened.durable.contains_key(&shard) {
                 tables.drop_shard(shard)?;
             }
         }
+        journal.require_tables(opened.durable.clone())?;
         Ok(opened)
     }
 
-    fn open_shard<D: Disk>(
+    /// Adds a replica to the plan. `mark` is `None` if its table is unreadable.
+    fn plan_replica(
         &mut self,
         shard: ShardId,
-        mut from_journal: RecoveredShard,
-        journal: &mut Journal<D>,
-        tables: &dyn Tables,
-        opened: &mut Opened,
-    ) -> Result<ShardStart, StartError> {
-        let mut table = tables.table(shard);
-        let mark = table.mark();
-        opened.replayed += from_journal.entries.iter().filter(|e| e.index > mark.applied).count();
-        let log = match self.open_log(shard, mark, from_journal.clone()) {
-            Err(StartError::Restore { source, .. }) if self.has_peers() => {
-                if source == RestoreError::State {
-                    from_journal.state.clear();
-                }
-                journal.append(&self.loss(shard, &mut from_journal)?, true)?;
-                opened.lost.push((shard, source));
-                tables.drop_shard(shard)?;
-                table = tables.table(shard);
-                self.open_log(shard, table.mark(), from_journal)?
-            }
-            log => log?,
+        mark: Option<Checkpoint>,
+        journal: &mut Contents,
+        plan: &mut Plan,
+    ) -> Result<(), StartError> {
+        let (is_readable, mut mark) = (mark.is_some(), mark.unwrap_or_default());
+        let is_ahead =
+            self.config.cluster.is_none() && journal.is_behind_table(shard, mark.applied);
+        let (mut records, shortfall) = journal.take(shard, mark.applied);
+        let is_rewritten = journal.damage().is_some();
+        let checked = match (self.open_log(shard, mark, &records, false), shortfall) {
+            _ if !is_readable => Err(Defect::Table),
+            _ if is_ahead => Err(Defect::TableAhead),
+            // A lost replica may be in the middle of replacing its table.
+            (Ok(log), Some(Shortfall::Table(_))) if log.is_lost() && !is_rewritten => Ok(log),
+            (_, Some(shortfall)) => Err(Defect::Shortfall(shortfall)),
+            (log, None) => log.map_err(Defect::Log),
         };
-        opened.durable.insert(shard, table.mark().applied);
-        let keyspace = Keyspace::new(shard, self.config.map.seed(), table);
-        let durability = self.config.durability_of(shard);
-        Ok(ShardStart { keyspace: Box::new(keyspace), log, durability })
+        let is_lost = checked.is_err();
+        let log = match checked {
+            Ok(log) => log,
+            Err(defect) => {
+                if matches!(defect, Defect::Log(ref it) if !matches!(it, RestoreError::Gap { .. }))
+                {
+                    plan.mismatched.insert(shard);
+                    mark = Checkpoint::default();
+                }
+                let state = self.lost_state(shard, &records, is_rewritten);
+                let log = state.and_then(|state| {
+                    records.state = state;
+                    self.open_log(shard, mark, &records, false).ok()
+                });
+                let Some(log) = log else { return Err(StartError::Incomplete { shard, defect }) };
+                plan.lost.push((shard, defect));
+                log
+            }
+        };
+        plan.replayed += records.entries.iter().filter(|entry| entry.index > mark.applied).count();
+        plan.logs.push((shard, log));
+        let RecoveredShard { state, entries } = records;
+        let state = ((is_lost || is_rewritten) && !state.is_empty()).then_some(Body::State(state));
+        let entries = entries.into_iter().filter(|_| is_rewritten).map(Body::Entry);
+        plan.records.extend(state.into_iter().chain(entries).map(|body| Record { shard, body }));
+        Ok(())
     }
 
-    /// Opens a shard's log from its table's checkpoint and the journal.
+    /// Returns the state that marks a replica as lost, or `None` if its shard has no other replica.
+    /// With `may_be_stale`, the members in its present state prove nothing.
+    fn lost_state(
+        &mut self,
+        shard: ShardId,
+        records: &RecoveredShard,
+        may_be_stale: bool,
+    ) -> Option<Vec<u8>> {
+        let is_replicated = self.has_peers().then(|| self.is_replicated(shard))?;
+        // A strong shard's log knows its members. An eventual shard's are in the map.
+        let knows_members = !records.state.is_empty() && !LocalLog::has_written(&records.state);
+        if !knows_members && !is_replicated {
+            return None;
+        }
+        let mut log = match self.open_log(shard, Checkpoint::default(), records, true) {
+            Err(error) if is_replicated && (may_be_stale || error == RestoreError::State) => {
+                let records = RecoveredShard { state: Vec::new(), ..records.clone() };
+                self.open_log(shard, Checkpoint::default(), &records, true).ok()?
+            }
+            log => log.ok()?,
+        };
+        let mut outputs = Outputs::default();
+        log.take(&mut outputs);
+        // An eventual replica that was lost before has nothing new to record.
+        Some(outputs.persist.pop().map_or_else(
+            || records.state.clone(),
+            |record| match record.body {
+                Body::State(state) => state,
+                Body::Entry(_) => unreachable!("a lost replica proposes nothing"),
+            },
+        ))
+    }
+
+    /// Whether, by the cluster map, the shard's data does not depend on this node alone.
+    fn is_replicated(&self, shard: ShardId) -> bool {
+        let Some(cluster) = &self.config.cluster else { return false };
+        let Some(map) = &cluster.map else { return true };
+        let space = map.spaces.iter().find(|space| space.places().shards().any(|it| it == shard));
+        match (map.copies.get(&shard), space) {
+            (Some(copies), _) => {
+                let has_data = [EventualState::Serving, EventualState::Leaving];
+                let mut holders = has_data.into_iter().flat_map(|state| copies.nodes(state));
+                holders.any(|node| node != cluster.node) || copies.at(cluster.node).is_none()
+            }
+            (None, Some(space)) => space.kind == SpaceKind::Eventual || space.replicas > 1,
+            // The meta group, or a shard that is no longer in use.
+            (None, None) => true,
+        }
+    }
+
+    /// Opens a shard's log from its table's checkpoint and its records.
     fn open_log(
         &mut self,
         shard: ShardId,
         mark: Checkpoint,
-        from_journal: RecoveredShard,
-    ) -> Result<Box<dyn Log>, StartError> {
+        records: &RecoveredShard,
+        lost: bool,
+    ) -> Result<Box<dyn Log>, RestoreError> {
         let restored = Restored {
-            state: (!from_journal.state.is_empty()).then_some(from_journal.state),
-            entries: from_journal.entries,
+            state: (!records.state.is_empty()).then(|| records.state.clone()),
+            entries: records.entries.clone(),
             applied: mark.applied,
             applied_term: mark.term,
-            lost: false,
+            lost,
         };
-        self.new_log(shard, restored)
+        self.config.open_log(shard, restored, self.prng.next_u64())
     }
+}
 
-    fn new_log(&mut self, shard: ShardId, restored: Restored) -> Result<Box<dyn Log>, StartError> {
-        let seed = self.prng.next_u64();
-        self.config
-            .open_log(shard, restored, seed)
-            .map_err(|source| StartError::Restore { shard, source })
-    }
-
-    /// Returns the records that mark a replica as lost, and applies them to `from_journal`.
-    fn loss(
-        &mut self,
-        shard: ShardId,
-        from_journal: &mut RecoveredShard,
-    ) -> Result<Vec<Record>, StartError> {
-        let restored = Restored {
-            state: (!from_journal.state.is_empty()).then(|| from_journal.state.clone()),
-            entries: from_journal.entries.clone(),
-            lost: true,
-            ..Restored::default()
-        };
-        let mut outputs = Outputs::default();
-        self.new_log(shard, restored)?.take(&mut outputs);
-        let records = outputs.persist;
-        for record in &records {
-            match &record.body {
-                Body::State(state) => from_journal.state.clone_from(state),
-                Body::Entry(_) => unreachable!("a lost replica proposes nothing"),
-            }
+impl Plan {
+    /// Durably records the losses in an intact journal, or fills the successor of a damaged one.
+    pub fn write<D: Disk>(&self, journal: &mut Journal<D>) -> Result<(), JournalError> {
+        if self.records.is_empty() {
+            return Ok(());
         }
-        assert!(!records.is_empty(), "shard {shard}: a loss is part of the durable state");
-        Ok(records)
+        let mut bytes = 0;
+        let ends_frame = |record: &Record| {
+            bytes += size_of::<Record>();
+            if let Body::Entry(entry) = &record.body {
+                bytes += entry.payload.len();
+            }
+            let is_full = bytes >= REWRITE_BYTES_MAX;
+            if is_full {
+                bytes = 0;
+            }
+            is_full
+        };
+        for frame in self.records.split_inclusive(ends_frame) {
+            journal.append(frame, false)?;
+        }
+        journal.mark()
     }
 }

@@ -9,16 +9,14 @@
 //! name and address may change. The file is private, since it holds the node's key and the
 //! cluster's secrets.
 
-use crate::datadir::write_file;
 use crate::error::ServeError;
+use crate::identity_files::{self, CLUSTER_MAP};
 use crate::tls::NodeCredentials;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_node::cluster::ClusterMap;
 use std::path::Path;
-
-const FILE: &str = "cluster.map";
 
 const MAGIC: u64 = u64::from_le_bytes(*b"QCLUSTER");
 
@@ -36,19 +34,15 @@ pub(crate) struct ClusterMembership {
 impl ClusterMembership {
     /// Reads the file; `None` if it does not exist.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, ServeError> {
-        let path = dir.join(FILE);
-        let bytes = match std::fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(ServeError::DataDir { doing: "read", path, source }),
-        };
+        let Some(bytes) = identity_files::read(dir, CLUSTER_MAP)? else { return Ok(None) };
+        let path = dir.join(CLUSTER_MAP);
         let reason = "the file is corrupt or was written by a newer release".to_owned();
         Self::decode(&bytes).map(Some).ok_or(ServeError::Identity { path, reason })
     }
 
     /// Writes the file atomically and durably.
     pub(crate) fn write(&self, dir: &Path) -> std::io::Result<()> {
-        write_file(&dir.join(FILE), &self.encode())
+        identity_files::write(dir, CLUSTER_MAP, &self.encode())
     }
 
     /// False if the node was removed.
@@ -90,7 +84,7 @@ mod tests {
         let belongs = ClusterMembership { node: 2, pass, map };
         belongs.write(dir.path()).unwrap();
         assert_eq!(ClusterMembership::read(dir.path()).unwrap(), Some(belongs));
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(CLUSTER_MAP);
         let mut bytes = std::fs::read(&path).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();

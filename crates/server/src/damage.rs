@@ -1,24 +1,26 @@
 //! Replaces corrupt files in a data directory.
 //!
-//! `quorate_drivers::start` decides the consequences: affected replicas start as lost if other
-//! nodes have their data. Corrupt files are set aside for inspection.
+//! `quorate_drivers::start` decides which replicas are lost. Corrupt files are then set aside for
+//! inspection:
 //!
-//! - **The journal** is replaced by a new one that marks all replicas as lost. This also applies to
-//!   a missing journal and to a replacement directory (`known.rs`).
+//! - **The journal** is replaced by a new one with the usable records and the losses. This also
+//!   applies to a missing journal and to a replacement directory (`known.rs`).
 //! - **A table** is set aside once the journal records its replica as lost.
 
 use crate::datadir::DataDir;
 use crate::error::ServeError;
-use crate::startup::open_journal;
+use crate::startup::{journal_disk, journal_options, open_journal};
 use quorate_base::ShardId;
-use quorate_drivers::start::Start;
-use quorate_storage::journal::Rot;
+use quorate_drivers::start::Plan;
+use quorate_storage::durable;
+use quorate_storage::journal::{Contents, Rot};
+use quorate_storage::store::StoreError;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The temporary name of a new journal.
-const UNFINISHED: &str = "journal.new";
+pub(crate) const UNFINISHED: &str = "journal.new";
 
 /// Rolls back or completes an interrupted [`replace_journal`].
 pub(crate) fn finish(dir: &DataDir) -> Result<(), ServeError> {
@@ -45,126 +47,83 @@ pub(crate) fn prepare_journal(dir: &Path, id: u64) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Replaces a corrupt journal with one that marks all `shards` as lost.
+/// Replaces the journal, which has this damage, with one that holds what `plan` keeps.
 pub(crate) fn replace_journal(
     dir: &DataDir,
-    start: &mut Start<'_>,
-    shards: &[ShardId],
+    contents: &Contents,
     rot: &Rot,
+    plan: &Plan,
 ) -> Result<(), ServeError> {
-    let damaged = dir.journal();
-    let unfinished = write_journal(dir, start, shards)?;
-    let aside = set_aside(&damaged)?;
-    rename(&unfinished, &damaged)?;
-    tracing::error!(
-        "the journal is corrupt: {} at byte {}: {}. It was moved to {}, which you can delete. \
-         This node lost all its replicas and will rebuild them from the other nodes. Check the \
-         disk",
-        rot.path.display(),
-        rot.offset,
-        rot.what,
-        aside.display()
-    );
+    let (journal, unfinished) = (dir.journal(), unfinished(dir));
+    let is_missing = is_empty(&journal)?;
+    // While this directory exists, `finish` discards a new journal left by a crash.
+    durable::create_dir_all(&journal).map_err(|e| failed("create", &journal, e))?;
+    let options = journal_options(dir.identity.journal);
+    plan.write(&mut contents.successor(journal_disk(&unfinished)?, options)?)?;
+    let aside = if is_missing { None } else { Some(set_aside(&journal)?) };
+    rename(&unfinished, &journal)?;
+    let cost = match plan.lost.len() {
+        0 => "Nothing was lost: the tables contain what it lacks".to_owned(),
+        count => format!(
+            "This node will rebuild {count} of its replicas from the other nodes, and they do not \
+             vote until then"
+        ),
+    };
+    match aside {
+        Some(aside) => tracing::error!(
+            "the journal is corrupt: {} at byte {}: {}. It was moved to {}, which you can delete. \
+             {cost}. Check the disk",
+            rot.path.display(),
+            rot.offset,
+            rot.what,
+            aside.display()
+        ),
+        None if dir.is_new => tracing::info!("replacing a lost node. {cost}"),
+        None => tracing::error!("the journal is missing. {cost}"),
+    }
     Ok(())
 }
 
-/// Returns the shards that this node may hold, ascending, without using the journal. With a cluster
-/// map these are the shards that have a table: a replica without one has no data yet and is
-/// recreated on demand.
-pub(crate) fn shards(
-    dir: &DataDir,
-    config: &quorate_node::Config,
-) -> Result<Vec<ShardId>, ServeError> {
-    let all = 0..config.map.shards();
-    if dir.belongs.is_none() || config.is_founding() {
-        return Ok(all.collect());
-    }
-    let mut shards = tables(dir)?;
-    shards.retain(|shard| all.contains(shard));
-    Ok(shards)
+/// Logs that a file was restored from its copies.
+pub(crate) fn log_rewritten(path: &Path) {
+    tracing::warn!(
+        "{} was missing, corrupt or out of date, and has been rewritten. Unless the machine \
+         crashed, check the disk",
+        path.display()
+    );
 }
 
-/// The shards that have a table, ascending.
-pub(crate) fn tables(dir: &DataDir) -> Result<Vec<ShardId>, ServeError> {
-    let path = dir.store();
-    let entries = match std::fs::read_dir(&path) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(failed("read", &path, error)),
-    };
-    let mut shards = Vec::new();
-    for entry in entries {
-        let name = entry.map_err(|error| failed("read", &path, error))?.file_name();
-        shards.extend(name.to_str().and_then(|name| name.parse::<ShardId>().ok()));
-    }
-    shards.sort_unstable();
-    Ok(shards)
-}
-
-/// Whether the journal directory is missing or empty.
-pub(crate) fn lacks_journal(dir: &DataDir) -> Result<bool, ServeError> {
-    match std::fs::read_dir(dir.journal()) {
+/// Whether a directory is missing or empty.
+pub(crate) fn is_empty(path: &Path) -> Result<bool, ServeError> {
+    match std::fs::read_dir(path) {
         Ok(mut files) => Ok(files.next().is_none()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(failed("read", &dir.journal(), error)),
+        Err(error) => Err(failed("read", path, error)),
     }
 }
 
-/// Replaces a missing journal with one that marks all `shards` as lost.
-pub(crate) fn begin_lost(
+/// Sets a table aside that failed to open with `error`.
+pub(crate) fn set_table_aside(
     dir: &DataDir,
-    start: &mut Start<'_>,
-    shards: &[ShardId],
+    shard: ShardId,
+    error: &StoreError,
 ) -> Result<(), ServeError> {
-    let journal = dir.journal();
-    // While this directory exists, `finish` discards a new journal left by a crash.
-    std::fs::create_dir_all(&journal)
-        .and_then(|()| File::open(&dir.path)?.sync_all())
-        .map_err(|e| failed("create", &journal, e))?;
-    let unfinished = write_journal(dir, start, shards)?;
-    rename(&unfinished, &journal)?;
-    if dir.is_new {
-        tracing::info!(
-            "replacing a lost node: its replicas will be rebuilt from the other nodes, and do \
-             not vote until then"
-        );
-    } else {
-        tracing::error!(
-            "the journal is missing: this node lost all its replicas and will rebuild them from \
-             the other nodes"
-        );
-    }
-    Ok(())
-}
-
-/// Writes a journal that marks all `shards` as lost, under the temporary name.
-fn write_journal(
-    dir: &DataDir,
-    start: &mut Start<'_>,
-    shards: &[ShardId],
-) -> Result<PathBuf, ServeError> {
-    let unfinished = unfinished(dir);
-    let (mut journal, _) = open_journal(&unfinished, dir.identity.journal)?;
-    start.begin_lost(&mut journal, shards)?;
-    Ok(unfinished)
-}
-
-/// Sets a corrupt table aside. `what` describes the corruption.
-pub(crate) fn set_table_aside(dir: &DataDir, shard: ShardId, what: &str) -> Result<(), ServeError> {
     let aside = set_aside(&dir.store().join(shard.to_string()))?;
     tracing::error!(
-        "the table of shard {shard} is corrupt: {what}. It was moved to {}, which you can \
-         delete. This node lost its replica and will rebuild it from the other nodes. Check the \
-         disk",
+        "the table of shard {shard} is corrupt: {}. It was moved to {}, which you can delete. \
+         Check the disk",
+        describe(error),
         aside.display()
     );
     Ok(())
 }
 
-/// Returns the shard whose table contains `path`.
-pub(crate) fn shard_of(dir: &DataDir, path: &Path) -> Option<ShardId> {
-    let inside = path.strip_prefix(dir.store()).ok()?;
-    inside.components().next()?.as_os_str().to_str()?.parse().ok()
+/// Returns what is wrong with a table, without the error's advice.
+pub(crate) fn describe(error: &StoreError) -> String {
+    match error {
+        StoreError::Damaged { path, what } => format!("{}: {what}", path.display()),
+        error => error.to_string(),
+    }
 }
 
 /// Lists the journals and tables that were set aside in the data directory `dir`.

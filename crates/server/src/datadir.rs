@@ -10,6 +10,7 @@
 //!   cluster.map     the cluster that the node has joined or founded (cluster_identity.rs)
 //!   ledger.key      signs statements in the residency ledger (ledger_key.rs)
 //!   restoring       a backup is being restored into the directory (restored.rs)
+//!   root/           copies of the identity files (identity_files.rs), and the journal's root
 //!   journal/        the write-ahead log
 //!   store/<shard>/  one LSM tree per shard
 //!   byzantine/      one directory per byzantine space (byzantine/directory.rs)
@@ -18,6 +19,8 @@
 use crate::cluster_identity::ClusterMembership;
 use crate::config::{Cluster, Config, DEFAULT_SPACE_SHARDS};
 use crate::error::ServeError;
+use crate::identity_files::{self, CLUSTER_MAP, NODE, PEERS, STARTS};
+use crate::known::Known;
 use crate::{damage, permissions, redis_files};
 use quorate_base::codec::{put_bytes, put_varint};
 use quorate_base::hash::hash64;
@@ -33,11 +36,16 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The format version of the data directory. From 2 on, tables may hold long values in chunks.
-const FORMAT: u32 = 2;
+/// The newest format of the data directory: `root/` exists. Older releases would not update it.
+pub(crate) const ROOT_FORMAT: u32 = 3;
 
-/// The format that older releases read, a subset of [`FORMAT`]. A directory keeps it while the node
-/// may be rolled back.
+/// The feature level from which a node uses [`ROOT_FORMAT`].
+pub(crate) const ROOT_LEVEL: u32 = 17;
+
+/// Tables may hold long values in chunks.
+pub(crate) const CHUNKS_FORMAT: u32 = 2;
+
+/// The format that all releases read. A directory keeps a format while the node may be rolled back.
 const FIRST_FORMAT: u32 = 1;
 
 /// Shards per database other than 0 on a standalone node. They are numbered after the spaces'
@@ -140,9 +148,20 @@ impl DataDir {
         if path.join(RESTORING).exists() {
             return Err(ServeError::Restoring(path));
         }
-        let is_new = !path.join("node.json").exists();
-        let belongs = ClusterMembership::read(&path)?;
-        let identity = Identity::load_or_create(&path, config, belongs.as_ref())?;
+        let stored = read_identity(&path)?;
+        let is_new = stored.is_none();
+        let (identity, belongs) = match stored {
+            Some((identity, belongs)) => {
+                (identity.matching(&path, config, belongs.as_ref())?, belongs)
+            }
+            None => (Identity::create(&path, config)?, ClusterMembership::read(&path)?),
+        };
+        if identity.has_root() {
+            match identity_files::repair(&path) {
+                Ok(repaired) => repaired.iter().for_each(|path| damage::log_rewritten(path)),
+                Err(error) => tracing::warn!(%error, "cannot repair the identity files"),
+            }
+        }
         Ok(Self { path, identity, belongs, is_new, _lock: lock })
     }
 
@@ -162,6 +181,29 @@ impl DataDir {
     }
 }
 
+/// Reads and checks the identity files, changing nothing. Returns `None` for a new directory.
+pub(crate) fn read_identity(
+    dir: &Path,
+) -> Result<Option<(Identity, Option<ClusterMembership>)>, ServeError> {
+    let Some(identity) = Identity::read(dir)? else {
+        let has_data = dir.join("journal").exists() || dir.join("store").exists();
+        return if has_data { Err(ServeError::NoIdentity(dir.join(NODE))) } else { Ok(None) };
+    };
+    let belongs = ClusterMembership::read(dir)?;
+    let has_met_peers = [PEERS, STARTS].iter().any(|name| dir.join(name).exists());
+    if belongs.is_none() && identity.cluster.is_none() && has_met_peers {
+        let reason = "it is missing, but the directory belongs to a cluster".into();
+        return Err(ServeError::Identity { path: dir.join(CLUSTER_MAP), reason });
+    }
+    // A member's spaces are in the cluster map.
+    if identity.spaces.is_empty() || belongs.is_none() && !identity.has_valid_spaces() {
+        let reason = "its spaces are not numbered consecutively".into();
+        return Err(ServeError::Identity { path: dir.join(NODE), reason });
+    }
+    Known::check(dir)?;
+    Ok(Some((identity, belongs)))
+}
+
 /// Locks a data directory for as long as the result lives.
 pub(crate) fn lock(path: &Path) -> Result<File, ServeError> {
     let failed = |doing, source| ServeError::DataDir { doing, path: path.to_owned(), source };
@@ -179,73 +221,76 @@ pub(crate) fn lock(path: &Path) -> Result<File, ServeError> {
 }
 
 impl Identity {
-    /// Reads the identity of a directory that has one.
-    pub(crate) fn read(path: &Path) -> Result<Self, ServeError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ServeError::DataDir {
-            doing: "read",
-            path: path.to_owned(),
-            source,
-        })?;
-        let identity: Self = serde_json::from_str(&text)
-            .map_err(|e| ServeError::Identity { path: path.to_owned(), reason: e.to_string() })?;
-        if !(FIRST_FORMAT..=FORMAT).contains(&identity.format) {
-            let path = path.to_owned();
-            return Err(ServeError::Format { path, found: identity.format, known: FORMAT });
+    fn read(dir: &Path) -> Result<Option<Self>, ServeError> {
+        let Some(bytes) = identity_files::read(dir, NODE)? else { return Ok(None) };
+        let path = dir.join(NODE);
+        let identity: Self = serde_json::from_slice(&bytes)
+            .map_err(|e| ServeError::Identity { path: path.clone(), reason: e.to_string() })?;
+        if !(FIRST_FORMAT..=ROOT_FORMAT).contains(&identity.format) {
+            return Err(ServeError::Format { path, found: identity.format, known: ROOT_FORMAT });
         }
-        Ok(identity)
+        Ok(Some(identity))
     }
 
-    /// Durably records the current format in `path`, so that older releases reject the directory.
-    pub(crate) fn raise_format(&mut self, path: &Path) -> std::io::Result<()> {
-        if self.format < FORMAT {
-            Self { format: FORMAT, ..self.clone() }.save(path)?;
-            self.format = FORMAT;
+    fn has_valid_spaces(&self) -> bool {
+        let next_shard = (0..).zip(&self.spaces).try_fold(0, |next: u32, (id, space)| {
+            let is_valid = space.id == id && space.first_shard == next && space.shards > 0;
+            next.checked_add(space.shards).filter(|_| is_valid)
+        });
+        next_shard.is_some()
+    }
+
+    /// Whether the directory must have a root.
+    pub(crate) fn has_root(&self) -> bool {
+        self.format >= ROOT_FORMAT
+    }
+
+    /// Durably records at least this format, so that older releases reject the directory.
+    pub(crate) fn raise_format(&mut self, dir: &Path, format: u32) -> std::io::Result<()> {
+        if self.format < format {
+            Self { format, ..self.clone() }.save(dir)?;
+            self.format = format;
         }
         Ok(())
     }
 
-    fn load_or_create(
+    fn create(dir: &Path, config: &Config) -> Result<Self, ServeError> {
+        let file = |doing, source| ServeError::DataDir { doing, path: dir.join(NODE), source };
+        redis_files::check_first_start(dir)?;
+        let identity = Self::new(config, ClusterIdentity::of(config)?)
+            .map_err(|e| file("generate random numbers for", e))?;
+        if !config.replace {
+            damage::prepare_journal(dir, identity.journal)?;
+        }
+        identity.save(dir).map_err(|e| file("write", e))?;
+        Ok(identity)
+    }
+
+    /// Fails unless the settings fit the directory.
+    fn matching(
+        self,
         dir: &Path,
         config: &Config,
         belongs: Option<&ClusterMembership>,
     ) -> Result<Self, ServeError> {
-        let path = dir.join("node.json");
-        let file = |doing, source| ServeError::DataDir { doing, path: path.clone(), source };
-        if !path.exists() {
-            if dir.join("journal").exists() || dir.join("store").exists() {
-                return Err(ServeError::NoIdentity(path));
-            }
-            redis_files::check_first_start(dir)?;
-            let identity = Self::new(config, ClusterIdentity::of(config)?)
-                .map_err(|e| file("generate random numbers for", e))?;
-            if !config.replace {
-                damage::prepare_journal(dir, identity.journal)?;
-            }
-            identity.save(&path).map_err(|e| file("write", e))?;
-            return Ok(identity);
-        }
-        let identity = Self::read(&path)?;
-        if identity.spaces.is_empty() {
-            let reason = "it names no spaces".into();
-            return Err(ServeError::Identity { path, reason });
-        }
+        let path = dir.join(NODE);
         let cluster = ClusterIdentity::of(config)?;
         if let Some(belongs) = belongs {
-            return identity.check_membership(belongs, cluster.is_some(), dir);
+            return self.check_membership(belongs, cluster.is_some(), dir);
         }
-        identity.check_cluster(cluster.as_ref(), dir)?;
+        self.check_cluster(cluster.as_ref(), dir)?;
         // Allow a service to restart with `--replace` still set.
-        if config.replace && identity.replaced_at == 0 {
+        if config.replace && self.replaced_at == 0 {
             return Err(ServeError::NotLost(dir.to_owned()));
         }
-        let stored = identity.spaces[0].shards;
+        let stored = self.spaces[0].shards;
         if let Some(shards) = config.shards.filter(|shards| *shards != stored) {
             tracing::warn!(
                 "shards = {shards} applies only to a new data directory; the default space keeps its \
                  {stored} shards"
             );
         }
-        identity.with_spaces_of(config, &path)?.with_kinds_of(config, &path)
+        self.with_spaces_of(config, &path)?.with_kinds_of(config, &path)
     }
 
     fn new(config: &Config, cluster: Option<ClusterIdentity>) -> std::io::Result<Self> {
@@ -286,7 +331,7 @@ impl Identity {
         databases: bool,
     ) -> std::io::Result<Self> {
         let mut identity =
-            Self { format: FORMAT, seed, databases, ..Self::new(&Config::default(), None)? };
+            Self { format: CHUNKS_FORMAT, seed, databases, ..Self::new(&Config::default(), None)? };
         if !spaces.is_empty() {
             // A backup sorts spaces by prefix; here the default space must come first.
             spaces.sort_unstable_by_key(|space| space.id);
@@ -398,8 +443,9 @@ impl Identity {
         Ok(self)
     }
 
-    pub(crate) fn save(&self, path: &Path) -> std::io::Result<()> {
-        write_file(path, &serde_json::to_vec_pretty(self).expect("plain values become JSON"))
+    pub(crate) fn save(&self, dir: &Path) -> std::io::Result<()> {
+        let text = serde_json::to_vec_pretty(self).expect("plain values become JSON");
+        identity_files::write(dir, NODE, &text)
     }
 
     /// Returns the data set's id in backups. The nodes of a static cluster share it; a drill gets

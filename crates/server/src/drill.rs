@@ -13,8 +13,9 @@
 
 use crate::args::DrillArgs;
 use crate::cluster_identity::ClusterMembership;
-use crate::datadir::{Drill, Identity, lock};
+use crate::datadir::{Drill, Identity, lock, read_identity};
 use crate::error::ServeError;
+use crate::identity_files::NODE;
 use quorate_base::hash::hash64;
 use std::fmt::Write as _;
 use std::fs::File;
@@ -60,8 +61,8 @@ impl Copy {
         };
         let path = path.canonicalize().map_err(failed)?;
         let lock = lock(&path)?;
-        let identity = Identity::read(&path.join("node.json"))?;
-        let belongs = ClusterMembership::read(&path)?;
+        let stored = read_identity(&path)?;
+        let (identity, belongs) = stored.ok_or(ServeError::NoIdentity(path.join(NODE)))?;
         if belongs.is_none() && identity.cluster.is_none() {
             let reason =
                 "it belongs to a standalone node, whose copies can be started without a drill";
@@ -91,7 +92,7 @@ impl Copy {
             std::fs::rename(&byzantine, byzantine.with_extension("original")).map_err(failed)?;
             note = "; its byzantine spaces are not part of the drill, and were moved to byzantine.original";
         }
-        self.identity.save(&self.path.join("node.json")).map_err(failed)?;
+        self.identity.save(&self.path).map_err(failed)?;
         let (node, cluster) = match (&mut self.belongs, &self.identity.cluster) {
             (Some(belongs), _) => {
                 belongs.map.become_drill(id, name);

@@ -46,7 +46,8 @@ pub(crate) enum ServeError {
     #[error("{} is missing, but the directory contains data; restore that file, or choose an \
          empty directory with --data", .0.display())]
     NoIdentity(PathBuf),
-    #[error("invalid {}: {reason}; restore it from a backup", path.display())]
+    #[error("invalid {}: {reason}; restore the directory from a backup or, in a cluster, replace \
+         the node", path.display())]
     Identity { path: PathBuf, reason: String },
     #[error("{} was written in format {found}, but this version supports format {known}; use \
          the version that wrote it", path.display())]
@@ -60,6 +61,9 @@ pub(crate) enum ServeError {
     Join { address: String, reason: String },
     #[error("{} is missing, and no other node has its data; restore the data directory from a backup", .0.display())]
     NoJournal(PathBuf),
+    #[error("{damage}: {why}. Nothing was changed. `quorate check {}` lists what is lost; keep a \
+         copy of the directory, and restore a backup", dir.display())]
+    Damaged { damage: String, why: StartError, dir: PathBuf },
     #[error("the space {space} is {} the data directory ({}) and {} the configuration, so keys \
          would become inaccessible. Start with the spaces that the data was written with, or \
          with another directory", if *stored { "in" } else { "not in" }, path.display(),

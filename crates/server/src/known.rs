@@ -17,8 +17,8 @@
 //! Invariant: a peer's identity and this node's start are durable before any message from that peer
 //! is handled.
 
-use crate::datadir::write_file;
 use crate::error::ServeError;
+use crate::identity_files::{self, PEERS, STARTS};
 use quorate_base::ids::NodeId;
 use quorate_client::os::random;
 use quorate_node::peer_session::Incarnation;
@@ -29,9 +29,6 @@ use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-
-const PEERS: &str = "peers.json";
-const STARTS: &str = "starts.json";
 
 /// The peers' incarnations and processes.
 pub(crate) struct Known {
@@ -66,14 +63,20 @@ struct Entry {
 }
 
 impl Known {
+    /// Checks that both files can be read.
+    pub(crate) fn check(dir: &Path) -> Result<(), ServeError> {
+        read::<Vec<Entry>>(dir, PEERS)?;
+        read::<StartsFile>(dir, STARTS).map(drop)
+    }
+
     /// Loads both files and records a new start. `directory` is the directory's id.
     pub(crate) fn open(dir: &Path, directory: u64) -> Result<Self, ServeError> {
-        let entries: Vec<Entry> = read(&dir.join(PEERS))?;
+        let entries: Vec<Entry> = read(dir, PEERS)?;
         let nodes = entries.into_iter().map(|entry| {
             let Entry { node, incarnation: id, replaced_at } = entry;
             (node, Incarnation { id, replaced_at })
         });
-        let mut file: StartsFile = read(&dir.join(STARTS))?;
+        let mut file: StartsFile = read(dir, STARTS)?;
         if file.own.is_empty() {
             file.own.push(directory);
         }
@@ -149,7 +152,7 @@ impl Known {
         };
         let entries: Vec<Entry> = nodes.iter().map(entry).collect();
         let text = serde_json::to_vec_pretty(&entries).expect("plain values become JSON");
-        write_file(&self.dir.join(PEERS), &text)?;
+        identity_files::write(&self.dir, PEERS, &text)?;
         *self.nodes.borrow_mut() = nodes;
         if before.is_some() {
             tracing::warn!("node {node} lost its data and was replaced");
@@ -159,15 +162,10 @@ impl Known {
 }
 
 /// Reads a JSON file, or returns the default if it is missing.
-fn read<T: Default + DeserializeOwned>(path: &Path) -> Result<T, ServeError> {
-    match std::fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| ServeError::Identity {
-            path: path.to_owned(),
-            reason: error.to_string(),
-        }),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
-        Err(source) => Err(ServeError::DataDir { doing: "read", path: path.to_owned(), source }),
-    }
+fn read<T: Default + DeserializeOwned>(dir: &Path, name: &str) -> Result<T, ServeError> {
+    let Some(bytes) = identity_files::read(dir, name)? else { return Ok(T::default()) };
+    serde_json::from_slice(&bytes)
+        .map_err(|error| ServeError::Identity { path: dir.join(name), reason: error.to_string() })
 }
 
 fn is_full(error: &std::io::Error) -> bool {
@@ -182,7 +180,11 @@ fn write_starts(dir: &Path, starts: &Starts) -> std::io::Result<()> {
     };
     let met = starts.met().iter().map(met).collect();
     let file = StartsFile { own: starts.own().to_vec(), met };
-    write_file(&dir.join(STARTS), &serde_json::to_vec(&file).expect("plain values become JSON"))
+    identity_files::write(
+        dir,
+        STARTS,
+        &serde_json::to_vec(&file).expect("plain values become JSON"),
+    )
 }
 
 #[cfg(test)]

@@ -33,9 +33,11 @@ use quorate_client::os::random;
 use crate::call::{Answer, Call};
 use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
-use crate::datadir::{Drill, Identity};
+use crate::datadir::{CHUNKS_FORMAT, Drill, Identity, ROOT_FORMAT, ROOT_LEVEL};
 use crate::error::ServeError;
+use crate::identity_files;
 use crate::inbox::Input;
+use crate::journal::SharedJournal;
 use crate::known::Known;
 use crate::peers::{Links, Own, Places, RuntimeHandles};
 use crate::serve::{Fatal, spawn};
@@ -44,6 +46,7 @@ use quorate_drivers::Micros;
 use quorate_drivers::membership::{self, Copy, FOUNDER, MembershipDriver, Notice, first_map};
 use quorate_node::cluster::{CHUNKS_LEVEL, ClusterMap, Member};
 use quorate_node::{ConnId, Control, WorkerId, config, home};
+use quorate_storage::journal::RootDetail;
 use quorate_storage::store::Store;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -105,6 +108,7 @@ pub(crate) struct MembershipThread {
     dir: PathBuf,
     identity: Identity,
     store: Arc<Store>,
+    journal: Arc<SharedJournal>,
     /// Peer TLS with the operator's certificates, if any.
     brought: Option<Tls>,
     around: RuntimeHandles,
@@ -176,7 +180,7 @@ impl MembershipThread {
     pub(crate) fn new(
         config: Arc<Config>,
         started_as: Arc<quorate_node::Config>,
-        (dir, identity, store): (PathBuf, Identity, Arc<Store>),
+        (dir, identity, store, journal): (PathBuf, Identity, Arc<Store>, Arc<SharedJournal>),
         brought: Option<Tls>,
         around: RuntimeHandles,
         (sender, requests): (Sender<Request>, Receiver<Request>),
@@ -188,6 +192,7 @@ impl MembershipThread {
             dir,
             identity,
             store,
+            journal,
             brought,
             around,
             requests,
@@ -263,13 +268,30 @@ impl MembershipThread {
 
     /// Switches to the current format of the directory once `level` rules out a rollback.
     fn note_level(&mut self, level: u32) {
-        if level < CHUNKS_LEVEL {
-            return;
+        if let Err(error) = self.raise_format(level) {
+            tracing::warn!(%error, "cannot raise the format of the data directory");
         }
-        match self.identity.raise_format(&self.dir.join("node.json")) {
-            Ok(()) => self.store.allow_chunks(),
-            Err(error) => tracing::warn!(%error, "cannot update node.json; keeping the old format"),
+    }
+
+    fn raise_format(&mut self, level: u32) -> std::io::Result<()> {
+        // The format demands the journal's root. The identity files' copies come after it, since
+        // they must not outlast a rollback.
+        if level >= ROOT_LEVEL && !self.identity.has_root() && self.keep_root() {
+            self.identity.raise_format(&self.dir, ROOT_FORMAT)?;
+            identity_files::repair(&self.dir)?;
         }
+        if level >= CHUNKS_LEVEL {
+            self.identity.raise_format(&self.dir, CHUNKS_FORMAT)?;
+            self.store.allow_chunks();
+        }
+        Ok(())
+    }
+
+    /// Makes the journal keep a root. Returns false if the disk is full.
+    fn keep_root(&self) -> bool {
+        let kept = self.journal.lock().keep_root(RootDetail::Summary);
+        kept.inspect_err(|error| self.fatal.stop(&format!("the journal failed: {error}")))
+            .unwrap_or(false)
     }
 
     /// Records that databases are in use, so that older releases reject the directory instead of
@@ -278,7 +300,7 @@ impl MembershipThread {
         if std::mem::replace(&mut self.identity.databases, true) {
             return;
         }
-        if let Err(error) = self.identity.save(&self.dir.join("node.json")) {
+        if let Err(error) = self.identity.save(&self.dir) {
             self.identity.databases = false;
             tracing::warn!(
                 %error,
@@ -290,7 +312,7 @@ impl MembershipThread {
 
     fn note_byzantine(&mut self, hosts: bool) {
         if std::mem::replace(&mut self.identity.byzantine, hosts) != hosts
-            && let Err(error) = self.identity.save(&self.dir.join("node.json"))
+            && let Err(error) = self.identity.save(&self.dir)
         {
             tracing::warn!(%error, "cannot record byzantine spaces in node.json");
         }

@@ -151,7 +151,7 @@ impl Restoring {
             journal.prepare().map_err(ServeError::Journal)?;
         }
         journal.mark().map_err(ServeError::Journal)?;
-        identity.save(&self.path.join("node.json")).map_err(failed)?;
+        identity.save(&self.path).map_err(failed)?;
         std::fs::remove_file(self.path.join(RESTORING))
             .and_then(|()| File::open(&self.path)?.sync_all())
             .map_err(failed)?;

@@ -352,7 +352,7 @@ impl Node {
         spawn("catch-up".into(), move || journal::reader::run(&reads, &disk, &homes))?;
         let thread = journal::JournalThread {
             reader: located,
-            journal,
+            journal: Arc::clone(&journal),
             driver: JournalDriver::new(found.replicas.durable, bounds, 0),
             started: Instant::now(),
             requests: journal_requests,
@@ -414,7 +414,7 @@ impl Node {
         let (thread, links) = MembershipThread::new(
             Arc::clone(config),
             Arc::clone(&node_config),
-            (dir.path.clone(), dir.identity.clone(), found.store),
+            (dir.path.clone(), dir.identity.clone(), found.store, journal),
             brought,
             around,
             (membership_sender, membership_requests),

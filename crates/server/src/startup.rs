@@ -1,12 +1,16 @@
-//! Opens and recovers the journal and the store at startup.
+//! Opens and recovers the journal and the store at startup. Both are checked before either changes.
 
 use crate::damage;
 use crate::datadir::DataDir;
 use crate::error::ServeError;
+use quorate_base::ShardId;
 use quorate_client::os::random;
-use quorate_drivers::start::{Opened, Start};
-use quorate_storage::journal::{FileDisk, Journal, JournalError, Options, Recovered};
+use quorate_drivers::start::{Defect, Opened, Start, StartError};
+use quorate_storage::journal::{
+    Contents, Expected, FileDisk, Journal, Options, Recovered, RootDetail, Shortfall,
+};
 use quorate_storage::store::{Store, StoreError, StoreOptions};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -33,82 +37,111 @@ impl Found {
         cache_bytes: u64,
     ) -> Result<Self, ServeError> {
         let mut start = Start::new(config, random().map_err(ServeError::Thread)?);
-        let (mut journal, mut recovered) = read_journal(dir, config, &mut start)?;
+        damage::finish(dir)?;
+        let mut contents = read_journal(dir, start.has_peers())?;
+        let options = StoreOptions { cache_bytes, ..StoreOptions::default() };
+        let is_needed = |shard| {
+            contents.needs_table(shard)
+                && config.starts_with(contents.has_state(shard).unwrap_or(true))
+        };
+        let (store, unreadable) = Store::open_intact(dir.store(), options, &is_needed)?;
+        let plan = start.plan(&mut contents, &store, &unreadable.keys().copied().collect());
+        let plan = plan.map_err(|why| refusal(dir, &contents, &unreadable, why))?;
+
+        let (journal_dir, id) = (dir.journal(), dir.identity.journal);
+        let invalid_roots = contents.invalid_roots().to_vec();
+        let is_intact = contents.damage().is_none();
+        let (mut journal, recovered) = if let Some(rot) = contents.damage() {
+            damage::replace_journal(dir, &contents, rot, &plan)?;
+            open_journal(&journal_dir, id)?
+        } else {
+            contents.open(journal_disk(&journal_dir)?, journal_options(id))?
+        };
+        if dir.identity.has_root() && journal.keep_root(RootDetail::Summary)? {
+            invalid_roots.iter().for_each(|path| damage::log_rewritten(path));
+        }
         let cut_bytes = recovered.report.cut_bytes;
         if cut_bytes > 0 {
             tracing::warn!(cut_bytes, "the journal ended in a torn write, which was truncated");
         }
-        let options = StoreOptions { cache_bytes, ..StoreOptions::default() };
-        let store = read_store(dir, options, &mut start, &mut journal, &mut recovered)?;
-        let replicas = start.open(&mut journal, recovered, &store)?;
-        for (shard, why) in &replicas.lost {
-            tracing::error!(
-                "the log of shard {shard} is corrupt: {why}. This node lost its replica and \
-                 will rebuild it from the other nodes. Check the disk"
-            );
+        if is_intact {
+            plan.write(&mut journal)?;
+            for (shard, defect) in &plan.lost {
+                tracing::error!(
+                    "shard {shard} is damaged: {defect}. This node lost its replica and will \
+                     rebuild it from the other nodes. Check the disk"
+                );
+            }
         }
+        for (shard, error) in &unreadable {
+            damage::set_table_aside(dir, *shard, error)?;
+        }
+        for shard in store.remove_leftovers()? {
+            damage::log_rewritten(&dir.store().join(format!("{shard}/pointer")));
+        }
+        let replicas = start.open(plan, &mut journal, &store)?;
         Ok(Self { store: Arc::new(store), journal, replicas, cut_bytes })
     }
 }
 
-/// Opens a journal, which is created if missing.
+/// Opens a journal, which is created if missing, without regard to its root.
 pub(crate) fn open_journal(
     path: &Path,
     id: u64,
 ) -> Result<(Journal<FileDisk>, Recovered), ServeError> {
+    Ok(Journal::open(journal_disk(path)?, journal_options(id))?)
+}
+
+/// Opens a journal's directory, which is created if missing.
+pub(crate) fn journal_disk(path: &Path) -> Result<FileDisk, ServeError> {
     let doing = "open the journal in";
-    let disk = FileDisk::open(path, true).map_err(|source| ServeError::DataDir {
+    FileDisk::open(path, true).map_err(|source| ServeError::DataDir {
         doing,
         path: path.to_owned(),
         source,
-    })?;
-    let options = Options { id, segment_bytes: SEGMENT_BYTES, prepared_max: SEGMENTS_PREPARED };
-    Ok(Journal::open(disk, options)?)
+    })
 }
 
-fn read_journal(
-    dir: &DataDir,
-    config: &quorate_node::Config,
-    start: &mut Start<'_>,
-) -> Result<(Journal<FileDisk>, Recovered), ServeError> {
-    damage::finish(dir)?;
-    let shards = damage::shards(dir, config)?;
+pub(crate) fn journal_options(id: u64) -> Options {
+    Options { id, segment_bytes: SEGMENT_BYTES, prepared_max: SEGMENTS_PREPARED }
+}
+
+fn read_journal(dir: &DataDir, has_peers: bool) -> Result<Contents, ServeError> {
     // A node that never ran has lost nothing.
     let is_first_start = dir.is_new && dir.identity.replaced_at == 0;
-    let has_begun = !is_first_start && !shards.is_empty();
-    if has_begun && damage::lacks_journal(dir)? {
-        if start.has_peers() {
-            damage::begin_lost(dir, start, &shards)?;
-        } else if dir.belongs.is_some() || !damage::tables(dir)?.is_empty() {
-            // The tables cannot be validated, and may lack acknowledged writes.
-            return Err(ServeError::NoJournal(dir.journal()));
-        }
+    // A member without tables gets its replicas on demand.
+    let has_all_shards = match &dir.belongs {
+        Some(belongs) => belongs.map.version == 0,
+        None => has_peers,
+    };
+    let has_begun = !is_first_start && (has_all_shards || !damage::is_empty(&dir.store())?);
+    if has_begun && !has_peers && damage::is_empty(&dir.journal())? {
+        return Err(ServeError::NoJournal(dir.journal()));
     }
-    match open_journal(&dir.journal(), dir.identity.journal) {
-        Err(ServeError::Journal(JournalError::Rot(rot))) if start.has_peers() => {
-            damage::replace_journal(dir, start, &shards, &rot)?;
-            open_journal(&dir.journal(), dir.identity.journal)
-        }
-        result => result,
-    }
+    let expected = match (dir.identity.has_root(), has_begun) {
+        (true, _) => Expected::Root,
+        (false, true) => Expected::Segments,
+        (false, false) => Expected::Nothing,
+    };
+    Ok(Contents::read(&mut FileDisk::reading(&dir.journal()), expected)?)
 }
 
-fn read_store(
+/// Names the file that keeps the node from starting.
+fn refusal(
     dir: &DataDir,
-    options: StoreOptions,
-    start: &mut Start<'_>,
-    journal: &mut Journal<FileDisk>,
-    recovered: &mut Recovered,
-) -> Result<Store, ServeError> {
-    loop {
-        let (path, what) = match Store::open(dir.store(), options) {
-            Err(StoreError::Damaged { path, what }) if start.has_peers() => (path, what),
-            result => return Ok(result?),
-        };
-        let Some(shard) = damage::shard_of(dir, &path) else {
-            return Err(StoreError::Damaged { path, what }.into());
-        };
-        start.lose(journal, recovered, shard)?;
-        damage::set_table_aside(dir, shard, &what)?;
-    }
+    journal: &Contents,
+    unreadable: &BTreeMap<ShardId, StoreError>,
+    why: StartError,
+) -> ServeError {
+    let StartError::Incomplete { shard, defect } = &why else { return why.into() };
+    let is_table_old = matches!(defect, Defect::Shortfall(Shortfall::Table(_)));
+    let damage = match (unreadable.get(shard), journal.damage()) {
+        (Some(error), _) => format!("a table is damaged: {}", damage::describe(error)),
+        (None, Some(rot)) if !is_table_old => rot.to_string(),
+        (None, _) => {
+            let table = dir.store().join(shard.to_string());
+            format!("{} does not match {}", table.display(), dir.journal().display())
+        }
+    };
+    ServeError::Damaged { damage, why, dir: dir.path.clone() }
 }

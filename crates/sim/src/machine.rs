@@ -11,14 +11,14 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
 use quorate_data::table::Checkpoint;
 use quorate_drivers::membership::MembershipDriver;
-use quorate_drivers::start::{Start, StartError};
+use quorate_drivers::start::{Plan, Start, StartError};
 use quorate_node::cluster::{Change, ClusterMap};
 use quorate_node::process_identity::Starts;
 use quorate_node::status::RuntimeFacts;
-use quorate_node::{Config, ConnId, JobId, Message, WasRead, Worker, WorkerId};
+use quorate_node::{ConnId, JobId, Message, WasRead, Worker, WorkerId};
 use quorate_storage::journal::memory::Fate;
-use quorate_storage::journal::{Journal, JournalError, MemoryDisk, Options, Recovered};
-use std::collections::{BTreeMap, VecDeque};
+use quorate_storage::journal::{Contents, Expected, Journal, MemoryDisk, Options, RootDetail};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The longest that a timer sleeps before the clock is read again.
@@ -358,23 +358,23 @@ impl Machine {
         self.clock.restart(now);
         let config = Arc::new(shape.config(self.id(), self.map.as_ref()));
         let mut start = Start::new(&config, self.prng.next_u64());
-        let (mut journal, mut recovered) = self.open_journal(shape, &config, &mut start, found)?;
+        let mut unreadable = BTreeSet::new();
         let mut contents = std::mem::take(&mut self.tables);
         contents.resize_with(config.map.shards() as usize, Content::default);
         for (shard, content) in (0..).zip(&mut contents) {
             if content.is_damaged() && self.notices_damage {
-                let done = start.lose(&mut journal, &mut recovered, shard);
-                done.map_err(|error| error.to_string())?;
+                unreadable.insert(shard);
                 found.push(format!("the table of shard {shard} is corrupt and was dropped"));
                 *content = Content::default();
             }
         }
         let tables = SimTables::open(contents);
-        let replicas = start.open(&mut journal, recovered, &tables);
-        let replicas = replicas.map_err(|error| error.to_string())?;
-        for (shard, why) in &replicas.lost {
-            found.push(format!("the log of shard {shard} was dropped: {why}"));
-        }
+        let plan = |journal: &mut Contents| start.plan(journal, &tables, &unreadable);
+        let (mut journal, plan) =
+            self.open_journal(shape, plan, found).map_err(|error| error.to_string())?;
+        found.extend(plan.lost.iter().map(|(shard, why)| format!("shard {shard} is lost: {why}")));
+        let replicas =
+            start.open(plan, &mut journal, &tables).map_err(|error| error.to_string())?;
         let mut slots = Vec::new();
         for (id, starts) in (0..shape.workers).zip(replicas.starts) {
             let worker = Worker::new(id, Arc::clone(&config), starts, self.prng.next_u64());
@@ -412,14 +412,13 @@ impl Machine {
         Ok(())
     }
 
-    /// Opens the journal, or replaces it if it is corrupt.
+    /// Plans the start, and opens the journal or, if it is corrupt, its successor.
     fn open_journal(
         &mut self,
         shape: &Shape,
-        config: &Config,
-        start: &mut Start<'_>,
+        plan: impl FnOnce(&mut Contents) -> Result<Plan, StartError>,
         found: &mut Vec<String>,
-    ) -> Result<(Journal<MemoryDisk>, Recovered), String> {
+    ) -> Result<(Journal<MemoryDisk>, Plan), StartError> {
         let options = Options {
             segment_bytes: shape.knobs.segment_bytes,
             prepared_max: journal::SEGMENTS_PREPARED,
@@ -434,29 +433,30 @@ impl Machine {
             found.push("the journal had no data to corrupt".into());
             self.damaged = false;
         }
-        let (journal, recovered) = match Journal::open(disk, options.clone()) {
-            Err(error @ JournalError::Rot(_)) if start.has_peers() => {
-                found.push(format!("the journal was set aside: {error}"));
-                let shards: Vec<ShardId> = (0..config.map.shards()).collect();
-                let another = Journal::open(MemoryDisk::default(), options.clone());
-                let another = another.map_err(StartError::from).and_then(|(mut journal, _)| {
-                    start.begin_lost(&mut journal, &shards)?;
-                    Ok(Journal::open(journal.into_disk(), options)?)
-                });
-                another.map_err(|error| format!("cannot create a new journal: {error}"))?
-            }
-            opened => opened.map_err(|error| format!("cannot open the journal: {error}"))?,
+        let mut contents = Contents::read(&mut disk, Expected::AnyRoot)?;
+        let plan = plan(&mut contents)?;
+        let (mut journal, recovered) = if let Some(rot) = contents.damage() {
+            found.push(format!("the journal was set aside: {rot}"));
+            let mut successor = contents.successor(MemoryDisk::default(), options.clone())?;
+            plan.write(&mut successor)?;
+            disk.replace_segments(successor.into_disk());
+            Journal::open(disk, options)?
+        } else {
+            let (mut journal, recovered) = contents.open(disk, options)?;
+            plan.write(&mut journal)?;
+            (journal, recovered)
         };
+        journal.keep_root(RootDetail::Summary)?;
         let cut_bytes = recovered.report.cut_bytes;
         if cut_bytes > 0 {
             found.push(format!("a torn tail of {cut_bytes} bytes was truncated"));
         }
-        Ok((journal, recovered))
+        Ok((journal, plan))
     }
 }
 
-/// Flips a bit in synced data, and returns false if it finds none suitable. Corruption of the last
-/// frames is excluded, because it cannot be distinguished from a torn tail.
+/// Flips a bit in a segment, truncates it or deletes it. Returns false if it finds none suitable. A
+/// flip in the last frames is excluded, because it cannot be distinguished from a torn tail.
 fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
     const TRIES: usize = 20;
     let mut prng = Prng::new(seed);
@@ -474,9 +474,14 @@ fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
             continue;
         }
         let bit = prng.below(used as u64 * 8);
-        bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
+        let way = prng.below(4);
+        match way {
+            0 => damaged.replace(numbers[nth as usize], None),
+            1 => bytes.truncate((bit / 8) as usize),
+            _ => bytes[(bit / 8) as usize] ^= 1 << (bit % 8),
+        }
         // A bug that accepts a corrupt frame leaves the count unchanged, so that case is kept.
-        let hides = frames(&damaged).is_ok_and(|left| left < all);
+        let hides = way > 1 && frames(&damaged).is_ok_and(|left| left < all);
         if !hides {
             *disk = damaged;
             return true;

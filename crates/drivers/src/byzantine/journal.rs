@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The key is in the journal so that it is lost with the votes: a replica that has forgotten them
-//! cannot sign contradicting ones.
+//! cannot sign contradicting ones. For that reason the journal's root has only its position. Older
+//! releases ignore the root, and it stays true when they append.
 //!
 //! A replica that fetches a block again cuts off the later ones by writing it. Their certificates
 //! are still valid, and they may be the last copies, so recovery reads them back.
@@ -17,7 +18,8 @@ use quorate_byzantine::{Frame, Record as SpaceRecord, Restored, last_entry_of};
 use quorate_data::table::Table;
 use quorate_log::{Body, Entry, Record};
 use quorate_storage::journal::{
-    Disk, Journal, JournalError, Options, Recovered, RecoveredShard, SEGMENT_BYTES_MIN,
+    Contents, Disk, Expected, Journal, JournalError, Options, Recovered, RecoveredShard,
+    RootDetail, SEGMENT_BYTES_MIN,
 };
 use std::sync::Arc;
 
@@ -48,19 +50,24 @@ impl<D: Disk> SpaceJournal<D> {
 
     /// Recovers the journal, and returns it with the private key and the replica's state.
     pub fn open(
-        disk: D,
+        mut disk: D,
         segment_bytes: u64,
         table: Box<dyn Fn() -> Box<dyn Table> + Send>,
     ) -> Result<(Self, [u8; 32], Restored), String> {
         let options = Options { segment_bytes, prepared_max: 2, id: 0 };
-        let (journal, recovered) = Journal::open(disk, options).map_err(|error| match error {
-            JournalError::Rot(_) => "its journal is corrupt, so its key must be replaced".into(),
+        let contents = Contents::read(&mut disk, Expected::AnyRoot);
+        let opened = contents.and_then(|contents| contents.open(disk, options));
+        let (mut journal, recovered) = opened.map_err(|error| match error {
+            JournalError::Rot(rot) => {
+                format!("its journal is corrupt, so its key must be replaced ({rot})")
+            }
             error => error.to_string(),
         })?;
         let key =
             recovered.shards.get(&KEY).ok_or("its journal is lost, so its key must be replaced")?;
         let key = key.state.strip_prefix(&[FORMAT]).and_then(|seed| seed.try_into().ok());
         let key = key.ok_or("a newer release has written its journal")?;
+        journal.keep_root(RootDetail::Position).map_err(|error| error.to_string())?;
         // Trimming ignores these until they are written again. It follows a flush, and so a sync.
         let cut_off = recovered.cut_off.get(&BLOCKS).into_iter().flatten();
         let buffered = cut_off.map(|it| Record { shard: BLOCKS, body: Body::Entry(it.clone()) });
@@ -70,10 +77,10 @@ impl<D: Disk> SpaceJournal<D> {
 
     /// Returns the replica's state without changing any file.
     pub fn inspect(
-        disk: D,
+        mut disk: D,
         table: Box<dyn Fn() -> Box<dyn Table> + Send>,
     ) -> Result<Restored, JournalError> {
-        Ok(restored(Journal::inspect(disk)?, table))
+        Ok(restored(Contents::read(&mut disk, Expected::AnyRoot)?.into_intact()?, table))
     }
 
     /// Buffers a frame.
@@ -166,6 +173,26 @@ mod tests {
             assert_eq!(versions(restored), [3, 3, 3, 2, 2, 2, 1, 1]);
             journal.write(true).unwrap();
             journal.trim(1).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_replica_does_not_start_without_its_latest_votes() {
+        let disk = SpaceJournal::create(MemoryDisk::default(), 1, &[7; 32]).unwrap();
+        let (mut journal, ..) = open(disk).unwrap();
+        for vote in 1..4 {
+            let records = vec![SpaceRecord::State(vec![vote])];
+            journal.push(Frame { ticket: 1, records, sync: true });
+            journal.write(true).unwrap();
+        }
+        let mut disk = journal.journal.into_disk();
+        assert!(!disk.root_mut(0).windows(32).any(|bytes| bytes == [7; 32]), "the key is copied");
+        let newest = *disk.numbers().last().unwrap();
+        let start = disk.bytes_mut(newest).unwrap()[..4096].to_vec();
+        for left in [None, Some(start)] {
+            let mut disk = disk.clone();
+            disk.replace(newest, left);
+            assert!(open(disk).err().unwrap().contains("its key must be replaced"));
         }
     }
 

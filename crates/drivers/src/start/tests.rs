@@ -1,9 +1,11 @@
 use super::*;
 use quorate_data::table::{NoTable, Table};
-use quorate_node::cluster::ClusterMap;
+use quorate_log::Entry;
+use quorate_node::cluster::Space;
+use quorate_node::cluster::replica_sets::ReplicaSet;
 use quorate_node::config::Cluster;
 use quorate_node::{Durability, testing::Node};
-use quorate_storage::journal::{MemoryDisk, Options};
+use quorate_storage::journal::{BLOCK_BYTES, Expected, MemoryDisk, Options, RootDetail};
 use std::cell::RefCell;
 
 /// Empty tables, and which of them were dropped.
@@ -45,49 +47,125 @@ fn of_three() -> Cluster {
     Cluster { node: 1, nodes: vec![1, 2, 3], map: None }
 }
 
-fn open(disk: MemoryDisk) -> (Journal<MemoryDisk>, Recovered) {
-    let options = Options { segment_bytes: 64 << 10, prepared_max: 1, id: 1 };
-    Journal::open(disk, options).unwrap()
+const OPTIONS: Options = Options { segment_bytes: 64 << 10, prepared_max: 1, id: 1 };
+
+/// Returns a journal with a root, to which `write` has appended.
+fn written(write: impl FnOnce(&mut Journal<MemoryDisk>)) -> MemoryDisk {
+    let (mut journal, _) = Journal::open(MemoryDisk::default(), OPTIONS).unwrap();
+    journal.keep_root(RootDetail::Summary).unwrap();
+    write(&mut journal);
+    journal.into_disk()
 }
 
-/// Returns a journal in which the state of shard 1 is malformed.
-fn damaged() -> MemoryDisk {
-    let (mut journal, _) = open(MemoryDisk::default());
-    journal.append(&[Record { shard: 1, body: Body::State(vec![0xff; 3]) }], true).unwrap();
-    journal.into_disk()
+fn append(journal: &mut Journal<MemoryDisk>, shard: ShardId, body: Body) {
+    journal.append(&[Record { shard, body }], true).unwrap();
+}
+
+fn entry(index: Index) -> Body {
+    Body::Entry(Entry { term: 1, index, payload: vec![].into() })
+}
+
+/// Starts a node as a runtime does. Returns the lost replicas and each replica's last index.
+fn start(
+    config: &Config,
+    disk: &mut MemoryDisk,
+    tables: &Empty,
+    unreadable: &[ShardId],
+) -> Result<(Vec<(ShardId, Defect)>, Vec<Index>), StartError> {
+    let mut start = Start::new(config, 1);
+    let mut contents = Contents::read(disk, Expected::Root)?;
+    let plan = start.plan(&mut contents, tables, &unreadable.iter().copied().collect())?;
+    let mut journal = if contents.damage().is_some() {
+        let mut successor = contents.successor(MemoryDisk::default(), OPTIONS)?;
+        plan.write(&mut successor)?;
+        disk.replace_segments(successor.into_disk());
+        Journal::open(disk, OPTIONS)?.0
+    } else {
+        let (mut journal, _) = contents.open(disk, OPTIONS)?;
+        plan.write(&mut journal)?;
+        journal
+    };
+    let lost = plan.lost.clone();
+    let opened = start.open(plan, &mut journal, tables)?;
+    Ok((lost, opened.starts[0].iter().map(|start| start.log.last_index()).collect()))
+}
+
+fn refusal(config: &Config, mut disk: MemoryDisk) -> (ShardId, Defect) {
+    let (tables, operations) = (Empty::default(), disk.operations);
+    let Err(StartError::Incomplete { shard, defect }) = start(config, &mut disk, &tables, &[])
+    else {
+        panic!("the node starts")
+    };
+    assert!(tables.0.borrow().is_empty() && disk.operations == operations, "something changed");
+    (shard, defect)
+}
+
+fn malformed_state() -> MemoryDisk {
+    written(|journal| append(journal, 1, Body::State(vec![0xff; 3])))
 }
 
 #[test]
 fn a_standalone_node_rejects_a_corrupt_log() {
-    let (config, tables) = (config(None), Empty::default());
-    let (mut journal, recovered) = open(damaged());
-    let error = Start::new(&config, 1).open(&mut journal, recovered, &tables).err();
-    assert!(matches!(error, Some(StartError::Restore { shard: 1, .. })), "{error:?}");
-    assert!(tables.0.borrow().is_empty());
+    assert_eq!(refusal(&config(None), malformed_state()), (1, Defect::Log(RestoreError::State)));
 }
 
 #[test]
 fn a_corrupt_log_in_a_cluster_durably_marks_its_replica_lost() {
-    let (config, tables) = (config(Some(of_three())), Empty::default());
-    let (mut journal, recovered) = open(damaged());
-    let opened = Start::new(&config, 1).open(&mut journal, recovered, &tables).unwrap();
-    assert_eq!(opened.lost, [(1, RestoreError::State)]);
-    assert_eq!((opened.starts[0].len(), &*tables.0.borrow()), (2, &vec![1]));
+    let (config, tables, mut disk) =
+        (config(Some(of_three())), Empty::default(), malformed_state());
+    let (lost, replicas) = start(&config, &mut disk, &tables, &[]).unwrap();
+    assert_eq!(lost, [(1, Defect::Log(RestoreError::State))]);
+    assert_eq!((replicas.len(), &*tables.0.borrow()), (2, &vec![1]));
     // The loss is durable, so the next start finds nothing wrong.
-    let (mut journal, recovered) = open(journal.into_disk());
-    let opened = Start::new(&config, 1).open(&mut journal, recovered, &tables).unwrap();
-    assert!(opened.lost.is_empty());
+    assert_eq!(start(&config, &mut disk, &tables, &[]).unwrap().0, []);
 }
 
 #[test]
 fn a_damaged_table_makes_no_replica_where_there_was_none() {
     let map = ClusterMap { version: 7, ..ClusterMap::default() };
     let cluster = Cluster { map: Some(Box::new(map)), ..of_three() };
-    let (config, tables) = (config(Some(cluster)), Empty::default());
-    let (mut journal, mut recovered) = open(MemoryDisk::default());
-    let mut start = Start::new(&config, 1);
-    start.lose(&mut journal, &mut recovered, 0).unwrap();
-    let opened = start.open(&mut journal, recovered, &tables).unwrap();
-    assert!(opened.starts[0].is_empty() && open(journal.into_disk()).1.shards.is_empty());
+    let (config, tables, mut disk) = (config(Some(cluster)), Empty::default(), written(|_| {}));
+    assert_eq!(start(&config, &mut disk, &tables, &[0]).unwrap(), (vec![], vec![]));
+    assert!(Journal::open(disk, OPTIONS).unwrap().1.shards.is_empty());
     assert_eq!(*tables.0.borrow(), [0, 1], "leftover tables are dropped");
+}
+
+#[test]
+fn a_missing_table_is_not_taken_for_an_empty_one() {
+    let mut disk = written(|journal| journal.require_tables([(1, 9)]).unwrap());
+    let missing = (1, Defect::Shortfall(Shortfall::Table(9)));
+    assert_eq!(refusal(&config(None), disk.clone()), missing);
+    let (config, tables) = (config(Some(of_three())), Empty::default());
+    assert_eq!(start(&config, &mut disk, &tables, &[]).unwrap().0, [missing]);
+    assert_eq!(start(&config, &mut disk, &tables, &[]).unwrap().0, []);
+}
+
+#[test]
+fn a_corrupt_frame_costs_only_the_replica_that_needs_it() {
+    let mut disk = written(|journal| {
+        (1..=3).for_each(|index| append(journal, 1, entry(index)));
+        journal.mark().unwrap();
+    });
+    disk.bytes_mut(1).unwrap()[2 * BLOCK_BYTES + 81] ^= 1;
+    let gap = (1, Defect::Shortfall(Shortfall::Entries(2)));
+    assert_eq!(refusal(&config(None), disk.clone()), gap);
+    let (config, tables) = (config(Some(of_three())), Empty::default());
+    assert_eq!(start(&config, &mut disk, &tables, &[]).unwrap(), (vec![gap], vec![0, 1]));
+    assert_eq!(start(&config, &mut disk, &tables, &[]).unwrap(), (vec![], vec![0, 1]));
+    assert!(tables.0.borrow().is_empty());
+}
+
+#[test]
+fn a_member_does_not_give_up_the_only_replica_of_a_shard() {
+    let mut disk = written(|journal| append(journal, 0, entry(1)));
+    disk.replace(1, None);
+    let member = |replicas, copies: &[(ShardId, ReplicaSet)]| {
+        let spaces = vec![Space { shards: 2, replicas, ..Space::default() }];
+        let copies = copies.iter().cloned().collect();
+        let map = ClusterMap { version: 7, meta: 2, spaces, copies, ..ClusterMap::default() };
+        config(Some(Cluster { map: Some(Box::new(map)), ..of_three() }))
+    };
+    assert_eq!(refusal(&member(1, &[]), disk.clone()).0, 0);
+    assert_eq!(refusal(&member(3, &[(1, ReplicaSet::of_first(1))]), disk.clone()).0, 1);
+    assert_eq!(start(&member(3, &[]), &mut disk, &Empty::default(), &[]).unwrap().0.len(), 2);
 }

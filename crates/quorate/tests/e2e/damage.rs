@@ -3,6 +3,8 @@
 //! A torn tail is truncated and logged. Corruption that a crash cannot explain fails the start with
 //! its location, and the file is left unchanged for repair.
 
+mod every_file;
+
 use crate::support::journal::{self, BLOCK_BYTES, BODY_AT, Frame, flip};
 use crate::support::node::run_to_end;
 use crate::support::{Node, free_address};
@@ -26,14 +28,25 @@ fn written() -> TempDir {
     let mut node = Node::start(data.path(), &["--workers", "2"]);
     let mut client = node.client();
     for n in 0..KEYS {
+        if n == KEYS - 1 {
+            copy_root(data.path(), "", ".before");
+        }
         assert_eq!(client.call(&["SET", &format!("k{n}"), &n.to_string()]).bytes(), b"OK");
     }
     node.kill();
     data
 }
 
-/// Erases the frames after the last data frame, and returns that frame.
+fn copy_root(data: &Path, from: &str, to: &str) {
+    for copy in [1, 2] {
+        let path = |suffix| data.join(format!("root/journal.{copy}{suffix}"));
+        std::fs::copy(path(from), path(to)).expect("a file of ours");
+    }
+}
+
+/// Erases every proof that the last data frame was synced, and returns that frame.
 fn cut_behind_data(data: &Path) -> Frame {
+    copy_root(data, ".before", "");
     let all = frames(data);
     let last = all.iter().rfind(|f| f.body_bytes > 0).expect("there is data").clone();
     for frame in all.iter().filter(|f| f.sequence > last.sequence) {
@@ -80,12 +93,13 @@ fn a_torn_last_frame_is_truncated_and_logged() {
 }
 
 #[test]
-fn a_last_frame_that_is_too_short_is_cut() {
+fn a_segment_that_ends_within_a_frame_is_refused() {
     let data = written();
     let last = cut_behind_data(data.path());
     let file = File::options().write(true).open(&last.path).expect("a segment");
     file.set_len(last.offset + BODY_AT as u64 + 3).expect("a file of ours");
-    assert_there(data.path(), 1);
+    let exit = run_to_end(free_address(), data.path(), &["--workers", "2"]);
+    assert!(exit.stderr.contains("the segment is truncated"), "{exit:?}");
 }
 
 #[test]
@@ -143,7 +157,7 @@ fn a_segment_that_is_missing_is_refused_by_its_name() {
         let entries = std::fs::read_dir(data.path().join("journal")).expect("a journal");
         entries.map(|e| e.expect("a readable directory").path()).collect::<BTreeSet<_>>()
     };
-    for missing in [0, used.len() / 2, used.len() - 2] {
+    for missing in [0, used.len() / 2, used.len() - 2, used.len() - 1] {
         let path = used.iter().nth(missing).expect("it is one of them");
         let aside = data.path().join("aside");
         std::fs::rename(path, &aside).expect("a file of ours");

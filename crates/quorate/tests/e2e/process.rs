@@ -225,9 +225,9 @@ fn spaces_stay_as_the_data_was_written() {
 }
 
 #[test]
-fn a_directory_that_lost_its_identity_is_refused() {
+fn a_directory_that_lost_its_only_identity_is_refused() {
     let data = directory();
-    let mut node = Node::start(data.path(), &[]);
+    let mut node = Node::start(data.path(), &["--level", "16"]);
     assert_eq!(node.client().line("SET a 1").bytes(), b"OK");
     assert!(node.terminate().status.success());
     let identity = data.path().join("node.json");
@@ -238,6 +238,8 @@ fn a_directory_that_lost_its_identity_is_refused() {
     refused(data.path(), &[], &["node.json", "restore"]);
     std::fs::write(&identity, text.replace("\"format\": 2", "\"format\": 999")).expect("ours");
     refused(data.path(), &[], &["node.json", "999"]);
+    std::fs::write(&identity, text.replace("\"id\": 0", "\"id\": 1")).expect("ours");
+    refused(data.path(), &[], &["node.json", "restore"]);
     std::fs::write(&identity, &text).expect("a directory of ours");
     assert_eq!(Node::start(data.path(), &[]).client().line("GET a").bytes(), b"1");
 }

@@ -88,8 +88,11 @@ impl Drop for Joined {
 
 /// Moves a corrupt table to `damaged`, and starts with an empty one.
 fn open_store(path: &Path, damaged: &Path) -> Result<Store, String> {
-    let mut opened = Store::open(path, STORE_OPTIONS);
-    if let Err(StoreError::Damaged { what, .. }) = &opened {
+    // The only table is never dropped, so it is needed even if its pointer is gone.
+    let opened = Store::open_intact(path, STORE_OPTIONS, &|_| true);
+    let (store, unreadable) = opened.map_err(|error| error.to_string())?;
+    if let Some(StoreError::Damaged { what, .. }) = unreadable.values().next() {
+        drop(store);
         tracing::error!(path = %path.display(), "setting a corrupt table aside: {what}");
         // While an earlier one exists, its successor has no data.
         let moved = if damaged.exists() {
@@ -99,9 +102,10 @@ fn open_store(path: &Path, damaged: &Path) -> Result<Store, String> {
                 .and_then(|()| durable::sync_dir(&path.with_file_name("")))
         };
         moved.map_err(|error| format!("cannot move its corrupt table: {error}"))?;
-        opened = Store::open(path, STORE_OPTIONS);
+        return Store::open(path, STORE_OPTIONS).map_err(|error| error.to_string());
     }
-    opened.map_err(|error| error.to_string())
+    store.remove_leftovers().map_err(|error| error.to_string())?;
+    Ok(store)
 }
 
 /// Starts a thread whose failure stops the space.

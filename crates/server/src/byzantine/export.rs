@@ -134,9 +134,8 @@ fn read_journal(path: &Path, store: Arc<Store>, block: Option<Index>) -> Result<
     let checkpoint = store.table(0).mark().applied;
     let table = move || store.table(0);
     let read = if path.is_dir() {
-        FileDisk::open(path, false).map_err(|error| error.to_string()).and_then(|disk| {
-            SpaceJournal::inspect(disk, Box::new(table.clone())).map_err(|error| error.to_string())
-        })
+        SpaceJournal::inspect(FileDisk::reading(path), Box::new(table.clone()))
+            .map_err(|error| error.to_string())
     } else {
         Err("it is missing".into())
     };

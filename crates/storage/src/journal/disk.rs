@@ -16,8 +16,7 @@ use std::path::{Path, PathBuf};
 /// On a full disk a call fails with [`io::ErrorKind::StorageFull`] or `QuotaExceeded`, changes
 /// nothing but the blocks it was to write, and may be retried. No other failure uses these kinds.
 pub trait Disk {
-    /// Returns the number and byte length of every segment, in any order. Removes the leftovers of
-    /// an interrupted [`Disk::create`].
+    /// Returns the number and byte length of every segment, in any order.
     fn list(&mut self) -> io::Result<Vec<(u64, u64)>>;
 
     /// Creates or replaces a segment of `bytes` zeros. Later writes to it cannot run out of space,
@@ -50,6 +49,15 @@ pub trait Disk {
 
     /// Returns the segment's path, for messages.
     fn path(&self, number: u64) -> PathBuf;
+
+    /// Returns a copy of the root.
+    fn read_root(&self, copy: usize) -> io::Result<Vec<u8>>;
+
+    /// Overwrites the start of a copy of the root, which is created if missing. This is not atomic.
+    fn write_root(&mut self, copy: usize, bytes: &[u8], sync: bool) -> io::Result<()>;
+
+    /// Returns the path of a copy of the root, for messages.
+    fn root_path(&self, copy: usize) -> PathBuf;
 }
 
 /// A disk that outlives the journal on it.
@@ -93,9 +101,22 @@ impl<D: Disk> Disk for &mut D {
     fn path(&self, number: u64) -> PathBuf {
         (**self).path(number)
     }
+
+    fn read_root(&self, copy: usize) -> io::Result<Vec<u8>> {
+        (**self).read_root(copy)
+    }
+
+    fn write_root(&mut self, copy: usize, bytes: &[u8], sync: bool) -> io::Result<()> {
+        (**self).write_root(copy, bytes, sync)
+    }
+
+    fn root_path(&self, copy: usize) -> PathBuf {
+        (**self).root_path(copy)
+    }
 }
 
-/// Segments as files `<number, 16 hex digits>.journal` of one directory.
+/// Segments as files `<number, 16 hex digits>.journal` of one directory. The root is kept beside it,
+/// as `root/journal.1` and `root/journal.2`, so that it outlasts the directory's replacement.
 #[derive(Debug)]
 pub struct FileDisk {
     directory: PathBuf,
@@ -113,6 +134,9 @@ struct OpenSegment {
     direct: Option<File>,
 }
 
+/// The directory of the root's copies, a sibling of the journal's.
+pub const ROOT_DIRECTORY: &str = "root";
+
 const SUFFIX: &str = ".journal";
 const UNFINISHED: &str = "unfinished.tmp";
 const ZEROS_BYTES: usize = 1024 * 1024;
@@ -125,16 +149,23 @@ impl FileDisk {
     /// the system supports it; otherwise they are a write and a [`File::sync_data`].
     pub fn open(directory: &Path, direct: bool) -> io::Result<Self> {
         durable::create_dir_all(directory)?;
-        let mut disk = Self { directory: directory.to_owned(), direct: false, open: None };
+        let mut disk = Self::reading(directory);
+        // An interrupted `create` may have left this file; the next one overwrites it.
+        let _ = fs::remove_file(directory.join(UNFINISHED));
         disk.direct = direct && disk.direct_works();
         // Recovery relies on directory entries that a crash may have left unsynced.
         disk.sync_directory()?;
         Ok(disk)
     }
 
+    /// Returns a handle for reading `directory`, which need not exist.
+    pub fn reading(directory: &Path) -> Self {
+        Self { directory: directory.to_owned(), direct: false, open: None }
+    }
+
     /// Returns another handle to the directory, for a thread that only reads.
     pub fn reader(&self) -> Self {
-        Self { directory: self.directory.clone(), direct: false, open: None }
+        Self::reading(&self.directory)
     }
 
     /// Whether synced writes use direct I/O.
@@ -149,7 +180,7 @@ impl FileDisk {
         let block = &block[block.as_ptr().align_offset(BLOCK_BYTES)..][..BLOCK_BYTES];
         let file = open_direct(OpenOptions::new().create(true).truncate(true), &path);
         let works = file.and_then(|file| file.write_all_at(block, 0)).is_ok();
-        // If this fails, `list` removes the file.
+        // If this fails, the next `create` overwrites the file.
         let _ = fs::remove_file(&path);
         works
     }
@@ -182,13 +213,14 @@ fn not_to_retry(error: io::Error) -> io::Error {
 impl Disk for FileDisk {
     fn list(&mut self) -> io::Result<Vec<(u64, u64)>> {
         let mut segments = Vec::new();
-        for entry in fs::read_dir(&self.directory)? {
+        let entries = match fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(segments),
+            entries => entries?,
+        };
+        for entry in entries {
             let entry = entry?;
             let name = entry.file_name();
             let Some(name) = name.to_str() else { continue };
-            if name == UNFINISHED {
-                fs::remove_file(entry.path())?;
-            }
             let digits = name.strip_suffix(SUFFIX).filter(|digits| digits.len() == 16);
             if let Some(number) = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
                 segments.push((number, entry.metadata()?.len()));
@@ -253,6 +285,31 @@ impl Disk for FileDisk {
 
     fn path(&self, number: u64) -> PathBuf {
         self.directory.join(format!("{number:016x}{SUFFIX}"))
+    }
+
+    fn read_root(&self, copy: usize) -> io::Result<Vec<u8>> {
+        fs::read(self.root_path(copy))
+    }
+
+    fn write_root(&mut self, copy: usize, bytes: &[u8], sync: bool) -> io::Result<()> {
+        let path = self.root_path(copy);
+        let file = match OpenOptions::new().write(true).open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let directory = path.parent().expect("a file has a directory");
+                durable::create_dir_all(directory)?;
+                let file = File::create(&path)?;
+                durable::sync_dir(directory).map_err(not_to_retry)?;
+                file
+            }
+            file => file?,
+        };
+        file.write_all_at(bytes, 0)?;
+        // Every write replaces the whole root, so a sync that found the disk full may be retried.
+        if sync { file.sync_data() } else { Ok(()) }
+    }
+
+    fn root_path(&self, copy: usize) -> PathBuf {
+        self.directory.with_file_name(ROOT_DIRECTORY).join(format!("journal.{}", copy + 1))
     }
 }
 

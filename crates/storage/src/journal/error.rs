@@ -33,7 +33,7 @@ pub enum JournalError {
         needed_bytes: u64,
     },
     /// Synced data is corrupt or missing.
-    #[error("{0}")]
+    #[error("{0}. Nothing was changed")]
     Rot(Box<Rot>),
     /// A newer release wrote the journal.
     #[error(
@@ -86,27 +86,20 @@ impl fmt::Display for Rot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "synced data of the journal is damaged: {} at byte {}, sequence {}: {}; affected: ",
+            "synced data of the journal is damaged: {} at byte {}, sequence {}: {}",
             self.path.display(),
             self.offset,
             self.sequence,
             self.what
         )?;
-        if self.lost.is_empty() {
-            write!(f, "unknown shards")?;
-        }
         for (i, lost) in self.lost.iter().enumerate() {
-            let comma = if i == 0 { "" } else { ", " };
+            let comma = if i == 0 { "; affected: " } else { ", " };
             match (lost.first, lost.last) {
                 (0, _) => write!(f, "{comma}shard {} state", lost.shard)?,
                 (a, b) if a == b => write!(f, "{comma}shard {} index {a}", lost.shard)?,
                 (a, b) => write!(f, "{comma}shard {} indexes {a} to {b}", lost.shard)?,
             }
         }
-        write!(
-            f,
-            ". Nothing was changed. Keep a copy of the files, then restore this node from a \
-             backup or let it refetch its shards from its replicas"
-        )
+        Ok(())
     }
 }

@@ -15,7 +15,7 @@
 //! 48  body len   4
 //! 52  items      4
 //! 56  kind       1  0 records, 1 start of a segment
-//! 57  zero       7
+//! 57  length     7  of its segment; 0 in frames of releases that do not check it
 //! 64  body sum   8  XXH3-64 of the body
 //! 72  header sum 8  XXH3-64 of bytes 0..72
 //! 80  body          items, one after the other:
@@ -53,7 +53,7 @@ const ITEM_TRIMMED: u8 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The records of one append; none in a frame that only carries mark and oldest.
+    /// The records of one append; none in a mark, and only trim indexes in a trim's frame.
     Records,
     /// The first frame of a segment: every shard's latest state and trim index.
     Start,
@@ -64,6 +64,8 @@ pub(crate) enum Kind {
 pub(crate) struct Header {
     pub(crate) journal: u64,
     pub(crate) segment: u64,
+    /// The segment's length; 0: unknown.
+    pub(crate) segment_bytes: u64,
     pub(crate) sequence: u64,
     pub(crate) mark: u64,
     pub(crate) oldest: u64,
@@ -90,6 +92,7 @@ impl Found {
         let header = Header {
             journal: reader.u64()?,
             segment: reader.u64()?,
+            segment_bytes: 0,
             sequence: reader.u64()?,
             mark: reader.u64()?,
             oldest: reader.u64()?,
@@ -97,16 +100,16 @@ impl Found {
         };
         let body_bytes = reader.u32()? as usize;
         let items = reader.u32()?;
-        let kind = match reader.u8()? {
+        let kind_and_length = reader.u64()?;
+        let kind = match kind_and_length & 0xff {
             0 => Kind::Records,
             1 => Kind::Start,
             _ => return None,
         };
-        reader.take(7)?;
         let body_sum = reader.u64()?;
         let intact = version == VERSION.to_le_bytes()
             && reader.u64()? == checksum(&block[..HEADER_BYTES - 8]);
-        let header = Header { kind, ..header };
+        let header = Header { kind, segment_bytes: kind_and_length >> 8, ..header };
         intact.then_some(Self { header, body_bytes, body_sum, items })
     }
 
@@ -264,7 +267,7 @@ impl FrameBuffer {
         head[48..52].copy_from_slice(&body_bytes.to_le_bytes());
         head[52..56].copy_from_slice(&self.items.to_le_bytes());
         head[56] = u8::from(header.kind == Kind::Start);
-        head[57..64].fill(0);
+        head[57..64].copy_from_slice(&header.segment_bytes.to_le_bytes()[..7]);
         head[64..72].copy_from_slice(&checksum(body).to_le_bytes());
         let sum = checksum(&head[..HEADER_BYTES - 8]);
         head[72..80].copy_from_slice(&sum.to_le_bytes());
@@ -285,8 +288,15 @@ mod tests {
             Item::State { shard: u32::MAX, state: b"vote" },
             Item::Trimmed { shard: 0, index: u64::MAX },
         ];
-        let header =
-            Header { journal: 1, segment: 2, sequence: 3, mark: 2, oldest: 1, kind: Kind::Start };
+        let header = Header {
+            journal: 1,
+            segment: 2,
+            segment_bytes: 1 << 33,
+            sequence: 3,
+            mark: 2,
+            oldest: 1,
+            kind: Kind::Start,
+        };
         let mut buffer = FrameBuffer::default();
         for _ in 0..2 {
             let bytes = buffer.fill(items.iter().copied());
@@ -307,8 +317,15 @@ mod tests {
     fn a_newer_version_is_recognised_but_not_read() {
         let mut buffer = FrameBuffer::default();
         buffer.fill(std::iter::empty());
-        let header =
-            Header { journal: 0, segment: 0, sequence: 0, mark: 0, oldest: 0, kind: Kind::Start };
+        let header = Header {
+            journal: 0,
+            segment: 0,
+            segment_bytes: 0,
+            sequence: 0,
+            mark: 0,
+            oldest: 0,
+            kind: Kind::Start,
+        };
         let mut frame = buffer.finish(&header).to_vec();
         frame[6] = 9;
         assert_eq!(stated_version(&frame), None);

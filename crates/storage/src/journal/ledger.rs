@@ -7,7 +7,8 @@
 //! new records.
 
 use super::frame::Item;
-use quorate_base::{Index, ShardId};
+use super::root::Summary;
+use quorate_base::{Index, ShardId, Term};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Shards in one journal, so that a segment's start frame fits the frame limit.
@@ -34,9 +35,10 @@ struct Known {
     state: Vec<u8>,
     /// The index of the latest entry; 0: none.
     last: Index,
+    last_term: Term,
     /// The segment that holds it.
     last_in: u64,
-    /// The durable index last reported to trim.
+    /// The shard's table must contain the entries up to this index.
     trimmed: Index,
 }
 
@@ -76,7 +78,7 @@ impl Ledger {
     #[inline]
     pub(crate) fn note(&mut self, item: &Item<'_>) {
         match *item {
-            Item::Entry { shard, index, .. } => self.note_entry(shard, index),
+            Item::Entry { shard, term, index, .. } => self.note_entry(shard, term, index),
             Item::State { shard, state: [] } => self.forget(shard),
             Item::State { shard, state } => {
                 let known = self.known(shard);
@@ -88,12 +90,12 @@ impl Ledger {
     }
 
     #[inline]
-    fn note_entry(&mut self, shard: ShardId, index: Index) {
+    fn note_entry(&mut self, shard: ShardId, term: Term, index: Index) {
         let current = self.segments.back().expect("an entry lies in a segment").number;
         let known = self.known(shard);
         let replaces = index <= known.last;
         let first_here = known.last_in != current;
-        known.last = index;
+        (known.last, known.last_term) = (index, term);
         known.last_in = current;
         known.trimmed = known.trimmed.min(index.saturating_sub(1));
         let trimmed = known.trimmed;
@@ -139,6 +141,34 @@ impl Ledger {
         self.shards.get(&shard).map_or(0, |known| known.last)
     }
 
+    /// Whether the shard has a state.
+    pub(crate) fn has_state(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_some_and(|known| !known.state.is_empty())
+    }
+
+    /// Whether the journal could not tell that a table at index `durable` is missing, or demands more
+    /// of it.
+    pub(crate) fn misjudges(&self, shard: ShardId, durable: Index) -> bool {
+        let (last, trimmed) = self.shards.get(&shard).map_or((0, 0), |it| (it.last, it.trimmed));
+        durable < trimmed || durable > last.max(trimmed)
+    }
+
+    /// Returns the index up to which each table must contain its shard.
+    pub(crate) fn required(&self) -> impl Iterator<Item = (ShardId, Index)> + Clone {
+        let shards = self.shards.iter().map(|(&shard, known)| (shard, known.trimmed));
+        shards.filter(|(_, index)| *index > 0)
+    }
+
+    /// Returns the shards' part of the root.
+    pub(crate) fn summary(&self) -> BTreeMap<ShardId, Summary> {
+        let summary = |known: &Known| Summary {
+            state: known.state.clone(),
+            required: known.trimmed,
+            last: (known.last, known.last_term),
+        };
+        self.shards.iter().map(|(&shard, known)| (shard, summary(known))).collect()
+    }
+
     /// Returns the items of a new segment's start frame.
     pub(crate) fn start_items(&self) -> impl Iterator<Item = Item<'_>> + Clone {
         self.shards.iter().flat_map(|(&shard, known)| {
@@ -179,7 +209,9 @@ impl Ledger {
         assert!(self.segments.len() > 1, "the current segment stays");
         let segment = self.segments.pop_front().expect("checked above");
         let oldest = self.oldest().expect("the current segment stays");
-        self.shards.retain(|_, known| !known.state.is_empty() || known.last_in >= oldest);
+        self.shards.retain(|_, known| {
+            !known.state.is_empty() || known.trimmed > 0 || known.last_in >= oldest
+        });
         segment
     }
 

@@ -5,6 +5,7 @@
 
 use super::disk::Disk;
 use super::frame::BLOCK_BYTES;
+use super::root::ROOT_COPIES;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ pub enum Fate {
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     segments: BTreeMap<u64, Segment>,
+    roots: [Segment; ROOT_COPIES],
     /// The limit on the total size of the segments; 0 for none.
     pub capacity_bytes: u64,
     /// The number of mutating operations (create, recycle, remove, write, sync) so far.
@@ -48,8 +50,8 @@ struct Segment {
 impl MemoryDisk {
     /// Returns the disk after a power failure. `fate` is called for each unsynced sector.
     pub fn crash(&self, mut fate: impl FnMut() -> Fate) -> Self {
-        let mut segments = self.segments.clone();
-        for segment in segments.values_mut() {
+        let (mut segments, mut roots) = (self.segments.clone(), self.roots.clone());
+        for segment in segments.values_mut().chain(&mut roots) {
             for (sector, old) in std::mem::take(&mut segment.unsynced) {
                 let now = &mut segment.bytes[sector * SECTOR_BYTES..][..old.len()];
                 let kept = match fate() {
@@ -60,7 +62,7 @@ impl MemoryDisk {
                 now[kept..].copy_from_slice(&old[kept..]);
             }
         }
-        Self { segments, operations: 0, fail_at: 0, ..*self }
+        Self { segments, roots, operations: 0, fail_at: 0, ..*self }
     }
 
     /// Returns the segment numbers.
@@ -86,6 +88,17 @@ impl MemoryDisk {
             }
             None => drop(self.segments.remove(&number)),
         }
+    }
+
+    /// Returns a copy of the root for corruption; it is empty if it was never written.
+    pub fn root_mut(&mut self, copy: usize) -> &mut Vec<u8> {
+        self.roots[copy].unsynced.clear();
+        &mut self.roots[copy].bytes
+    }
+
+    /// Takes the segments of `other`, as when the journal's directory is replaced. The root stays.
+    pub fn replace_segments(&mut self, other: Self) {
+        self.segments = other.segments;
     }
 
     /// Counts an operation; true if it is the first that fails.
@@ -193,5 +206,35 @@ impl Disk for MemoryDisk {
 
     fn path(&self, number: u64) -> PathBuf {
         PathBuf::from(format!("memory/{number:016x}.journal"))
+    }
+
+    fn read_root(&self, copy: usize) -> io::Result<Vec<u8>> {
+        Ok(self.roots[copy].bytes.clone())
+    }
+
+    fn write_root(&mut self, copy: usize, bytes: &[u8], sync: bool) -> io::Result<()> {
+        let fails = self.operate()?;
+        if self.refuses_writes && !fails {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let root = &mut self.roots[copy];
+        root.bytes.resize(root.bytes.len().max(bytes.len().next_multiple_of(SECTOR_BYTES)), 0);
+        for (sector, (now, new)) in
+            root.bytes.chunks_mut(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)).enumerate()
+        {
+            root.unsynced.entry(sector).or_insert_with(|| now.to_vec());
+            now[..new.len()].copy_from_slice(new);
+        }
+        if fails {
+            return Err(io::Error::other("the disk fails"));
+        }
+        if sync {
+            root.unsynced.clear();
+        }
+        Ok(())
+    }
+
+    fn root_path(&self, copy: usize) -> PathBuf {
+        PathBuf::from(format!("memory/journal.{}", copy + 1))
     }
 }

@@ -38,10 +38,19 @@
 //! - Otherwise *e* was never acknowledged as durable, and the **torn tail** is truncated. Its
 //!   headers are overwritten before the next append, so its frames cannot reappear.
 //! - A missing segment between the oldest needed (which every frame records) and the newest is also
-//!   rot.
+//!   rot. So is a segment that ends within its frames, and a journal that ends before the position
+//!   in its root (`root.rs`).
+//!
+//! [`Contents`] reads a journal without changing it, and salvages a damaged one (`salvage.rs`).
 //!
 //! Corruption of the very last frames is indistinguishable from a torn tail. That is why the node
 //! calls [`Journal::mark`] when it goes idle or shuts down.
+//!
+//! # Tables
+//!
+//! Where the journal does not cover a shard's log, it records how much of it the table must contain:
+//! in the frame that releases a segment, in start frames, and through [`Journal::require_tables`]. A
+//! tombstone or an entry at a lower index withdraws that.
 //!
 //! # Writing to a full disk
 //!
@@ -61,6 +70,7 @@
 //! error but a full disk, the disk's contents are unknown: the journal is poisoned and every later
 //! call returns that first error.
 
+mod contents;
 pub mod disk;
 pub mod error;
 mod extents;
@@ -69,17 +79,21 @@ mod ledger;
 pub mod memory;
 mod recover;
 mod retention;
+mod root;
+mod salvage;
 #[cfg(test)]
 mod tests;
 mod wipe;
 
-pub use disk::{Disk, FileDisk};
+pub use contents::{Contents, Expected, Shortfall};
+pub use disk::{Disk, FileDisk, ROOT_DIRECTORY};
 pub use error::{JournalError, Lost, Rot};
 pub use extents::Extent;
 pub use frame::BLOCK_BYTES;
 pub use ledger::SHARDS_MAX;
 pub use memory::MemoryDisk;
 pub use recover::{Recovered, RecoveredShard, Report};
+pub use root::{ROOT_COPIES, RootDetail};
 
 use extents::Extents;
 use frame::{FrameBuffer, Header, Item, Kind};
@@ -87,8 +101,10 @@ use ledger::Ledger;
 use quorate_base::{Index, ShardId};
 use quorate_log::{Body, Record};
 use retention::Retention;
+use root::RootWriter;
 use std::collections::VecDeque;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The longest state of a shard, in bytes.
@@ -153,12 +169,17 @@ pub struct Journal<D> {
     retention: Retention,
     /// Segments without frames, in order; they follow the current one without gaps.
     prepared: VecDeque<Prepared>,
+    /// The number of the first segment, if none was started yet.
+    first_segment: u64,
     /// Where the next frame goes in the current segment, in bytes.
     tail: u64,
     /// The last frame written; 0: none.
     sequence: u64,
     /// The last frame known to be durable.
     synced: u64,
+    /// The last frame with records, or start frame.
+    significant: u64,
+    root: Option<RootWriter>,
     /// Every frame with records is covered by a later mark.
     marked: bool,
     buffer: FrameBuffer,
@@ -188,19 +209,8 @@ struct Remains {
 impl<D: Disk> Journal<D> {
     /// Recovers the journal on `disk`, truncating a torn tail. Returns it, ready for appends, with
     /// its contents, all of which are durable.
-    pub fn open(disk: D, options: Options) -> Result<(Self, Recovered), JournalError> {
-        assert!(
-            (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&options.segment_bytes)
-                && options.segment_bytes.is_multiple_of(BLOCK_BYTES as u64),
-            "a segment of {} bytes is too short, too long or not in whole blocks",
-            options.segment_bytes
-        );
-        recover::open(disk, options)
-    }
-
-    /// Returns the contents of the journal on `disk` without changing any file.
-    pub fn inspect(disk: D) -> Result<Recovered, JournalError> {
-        recover::inspect(disk)
+    pub fn open(mut disk: D, options: Options) -> Result<(Self, Recovered), JournalError> {
+        Contents::read(&mut disk, Expected::Nothing)?.open(disk, options)
     }
 
     /// Appends `records` as one atomic frame. With `sync` they and all earlier frames are durable
@@ -221,7 +231,7 @@ impl<D: Disk> Journal<D> {
         assert!(bytes <= FRAME_BYTES_MAX, "a frame of {bytes} bytes is too long");
         self.ensure_space(bytes as u64, RESERVE_BYTES)?;
         self.write_frame(sync)?;
-        self.marked = false;
+        (self.marked, self.significant) = (false, self.sequence);
         let (segment, start) = (self.current_number(), self.tail - bytes as u64);
         for item in records.iter().map(Item::from) {
             self.ledger.note(&item);
@@ -250,10 +260,10 @@ impl<D: Disk> Journal<D> {
     /// disk the frame may be deferred to the next call.
     pub fn mark(&mut self) -> Result<(), JournalError> {
         self.sync()?;
-        if self.marked || self.sequence == 0 {
-            return Ok(());
+        if !self.marked && self.sequence > 0 {
+            unless_full(self.write_mark())?;
         }
-        unless_full(self.write_mark()).map(|_| ())
+        self.update_root()
     }
 
     fn write_mark(&mut self) -> Result<(), JournalError> {
@@ -276,7 +286,31 @@ impl<D: Disk> Journal<D> {
         if free > 0 && unless_full(self.release(free))?.is_none() {
             return Ok(0);
         }
+        self.update_root()?;
         self.free_released()
+    }
+
+    /// Records the durable indexes of tables that are ahead of their entries, as after a snapshot or
+    /// a restore, or that were discarded. On a full disk the next trim or segment records them.
+    pub fn require_tables(
+        &mut self,
+        durable: impl IntoIterator<Item = (ShardId, Index)>,
+    ) -> Result<(), JournalError> {
+        self.check()?;
+        let changed = durable.into_iter().filter(|it| self.ledger.misjudges(it.0, it.1));
+        let items: Vec<_> = changed.map(|(shard, index)| Item::Trimmed { shard, index }).collect();
+        if items.is_empty() {
+            return Ok(());
+        }
+        items.iter().for_each(|item| self.ledger.note(item));
+        let bytes = self.buffer.fill(items.iter().copied());
+        let done = self.ensure_space(bytes as u64, RESERVE_BYTES);
+        unless_full(done.and_then(|()| self.write_frame(true))).map(drop)
+    }
+
+    /// Whether the journal has a state of `shard`.
+    pub fn has_state(&self, shard: ShardId) -> bool {
+        self.ledger.has_state(shard)
     }
 
     /// Recycles or removes the trimmed segments that are not retained, and returns their size.
@@ -293,11 +327,16 @@ impl<D: Disk> Journal<D> {
         Ok(freed_bytes)
     }
 
-    /// Releases the `count` oldest segments. The new oldest segment is recorded first, so that
-    /// recovery can detect a missing one.
+    /// Releases the `count` oldest segments. The new oldest segment and the tables' indexes are
+    /// recorded first, so that recovery can detect a missing segment or table.
     fn release(&mut self, count: usize) -> Result<(), JournalError> {
-        self.buffer.fill(std::iter::empty());
-        self.ensure_space(BLOCK_BYTES as u64, 0)?;
+        let required = self.ledger.required();
+        let bytes = self.buffer.fill(required.map(|(shard, index)| Item::Trimmed { shard, index }));
+        if unless_full(self.ensure_space(bytes as u64, 0))?.is_none() {
+            // Only one block is reserved. The next start frame has the indexes too.
+            self.buffer.fill(std::iter::empty());
+            self.ensure_space(BLOCK_BYTES as u64, 0)?;
+        }
         self.write_frame_naming_oldest(true, self.ledger.oldest_after(count))?;
         self.marked = true;
         for _ in 0..count {
@@ -398,12 +437,13 @@ impl<D: Disk> Journal<D> {
     }
 
     fn next_number(&self) -> u64 {
-        self.ledger.current().map_or(1, |current| current.number + 1)
+        self.ledger.current().map_or(self.first_segment, |current| current.number + 1)
     }
 
     /// Switches to the next segment if `bytes` and `reserve` do not fit the current one. Must
     /// precede every write.
     fn ensure_space(&mut self, bytes: u64, reserve: u64) -> Result<(), JournalError> {
+        assert!(!self.root.as_ref().is_some_and(|root| root.is_closed), "the journal is closed");
         self.overwrite_remains()?;
         if self.ledger.current().is_some_and(|now| self.tail + bytes + reserve <= now.bytes) {
             return Ok(());
@@ -439,6 +479,7 @@ impl<D: Disk> Journal<D> {
         let header = Header {
             journal: self.id,
             segment: next.number,
+            segment_bytes: next.bytes,
             sequence: self.sequence + 1,
             mark: self.synced,
             oldest: self.ledger.oldest().unwrap_or(next.number),
@@ -451,10 +492,10 @@ impl<D: Disk> Journal<D> {
         self.prepared.pop_front();
         self.tail = bytes;
         self.sequence += 1;
-        self.synced = self.sequence;
+        (self.synced, self.significant) = (self.sequence, self.sequence);
         self.marked = true;
         self.ledger.begin(next.number, next.bytes);
-        Ok(())
+        self.sync_root()
     }
 
     fn write_frame(&mut self, sync: bool) -> Result<(), JournalError> {
@@ -464,10 +505,12 @@ impl<D: Disk> Journal<D> {
 
     /// Writes the buffered frame at the tail. The caller has checked that it fits.
     fn write_frame_naming_oldest(&mut self, sync: bool, oldest: u64) -> Result<(), JournalError> {
-        let segment = self.current_number();
+        let current = self.ledger.current().expect("frames are written to a segment");
+        let segment = current.number;
         let header = Header {
             journal: self.id,
             segment,
+            segment_bytes: current.bytes,
             sequence: self.sequence + 1,
             mark: self.synced,
             oldest,
@@ -546,10 +589,7 @@ impl<D: Disk> Journal<D> {
         needed_bytes: u64,
         done: io::Result<()>,
     ) -> Result<(), JournalError> {
-        match done {
-            Err(error) if is_full(&error) => Err(JournalError::Full { needed_bytes }),
-            done => self.io(op, number, done),
-        }
+        self.io_at(op, |disk| disk.path(number), Some(needed_bytes), done)
     }
 
     /// Poisons the journal if the operation failed.
@@ -559,10 +599,24 @@ impl<D: Disk> Journal<D> {
         number: u64,
         done: io::Result<()>,
     ) -> Result<(), JournalError> {
-        done.map_err(|error| {
-            let error = self.error(op, number, error);
-            self.poison = Some(error.clone());
-            error
+        self.io_at(op, |disk| disk.path(number), None, done)
+    }
+
+    /// Handles the result of an operation on a file. With `needed_bytes` it may be retried on a full
+    /// disk.
+    fn io_at(
+        &mut self,
+        op: &'static str,
+        path: impl FnOnce(&D) -> PathBuf,
+        needed_bytes: Option<u64>,
+        done: io::Result<()>,
+    ) -> Result<(), JournalError> {
+        done.map_err(|error| match needed_bytes.filter(|_| is_full(&error)) {
+            Some(needed_bytes) => JournalError::Full { needed_bytes },
+            None => {
+                let (path, source) = (path(&self.disk), Arc::new(error));
+                self.poison.insert(JournalError::Io { op, path, source }).clone()
+            }
         })
     }
 

@@ -9,7 +9,7 @@ use super::frame::{guess_items, stated_version};
 use super::ledger::Ledger;
 use super::retention::Retention;
 use super::{Journal, Options, Prepared, Remains, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
-use super::{is_full, unless_full};
+use super::{RESERVE_BYTES, is_full, unless_full};
 use quorate_base::codec::Reader;
 use quorate_base::{Index, ShardId};
 use quorate_log::Entry;
@@ -26,6 +26,8 @@ pub struct Recovered {
     /// The entries beyond a shard's last one, which a write at a lower index has cut off, by index.
     /// They remain only until their segment is trimmed.
     pub cut_off: BTreeMap<ShardId, VecDeque<Entry>>,
+    /// The index up to which each shard's table must contain it, since the journal does not.
+    pub required: BTreeMap<ShardId, Index>,
     /// Recovery statistics.
     pub report: Report,
 }
@@ -52,39 +54,53 @@ pub struct Report {
     pub cut_bytes: u64,
 }
 
-/// See [`Journal::open`].
-pub(super) fn open<D: Disk>(
-    mut disk: D,
-    options: Options,
-) -> Result<(Journal<D>, Recovered), JournalError> {
-    let segments = list(&mut disk)?;
-    let mut reading = Reading::new(&disk, &segments);
-    let newest = reading.read()?;
-    let Reading { ledger, extents, recovered, .. } = reading;
-    finish(disk, options, &segments, newest, ledger, extents, recovered)
+/// A validated journal that is not open yet.
+#[derive(Debug)]
+pub(super) struct Intact {
+    segments: BTreeMap<u64, u64>,
+    newest: Option<Newest>,
+    ledger: Ledger,
+    extents: Extents,
 }
 
-/// See [`Journal::inspect`].
-pub(super) fn inspect<D: Disk>(mut disk: D) -> Result<Recovered, JournalError> {
-    let segments = list(&mut disk)?;
-    let mut reading = Reading::new(&disk, &segments);
-    reading.read()?;
-    Ok(reading.recovered)
+/// Where a journal's next frame goes; all 0 if no segment was started.
+#[derive(Default)]
+pub(super) struct Position {
+    pub(super) journal: u64,
+    pub(super) segment: u64,
+    pub(super) offset: u64,
+    pub(super) sequence: u64,
+}
+
+/// Reads and validates the `segments` on `disk`.
+pub(super) fn read<D: Disk>(
+    disk: &D,
+    segments: &BTreeMap<u64, u64>,
+) -> Result<(Intact, Recovered), JournalError> {
+    let mut reading = Reading::new(disk, segments);
+    let newest = reading.read()?;
+    let Reading { ledger, extents, mut recovered, .. } = reading;
+    recovered.shards.retain(|_, shard| !shard.state.is_empty() || !shard.entries.is_empty());
+    recovered.required = ledger.required().collect();
+    if let Some(Newest { tail, .. }) = &newest {
+        recovered.report.cut_bytes = (tail.torn_end - tail.end.offset) as u64;
+    }
+    Ok((Intact { segments: segments.clone(), newest, ledger, extents }, recovered))
 }
 
 /// Returns the size of each segment, by number.
-fn list<D: Disk>(disk: &mut D) -> Result<BTreeMap<u64, u64>, JournalError> {
+pub(super) fn list<D: Disk>(disk: &mut D) -> Result<BTreeMap<u64, u64>, JournalError> {
     let segments = disk.list().map_err(|e| io_error(disk, "listing the segments of", 0, e))?;
     Ok(segments.into_iter().collect())
 }
 
 /// A segment, read through a sliding window.
-struct Segment<'a, D> {
+pub(super) struct Segment<'a, D> {
     disk: &'a D,
-    number: u64,
-    len: usize,
+    pub(super) number: u64,
+    pub(super) len: usize,
     /// The id of the journal that wrote its first recognisable frame; 0: it has none.
-    journal: u64,
+    pub(super) journal: u64,
     /// The buffered bytes and their offset.
     window: Vec<u8>,
     window_start: usize,
@@ -99,6 +115,7 @@ struct End {
 }
 
 /// How the newest segment ends.
+#[derive(Debug)]
 struct Tail {
     end: End,
     /// The oldest segment that the last frame needs.
@@ -109,17 +126,36 @@ struct Tail {
     proven: bool,
     /// The end of the last recognisable frame after `end`.
     torn_end: usize,
+    /// The sequence of the last frame that is more than a mark.
+    significant: u64,
+    /// The segment is shorter than it was created.
+    is_short: bool,
+    /// It is short, and the frame after `end` would not fit in it.
+    is_cut: bool,
 }
 
+#[derive(Debug)]
 struct Newest {
     number: u64,
     journal: u64,
     tail: Tail,
 }
 
-impl<D: Disk> Segment<'_, D> {
+impl<'a, D: Disk> Segment<'a, D> {
+    /// Begins to read a segment, reusing the buffer `window`.
+    pub(super) fn new(disk: &'a D, number: u64, len: u64, mut window: Vec<u8>) -> Self {
+        window.clear();
+        Self { disk, number, len: len as usize, journal: 0, window, window_start: 0 }
+    }
+
+    /// Whether the segment ends within the frame at `offset`, or has no room for one.
+    pub(super) fn ends_at(&mut self, offset: usize) -> Result<bool, JournalError> {
+        let bytes = self.header(offset)?.map_or(BLOCK_BYTES, |found| found.padded_bytes());
+        Ok(offset + bytes > self.len)
+    }
+
     /// Returns `len` bytes at `offset`, or fewer at the end of the segment.
-    fn bytes(&mut self, offset: usize, len: usize) -> Result<&[u8], JournalError> {
+    pub(super) fn bytes(&mut self, offset: usize, len: usize) -> Result<&[u8], JournalError> {
         let end = (offset + len).min(self.len);
         let window_end = self.window_start + self.window.len();
         if offset < self.window_start || end > window_end {
@@ -151,7 +187,10 @@ impl<D: Disk> Segment<'_, D> {
     }
 
     /// Returns the first intact header at or after `offset`.
-    fn header_from(&mut self, offset: usize) -> Result<Option<(usize, Found)>, JournalError> {
+    pub(super) fn header_from(
+        &mut self,
+        offset: usize,
+    ) -> Result<Option<(usize, Found)>, JournalError> {
         for at in (offset..self.len).step_by(BLOCK_BYTES) {
             if let Some(found) = self.header(at)? {
                 return Ok(Some((at, found)));
@@ -162,7 +201,7 @@ impl<D: Disk> Segment<'_, D> {
 
     /// Returns the intact frame at `offset`. A start frame is valid only at 0, others only after
     /// it.
-    fn frame(&mut self, offset: usize) -> Result<Option<(Found, &[u8])>, JournalError> {
+    pub(super) fn frame(&mut self, offset: usize) -> Result<Option<(Found, &[u8])>, JournalError> {
         let Some(found) = self.header(offset)? else { return Ok(None) };
         let in_place = (found.header.kind == Kind::Start) == (offset == 0);
         let inside = offset + found.padded_bytes() <= self.len;
@@ -183,10 +222,24 @@ impl<D: Disk> Segment<'_, D> {
     fn tail(&mut self, start: Found) -> Result<Tail, JournalError> {
         let mut last = start;
         let mut end = End { offset: 0, sequence: start.header.sequence };
+        let (mut significant, mut records_end, mut stated_bytes) = (0, 0, 0);
         while let Some((found, _)) = self.next(end)? {
             last = found;
             end = end.after(&found);
+            stated_bytes = stated_bytes.max(found.header.segment_bytes);
+            if found.items > 0 || found.header.kind == Kind::Start {
+                (significant, records_end) = (found.header.sequence, end.offset);
+            }
         }
+        let is_short = if stated_bytes > 0 {
+            (self.len as u64) < stated_bytes
+        } else {
+            // Releases that state no length write whole blocks, and no records into the reserve.
+            let next =
+                self.header(end.offset)?.map_or(0, |found| end.offset + found.padded_bytes());
+            !self.len.is_multiple_of(BLOCK_BYTES)
+                || next.max(records_end + RESERVE_BYTES as usize) > self.len
+        };
         let empty = last.items == 0 || last.header.kind == Kind::Start;
         let mut tail = Tail {
             end,
@@ -194,6 +247,9 @@ impl<D: Disk> Segment<'_, D> {
             marked: empty && last.header.mark + 1 == last.header.sequence,
             proven: false,
             torn_end: end.offset,
+            significant,
+            is_short,
+            is_cut: is_short && self.ends_at(end.offset)?,
         };
         let mut offset = end.offset;
         while let Some((at, found)) = self.header_from(offset)? {
@@ -252,7 +308,8 @@ impl<'a, D: Disk> Reading<'a, D> {
             expected = Some(end.sequence);
             let what = if number == newest.number {
                 let what = "a frame is damaged that a later frame marks as synced";
-                newest.tail.proven.then_some(what)
+                let cut = newest.tail.is_cut.then_some("the segment is truncated");
+                cut.or(newest.tail.proven.then_some(what))
             } else {
                 let next = self.load(number + 1, end.sequence)?.header(0)?;
                 // A corrupt start frame is reported when its own segment is read.
@@ -315,16 +372,13 @@ impl<'a, D: Disk> Reading<'a, D> {
         if len > SEGMENT_BYTES_MAX {
             return Err(self.rot_at(number, place, "too long for a segment", Vec::new()));
         }
-        let mut window = std::mem::take(&mut self.window);
-        window.clear();
-        let (disk, len) = (self.disk, len as usize);
-        let mut segment = Segment { disk, number, len, journal: 0, window, window_start: 0 };
+        let mut segment = Segment::new(self.disk, number, len, std::mem::take(&mut self.window));
         let version = stated_version(segment.bytes(0, BLOCK_BYTES)?);
         if let Some(found) = version.filter(|&version| version > VERSION) {
             let path = self.disk.path(number);
             return Err(JournalError::Version { path, found, known: VERSION });
         }
-        for at in (0..len).step_by(BLOCK_BYTES) {
+        for at in (0..segment.len).step_by(BLOCK_BYTES) {
             let found = Found::parse(segment.bytes(at, BLOCK_BYTES)?);
             if let Some(found) = found.filter(|found| found.header.segment == number) {
                 segment.journal = found.header.journal;
@@ -408,63 +462,83 @@ impl<'a, D: Disk> Reading<'a, D> {
     }
 }
 
-/// Syncs the recovered frames, which may only have been in the page cache, overwrites the torn
-/// tail, and removes obsolete segments.
-fn finish<D: Disk>(
-    mut disk: D,
-    options: Options,
-    segments: &BTreeMap<u64, u64>,
-    newest: Option<Newest>,
-    ledger: Ledger,
-    extents: Extents,
-    mut recovered: Recovered,
-) -> Result<(Journal<D>, Recovered), JournalError> {
-    recovered.shards.retain(|_, shard| !shard.state.is_empty() || !shard.entries.is_empty());
-    let mut remains = None;
-    if let Some(Newest { number, tail, .. }) = &newest {
-        let done = disk.sync(*number);
-        done.map_err(|e| io_error(&disk, "syncing", *number, e))?;
-        remains = tail.remains(*number);
-        recovered.report.cut_bytes = (tail.torn_end - tail.end.offset) as u64;
+impl Intact {
+    pub(super) fn end(&self) -> Position {
+        self.newest.as_ref().map_or_else(Position::default, |newest| Position {
+            journal: newest.journal,
+            segment: newest.number,
+            offset: newest.tail.end.offset as u64,
+            sequence: newest.tail.end.sequence,
+        })
     }
-    let oldest = ledger.oldest().unwrap_or(0);
-    let newest_number = newest.as_ref().map_or(0, |newest| newest.number);
-    let mut prepared = VecDeque::new();
-    for (&number, &bytes) in segments {
-        let whole = bytes >= SEGMENT_BYTES_MIN && bytes.is_multiple_of(BLOCK_BYTES as u64);
-        let follows = number == newest_number + 1 + prepared.len() as u64;
-        if follows && whole {
-            prepared.push_back(Prepared { number, bytes });
-        } else if !(oldest..=newest_number).contains(&number) {
-            match disk.remove(number) {
-                // The segment is harmless and is removed at a later start.
-                Err(error) if is_full(&error) => {}
-                done => done.map_err(|e| io_error(&disk, "removing", number, e))?,
+
+    /// Syncs the recovered frames, which may only have been in the page cache, overwrites the torn
+    /// tail, and removes obsolete segments.
+    pub(super) fn open<D: Disk>(
+        self,
+        mut disk: D,
+        options: Options,
+    ) -> Result<Journal<D>, JournalError> {
+        assert!(
+            (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&options.segment_bytes)
+                && options.segment_bytes.is_multiple_of(BLOCK_BYTES as u64),
+            "a segment of {} bytes is too short, too long or not in whole blocks",
+            options.segment_bytes
+        );
+        let Self { segments, newest, ledger, extents } = self;
+        let mut remains = None;
+        if let Some(Newest { number, tail, .. }) = &newest {
+            let done = disk.sync(*number);
+            done.map_err(|e| io_error(&disk, "syncing", *number, e))?;
+            remains = tail.remains(*number);
+        }
+        let oldest = ledger.oldest().unwrap_or(0);
+        let newest_number = newest.as_ref().map_or(0, |newest| newest.number);
+        let mut prepared = VecDeque::new();
+        for (&number, &bytes) in &segments {
+            let whole = bytes >= SEGMENT_BYTES_MIN && bytes.is_multiple_of(BLOCK_BYTES as u64);
+            let follows = number == newest_number + 1 + prepared.len() as u64;
+            if follows && whole {
+                prepared.push_back(Prepared { number, bytes });
+            } else if !(oldest..=newest_number).contains(&number) {
+                match disk.remove(number) {
+                    // The segment is harmless and is removed at a later start.
+                    Err(error) if is_full(&error) => {}
+                    done => done.map_err(|e| io_error(&disk, "removing", number, e))?,
+                }
             }
         }
+        let sequence = newest.as_ref().map_or(0, |newest| newest.tail.end.sequence - 1);
+        let tail = match (&newest, ledger.current()) {
+            // Filling a segment that lost only unused space would make it look cut.
+            (Some(newest), Some(current)) if newest.tail.is_short => current.bytes,
+            _ => newest.as_ref().map_or(0, |newest| newest.tail.end.offset as u64),
+        };
+        let mut journal = Journal {
+            disk,
+            id: newest.as_ref().map_or(options.id, |newest| newest.journal),
+            options,
+            ledger,
+            extents,
+            retention: Retention::default(),
+            prepared,
+            first_segment: 1,
+            tail,
+            significant: newest.as_ref().map_or(0, |newest| newest.tail.significant),
+            root: None,
+            sequence,
+            synced: sequence,
+            marked: newest.is_none_or(|newest| newest.tail.marked),
+            buffer: FrameBuffer::default(),
+            remains,
+            released: VecDeque::new(),
+            wiped_below: 0,
+            poison: None,
+        };
+        // On a full disk this is deferred to the next write.
+        unless_full(journal.overwrite_remains())?;
+        Ok(journal)
     }
-    let sequence = newest.as_ref().map_or(0, |newest| newest.tail.end.sequence - 1);
-    let mut journal = Journal {
-        disk,
-        id: newest.as_ref().map_or(options.id, |newest| newest.journal),
-        options,
-        ledger,
-        extents,
-        retention: Retention::default(),
-        prepared,
-        tail: newest.as_ref().map_or(0, |newest| newest.tail.end.offset as u64),
-        sequence,
-        synced: sequence,
-        marked: newest.is_none_or(|newest| newest.tail.marked),
-        buffer: FrameBuffer::default(),
-        remains,
-        released: VecDeque::new(),
-        wiped_below: 0,
-        poison: None,
-    };
-    // On a full disk this is deferred to the next write.
-    unless_full(journal.overwrite_remains())?;
-    Ok((journal, recovered))
 }
 
 /// The read size: large enough for the disk, small enough for the CPU caches.

@@ -1,5 +1,7 @@
 //! Tests the journal against a model, under crashes, I/O errors, a full disk and corruption.
 
+mod damage;
+
 use super::memory::{Fate, SECTOR_BYTES};
 use super::*;
 use proptest::prelude::*;
@@ -15,6 +17,14 @@ fn options() -> Options {
 
 fn open(disk: MemoryDisk) -> (Journal<MemoryDisk>, Recovered) {
     Journal::open(disk, options()).unwrap()
+}
+
+/// Opens a journal that keeps a root.
+fn open_with_root<D: Disk>(mut disk: D) -> Result<(Journal<D>, Recovered), JournalError> {
+    let contents = Contents::read(&mut disk, Expected::AnyRoot)?;
+    let (mut journal, recovered) = contents.open(disk, options())?;
+    journal.keep_root(RootDetail::Summary)?;
+    Ok((journal, recovered))
 }
 
 fn entry(shard: ShardId, index: Index, payload: impl Into<Vec<u8>>) -> Record {
@@ -224,7 +234,7 @@ impl Model {
     /// Opens a journal and runs `ops` on it until the disk fails.
     fn run(&mut self, disk: &mut MemoryDisk, ops: &[Op]) {
         for ops in ops.split_inclusive(|op| matches!(op, Op::Reopen)) {
-            match Journal::open(&mut *disk, options()) {
+            match open_with_root(&mut *disk) {
                 Ok((mut journal, recovered)) => {
                     self.reopened(&recovered);
                     for op in ops {
@@ -302,7 +312,7 @@ fn crash_twice(before: &[Op], after: &[Op], fail_at: u64, seed: u64) {
     let mut disk = crash(&disk, &mut prng);
     disk.fail_at = 1 + prng.below(40);
     model.run(&mut disk, after);
-    let (_, recovered) = open(crash(&disk, &mut prng));
+    let (_, recovered) = open_with_root(crash(&disk, &mut prng)).unwrap();
     model.reopened(&recovered);
 }
 

@@ -151,7 +151,8 @@ impl Node {
             .unwrap_or_else(|exit| panic!("the node did not start: {exit:?}"))
     }
 
-    fn try_launch(address: SocketAddr, launch: Launch) -> Result<Self, Exit> {
+    /// Like [`Node::launch`], but returns the exit of a node that refuses to start.
+    pub(crate) fn try_launch(address: SocketAddr, launch: Launch) -> Result<Self, Exit> {
         let output = TempDir::new().expect("a temporary directory");
         let child = launch.spawn(address, output.path());
         let mut node = Self { child, address, launch, output };
