@@ -80,7 +80,8 @@ pub enum Notice {
     Durable {
         /// The persisted shard.
         shard: ShardId,
-        /// The last index that is durable in its table.
+        /// The last index in the table that a restart would open. An unfinished snapshot leaves it
+        /// as it was, since the journal must still continue the old table.
         applied: Index,
     },
     /// To the journal: see [`crate::journal::Request::StoreWaits`].
@@ -338,7 +339,8 @@ impl StoreDriver {
         };
         self.doing = Doing::Nothing;
         let mark = match done {
-            Err(StoreError::Full { .. }) => {
+            // A new file that cannot be read back is retried like one that does not fit.
+            Err(StoreError::Full { .. } | StoreError::Unreadable(_)) => {
                 // This triggers the next compaction attempt.
                 notices.push(Notice::CompactionWanted(shard));
                 self.on_disk_full(shard, tables, notices);

@@ -6,7 +6,7 @@ use crate::peers::Places;
 use quorate_base::ids::NodeId;
 use quorate_node::Histogram;
 use quorate_node::status::{
-    ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts,
+    ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts, ScrubStatus,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,6 +25,7 @@ pub(crate) struct Observed {
     links: Mutex<BTreeMap<NodeId, LinkFacts>>,
     certificates: Mutex<Vec<CertificateStatus>>,
     byzantine: Mutex<BTreeMap<String, ByzantineStatus>>,
+    scrub: Mutex<Option<ScrubStatus>>,
     disk_free_bytes: AtomicU64,
     refused_clients: AtomicU64,
     was_active: AtomicBool,
@@ -48,6 +49,7 @@ impl Default for Observed {
             links: Mutex::default(),
             certificates: Mutex::default(),
             byzantine: Mutex::default(),
+            scrub: Mutex::default(),
             disk_free_bytes: AtomicU64::new(UNKNOWN),
             refused_clients: AtomicU64::new(0),
             was_active: AtomicBool::new(false),
@@ -98,6 +100,11 @@ impl Observed {
     /// Returns the status of the hosted byzantine spaces, by name.
     pub(crate) fn byzantine(&self) -> MutexGuard<'_, BTreeMap<String, ByzantineStatus>> {
         locked(&self.byzantine)
+    }
+
+    /// Records a completed pass of the scrub.
+    pub(crate) fn scrubbed(&self, pass: ScrubStatus) {
+        *locked(&self.scrub) = Some(pass);
     }
 
     /// Records the journal's size.
@@ -167,6 +174,7 @@ impl Observed {
             journal,
             certificates: locked(&self.certificates).clone(),
             byzantine: self.byzantine().values().cloned().collect(),
+            scrub: *locked(&self.scrub),
             disk_free_bytes: self.free_bytes(),
             process_bytes: process_bytes(),
             machine_bytes: kib_of("/proc/meminfo", "MemTotal:"),

@@ -363,6 +363,15 @@ impl Node {
         };
         node.storing.push(spawn("journal".into(), move || thread.run())?);
         let (untidy_sender, untidy) = channel();
+        store::watch_reads(&found.store, untidy_sender.clone());
+        let thread = store::scrub::ScrubThread {
+            store: Arc::clone(&found.store),
+            inboxes: inboxes.clone(),
+            untidy: untidy_sender.clone(),
+            observed: Arc::clone(&observed),
+        };
+        // Never joined: a scrub is safe to interrupt.
+        spawn("scrub".into(), move || thread.run())?;
         let thread = store::CompactionThread {
             store: Arc::clone(&found.store),
             untidy,

@@ -1,8 +1,10 @@
-//! The flush, compaction and read-ahead threads.
+//! The flush, compaction and scrub threads.
 //!
 //! `quorate_drivers::store` decides when to write and persist. Compactions take seconds and flushes
 //! milliseconds, so compaction has its own thread. It runs at a lower priority than the workers,
 //! and starts no compaction that might not fit on the disk.
+
+pub(crate) mod scrub;
 
 use crate::inbox::{Inboxes, Input};
 use crate::serve::Fatal;
@@ -12,14 +14,14 @@ use quorate_drivers::Micros;
 pub(crate) use quorate_drivers::store::Request;
 use quorate_drivers::store::{Next, Notice, Settling, StoreDriver};
 use quorate_node::home;
-use quorate_storage::store::{Store, StoreError};
+use quorate_storage::store::{ReadError, Store, StoreError};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Retry interval for compactions that lacked disk space.
+/// Retry interval for compactions that lacked disk space, and for failed reads.
 const COMPACT_RETRY: Duration = Duration::from_secs(1);
 
 /// Interval at which a wipe checks the tables that it waits for.
@@ -75,7 +77,7 @@ pub(crate) struct CompactionThread {
     pub(crate) started: Instant,
     /// Shards whose compaction is waiting for disk space.
     pub(crate) postponed: BTreeSet<ShardId>,
-    /// Shards whose corruption has already been logged.
+    /// Shards with a file that could not be read.
     pub(crate) unreadable: BTreeSet<ShardId>,
     /// The shards that a wipe still waits for, and when they are checked next.
     pub(crate) rewriting: Option<(Vec<ShardId>, Instant)>,
@@ -89,9 +91,15 @@ impl CompactionThread {
         lower_priority();
         // The last process may have left waste.
         self.store.shards().into_iter().for_each(|shard| self.settling.add(shard, 0));
+        let mut retried = Instant::now();
         loop {
             let until_settling = self.settle_one();
-            let wait = if self.postponed.is_empty() { Duration::MAX } else { COMPACT_RETRY };
+            if retried.elapsed() >= COMPACT_RETRY {
+                (&self.postponed | &self.unreadable).into_iter().for_each(|shard| self.tidy(shard));
+                retried = Instant::now();
+            }
+            let is_waiting = !self.postponed.is_empty() || !self.unreadable.is_empty();
+            let wait = if is_waiting { COMPACT_RETRY } else { Duration::MAX };
             self.advance_rewrite();
             let wait = if self.rewriting.is_some() { REWRITE_POLL } else { wait };
             match self.untidy.recv_timeout(wait.min(until_settling)) {
@@ -100,12 +108,7 @@ impl CompactionThread {
                     let others: BTreeSet<Compact> = self.untidy.try_iter().collect();
                     [first].into_iter().chain(others).for_each(|request| self.serve(request));
                 }
-                Err(RecvTimeoutError::Timeout) if until_settling.is_zero() => {}
-                Err(RecvTimeoutError::Timeout) => {
-                    for shard in self.postponed.clone() {
-                        self.tidy(shard);
-                    }
-                }
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
@@ -181,7 +184,9 @@ impl CompactionThread {
             match self.tidy_some(shard) {
                 Ok(true) => changed = true,
                 Ok(false) => {
-                    self.unreadable.remove(&shard);
+                    if self.unreadable.remove(&shard) {
+                        tracing::info!(shard, "the failed reads of a table no longer fail");
+                    }
                     break true;
                 }
                 Err(StoreError::Full { needed_bytes, .. }) => {
@@ -194,18 +199,11 @@ impl CompactionThread {
                     }
                     break false;
                 }
-                Err(error @ StoreError::Damaged { .. }) => {
+                Err(StoreError::Unreadable(error)) => {
                     if self.unreadable.insert(shard) {
-                        tracing::error!(
-                            shard,
-                            "the table of a shard cannot be compacted: {error}. Check the disk"
-                        );
+                        tracing::error!(shard, "{error}. The node keeps retrying. Check the disk");
                     }
-                    // The worker rebuilds the replica from its peers, if it has any.
-                    self.inboxes.send(
-                        home(shard, self.inboxes.len()),
-                        Input::TableDamaged(shard, error.into()),
-                    );
+                    report_damage(&self.inboxes, shard, &error);
                     break true;
                 }
                 Err(error) => self.fatal.stop(&format!("the store failed: {error}")),
@@ -229,6 +227,22 @@ impl CompactionThread {
             return Err(StoreError::Full { path: PathBuf::new(), needed_bytes });
         }
         self.store.maintain(shard)
+    }
+}
+
+/// Has every failed read logged with its file, and repeated by the compaction thread.
+pub(crate) fn watch_reads(store: &Store, untidy: Sender<Compact>) {
+    store.on_read_error(move |shard, error| {
+        tracing::warn!(shard, "{error}");
+        // An error means that the node is stopping.
+        let _ = untidy.send(Compact::Shard(shard));
+    });
+}
+
+/// Tells the shard's worker which keys are unreadable, if any.
+fn report_damage(inboxes: &Inboxes, shard: ShardId, error: &ReadError) {
+    if let Some(error) = error.for_table() {
+        inboxes.send(home(shard, inboxes.len()), Input::TableDamaged(shard, error));
     }
 }
 
@@ -261,15 +275,18 @@ impl StoreThread {
                 }
                 Next::Persist(shard) => {
                     let done = self.store.persist(shard);
-                    if let Err(StoreError::Full { needed_bytes, .. }) = &done
-                        && !self.driver.is_short(shard)
-                    {
-                        tracing::error!(
+                    match &done {
+                        _ if self.driver.is_short(shard) => {}
+                        Err(StoreError::Full { needed_bytes, .. }) => tracing::error!(
                             shard,
                             needed_bytes,
                             "cannot flush a shard: the disk is full or compaction is too far \
                              behind"
-                        );
+                        ),
+                        Err(StoreError::Unreadable(error)) => {
+                            tracing::error!(shard, "a flush waits for the disk: {error}");
+                        }
+                        _ => {}
                     }
                     self.driver.on_persisted(done, &*self.store, &mut notices)?;
                 }

@@ -7,44 +7,57 @@
 //!
 //! ```text
 //! <dir>/<shard id>/pointer           the current generation: magic u64 │ number u64 │ checksum u64
-//! <dir>/<shard id>/<generation>/     one lsm-tree: current, v<n> (manifest), tables/<n>
+//! <dir>/<shard id>/<generation>/     one tree: current, v<n> (manifest), tables/<n>, sums/<n>
 //! ```
 //!
 //! Invariants:
-//! - A crash leaves the state of a completed `persist`. The checkpoint is a record in the tree (see
-//!   `keys`), so one manifest switch makes data and checkpoint durable together.
+//! - A crash leaves the state of a completed `persist`. One manifest switch makes data, deleted
+//!   ranges and checkpoint durable together.
 //! - A clearing flush starts a new generation; the old one stays current on disk until the next
-//!   `persist` switches the pointer. Emptying a shard therefore takes constant time.
+//!   `persist` switches the pointer. Emptying a shard therefore takes constant time. While a
+//!   snapshot arrives, with zero checkpoints, the old one stays current unless space is short.
 //! - Removing a prefix costs at most a few thousand tombstones at once (see `gone`).
 //! - A directory without a pointer, and a generation the pointer does not name, are leftovers,
 //!   unless the caller's journal needs the table (see `leftovers`).
 //! - The first failed write or sync makes a shard read-only until it is reopened. A full disk is
-//!   not such a failure, unless the manifest was already switched (see `generation`).
+//!   not such a failure, and neither is a failed read.
 //! - Readers hold a [`snapshot`] and take no lock that is held across disk work.
 //! - Unpersisted data is held as sorted runs in memory, which `persist` writes as one table (see
 //!   `recent`). A shard has a bounded number of overlapping runs, in memory and on disk.
-//! - `lsm-tree` verifies the checksum of every block it reads. Metadata that it checks too late or
-//!   not at all is verified before a tree is opened (`files::check_tree`).
+//! - Every block is verified against its file and offset before it is used (see `table_file`). A
+//!   failed read costs the keys of that block, until a read succeeds or the range is deleted.
+//! - A deleted range is a *hole* in each older file, until `maintain` has copied the rest of the file.
+//!   An unreadable pair outside a hole is never dropped.
+//!
+//! `lsm-tree` provides the file format, the filters and the caches. Its `Tree` is not used, since it
+//! can neither open nor compact around a damaged file.
 
 mod cache;
 mod chunks;
+mod cursor;
 mod error;
 mod files;
 mod generation;
 mod gone;
+mod holes;
 mod keys;
+mod layout;
 mod leftovers;
+mod manifest;
 mod policy;
 mod reader;
 mod recent;
+mod run_writer;
 mod runs;
 mod shard;
 mod snapshot;
+mod sums;
+mod table_file;
 #[cfg(test)]
 mod tests;
 mod waste;
 
-pub use error::StoreError;
+pub use error::{ReadError, StoreError};
 
 use lsm_tree::{Cache, DescriptorTable};
 use quorate_base::ShardId;
@@ -54,7 +67,7 @@ use shard::Shard;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 /// A store's resource limits.
 #[derive(Clone, Copy, Debug)]
@@ -96,9 +109,36 @@ pub const COMPACT_RESERVE_BYTES: u64 = 32 << 20;
 /// Resources shared by all shards.
 struct Shared {
     cache: Arc<Cache>,
-    descriptors: Arc<DescriptorTable>,
+    descriptors: DescriptorTable,
     allows_chunks: AtomicBool,
     written_bytes: AtomicU64,
+    /// The next tree's id in the caches.
+    next_tree: AtomicU64,
+    is_read_only: bool,
+    on_read_error: OnceLock<Box<OnReadError>>,
+}
+
+/// See [`Store::on_read_error`].
+type OnReadError = dyn Fn(ShardId, &ReadError) + Send + Sync;
+
+impl Shared {
+    fn new(options: StoreOptions, is_read_only: bool) -> Arc<Self> {
+        Arc::new(Self {
+            cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
+            descriptors: DescriptorTable::new(options.open_files_max),
+            allows_chunks: AtomicBool::new(false),
+            written_bytes: AtomicU64::new(0),
+            next_tree: AtomicU64::new(0),
+            is_read_only,
+            on_read_error: OnceLock::new(),
+        })
+    }
+
+    fn report(&self, shard: ShardId, error: &ReadError) {
+        if let Some(report) = self.on_read_error.get() {
+            report(shard, error);
+        }
+    }
 }
 
 /// All trees of a node.
@@ -129,12 +169,23 @@ impl Store {
         let dir = std::path::absolute(dir.as_ref())
             .map_err(|e| StoreError::io("find", dir.as_ref(), e))?;
         files::create_dir(&dir)?;
-        let shared = Arc::new(Shared {
-            cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
-            descriptors: Arc::new(DescriptorTable::new(options.open_files_max)),
-            allows_chunks: AtomicBool::new(false),
-            written_bytes: AtomicU64::new(0),
-        });
+        Self::open_shards(dir, Shared::new(options, false), is_needed)
+    }
+
+    /// Like [`Store::open_intact`], but no read or scrub changes a file. The store must not be written.
+    pub fn open_read_only(
+        dir: &Path,
+        options: StoreOptions,
+        is_needed: &dyn Fn(ShardId) -> bool,
+    ) -> Result<(Self, BTreeMap<ShardId, StoreError>), StoreError> {
+        Self::open_shards(dir.to_owned(), Shared::new(options, true), is_needed)
+    }
+
+    fn open_shards(
+        dir: PathBuf,
+        shared: Arc<Shared>,
+        is_needed: &dyn Fn(ShardId) -> bool,
+    ) -> Result<(Self, BTreeMap<ShardId, StoreError>), StoreError> {
         let (mut shards, mut damaged) = (BTreeMap::new(), BTreeMap::new());
         for (path, name) in files::list(&dir)? {
             // Ignore unrelated files.
@@ -155,7 +206,9 @@ impl Store {
         let mut rebuilt = Vec::new();
         for (path, name) in files::list(&self.dir)? {
             let Ok(id) = name.parse::<ShardId>() else { continue };
-            if leftovers::remove(&path, self.shard(id).pointed())? {
+            let shard = self.shard(id);
+            shard.remove_leftover_files()?;
+            if leftovers::remove(&path, shard.pointed())? {
                 rebuilt.push(id);
             }
         }
@@ -166,6 +219,12 @@ impl Store {
     /// must first make those reject the directory. Existing chunks are read and deleted either way.
     pub fn allow_chunks(&self) {
         self.shared.allows_chunks.store(true, Ordering::Relaxed);
+    }
+
+    /// Has `report` called, on the reading thread, when a file that was readable fails. It should have
+    /// the shard maintained, which repeats the read. Only the first call has an effect.
+    pub fn on_read_error(&self, report: impl Fn(ShardId, &ReadError) + Send + Sync + 'static) {
+        let _ = self.shared.on_read_error.set(Box::new(report));
     }
 
     /// Returns the shards that have a tree, in ascending order.
@@ -196,9 +255,11 @@ impl Store {
         self.shard(shard).unpersisted_bytes()
     }
 
-    /// Makes all writes to `shard` durable and returns its checkpoint. Does no I/O if nothing is
-    /// new. [`StoreError::Full`] means that the data, or a compaction that must precede it, does
-    /// not fit; nothing has changed.
+    /// Makes all writes to `shard` durable, and returns the checkpoint that a restart would find: the
+    /// old one while a snapshot is unfinished. Does no I/O if nothing is new.
+    ///
+    /// [`StoreError::Full`] means that the data, or a compaction that must precede it, does not fit,
+    /// and [`StoreError::Unreadable`] that a new file could not be read back. Nothing has changed.
     pub fn persist(&self, shard: ShardId) -> Result<Checkpoint, StoreError> {
         self.shard(shard).persist()
     }
@@ -209,12 +270,24 @@ impl Store {
     /// [`Store::unpersisted_bytes`].
     ///
     /// After [`StoreError::Full`] the shard is unchanged: retry when there is space. Checking
-    /// [`Store::maintain_bytes`] first avoids most of these errors. [`StoreError::Damaged`] means
-    /// that a file is unreadable. It is no longer compacted, nor are the other files unless it is
-    /// in the last level. May run concurrently with `write` and `persist`, but only once per shard
-    /// at a time.
+    /// [`Store::maintain_bytes`] first avoids most of these errors. [`StoreError::Unreadable`] means
+    /// that a read failed, and nothing else was left to do. Each call repeats that read; meanwhile only
+    /// newer files are compacted. May run concurrently with `write` and `persist`, but only once per
+    /// shard at a time.
     pub fn maintain(&self, shard: ShardId) -> Result<bool, StoreError> {
         self.shard(shard).maintain()
+    }
+
+    /// Verifies all files of `shard`, past the caches. `pace` is told the size of each read, may
+    /// sleep, and ends the scrub by returning false. `report` receives each damaged range. [`Store::maintain`] repairs the damage that costs no
+    /// keys.
+    pub fn scrub(
+        &self,
+        shard: ShardId,
+        pace: &mut dyn FnMut(u64) -> bool,
+        report: &mut dyn FnMut(ReadError),
+    ) {
+        self.shard(shard).scrub(pace, report);
     }
 
     /// Makes [`Store::maintain`] tolerate less waste and fewer runs in `shard`, until its next

@@ -83,6 +83,22 @@ pub struct NodeStatus {
     pub byzantine: Vec<ByzantineStatus>,
     /// The last change of the users that this node has seen since its start.
     pub user_change: Option<UserChangeStatus>,
+    /// The last completed pass of the scrub; `None` before the first since the node started.
+    pub scrub: Option<ScrubStatus>,
+}
+
+/// A pass of the scrub, which verifies all table files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScrubStatus {
+    /// When it ended, by the wall clock.
+    pub finished_ms: Millis,
+    /// How long it took.
+    pub duration_ms: Millis,
+    /// How much it read.
+    pub bytes: u64,
+    /// The faults that it found. They may have been repaired since.
+    pub faults: u64,
 }
 
 /// Which other nodes apply a change of the users. Releases that cannot confirm are in neither list.

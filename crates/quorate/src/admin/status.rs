@@ -127,6 +127,9 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
     if let Some(line) = backup(survey) {
         section("Backup", line.wrapped(width));
     }
+    if let Some(line) = scrub(survey) {
+        section("Scrub", line.wrapped(width));
+    }
     if all_shards {
         section("Shards", shards(survey, width));
     }
@@ -360,6 +363,25 @@ fn backup(survey: &Survey) -> Option<Line> {
     };
     let style = if old > BACKUP_OLD_MS { Style::Warn } else { Style::Plain };
     Some(Line::new(style, format!("everything up to {} ago; {verified}", age(old))))
+}
+
+/// Summarises the nodes' last completed scrubs.
+fn scrub(survey: &Survey) -> Option<Line> {
+    let passes = || survey.answers().filter_map(|facts| Some((facts.scrub?, facts.time_ms)));
+    let old = passes().map(|(pass, now)| now.saturating_sub(pass.finished_ms)).max()?;
+    let read = bytes(passes().map(|(pass, _)| pass.bytes).sum());
+    let nodes = match (passes().count(), survey.nodes.len()) {
+        (done, all) if done < all => format!(" on {done} of {all} nodes"),
+        _ => String::new(),
+    };
+    let (style, found) = match passes().map(|(pass, _)| pass.faults as usize).sum() {
+        0 => (Style::Plain, "no faults".into()),
+        faults => (Style::Warn, count(faults, "fault")),
+    };
+    Some(Line::new(
+        style,
+        format!("{read} of tables read{nodes} within {}; {found} found", age(old)),
+    ))
 }
 
 /// Returns a shard's LEADER cell.

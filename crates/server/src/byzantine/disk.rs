@@ -5,6 +5,7 @@ use super::THREAD_PREFIX;
 use super::directory::{self, DAMAGED_STORE, JOURNAL, STORE};
 use super::thread::{Input, Sender as Inputs};
 use crate::serve::spawn;
+use crate::store::scrub;
 use quorate_base::Index;
 use quorate_byzantine::{Event, Frame, Restored};
 use quorate_data::table::Flush;
@@ -34,7 +35,8 @@ const FULL: &str = "its disk is full, so its replica waits for free space";
 pub(super) struct Disk {
     journal: Sender<JournalTask>,
     flushes: Sender<Flush>,
-    _threads: [Joined; 3],
+    _scrubbing: Sender<()>,
+    _threads: [Joined; 4],
 }
 
 enum JournalTask {
@@ -59,15 +61,21 @@ impl Disk {
             SpaceJournal::open(disk, SEGMENT_BYTES, Box::new(move || read.table(0)))?;
         let ((journal, tasks), (flushes, due), (wake, woken)) =
             (channel(), channel(), sync_channel(1));
-        let trims = journal.clone();
+        let (trims, recheck, (scrubbing, stopped)) = (journal.clone(), wake.clone(), channel());
         let threads = [
             start("journal", inputs, move |inputs| write_journal(file, &tasks, inputs)),
             start("store", inputs, move |inputs| {
                 write_table((&written, &damaged), &due, (&trims, &wake), inputs)
             }),
             start("compact", inputs, move |inputs| compact(&compacted, &woken, inputs)),
+            start("scrub", inputs, move |_| {
+                let mut sleep = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+                // The compaction repeats the read, and tells the replica.
+                scrub::repeat(&store, &mut sleep, &|_, _| _ = recheck.try_send(()), &|_| {});
+                Ok::<_, StoreError>(())
+            }),
         ];
-        Ok((Self { journal, flushes, _threads: threads }, key, restored))
+        Ok((Self { journal, flushes, _scrubbing: scrubbing, _threads: threads }, key, restored))
     }
 
     pub(super) fn persist(&self, frame: Frame) {
@@ -164,10 +172,13 @@ fn write_table(
 ) -> Result<(), StoreError> {
     let retry = |operation: &dyn Fn() -> Result<(), StoreError>| loop {
         let result = operation();
-        if !matches!(result, Err(StoreError::Full { .. })) {
-            return result;
+        match &result {
+            Err(StoreError::Full { .. }) => drop(inputs.send(Input::Impaired(FULL.into()))),
+            Err(StoreError::Unreadable(error)) => {
+                tracing::warn!("a flush waits for the disk: {error}")
+            }
+            _ => return result,
         }
-        let _ = inputs.send(Input::Impaired(FULL.into()));
         // A replica has one flush at a time, so this only waits for the pause or for the end.
         if matches!(flushes.recv_timeout(PAUSE), Err(RecvTimeoutError::Disconnected)) {
             return result;
@@ -192,10 +203,11 @@ fn write_table(
 fn compact(store: &Store, woken: &Receiver<()>, inputs: &Inputs) -> Result<(), StoreError> {
     for () in woken {
         match std::iter::repeat_with(|| store.maintain(0)).find(|step| !matches!(step, Ok(true))) {
-            Some(Err(StoreError::Damaged { .. })) => {
+            Some(Err(StoreError::Unreadable(error))) if error.keys().is_some() => {
+                tracing::error!("{error}. Check the disk");
                 drop(inputs.send(Input::Event(Event::TableDamaged)));
             }
-            Some(Ok(_) | Err(StoreError::Full { .. })) | None => {}
+            Some(Ok(_) | Err(StoreError::Full { .. } | StoreError::Unreadable(_))) | None => {}
             Some(Err(error)) => return Err(error),
         }
     }

@@ -10,20 +10,21 @@
 //! ```
 //!
 //! A head has the value type `Indirection`, which format 1 of the data directory never uses, so
-//! older values of any length are read as they are. When it compacts, `lsm-tree` parses such a value
-//! as four varints, hence the zeros.
+//! older values of any length are read as they are. When an older release compacts, it parses such a
+//! value as four varints, hence the zeros.
 //!
 //! The batch that replaces or deletes a head also deletes its chunks. The roster says which keys
-//! may have a head, so that other writes read nothing. The chunks of an unreadable head stay until
-//! the shard is cleared or rebuilt.
+//! may have a head, so that other writes read nothing. Chunks that this misses, because their head was
+//! unreadable or is in a hole, stay until the next full compaction.
 
+use super::cursor::{Order, Query};
 use super::recent::Sorted;
 use super::snapshot::View;
-use super::{StoreError, keys};
+use super::table_file::Caching;
+use super::{ReadError, keys};
 use lsm_tree::{InternalValue, Slice, ValueType};
-use quorate_data::table::HEAD_BYTES;
+use quorate_data::table::{HEAD_BYTES, KeyRange};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Part of the format. Longer values are split.
@@ -61,17 +62,31 @@ pub(super) fn place(stored: &[u8]) -> Option<&[u8]> {
     stored.strip_prefix(CHUNKS)?.get(..8)
 }
 
+/// Returns a range with the owners of all chunks in `range`; `None` if it has no chunks.
+pub(super) fn owners_of(range: &KeyRange) -> Option<KeyRange> {
+    let start = |key: &[u8]| key.strip_prefix(CHUNKS).map(|id| id[..id.len().min(8)].to_vec());
+    let mut from = start(&range.from).unwrap_or_default();
+    // An id pads a short key with zeros.
+    while from.pop_if(|last| *last == 0).is_some() {}
+    let to = keys::after_prefix(&start(&range.to).unwrap_or_default());
+    (*range.to > *CHUNKS).then_some(KeyRange { from, to })
+}
+
 impl Tail {
     /// Returns `start` followed by the chunks.
-    pub(super) fn read(self, view: &View, start: &[u8]) -> Result<Vec<u8>, StoreError> {
+    pub(super) fn read(self, view: &View, start: &[u8]) -> Result<Vec<u8>, ReadError> {
         let len = start.len() + self.bytes;
         let mut value = Vec::with_capacity(len);
         value.extend_from_slice(start);
-        for number in 0..self.chunks() {
-            let chunk = view.pair(&self.chunk_key(number))?.ok_or_else(|| view.malformed())?;
+        for key in self.chunk_keys() {
+            let chunk = view.pair(&key)?.ok_or_else(|| view.malformed(&key))?;
             value.extend_from_slice(&chunk.value);
         }
-        if value.len() == len { Ok(value) } else { Err(view.malformed()) }
+        if value.len() == len { Ok(value) } else { Err(view.malformed(&self.chunk_key(0))) }
+    }
+
+    pub(super) fn chunk_keys(self) -> impl Iterator<Item = Vec<u8>> {
+        (0..self.chunks()).map(move |number| self.chunk_key(number))
     }
 
     fn chunks(self) -> usize {
@@ -88,6 +103,31 @@ impl Tail {
     }
 }
 
+/// Finds the chunks and roster entries that have a head, in the live pairs of a whole tree.
+#[derive(Default)]
+pub(super) struct Reachable {
+    /// The number of chunks of each head so far. Heads sort before the store's own records.
+    chunks: BTreeMap<Id, usize>,
+}
+
+impl Reachable {
+    /// Takes the next pair in key order. Returns false if it is garbage.
+    pub(super) fn keeps(&mut self, pair: &InternalValue) -> bool {
+        let key = &*pair.key.user_key;
+        if let Some((_, Some(tail))) = decode(pair) {
+            self.chunks.insert(tail.id, tail.chunks());
+        } else if let Some(id) = key.strip_prefix(ROSTER_FROM) {
+            return self.chunks.contains_key(id);
+        } else if let Some((id, number)) =
+            key.strip_prefix(CHUNKS).and_then(<[u8]>::split_last_chunk)
+        {
+            let number = u32::from_be_bytes(*number) as usize;
+            return self.chunks.get(id).is_some_and(|count| number < *count);
+        }
+        true
+    }
+}
+
 /// The keys of a tree that have a head.
 #[derive(Default)]
 pub(super) struct Roster {
@@ -101,34 +141,30 @@ pub(super) struct Roster {
 type Changes = Vec<(Vec<u8>, Option<Slice>)>;
 
 impl Roster {
-    pub(super) fn load(view: &View) -> Result<Self, StoreError> {
+    pub(super) fn load(view: &View) -> Self {
         let mut roster = Self::default();
-        let read = view.pairs(ROSTER_FROM, Bound::Excluded(ROSTER_TO)).try_for_each(|pair| {
-            let pair = pair.map_err(|e| view.error(e))?;
-            if !pair.is_tombstone() {
-                let hash = (*pair.value).try_into().map_err(|_| view.malformed())?;
-                *roster.heads.entry(u64::from_le_bytes(hash)).or_default() += 1;
+        let query = Query::new(ROSTER_FROM, ROSTER_TO, Order::Ascending, Caching::On);
+        for pair in
+            view.pairs(&query).filter(|pair| !pair.as_ref().is_ok_and(InternalValue::is_tombstone))
+        {
+            match pair.ok().and_then(|pair| (*pair.value).try_into().ok()) {
+                Some(hash) => *roster.heads.entry(u64::from_le_bytes(hash)).or_default() += 1,
+                None => roster.is_partial = true,
             }
-            Ok(())
-        });
-        match read {
-            Err(StoreError::Damaged { .. }) => roster.is_partial = true,
-            read => read?,
         }
-        Ok(roster)
+        roster
+    }
+
+    pub(super) fn is_partial(&self) -> bool {
+        self.is_partial
     }
 
     /// Deletes the chunks that `batch` makes obsolete in `before`, and with `may_split` splits its
-    /// long values. After an error the roster must be loaded again.
-    pub(super) fn apply(
-        &mut self,
-        before: &View,
-        batch: &mut Sorted,
-        may_split: bool,
-    ) -> Result<(), StoreError> {
+    /// long values.
+    pub(super) fn apply(&mut self, before: &View, batch: &mut Sorted, may_split: bool) {
         let mut changes = Changes::new();
         for (position, pair) in (0..).zip(&mut batch.pairs) {
-            let old = self.find(before, &pair.key.user_key)?;
+            let old = self.find(before, &pair.key.user_key);
             let mut kept = 0;
             if may_split && let Some(bytes) = tail_bytes(pair) {
                 let new =
@@ -150,20 +186,16 @@ impl Roster {
             }
         }
         batch.add_records(changes);
-        Ok(())
     }
 
     /// Returns the tail stored for a key, even if a range tombstone hides it.
-    fn find(&self, view: &View, stored: &[u8]) -> Result<Option<Tail>, StoreError> {
+    fn find(&self, view: &View, stored: &[u8]) -> Option<Tail> {
         let is_listed = !self.heads.is_empty() && self.heads.contains_key(&xxh3_64(stored));
         if !is_listed && !self.is_partial {
-            return Ok(None);
+            return None;
         }
-        match view.pair(stored) {
-            // An unreadable value can still be replaced.
-            Err(StoreError::Damaged { .. }) => Ok(None),
-            pair => Ok(pair?.and_then(|pair| decode(&pair)?.1)),
-        }
+        // An unreadable value can still be replaced.
+        decode(&view.pair(stored).ok()??)?.1
     }
 
     fn remove(&mut self, hash: u64) {

@@ -1,5 +1,8 @@
 //! The store's errors, which are always the machine's fault and never a client's.
 
+use super::holes::overlap;
+use quorate_data::table::{KeyRange, TableError};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// A failure of the store. The message names the place and what the operator can do.
@@ -18,18 +21,17 @@ pub enum StoreError {
         /// The operating system's error.
         source: std::io::Error,
     },
-    /// The data on disk is corrupt.
-    #[error(
-        "the store in {} is damaged: {what}; this replica of the shard is lost: stop the node, \
-         move the directory away and start again, so that the replica is fetched from its peers \
-         or restored from a backup", path.display()
-    )]
+    /// A shard cannot be opened, because a file that describes it is corrupt.
+    #[error("the store in {} is damaged: {what}", path.display())]
     Damaged {
         /// The tree's directory.
         path: PathBuf,
         /// A description of the corruption.
         what: String,
     },
+    /// A read failed. Nothing was changed, and the operation may be retried.
+    #[error(transparent)]
+    Unreadable(#[from] ReadError),
     /// The disk is full; nothing was changed.
     #[error(
         "not enough disk space to write or compact {}, which temporarily needs {needed_bytes} \
@@ -54,6 +56,32 @@ pub enum StoreError {
     },
 }
 
+/// A failed read of a table file. The message names the file, so it is for the log; clients get the
+/// [`TableError`].
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("cannot read {}: {cause}", path.display())]
+pub struct ReadError {
+    path: PathBuf,
+    cause: Cause,
+    /// May include keys of the store's own.
+    range: Box<KeyRange>,
+}
+
+/// Why a read failed.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum Cause {
+    #[error("a checksum does not match")]
+    Checksum,
+    #[error("a record is malformed or incomplete")]
+    Malformed,
+    #[error("the file is truncated")]
+    Truncated,
+    #[error("the file is missing")]
+    Missing,
+    #[error("{}", std::io::Error::from_raw_os_error(*.0))]
+    System(i32),
+}
+
 /// The free space needed for a rename or a small file.
 const SMALL_BYTES: u64 = 64 << 10;
 
@@ -75,51 +103,71 @@ impl StoreError {
         Self::Damaged { path: path.to_owned(), what: what.into() }
     }
 
-    /// Whether the error means a full disk or an exceeded quota.
-    pub(super) fn is_disk_full(error: &lsm_tree::Error) -> bool {
-        matches!(error, lsm_tree::Error::Io(error) if is_full(error))
-    }
-
-    /// Classifies an `lsm-tree` error. Missing, truncated and unreadable files count as corruption.
-    pub(super) fn tree(doing: &'static str, path: &Path, error: lsm_tree::Error) -> Self {
-        use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-        match error {
-            lsm_tree::Error::Io(e)
-                if !matches!(e.kind(), InvalidData | NotFound | UnexpectedEof)
-                    && (doing != READ || !is_unreadable(&e)) =>
-            {
-                Self::io(doing, path, e)
-            }
-            other => Self::damaged(path, format!("cannot {doing} it: {other:?}")),
+    /// Wraps a failed read of `file`, without which the tree in `dir` cannot be opened.
+    pub(super) fn at_open(dir: &Path, file: &Path, cause: Cause) -> Self {
+        match cause {
+            Cause::System(code) => Self::io("read", file, std::io::Error::from_raw_os_error(code)),
+            cause => Self::damaged(dir, format!("cannot read {}: {cause}", file.display())),
         }
     }
 }
 
-/// The read-only operation, for which `EIO` means that the stored data is bad.
-pub(super) const READ: &str = "read";
+impl ReadError {
+    pub(super) fn new(path: PathBuf, cause: Cause, range: KeyRange) -> Self {
+        Self { path, cause, range: Box::new(range) }
+    }
+
+    pub(super) fn without_keys(path: PathBuf, cause: Cause) -> Self {
+        Self::new(path, cause, KeyRange { from: Vec::new(), to: Vec::new() })
+    }
+
+    /// Returns the table keys that cannot be read; `None` if the error costs none.
+    pub fn keys(&self) -> Option<KeyRange> {
+        overlap(&self.range, &KeyRange::all())
+    }
+
+    /// Returns the file, or the tree's directory if no single file is at fault.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the error for the table's users; `None` if it costs no keys.
+    pub fn for_table(&self) -> Option<TableError> {
+        let text = format!("stored data is damaged or unreadable ({})", self.cause);
+        self.keys().map(|keys| TableError::in_range(text, keys))
+    }
+
+    pub(super) fn range(&self) -> &KeyRange {
+        &self.range
+    }
+
+    /// Returns the same failure, as one of `range`.
+    pub(super) fn at(&self, range: KeyRange) -> Self {
+        Self::new(self.path.clone(), self.cause, range)
+    }
+
+    pub(super) fn at_open(&self, dir: &Path) -> StoreError {
+        StoreError::at_open(dir, &self.path, self.cause)
+    }
+}
+
+impl From<std::io::Error> for Cause {
+    fn from(error: std::io::Error) -> Self {
+        match (error.kind(), error.raw_os_error()) {
+            (ErrorKind::NotFound, _) => Self::Missing,
+            (ErrorKind::UnexpectedEof, _) => Self::Truncated,
+            (_, Some(code)) => Self::System(code),
+            (_, None) => Self::Malformed,
+        }
+    }
+}
+
+impl From<lsm_tree::Error> for Cause {
+    fn from(error: lsm_tree::Error) -> Self {
+        if let lsm_tree::Error::Io(error) = error { error.into() } else { Self::Checksum }
+    }
+}
 
 fn is_full(error: &std::io::Error) -> bool {
-    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded)
-}
-
-fn is_unreadable(error: &std::io::Error) -> bool {
-    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_read_error_counts_as_corruption() {
-        let is_damaged = |doing, errno: rustix::io::Errno| {
-            let error = std::io::Error::from_raw_os_error(errno.raw_os_error());
-            let error = StoreError::tree(doing, Path::new("x"), lsm_tree::Error::Io(error));
-            matches!(error, StoreError::Damaged { .. })
-        };
-        assert!(is_damaged(READ, rustix::io::Errno::IO));
-        assert!(!is_damaged("write", rustix::io::Errno::IO));
-        assert!(!is_damaged(READ, rustix::io::Errno::MFILE));
-    }
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }

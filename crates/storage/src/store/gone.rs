@@ -8,8 +8,7 @@
 //! 0xff "p" │ prefix → the removal's sequence number, u64 LE
 //! ```
 //!
-//! A pair's sequence number shows whether it predates the removal, so compactions may zero only the
-//! numbers below every removal: see [`RangeTombstones::watermark`].
+//! A pair's sequence number shows whether it predates the removal.
 
 use super::keys::KEY_MAX;
 use lsm_tree::SeqNo;
@@ -50,8 +49,12 @@ impl RangeTombstones {
         self.0.retain(|(other, _)| other != prefix);
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], SeqNo)> {
+        self.0.iter().map(|(prefix, seqno)| (&prefix[..], *seqno))
+    }
+
     pub(super) fn oldest(&self) -> Option<(&[u8], SeqNo)> {
-        self.0.first().map(|(prefix, seqno)| (&prefix[..], *seqno))
+        self.iter().next()
     }
 
     /// Moves the oldest range tombstone to the back of the queue.
@@ -65,7 +68,7 @@ impl RangeTombstones {
         self.oldest().map(|(_, seqno)| seqno)
     }
 
-    /// Returns the lowest removal's sequence number. Compaction may zero the numbers below it.
+    /// Returns the lowest removal's sequence number.
     pub(super) fn watermark(&self) -> SeqNo {
         self.0.iter().map(|(_, seqno)| *seqno).min().unwrap_or(SeqNo::MAX)
     }

@@ -10,7 +10,7 @@
 //! ordered scan must sort. Table keys never start with 0xff; `gone` and `chunks` keep their records
 //! there too.
 
-use quorate_data::table::Checkpoint;
+use quorate_data::table::{Checkpoint, KeyRange};
 use std::borrow::Cow;
 
 /// The longest key that is stored verbatim.
@@ -18,6 +18,9 @@ pub(super) const KEY_MAX: usize = 32 << 10;
 
 /// Above every key of a table.
 pub(super) const END: &[u8] = &[0xff];
+
+/// Above the store's own keys too.
+pub(super) const OWN_END: &[u8] = &[0xff, 0xff];
 
 pub(super) const CHECKPOINT: &[u8] = b"\xffmark";
 
@@ -52,6 +55,17 @@ pub(super) fn decode<'a>(stored: &'a [u8], value: &'a [u8]) -> Option<(&'a [u8],
 /// Returns the prefix that a long key shares with its group.
 pub(super) fn group(stored: &[u8]) -> Option<&[u8]> {
     (stored.len() > KEY_MAX).then(|| &stored[..KEY_MAX])
+}
+
+/// Widens a range to whole groups. The result has the same pairs as table keys and as tree keys.
+pub(super) fn whole_groups(from: &[u8], to: &[u8]) -> KeyRange {
+    let to = group(to).map_or_else(|| to.to_vec(), after_prefix);
+    KeyRange { from: group(from).unwrap_or(from).to_vec(), to }
+}
+
+/// Returns the narrowest range that is known to contain the table key of a tree key.
+pub(super) fn range_of(stored: &[u8]) -> KeyRange {
+    whole_groups(stored, &[stored, &[0]].concat())
 }
 
 /// Returns the least key above every key that starts with `prefix`.

@@ -11,7 +11,7 @@
 //! enough. The base is rewritten only when the levels above match its size, or when that reclaims
 //! about as much as it writes. So a byte is written about once per level, whatever the tree's size.
 
-use super::runs::{BASE, Runs};
+use super::runs::{BASE, Run, Runs};
 use super::waste::Waste;
 
 /// Overlapping runs at which level 0 is merged under load. Every scan searches all runs.
@@ -47,6 +47,10 @@ pub(super) enum Merge {
     Move(u8),
     /// Merges all levels into the base.
     All,
+    /// Merges this many of the newest runs.
+    Newest(usize),
+    /// Replaces the file at these positions.
+    File { run: usize, part: usize },
 }
 
 impl Plan {
@@ -98,6 +102,21 @@ pub(super) fn for_runs(levels: &Levels, is_settling: bool, is_base_damaged: bool
     (levels[0].runs >= runs).then(|| merge(Merge::Youngest, levels[0].bytes + levels[1].bytes))
 }
 
+/// Returns a merge of the `newer` runs, which lie above an unreadable one, if they are many. Only runs
+/// of similar size are merged, so their number grows logarithmically.
+pub(super) fn above_damage(newer: &[Run]) -> Option<Plan> {
+    if newer.len() < RUNS_MERGE {
+        return None;
+    }
+    let (mut count, mut bytes) = (0, 0);
+    while let Some(run) =
+        newer.get(count).filter(|it| count < RUNS_MERGE / 2 || it.bytes() <= bytes)
+    {
+        (count, bytes) = (count + 1, bytes + run.bytes());
+    }
+    Some(Plan { merge: Merge::Newest(count), bytes })
+}
+
 /// Returns a full compaction if enough of a tree's `bytes` are waste.
 pub(super) fn for_waste(bytes: u64, waste: Waste, is_settling: bool) -> Option<Plan> {
     let live = bytes - waste.bytes;
@@ -119,6 +138,7 @@ mod tests {
             Merge::Tier(at) => (at..=at, at),
             Merge::Move(at) => (at..=at, at + 1),
             Merge::All => (0..=BASE as u8, BASE as u8),
+            Merge::Newest(_) | Merge::File { .. } => unreachable!("nothing is damaged"),
         };
         let bytes: u64 = from.map(|at| std::mem::take(&mut levels[usize::from(at)]).bytes).sum();
         levels[usize::from(into)].runs += 1;

@@ -1,7 +1,8 @@
 //! The store's implementation of [`Table`].
 
-use super::StoreError;
-use super::snapshot::{Extent, Order, Published, Snapshot};
+use super::ReadError;
+use super::cursor::Order;
+use super::snapshot::{Extent, Published, Snapshot};
 use quorate_data::table::{Checkpoint, Table, TableError, Visit, VisitHead};
 use std::sync::Arc;
 
@@ -92,8 +93,8 @@ impl Reader {
     }
 }
 
-impl From<StoreError> for TableError {
-    fn from(error: StoreError) -> Self {
-        Self::new(error.to_string())
+impl From<ReadError> for TableError {
+    fn from(error: ReadError) -> Self {
+        error.for_table().expect("the error of a snapshot's read names table keys")
     }
 }

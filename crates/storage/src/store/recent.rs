@@ -4,11 +4,11 @@
 //! accumulate: see [`RUNS_MAX`]. Keys and values are packed into chunks of [`CHUNK_BYTES`] instead
 //! of being allocated individually.
 
-use super::keys;
-use super::runs::is_before;
+use super::holes::Holes;
+use super::{keys, runs};
 use byteview::ByteView;
 use lsm_tree::{InternalValue, SeqNo, Slice, ValueType};
-use quorate_data::table::TableOp;
+use quorate_data::table::{KeyRange, TableOp};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -27,6 +27,8 @@ type Run = Arc<Vec<InternalValue>>;
 #[derive(Clone, Default)]
 pub(super) struct Recent {
     runs: Vec<Run>,
+    /// Ranges that are deleted from one file, or from all. Every file is older than the memtable.
+    holes: Vec<(Option<u64>, KeyRange)>,
     bytes: u64,
 }
 
@@ -65,6 +67,34 @@ impl Recent {
         }
     }
 
+    /// Deletes a range of table keys from the memtable and from all files.
+    pub(super) fn delete_range(&mut self, range: KeyRange) {
+        let stored = keys::whole_groups(&range.from, &range.to);
+        let mut hole = Holes::default();
+        hole.add(range.clone());
+        for run in &mut self.runs {
+            if !within(run, &stored.from, Bound::Excluded(&stored.to)).is_empty() {
+                *run = Arc::new(run.iter().filter(|pair| !hole.hides(pair)).cloned().collect());
+            }
+        }
+        self.holes.push((None, range));
+    }
+
+    pub(super) fn delete_from_file(&mut self, file: u64, range: KeyRange) {
+        self.holes.push((Some(file), range));
+    }
+
+    pub(super) fn has_holes(&self) -> bool {
+        !self.holes.is_empty()
+    }
+
+    /// Applies the deleted ranges to the files.
+    pub(super) fn add_holes_to(&self, files: &mut [runs::Run]) {
+        for (only, range) in &self.holes {
+            files.iter_mut().for_each(|run| run.add_hole(range, *only));
+        }
+    }
+
     /// Returns the newest pair or tombstone for a tree key.
     pub(super) fn get(&self, key: &[u8]) -> Option<&InternalValue> {
         self.runs.iter().rev().find_map(|run| {
@@ -78,9 +108,9 @@ impl Recent {
         Merged::new(&self.runs, from, to)
     }
 
-    /// Returns each run's pairs and tombstones in a key range.
+    /// Returns each run's pairs and tombstones in a key range, newest run first.
     pub(super) fn ranges(&self, from: &[u8], to: Bound<&[u8]>) -> Vec<&[InternalValue]> {
-        self.runs.iter().map(|run| within(run, from, to)).collect()
+        self.runs.iter().rev().map(|run| within(run, from, to)).collect()
     }
 }
 
@@ -131,11 +161,6 @@ impl<'a> Merged<'a> {
         }
         remains
     }
-
-    /// Returns the next pair without consuming it.
-    pub(super) fn peek(&self) -> Option<&'a InternalValue> {
-        self.least().map(|at| &self.cursors[at].rest[0])
-    }
 }
 
 impl<'a> Iterator for Merged<'a> {
@@ -185,7 +210,7 @@ impl Batch {
         Self { seqno, chunk, packed: Vec::new(), pairs: Vec::new(), bytes: 0 }
     }
 
-    /// Adds puts and deletes of table keys. `ops` must not contain a `DeletePrefix`.
+    /// Adds puts and deletes of table keys. `ops` must not delete a prefix or a range.
     pub(super) fn add_ops(&mut self, mut ops: Vec<TableOp>) {
         // Presort, so that the final sort has little to do: sorting heads and positions is much
         // cheaper than sorting pairs.
@@ -303,6 +328,15 @@ impl Sorted {
 fn within<'a>(run: &'a [InternalValue], from: &[u8], to: Bound<&[u8]>) -> &'a [InternalValue] {
     let rest = &run[run.partition_point(|pair| key_of(pair) < from)..];
     &rest[..rest.partition_point(|pair| is_before(key_of(pair), to))]
+}
+
+/// Whether `key` is within the upper bound `to`.
+fn is_before(key: &[u8], to: Bound<&[u8]>) -> bool {
+    match to {
+        Bound::Included(to) => key <= to,
+        Bound::Excluded(to) => key < to,
+        Bound::Unbounded => true,
+    }
 }
 
 fn key_of(pair: &InternalValue) -> &[u8] {

@@ -1,18 +1,22 @@
 //! One shard's tree: its generations, and the steps that change it.
 
+mod damage;
 mod rewrite;
 
 use super::chunks::Roster;
-use super::generation::Generation;
+use super::cursor::Order;
+use super::generation::{Generation, SHORT_BYTES};
 use super::gone::{self, RangeTombstones};
+use super::holes::overlap;
 use super::keys;
+use super::manifest::State;
 use super::policy::Plan;
 use super::recent::{Batch, Recent};
-use super::snapshot::{Order, Published, Snapshot, View};
-use super::{Shared, StoreError, StoreStats, files};
-use lsm_tree::{AbstractTree, DescriptorTable, SeqNo};
+use super::snapshot::{Published, Snapshot, View};
+use super::{ReadError, Shared, StoreError, StoreStats, files};
+use lsm_tree::SeqNo;
 use quorate_base::ShardId;
-use quorate_data::table::{Checkpoint, Flush, TableOp};
+use quorate_data::table::{Checkpoint, Flush, KeyRange, TableOp};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
@@ -36,6 +40,8 @@ pub(super) struct Shard {
     published: Published,
     unpersisted: AtomicU64,
     writer: Mutex<Writer>,
+    /// The key that an unreadable chunk was last found to cost.
+    last_loss: Mutex<Option<KeyRange>>,
 }
 
 /// The state that only the writer uses.
@@ -60,6 +66,8 @@ struct Writer {
     gone_until: Vec<u8>,
     /// A cleared generation that the pointer file still names.
     superseded: Option<Arc<Generation>>,
+    /// `live` has only the first pieces of a snapshot, so it does not replace `superseded` yet.
+    is_unfinished: bool,
     /// To be removed from disk when no reader holds them.
     retired: Vec<Arc<Generation>>,
     /// Replaced snapshots, kept until no reader holds them. Otherwise a reader could drop the last
@@ -67,14 +75,6 @@ struct Writer {
     replaced: Vec<Arc<Snapshot>>,
     rewrite: Option<rewrite::Rewrite>,
     failed: Option<String>,
-}
-
-impl Writer {
-    /// Returns a sequence number below which pairs predate every present and future range
-    /// tombstone.
-    fn watermark(&self, live: &Generation) -> SeqNo {
-        self.gone.watermark().min(live.next_seqno())
-    }
 }
 
 impl Shard {
@@ -92,6 +92,7 @@ impl Shard {
             gone: RangeTombstones::default(),
             gone_until: Vec::new(),
             superseded: None,
+            is_unfinished: false,
             retired: Vec::new(),
             replaced: Vec::new(),
             rewrite: None,
@@ -104,42 +105,42 @@ impl Shard {
             published: Arc::new(RwLock::new(Arc::new(Snapshot::empty()))),
             unpersisted: AtomicU64::new(0),
             writer: Mutex::new(writer),
+            last_loss: Mutex::new(None),
         }
     }
 
-    /// Opens generation `number` of the shard in `dir`.
+    /// Opens generation `number` of the shard in `dir`, and changes nothing.
     pub(super) fn open(
         id: ShardId,
         dir: PathBuf,
         number: u64,
         shared: Arc<Shared>,
     ) -> Result<Self, StoreError> {
-        files::sync_dir(&dir)?;
-        let tree_dir = dir.join(number.to_string());
-        // A crash may have left a rename unsynced. Opening deletes files based on the names it
-        // sees, so make those durable first.
-        files::sync_dir(&tree_dir)?;
-        // `lsm-tree` would treat a missing manifest as a new tree.
-        files::check_tree(&tree_dir)?;
-        let generation = Generation::open(number, tree_dir, &shared)?;
-        let (recent, gone) = (Recent::default(), RangeTombstones::default());
-        let found = Snapshot::take(&generation, recent, Checkpoint::default(), gone);
-        let Some(mark) = found.stored_checkpoint()? else {
-            return Err(StoreError::damaged(&generation.dir, "it has no checkpoint"));
-        };
-        let gone = found.stored_gone()?;
-        // New writes must be newer than every range tombstone, even if compactions have zeroed the
-        // tree's sequence numbers.
-        generation.seqno.fetch_max(gone.newest() + 1);
+        let live = Generation::open((id, number), dir.join(number.to_string()), &shared)?;
+        let State { checkpoint, gone } = live.load_state(|| {
+            let view = View::capture(&live, Recent::default(), RangeTombstones::default());
+            let state = view.stored_state().map_err(|error| error.at_open(live.path()))?;
+            state.ok_or_else(|| StoreError::damaged(live.path(), "it has no checkpoint"))
+        })?;
         let shard = Self::empty(id, dir, shared);
         {
             let mut writer = shard.writer();
-            (writer.written, writer.durable) = (mark, mark);
+            (writer.written, writer.durable) = (checkpoint, checkpoint);
             (writer.pointed, writer.next_generation) = (Some(number), number + 1);
-            (writer.live, writer.gone) = (Some(generation), gone);
+            (writer.live, writer.gone) = (Some(live), gone);
             shard.publish(&mut writer);
         }
         Ok(shard)
+    }
+
+    /// Removes the files of the opened generation that its manifest does not name.
+    pub(super) fn remove_leftover_files(&self) -> Result<(), StoreError> {
+        let Some(live) = self.writer().live.clone() else { return Ok(()) };
+        // A crash may have left a rename unsynced. Files are deleted based on the names seen, so
+        // make those durable first.
+        files::sync_dir(&self.dir)?;
+        files::sync_dir(live.path())?;
+        live.remove_leftovers()
     }
 
     /// Returns the generation that is current on disk.
@@ -191,18 +192,27 @@ impl Shard {
             (writer.gone, writer.gone_until) = (RangeTombstones::default(), Vec::new());
             (writer.recent, writer.roster) = (Recent::default(), None);
         }
+        let is_piece = flush.mark == Checkpoint::default() && !flush.durable;
+        writer.is_unfinished = is_piece && (flush.clear || writer.is_unfinished);
         writer.live = writer.live.take().or_else(|| writer.next.take());
         let generation = Arc::clone(writer.live.as_ref().expect("made if there was none"));
-        let seqno = generation.seqno.next();
+        let seqno = generation.take_seqno();
         let mut batch = Batch::new(seqno);
         let mut ops = flush.ops;
+        for op in ops.extract_if(.., |op| matches!(op, TableOp::DeleteRange(_))) {
+            if let TableOp::DeleteRange(range) = op
+                && let Some(range) = overlap(&range, &KeyRange::all())
+            {
+                writer.recent.delete_range(range);
+            }
+        }
         if ops.iter().any(is_prefix) {
             let (recent, gone) = (writer.recent.clone(), writer.gone.clone());
             let before = Snapshot::take(&generation, recent, writer.written, gone);
             for op in ops.extract_if(.., |op| is_prefix(op)) {
                 let TableOp::DeletePrefix(prefix) = op else { continue };
                 let oldest = writer.gone.oldest_seqno();
-                delete_prefix(&before, &mut batch, &mut writer.gone, prefix, seqno)?;
+                delete_prefix(&before, &mut batch, writer, prefix, seqno);
                 if writer.gone.oldest_seqno() != oldest {
                     writer.gone_until.clear();
                 }
@@ -210,27 +220,22 @@ impl Shard {
         }
         batch.add_ops(ops);
         batch.put(keys::CHECKPOINT, &keys::encode_checkpoint(flush.mark));
-        self.push(writer, &generation, batch)?;
+        self.push(writer, &generation, batch);
         writer.written = flush.mark;
         self.publish(writer);
         Ok(())
     }
 
     /// Adds `batch` to the memtable, with the changes of chunks that it implies.
-    fn push(
-        &self,
-        writer: &mut Writer,
-        live: &Arc<Generation>,
-        batch: Batch,
-    ) -> Result<(), StoreError> {
+    fn push(&self, writer: &mut Writer, live: &Arc<Generation>, batch: Batch) {
         let before = View::capture(live, writer.recent.clone(), RangeTombstones::default());
-        let mut roster = writer.roster.take().map_or_else(|| Roster::load(&before), Ok)?;
+        let mut roster = writer.roster.take().unwrap_or_else(|| Roster::load(&before));
         let mut batch = batch.finish();
-        roster.apply(&before, &mut batch, self.shared.allows_chunks.load(Ordering::Relaxed))?;
-        writer.roster = Some(roster);
+        roster.apply(&before, &mut batch, self.shared.allows_chunks.load(Ordering::Relaxed));
+        // The next write tries to read the rest.
+        writer.roster = Some(roster).filter(|roster| !roster.is_partial());
         self.shared.written_bytes.fetch_add(batch.bytes, Ordering::Relaxed);
         writer.recent.push(batch);
-        Ok(())
     }
 
     /// Creates the next generation, unless it exists.
@@ -243,7 +248,7 @@ impl Shard {
         let dir = self.dir.join(number.to_string());
         // Remove any leftover of a generation that never became current.
         files::remove_dir(&dir)?;
-        writer.next = Some(Generation::open(number, dir, &self.shared)?);
+        writer.next = Some(Generation::create((self.id, number), dir, &self.shared)?);
         writer.next_generation += 1;
         Ok(())
     }
@@ -263,59 +268,71 @@ impl Shard {
             self.write_recent(writer, &live)?;
         }
         // Check even without new data: an earlier persist may have had no space for the pointer.
-        if writer.pointed != Some(live.number) {
-            files::write_pointer(&self.dir, live.number)?;
-            writer.pointed = Some(live.number);
-            writer.retired.extend(writer.superseded.take());
+        self.switch_generation(writer, &live)?;
+        if writer.pointed == Some(live.number) {
+            writer.durable = writer.written;
         }
-        writer.durable = writer.written;
         if let Some(rewrite) = &mut writer.rewrite {
             rewrite.on_persisted();
         }
         Ok(())
     }
 
+    /// Makes `live`, which has been persisted, the current generation on disk, unless it is unfinished
+    /// and there is space for both.
+    fn switch_generation(&self, writer: &mut Writer, live: &Generation) -> Result<(), StoreError> {
+        let keeps_old = writer.is_unfinished && writer.superseded.is_some();
+        if writer.pointed != Some(live.number) && (!keeps_old || self.is_short_of_space(live)) {
+            files::write_pointer(&self.dir, live.number)?;
+            (writer.pointed, writer.durable) = (Some(live.number), Checkpoint::default());
+            writer.retired.extend(writer.superseded.take());
+        }
+        Ok(())
+    }
+
+    /// Returns `live` if the old generation that it is to replace must give way now.
+    fn crowded_snapshot(&self, writer: &Writer) -> Option<Arc<Generation>> {
+        let live =
+            writer.live.clone().filter(|_| writer.is_unfinished && writer.superseded.is_some());
+        live.filter(|live| live.has_state() && self.is_short_of_space(live))
+    }
+
+    fn is_short_of_space(&self, live: &Generation) -> bool {
+        let needed_bytes = live.plan().map_or(0, Plan::needed_bytes).max(SHORT_BYTES);
+        files::free_bytes(&self.dir).is_ok_and(|free| free < needed_bytes)
+    }
+
     /// Writes the unpersisted data as a durable run of the tree.
     fn write_recent(&self, writer: &mut Writer, live: &Generation) -> Result<(), StoreError> {
         live.is_settling.store(false, Ordering::Relaxed);
         // This leaves few runs, unless another thread is compacting or the disk is full.
-        while live.tree.l0_run_count() >= RUNS_MAX
+        while live.runs().youngest() >= RUNS_MAX
             && let Some(plan) = live.plan()
         {
             if files::free_bytes(&self.dir)? < plan.needed_bytes() {
                 break;
             }
-            match live.compact(writer.watermark(live)).map_err(|error| live.after(error)) {
+            match live.compact() {
                 Ok(true) => {}
                 // An unreadable table must not block new writes.
-                Ok(false) | Err(StoreError::Full { .. } | StoreError::Damaged { .. }) => break,
+                Ok(false) | Err(StoreError::Full { .. } | StoreError::Unreadable(_)) => break,
                 Err(error) => return Err(error),
             }
         }
-        let runs = live.tree.l0_run_count();
+        let runs = live.runs().youngest();
         if runs >= RUNS_STUCK {
             let needed_bytes = live.plan().map_or(0, Plan::needed_bytes);
             if runs >= RUNS_LIMIT || files::free_bytes(&self.dir)? < needed_bytes {
-                return Err(StoreError::Full { path: live.dir.clone(), needed_bytes });
+                return Err(StoreError::Full { path: live.path().to_owned(), needed_bytes });
             }
         }
-        let files = files::table_files(&live.dir)?;
-        match live.add(&writer.recent) {
-            Err(error) if StoreError::is_disk_full(&error) => {
-                // Wait for a concurrent compaction, whose output would look like leftovers.
-                let _compacting = live.compacting.lock().expect("no holder of this lock panics");
-                return Err(match live.roll_back(&files)? {
-                    true => {
-                        let needed_bytes = self.unpersisted_bytes();
-                        StoreError::Full { path: live.dir.clone(), needed_bytes }
-                    }
-                    false => {
-                        let error = std::io::Error::other(format!("{error:?}"));
-                        StoreError::fatal("write", &live.dir, error)
-                    }
-                });
+        match live
+            .add(&writer.recent, State { checkpoint: writer.written, gone: writer.gone.clone() })
+        {
+            Err(StoreError::Full { path, .. }) => {
+                return Err(StoreError::Full { path, needed_bytes: self.unpersisted_bytes() });
             }
-            done => done.map_err(|e| StoreError::tree("write", &live.dir, e))?,
+            done => done?,
         }
         writer.recent = Recent::default();
         self.publish(writer);
@@ -324,40 +341,37 @@ impl Shard {
 
     /// See [`super::Store::maintain`].
     pub(super) fn maintain(&self) -> Result<bool, StoreError> {
-        let (live, watermark) = {
+        let live = {
             let mut writer = self.writer();
             self.check(&writer)?;
+            if let Some(live) = self.crowded_snapshot(&writer) {
+                let switched = self.switch_generation(&mut writer, &live);
+                self.remember(&mut writer, switched)?;
+            }
             // Unreadable pairs stay hidden by their range tombstone and must not block compaction.
-            let buries = match self.expand_range_tombstone(&mut writer) {
-                Err(StoreError::Damaged { .. }) => {
-                    writer.gone.postpone_oldest();
-                    writer.gone_until.clear();
-                    false
-                }
-                done => done?,
-            };
-            if sweep(&mut writer, &self.shared.descriptors)? || buries {
+            let buries = self.expand_range_tombstone(&mut writer).unwrap_or_else(|_| {
+                writer.gone.postpone_oldest();
+                writer.gone_until.clear();
+                false
+            });
+            if sweep(&mut writer)? || buries {
                 return Ok(true);
             }
             let Some(live) = writer.live.clone() else { return Ok(false) };
-            let watermark = writer.watermark(&live);
-            (live, watermark)
+            live
         };
-        // Compact without the lock, so that writes and persists continue.
-        let result = live.compact(watermark);
+        // Read and compact without the lock, so that writes and persists continue.
+        let damage = self.review_damage();
+        let result = match live.compact() {
+            Err(StoreError::Unreadable(error)) => Err(self.review_damage().unwrap_or(error).into()),
+            result => result,
+        };
         let mut writer = self.writer();
-        let changed = match result.map_err(|error| live.after(error)) {
-            // Existing corruption does not make the shard read-only.
-            Err(error @ StoreError::Damaged { .. }) => return Err(error),
-            other => self.remember(&mut writer, other)?,
-        };
+        let changed = self.remember(&mut writer, result)?;
         if changed && writer.live.as_ref().is_some_and(|now| Arc::ptr_eq(now, &live)) {
             self.publish(&mut writer);
         }
-        if !changed && live.is_damaged() {
-            return Err(StoreError::damaged(&live.dir, "a table file cannot be read"));
-        }
-        Ok(changed)
+        damage.filter(|_| !changed).map_or(Ok(changed), |error| Err(error.into()))
     }
 
     /// See [`super::Store::awaits_readers`].
@@ -378,7 +392,7 @@ impl Shard {
         let writer = self.writer();
         let Some(live) = writer.live.clone() else { return 0 };
         let unread = |generation: &Arc<Generation>| Arc::strong_count(generation) == 1;
-        let sweeps = writer.retired.iter().any(unread);
+        let sweeps = writer.retired.iter().any(unread) || self.crowded_snapshot(&writer).is_some();
         let buries =
             writer.gone.oldest().is_some() && self.unpersisted_bytes() < TOMBSTONE_BYTES_MAX;
         // Planning may read indexes.
@@ -388,7 +402,7 @@ impl Shard {
 
     /// Converts part of the oldest range tombstone to point tombstones, invisibly to readers.
     /// Returns false if there is none or memory is short.
-    fn expand_range_tombstone(&self, writer: &mut Writer) -> Result<bool, StoreError> {
+    fn expand_range_tombstone(&self, writer: &mut Writer) -> Result<bool, ReadError> {
         let Some((prefix, removed_at)) = writer.gone.oldest() else { return Ok(false) };
         let Some(live) = writer.live.clone() else { return Ok(false) };
         if self.unpersisted_bytes() >= TOMBSTONE_BYTES_MAX {
@@ -398,7 +412,7 @@ impl Shard {
         let recent = writer.recent.clone();
         let all = Snapshot::take(&live, recent, writer.written, RangeTombstones::default());
         let from = writer.gone_until.clone().max(prefix.clone());
-        let mut batch = Batch::new(live.seqno.next());
+        let mut batch = Batch::new(live.take_seqno());
         let (mut buried, mut passed, mut reached) = (0, 0, None);
         all.walk(&from, Some(&end), Order::Ascending, &mut |pair, key, value| {
             let is_full = buried >= gone::KEYS_MAX || passed >= gone::PASSED_MAX;
@@ -418,7 +432,7 @@ impl Shard {
         if reached.is_none() {
             batch.delete(&gone::record_key(&prefix));
         }
-        self.push(writer, &live, batch)?;
+        self.push(writer, &live, batch);
         writer.gone_until = reached.unwrap_or_else(|| {
             writer.gone.remove(&prefix);
             Vec::new()
@@ -440,7 +454,7 @@ impl Shard {
         let (live, superseded) = (writer.live.take(), writer.superseded.take());
         writer.retired.extend(live.into_iter().chain(superseded));
         self.publish(&mut writer);
-        match sweep(&mut writer, &self.shared.descriptors) {
+        match sweep(&mut writer) {
             // The remaining files are removed later.
             Err(StoreError::Full { .. }) => Ok(()),
             done => done.map(|_| ()),
@@ -451,10 +465,15 @@ impl Shard {
         let snapshot = Arc::clone(&self.published.read().expect("no holder of this lock panics"));
         let Some(files) = snapshot.files() else { return };
         stats.shards += 1;
-        stats.tables += files.tables().count();
+        stats.tables += files.parts().count();
         stats.disk_bytes += files.bytes;
         stats.unpersisted_bytes += self.unpersisted_bytes();
         stats.runs_max = stats.runs_max.max(files.runs.len());
+    }
+
+    /// Returns the newest view, without blocking on the writer.
+    fn view(&self) -> Option<View> {
+        self.published.read().expect("no holder of this lock panics").view().cloned()
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
@@ -476,7 +495,7 @@ impl Shard {
         result: Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         if let Err(error) = &result
-            && !matches!(error, StoreError::Full { .. })
+            && !matches!(error, StoreError::Full { .. } | StoreError::Unreadable(_))
         {
             writer.failed.get_or_insert_with(|| error.to_string());
         }
@@ -498,15 +517,15 @@ impl Shard {
     }
 }
 
-/// Deletes the pairs of `before` under `prefix`: the first few with point tombstones, the rest and
-/// any unreadable ones with a range tombstone.
+/// Deletes the pairs of `before` under `prefix`: the first few with point tombstones, the rest with
+/// a range tombstone. If any is unreadable, the prefix becomes a hole.
 fn delete_prefix(
     before: &Snapshot,
     batch: &mut Batch,
-    gone: &mut RangeTombstones,
+    Writer { gone, recent, .. }: &mut Writer,
     prefix: Vec<u8>,
     seqno: SeqNo,
-) -> Result<(), StoreError> {
+) {
     let (mut seen, mut more) = (0, false);
     let end = keys::after_prefix(&prefix);
     let read = before.walk(&prefix, Some(&end), Order::Ascending, &mut |pair, _, value| {
@@ -517,24 +536,21 @@ fn delete_prefix(
         seen += 1;
         !more
     });
-    match read {
-        Err(StoreError::Damaged { .. }) if gone.takes(&prefix) => more = true,
-        read => read?,
-    }
-    if more {
+    if read.is_err() {
+        recent.delete_range(KeyRange { from: prefix, to: end });
+    } else if more {
         batch.put(&gone::record_key(&prefix), &seqno.to_le_bytes());
         gone.add(prefix, seqno);
     }
-    Ok(())
 }
 
 /// Removes retired generations that have no readers. Returns whether there were any.
-fn sweep(writer: &mut Writer, descriptors: &DescriptorTable) -> Result<bool, StoreError> {
+fn sweep(writer: &mut Writer) -> Result<bool, StoreError> {
     writer.replaced.retain(|old| Arc::strong_count(old) > 1);
     let is_unread = |generation: &Arc<Generation>| Arc::strong_count(generation) == 1;
     let before = writer.retired.len();
     while let Some(at) = writer.retired.iter().position(is_unread) {
-        writer.retired[at].remove(descriptors)?;
+        files::remove_dir(writer.retired[at].path())?;
         writer.retired.swap_remove(at);
     }
     Ok(writer.retired.len() < before)

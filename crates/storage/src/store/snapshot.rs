@@ -1,30 +1,23 @@
 //! Read snapshots: the tree as of one completed flush.
 //!
 //! A snapshot owns its in-memory runs and its list of table files, so neither a compaction nor a
-//! persist can change or block its reads; `lsm-tree` deletes a file only when no list names it.
-//! Reads use hidden parts of `lsm-tree`'s API, because `Tree::get` blocks while a manifest is
-//! synced; the crate's version is pinned for that reason. `lsm-tree`'s own memtable is always
-//! empty: see `recent`.
+//! persist can change or block its reads. Each error of a read names table keys.
 
-use super::StoreError;
 use super::chunks::{self, Tail};
-use super::error::READ;
+use super::cursor::{Merger, Order, Query, Source};
+use super::error::{Cause, ReadError};
 use super::generation::Generation;
 use super::gone::{self, RangeTombstones};
 use super::keys;
-use super::recent::{Merged, Recent};
+use super::manifest::State;
+use super::recent::Recent;
 use super::runs::Runs;
+use super::table_file::Caching;
 use lsm_tree::InternalValue;
-use lsm_tree::merge::{BoxedIterator, Merger};
-use lsm_tree::mvcc_stream::MvccStream;
-use quorate_data::table::{Checkpoint, VisitHead};
+use quorate_data::table::{Checkpoint, KeyRange, VisitHead};
 use std::borrow::Cow;
-use std::cmp::Ordering;
-use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock};
-
-type Pair = lsm_tree::Result<InternalValue>;
 
 /// Receives the stored pair and its decoded key and value (`None` if deleted). Returning false ends
 /// the walk.
@@ -35,12 +28,6 @@ type Value<'a> = (&'a [u8], Option<Tail>);
 
 /// Long keys with a common stored prefix, and their values.
 type Group = Vec<(Vec<u8>, Vec<u8>, Option<Tail>)>;
-
-#[derive(Clone, Copy)]
-pub(super) enum Order {
-    Ascending,
-    Descending,
-}
 
 /// How much of a long value to read.
 #[derive(Clone, Copy)]
@@ -56,8 +43,9 @@ pub(super) struct Snapshot {
 }
 
 /// The pairs of a tree, by tree key.
+#[derive(Clone)]
 pub(super) struct View {
-    files: Runs,
+    files: Arc<Runs>,
     generation: Arc<Generation>,
     /// Newer than the files.
     recent: Recent,
@@ -84,7 +72,11 @@ impl Snapshot {
     }
 
     pub(super) fn files(&self) -> Option<&Runs> {
-        self.view.as_ref().map(|view| &view.files)
+        self.view.as_ref().map(View::files)
+    }
+
+    pub(super) fn view(&self) -> Option<&View> {
+        self.view.as_ref()
     }
 
     /// Returns the size of the files and the memtable, including waste.
@@ -104,7 +96,7 @@ impl Snapshot {
         &self,
         key: &[u8],
         extent: Extent,
-    ) -> Result<Option<(Vec<u8>, usize)>, StoreError> {
+    ) -> Result<Option<(Vec<u8>, usize)>, ReadError> {
         let Some(view) = &self.view else { return Ok(None) };
         let stored = keys::stored(key);
         let Some(pair) = view.pair(&stored)? else { return Ok(None) };
@@ -116,36 +108,7 @@ impl Snapshot {
         if full != key {
             return Ok(None);
         }
-        view.read(value, extent).map(|(value, len)| Some((value.into_owned(), len)))
-    }
-
-    /// Reads the tree's checkpoint record, if any.
-    pub(super) fn stored_checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
-        let Some(view) = &self.view else { return Ok(None) };
-        match view.pair(keys::CHECKPOINT)? {
-            Some(pair) => {
-                keys::decode_checkpoint(&pair.value).map(Some).ok_or_else(|| view.malformed())
-            }
-            None => Ok(None),
-        }
-    }
-
-    /// Reads the tree's range tombstones.
-    pub(super) fn stored_gone(&self) -> Result<RangeTombstones, StoreError> {
-        let mut records = Vec::new();
-        let Some(view) = &self.view else { return Ok(RangeTombstones::default()) };
-        for pair in view.pairs(gone::RECORDS_FROM, Bound::Excluded(gone::RECORDS_TO)) {
-            let pair = pair.map_err(|e| view.error(e))?;
-            if !is_live(&pair) {
-                continue;
-            }
-            let record = gone::decode_record(&pair.key.user_key, &pair.value);
-            records.push(record.ok_or_else(|| view.malformed())?);
-        }
-        records.sort_unstable_by_key(|(_, seqno)| *seqno);
-        let mut gone = RangeTombstones::default();
-        records.into_iter().for_each(|(prefix, seqno)| gone.add(prefix, seqno));
-        Ok(gone)
+        view.read(key, value, extent).map(|(value, len)| Some((value.into_owned(), len)))
     }
 
     /// Visits the keys in `from..to` in order, omitting deleted long keys.
@@ -156,11 +119,11 @@ impl Snapshot {
         order: Order,
         extent: Extent,
         visit: &mut VisitHead<'_>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), ReadError> {
         let Some(view) = &self.view else { return Ok(()) };
         let mut failure = Ok(());
         let mut visit = |key: &[u8], value: Option<Value<'_>>| match value
-            .map(|value| view.read(value, extent))
+            .map(|value| view.read(key, value, extent))
         {
             None => visit(key, None),
             Some(Ok((value, len))) => visit(key, Some((&value, len))),
@@ -171,7 +134,7 @@ impl Snapshot {
         };
         let (mut long, mut prefix) = (Group::new(), Vec::new());
         let mut open = true;
-        self.walk(from, to, order, &mut |pair, key, value| {
+        let walked = self.walk(from, to, order, &mut |pair, key, value| {
             let group = keys::group(&pair.key.user_key);
             if !long.is_empty() && group != Some(&prefix[..]) {
                 open = visit_sorted(&mut long, order, &mut visit);
@@ -186,11 +149,11 @@ impl Snapshot {
                 None => open = visit(key, value),
             }
             open
-        })?;
-        if open {
-            visit_sorted(&mut long, order, &mut visit);
+        });
+        if let Err(error) = &walked {
+            long.retain(|(key, ..)| !error.range().contains(key));
         }
-        failure
+        if open && visit_sorted(&mut long, order, &mut visit) { walked } else { failure }
     }
 
     /// Like `scan`, but also passes the stored pairs, and does not sort groups of long keys.
@@ -200,26 +163,15 @@ impl Snapshot {
         to: Option<&[u8]>,
         order: Order,
         visit: &mut VisitStored<'_>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), ReadError> {
         let Some(view) = &self.view else { return Ok(()) };
         let to = to.filter(|to| *to < keys::END).unwrap_or(keys::END);
         if from >= to {
             return Ok(());
         }
-        let lower = &from[..from.len().min(keys::KEY_MAX)];
-        let group_end;
-        let upper = if to.len() > keys::KEY_MAX {
-            group_end = [&to[..keys::KEY_MAX], &[0xff; 16]].concat();
-            Bound::Included(&group_end[..])
-        } else {
-            Bound::Excluded(to)
-        };
-        let pairs: &mut dyn Iterator<Item = Pair> = match order {
-            Order::Ascending => &mut view.pairs(lower, upper),
-            Order::Descending => &mut view.pairs_back(lower, upper),
-        };
-        for pair in pairs {
-            let pair = pair.map_err(|e| view.error(e))?;
+        let query = Query::new(from, to, order, Caching::On);
+        for pair in view.pairs(&query) {
+            let pair = pair?;
             let stored = &pair.key.user_key;
             let (key, value) = if is_live(&pair) && !view.gone.hides(stored, pair.key.seqno) {
                 let pair = view.decode(&pair)?;
@@ -244,90 +196,111 @@ impl View {
         recent: Recent,
         gone: RangeTombstones,
     ) -> Self {
-        Self { files: Runs::of(&generation.tree), generation: Arc::clone(generation), recent, gone }
+        let mut files = generation.runs();
+        if recent.has_holes() {
+            let mut runs = files.runs.clone();
+            recent.add_holes_to(&mut runs);
+            files = Arc::new(Runs::new(files.version, runs));
+        }
+        Self { files, generation: Arc::clone(generation), recent, gone }
+    }
+
+    pub(super) fn files(&self) -> &Runs {
+        &self.files
+    }
+
+    pub(super) fn generation(&self) -> &Arc<Generation> {
+        &self.generation
+    }
+
+    /// Whether its files have holes that are not durable yet.
+    pub(super) fn has_new_holes(&self) -> bool {
+        self.recent.has_holes()
     }
 
     /// Returns the live pair for a tree key.
-    pub(super) fn pair(&self, stored: &[u8]) -> Result<Option<InternalValue>, StoreError> {
+    pub(super) fn pair(&self, stored: &[u8]) -> Result<Option<InternalValue>, ReadError> {
         match self.recent.get(stored) {
             Some(pair) => Ok(Some(pair).filter(|pair| is_live(pair)).cloned()),
-            None => Ok(self.files.get(stored).map_err(|e| self.error(e))?.filter(is_live)),
+            None => Ok(self.files.get(stored)?.filter(is_live)),
         }
     }
 
-    /// Returns the pairs and tombstones in a key range, in key order.
-    pub(super) fn pairs(&self, from: &[u8], to: Bound<&[u8]>) -> Pairs<'_> {
-        // Avoid the tree's own iterator, which silently skips any number of tombstones.
-        let tree = MvccStream::new(Merger::new(self.files.ranges(from, to))).peekable();
-        Pairs { recent: self.recent.range(from, to), tree }
+    /// Whether a read of a tree key would need a block of the file `id`.
+    pub(super) fn needs_file(&self, stored: &[u8], id: u64) -> bool {
+        self.recent.get(stored).is_none() && self.files.needs_file(stored, id)
     }
 
-    /// Like [`View::pairs`], in descending order.
-    fn pairs_back(&self, from: &[u8], to: Bound<&[u8]>) -> impl Iterator<Item = Pair> {
-        let mut runs = self.files.ranges(from, to);
-        for run in self.recent.ranges(from, to) {
-            runs.push(Box::new(run.iter().cloned().map(Ok)));
+    /// Returns the pairs and tombstones that `query` selects.
+    pub(super) fn pairs<'a>(&'a self, query: &'a Query) -> Merger<'a> {
+        let (from, to) = (&query.stored.from, Bound::Excluded(&query.stored.to[..]));
+        let mut sources: Vec<Source<'a>> = Vec::new();
+        match query.order {
+            Order::Ascending => {
+                sources.push(Box::new(self.recent.range(from, to).cloned().map(Ok)))
+            }
+            Order::Descending => {
+                for run in self.recent.ranges(from, to) {
+                    sources.push(Box::new(run.iter().rev().cloned().map(Ok)));
+                }
+            }
         }
-        MvccStream::new(Merger::new(runs)).rev()
+        sources.extend(self.files.runs.iter().map(|run| run.pairs(query)));
+        Merger::new(sources, query.order)
+    }
+
+    /// Reads the state from the tree's records; `None` if it has no checkpoint.
+    pub(super) fn stored_state(&self) -> Result<Option<State>, ReadError> {
+        let Some(pair) = self.pair(keys::CHECKPOINT)? else { return Ok(None) };
+        let checkpoint =
+            keys::decode_checkpoint(&pair.value).ok_or_else(|| self.malformed(keys::CHECKPOINT))?;
+        let mut records = Vec::new();
+        let query = Query::new(gone::RECORDS_FROM, gone::RECORDS_TO, Order::Ascending, Caching::On);
+        for pair in self.pairs(&query) {
+            let pair = pair?;
+            if is_live(&pair) {
+                let record = gone::decode_record(&pair.key.user_key, &pair.value);
+                records.push(record.ok_or_else(|| self.malformed(&pair.key.user_key))?);
+            }
+        }
+        records.sort_unstable_by_key(|(_, seqno)| *seqno);
+        let mut gone = RangeTombstones::default();
+        records.into_iter().for_each(|(prefix, seqno)| gone.add(prefix, seqno));
+        Ok(Some(State { checkpoint, gone }))
     }
 
     /// Returns the table key and the value of a live pair.
-    fn decode<'a>(&self, pair: &'a InternalValue) -> Result<(&'a [u8], Value<'a>), StoreError> {
-        let (inline, tail) = chunks::decode(pair).ok_or_else(|| self.malformed())?;
-        let (key, start) =
-            keys::decode(&pair.key.user_key, inline).ok_or_else(|| self.malformed())?;
+    fn decode<'a>(&self, pair: &'a InternalValue) -> Result<(&'a [u8], Value<'a>), ReadError> {
+        let malformed = || self.malformed(&pair.key.user_key);
+        let (inline, tail) = chunks::decode(pair).ok_or_else(malformed)?;
+        let (key, start) = keys::decode(&pair.key.user_key, inline).ok_or_else(malformed)?;
         Ok((key, (start, tail)))
     }
 
-    /// Returns a value's bytes and its full length.
+    /// Returns the bytes of the value of `key`, and its full length.
     fn read<'a>(
         &self,
+        key: &[u8],
         (start, tail): Value<'a>,
         extent: Extent,
-    ) -> Result<(Cow<'a, [u8]>, usize), StoreError> {
+    ) -> Result<(Cow<'a, [u8]>, usize), ReadError> {
         let len = start.len() + tail.map_or(0, |tail| tail.bytes);
         match (tail, extent) {
-            (Some(tail), Extent::Whole) => Ok((tail.read(self, start)?.into(), len)),
+            (Some(tail), Extent::Whole) => {
+                let value = tail.read(self, start).map_err(|error| error.at(KeyRange::of(key)))?;
+                Ok((value.into(), len))
+            }
             _ => Ok((start.into(), len)),
         }
     }
 
-    pub(super) fn error(&self, error: lsm_tree::Error) -> StoreError {
-        StoreError::tree(READ, &self.generation.dir, error)
-    }
-
-    pub(super) fn malformed(&self) -> StoreError {
-        StoreError::damaged(&self.generation.dir, "a record has the wrong length")
+    pub(super) fn malformed(&self, stored: &[u8]) -> ReadError {
+        ReadError::new(self.generation.path().to_owned(), Cause::Malformed, keys::range_of(stored))
     }
 }
 
 fn is_live(pair: &InternalValue) -> bool {
     !pair.is_tombstone()
-}
-
-/// Merges the files' pairs and tombstones with the newer ones in memory.
-pub(super) struct Pairs<'a> {
-    recent: Merged<'a>,
-    tree: Peekable<MvccStream<Merger<BoxedIterator<'a>>>>,
-}
-
-impl Iterator for Pairs<'_> {
-    type Item = Pair;
-
-    fn next(&mut self) -> Option<Pair> {
-        let Some(newer) = self.recent.peek() else { return self.tree.next() };
-        match self.tree.peek() {
-            Some(Err(_)) => return self.tree.next(),
-            Some(Ok(older)) => match older.key.user_key.cmp(&newer.key.user_key) {
-                Ordering::Less => return self.tree.next(),
-                Ordering::Equal => drop(self.tree.next()),
-                Ordering::Greater => {}
-            },
-            None => {}
-        }
-        self.recent.next();
-        Some(Ok(newer.clone()))
-    }
 }
 
 fn visit_sorted(

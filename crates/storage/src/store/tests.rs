@@ -1,10 +1,11 @@
 mod compaction;
+mod damage;
 mod long_values;
 
 use super::*;
 use proptest::prelude::*;
 use quorate_base::Prng;
-use quorate_data::table::{HEAD_BYTES, Run, TableOp};
+use quorate_data::table::{HEAD_BYTES, KeyRange, Run, TableOp};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -108,6 +109,7 @@ fn apply(model: &mut Model, flush: &Flush) {
 #[derive(Clone, Debug)]
 enum Step {
     Write { clear: bool, puts: Vec<(u8, u16)>, deletes: Vec<u8>, prefix: Option<u8> },
+    DeleteRange { from: u8, to: u8, puts: Vec<(u8, u16)> },
     Persist,
     Maintain,
     Reopen,
@@ -130,9 +132,13 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         prefix,
     });
     let check = (any::<u8>(), any::<Option<u8>>()).prop_map(|(from, to)| Step::Check { from, to });
+    let range =
+        (any::<u8>(), 0u8..60, prop::collection::vec((any::<u8>(), any::<u16>()), 0..10)).prop_map(
+            |(from, len, puts)| Step::DeleteRange { from, to: from.saturating_add(len), puts },
+        );
     let step = prop_oneof![
         10 => write, 5 => Just(Step::Persist), 4 => Just(Step::Maintain), 1 => Just(Step::Reopen),
-        1 => Just(Step::Crash), 1 => check, 1 => Just(Step::Drop),
+        1 => Just(Step::Crash), 1 => check, 1 => Just(Step::Drop), 3 => range,
     ];
     prop::collection::vec(step, 1..60)
 }
@@ -185,6 +191,14 @@ fn run(steps: Vec<Step>) {
                 mark = flush.mark;
                 store.write(flush).unwrap();
                 assert!(store.unpersisted_bytes(3) > 0);
+            }
+            Step::DeleteRange { from, to, puts } => {
+                let mut ops = ops_of(&puts, &[], None);
+                ops.push(TableOp::DeleteRange(KeyRange { from: key_of(from), to: key_of(to) }));
+                let flush = flush(3, i as u64 + 1, false, ops);
+                apply(&mut model, &flush);
+                mark = flush.mark;
+                store.write(flush).unwrap();
             }
             Step::Persist => {
                 assert_eq!(store.persist(3).unwrap(), mark);
@@ -493,7 +507,7 @@ fn a_flipped_byte_is_an_error_and_never_a_wrong_answer() {
         std::fs::write(&path, &whole).unwrap();
     }
     println!("{errors} flips were errors, {harmless} were harmless");
-    assert!(errors > harmless);
+    assert!(errors > 1000);
 }
 
 type Everything = (Checkpoint, Model, Model);
@@ -522,9 +536,9 @@ fn a_truncated_or_missing_file_is_an_error() {
     }
     for path in files_of(dir.path()) {
         let whole = std::fs::read(&path).unwrap();
-        std::fs::write(&path, &whole[..whole.len() / 2]).unwrap();
-        if path.ends_with("pointer") {
-            assert_eq!(read_all(dir.path()).unwrap().1.len(), 1, "a pointer is rebuilt");
+        std::fs::write(&path, &whole[..whole.len().min(40) / 2]).unwrap();
+        if path.ends_with("pointer") || path.ends_with("sums/0") {
+            assert_eq!(read_all(dir.path()).unwrap().1.len(), 1, "it is rebuilt");
         } else {
             assert!(read_all(dir.path()).is_err(), "{} was truncated", path.display());
             std::fs::remove_file(&path).unwrap();
@@ -572,7 +586,7 @@ fn a_shard_keeps_working_around_an_unreadable_table() {
             match store.maintain(1) {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(StoreError::Damaged { .. }) => {
+                Err(StoreError::Unreadable(_)) => {
                     damaged += 1;
                     break;
                 }

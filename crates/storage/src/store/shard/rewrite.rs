@@ -69,7 +69,7 @@ impl Rewrite {
 
     /// Returns whether the old files of `live` are durably gone.
     fn replace_files(&mut self, live: &Generation) -> Result<bool, StoreError> {
-        let present = files::table_files(&live.dir)?;
+        let present = files::table_files(live.path())?;
         match &self.step {
             Step::Persisted => {
                 live.must_rewrite.store(!present.is_empty(), Ordering::Relaxed);
@@ -77,7 +77,7 @@ impl Rewrite {
                 Ok(false)
             }
             Step::Replacing(old) if old.is_disjoint(&present) => {
-                files::sync_dir(&live.dir.join("tables")).map(|()| true)
+                files::sync_dir(&live.path().join("tables")).map(|()| true)
             }
             Step::Expanding(_) | Step::Persisting | Step::Replacing(_) => Ok(false),
         }

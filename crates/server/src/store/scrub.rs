@@ -1,0 +1,117 @@
+//! The scrub: reads all table files at a bounded rate, so that damage is found while another replica
+//! still has the data.
+
+use super::{Compact, lower_priority, report_damage};
+use crate::datadir::milliseconds_since_1970;
+use crate::inbox::Inboxes;
+use crate::observed::Observed;
+use quorate_base::ShardId;
+use quorate_node::status::ScrubStatus;
+use quorate_storage::store::{ReadError, Store};
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+
+/// The rate at which a scrub reads.
+/// At the bound: it sleeps.
+const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
+
+/// The first pass lets a start load its data first.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+/// A pass is followed by a pause this many times as long, within the limits below.
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_SHORTEST: Duration = Duration::from_secs(60);
+const PAUSE_LONGEST: Duration = Duration::from_secs(24 * 3_600);
+
+/// Scrubs the tables of a node's shards.
+pub(crate) struct ScrubThread {
+    pub(crate) store: Arc<Store>,
+    pub(crate) inboxes: Inboxes,
+    pub(crate) untidy: Sender<Compact>,
+    pub(crate) observed: Arc<Observed>,
+}
+
+impl ScrubThread {
+    pub(crate) fn run(self) {
+        let mut sleep = |time| {
+            std::thread::sleep(time);
+            true
+        };
+        let report = |shard, error: &ReadError| {
+            report_damage(&self.inboxes, shard, error);
+            // An error means that the node is stopping.
+            let _ = self.untidy.send(Compact::Shard(shard));
+        };
+        repeat(&self.store, &mut sleep, &report, &|pass| self.observed.scrubbed(pass));
+    }
+}
+
+/// Scrubs `store` again and again, until `sleep` returns false.
+pub(crate) fn repeat(
+    store: &Store,
+    sleep: &mut dyn FnMut(Duration) -> bool,
+    report: &dyn Fn(ShardId, &ReadError),
+    on_pass: &dyn Fn(ScrubStatus),
+) {
+    lower_priority();
+    let mut pause = FIRST_PAUSE;
+    while sleep(pause) {
+        let (started, mut bytes, mut faults, mut goes_on) = (Instant::now(), 0, 0, true);
+        for shard in store.shards() {
+            let mut pace = |read: u64| {
+                bytes += read;
+                goes_on = sleep(Duration::from_micros(read * 1_000_000 / SCRUB_BYTES_PER_SECOND));
+                goes_on
+            };
+            let mut last: Option<ReadError> = None;
+            store.scrub(shard, &mut pace, &mut |error| {
+                if last.as_ref().is_none_or(|last| last.path() != error.path()) {
+                    tracing::error!(shard, "the scrub found a fault: {error}. Check the disk");
+                }
+                faults += 1;
+                report(shard, last.insert(error));
+            });
+            if !goes_on {
+                return;
+            }
+        }
+        let (took, finished_ms) = (started.elapsed(), milliseconds_since_1970());
+        on_pass(ScrubStatus { finished_ms, duration_ms: took.as_millis() as u64, bytes, faults });
+        pause = (took * PAUSE_FACTOR).clamp(PAUSE_SHORTEST, PAUSE_LONGEST);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_data::table::{Checkpoint, Flush, TableOp};
+    use quorate_storage::store::StoreOptions;
+    use std::cell::RefCell;
+
+    #[test]
+    fn a_pass_sleeps_for_what_it_reads_and_reports_each_fault() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), StoreOptions::default()).unwrap();
+        let ops = (0..250).map(|n| TableOp::Put(vec![n], vec![n; 8_000])).collect();
+        let mark = Checkpoint::default();
+        store.write(Flush { shard: 4, mark, clear: false, durable: true, ops }).unwrap();
+        store.persist(4).unwrap();
+        let path = dir.path().join("4/1/tables/0");
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[20_000] ^= 1;
+        std::fs::write(&path, &bytes).unwrap();
+
+        let (passes, faults) = (RefCell::new(Vec::new()), RefCell::new(Vec::new()));
+        let mut slept = Duration::ZERO;
+        let mut sleep = |time| {
+            slept += time;
+            passes.borrow().is_empty()
+        };
+        let report = |shard, error: &ReadError| faults.borrow_mut().push((shard, error.keys()));
+        repeat(&store, &mut sleep, &report, &|pass| passes.borrow_mut().push(pass));
+        let [pass] = passes.take()[..] else { panic!("there was not one pass") };
+        assert_eq!((pass.bytes, pass.faults), (bytes.len() as u64, 1));
+        assert!(matches!(&faults.take()[..], [(4, Some(keys))] if keys.contains(&[2])));
+        assert!(slept >= FIRST_PAUSE + PAUSE_SHORTEST + Duration::from_millis(230), "{slept:?}");
+    }
+}

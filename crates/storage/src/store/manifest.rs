@@ -1,0 +1,208 @@
+//! The manifest, which lists a tree's files. Replacing it is the only way in which a tree changes.
+//!
+//! It has the format of `lsm-tree`, so that older releases can open the tree, and one more section,
+//! which they ignore and do not keep. They would also ignore holes, so a manifest with holes has a
+//! format version that they reject.
+//!
+//! ```text
+//! current    version u64 │ xxh3-128 of the file v<version> │ kind 0
+//! v<n>       an `sfa` archive, whose sections include
+//!   tables   levels u8 × (runs u8 × (files u32 × (id u64 │ kind 0 │ xxh3-128 │ 0 u64)))
+//!   quorate  format 1 │ checkpoint │ count × (deleted prefix │ sequence number)
+//!            │ for each file: layout │ count × (hole's from │ to)
+//! ```
+
+use super::gone::RangeTombstones;
+use super::holes::Holes;
+use super::layout::Layout;
+use super::runs::{BASE, Runs};
+use super::{StoreError, files, keys};
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_data::table::{Checkpoint, KeyRange};
+use std::fs;
+use std::io::{Cursor, ErrorKind, Write as _};
+use std::path::Path;
+use xxhash_rust::xxh3::xxh3_128;
+
+const CURRENT: &str = "current";
+const CURRENT_NEW: &str = "current.new";
+const OWN_SECTION: &str = "quorate";
+const OWN_FORMAT: u8 = 1;
+/// The format version of `lsm-tree`, and the one that it rejects.
+const TREE_FORMAT: u8 = 3;
+const TREE_FORMAT_WITH_HOLES: u8 = 4;
+
+pub(super) struct Manifest {
+    pub(super) version: u64,
+    /// Each run's level and files, newest first.
+    pub(super) runs: Vec<(usize, Vec<Listed>)>,
+    /// Absent if an older release wrote the manifest, and before the first persist.
+    pub(super) state: Option<State>,
+}
+
+/// A file in the manifest.
+pub(super) struct Listed {
+    pub(super) id: u64,
+    pub(super) checksum: u128,
+    /// Absent if the state is.
+    pub(super) layout: Option<Layout>,
+    pub(super) holes: Holes,
+}
+
+/// What opening a shard needs of its tree. The tree has it as records too, for older releases.
+#[derive(Clone)]
+pub(super) struct State {
+    pub(super) checkpoint: Checkpoint,
+    pub(super) gone: RangeTombstones,
+}
+
+/// Reads and verifies the current manifest of the tree in `dir`.
+pub(super) fn read(dir: &Path) -> Result<Manifest, StoreError> {
+    let read = |name: &str| {
+        fs::read(dir.join(name)).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => {
+                StoreError::damaged(dir, format!("its file `{name}` is missing"))
+            }
+            _ => StoreError::io("read", &dir.join(name), error),
+        })
+    };
+    let current = read(CURRENT)?;
+    let Some((version, sum)) = current.split_first_chunk().filter(|_| current.len() == 25) else {
+        return Err(StoreError::damaged(dir, "its file `current` has the wrong length"));
+    };
+    let version = u64::from_le_bytes(*version);
+    let bytes = read(&name(version))?;
+    let damaged = |what| StoreError::damaged(dir, format!("its manifest v{version} {what}"));
+    if sum[16] != 0 || xxh3_128(&bytes).to_le_bytes() != sum[..16] {
+        return Err(damaged("fails its checksum"));
+    }
+    decode(version, &bytes).ok_or_else(|| damaged("is malformed"))
+}
+
+/// Writes a manifest durably, without making it current. After an error nothing has changed.
+pub(super) fn prepare(dir: &Path, runs: &Runs, state: Option<&State>) -> Result<(), StoreError> {
+    let bytes = encode(runs, state).expect("an archive in memory can be written");
+    files::write_synced(&dir.join(name(runs.version)), &bytes)?;
+    let sum = xxh3_128(&bytes).to_le_bytes();
+    let current = [&runs.version.to_le_bytes()[..], &sum, &[0]].concat();
+    files::write_synced(&dir.join(CURRENT_NEW), &current)?;
+    files::sync_dir(dir)
+}
+
+/// Makes the prepared manifest current. After [`StoreError::Full`] nothing has changed.
+pub(super) fn switch(dir: &Path, version: u64) -> Result<(), StoreError> {
+    let path = dir.join(CURRENT);
+    fs::rename(dir.join(CURRENT_NEW), &path).map_err(|e| StoreError::io("replace", &path, e))?;
+    files::sync_dir(dir)?;
+    match version.checked_sub(1).map(|older| dir.join(name(older))) {
+        Some(older) => match fs::remove_file(&older) {
+            Err(e) if e.kind() != ErrorKind::NotFound => {
+                Err(StoreError::fatal("remove", &older, e))
+            }
+            _ => Ok(()),
+        },
+        None => Ok(()),
+    }
+}
+
+pub(super) fn name(version: u64) -> String {
+    format!("v{version}")
+}
+
+fn encode(runs: &Runs, state: Option<&State>) -> Result<Vec<u8>, sfa::Error> {
+    let mut tables = vec![BASE as u8 + 1];
+    for level in 0..=BASE {
+        let runs = runs.runs.iter().filter(|run| run.level == level);
+        tables.push(runs.clone().count().try_into().expect("a level has at most 255 runs"));
+        for run in runs {
+            tables.extend((run.parts.len() as u32).to_le_bytes());
+            for part in &run.parts {
+                tables.extend(part.file.id.to_le_bytes().into_iter().chain([0]));
+                tables.extend(part.file.checksum.to_le_bytes().into_iter().chain([0; 8]));
+            }
+        }
+    }
+    let has_holes = runs.parts().any(|part| !part.holes.is_empty());
+    let sections: [(&str, &[u8]); 8] = [
+        ("format_version", &[if has_holes { TREE_FORMAT_WITH_HOLES } else { TREE_FORMAT }]),
+        ("crate_version", b"3.1.10"),
+        ("tree_type", &[0]),
+        ("level_count", &[BASE as u8 + 1]),
+        ("filter_hash_type", &[0]),
+        ("tables", &tables),
+        ("blob_files", &[0; 4]),
+        ("blob_gc_stats", &[0; 4]),
+    ];
+    let own = state.map(|state| encode_own(runs, state));
+    let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
+    for (name, bytes) in sections.into_iter().chain(own.as_deref().map(|own| (OWN_SECTION, own))) {
+        archive.start(name)?;
+        archive.write_all(bytes)?;
+    }
+    Ok(archive.into_inner()?.into_inner())
+}
+
+fn encode_own(runs: &Runs, state: &State) -> Vec<u8> {
+    let mut out = vec![OWN_FORMAT];
+    out.extend(keys::encode_checkpoint(state.checkpoint));
+    put_varint(&mut out, state.gone.iter().count() as u64);
+    for (prefix, seqno) in state.gone.iter() {
+        put_bytes(&mut out, prefix);
+        put_varint(&mut out, seqno);
+    }
+    for part in runs.parts() {
+        part.file.layout.encode(&mut out);
+        put_varint(&mut out, part.holes.ranges().len() as u64);
+        for hole in part.holes.ranges() {
+            put_bytes(&mut out, &hole.from);
+            put_bytes(&mut out, &hole.to);
+        }
+    }
+    out
+}
+
+fn decode(version: u64, bytes: &[u8]) -> Option<Manifest> {
+    let archive = sfa::Reader::from_reader(&mut Cursor::new(bytes)).ok()?;
+    let section = |name: &str| {
+        let start = archive.toc().section(name.as_bytes())?.pos();
+        bytes.get(usize::try_from(start).ok()?..).map(Reader::new)
+    };
+    if !(TREE_FORMAT..=TREE_FORMAT_WITH_HOLES).contains(&section("format_version")?.u8()?) {
+        return None;
+    }
+    let (mut tables, mut runs) = (section("tables")?, Vec::new());
+    for level in 0..usize::from(tables.u8()?) {
+        for _ in 0..tables.u8()? {
+            let files = (0..tables.u32()?).map(|_| {
+                let id = tables.u64()?;
+                let checksum = u128::from_le_bytes(tables.take(25)?[1..17].try_into().ok()?);
+                Some(Listed { id, checksum, layout: None, holes: Holes::default() })
+            });
+            runs.push((level, files.collect::<Option<Vec<_>>>().filter(|_| level <= BASE)?));
+        }
+    }
+    let state = match section(OWN_SECTION) {
+        Some(own) => Some(decode_own(own, runs.iter_mut().flat_map(|(_, files)| files))?),
+        None => None,
+    };
+    Some(Manifest { version, runs, state })
+}
+
+fn decode_own<'a>(
+    mut own: Reader<'_>,
+    files: impl Iterator<Item = &'a mut Listed>,
+) -> Option<State> {
+    own.u8().filter(|format| *format == OWN_FORMAT)?;
+    let checkpoint = keys::decode_checkpoint(own.take(24)?)?;
+    let mut gone = RangeTombstones::default();
+    for _ in 0..own.varint()? {
+        gone.add(own.bytes()?.to_vec(), own.varint()?);
+    }
+    for file in files {
+        file.layout = Some(Layout::decode(&mut own)?);
+        for _ in 0..own.varint()? {
+            file.holes.add(KeyRange { from: own.bytes()?.to_vec(), to: own.bytes()?.to_vec() });
+        }
+    }
+    Some(State { checkpoint, gone })
+}
