@@ -17,7 +17,7 @@
 //! | `adopt.rs`, `rebase.rs`, `timestamps.rs`, `read_ahead.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that lost a last-writer-wins conflict |
 //! | `digest.rs` | detecting divergence between replicas |
-//! | `backup.rs` | restoring batches that only other replicas had |
+//! | `backup.rs`, `salvage.rs` | restoring batches that only other replicas had; replaying batches over a damaged table |
 //!
 //! # Why replicas converge
 //!
@@ -102,6 +102,7 @@ pub(crate) mod read_ahead;
 pub mod reads;
 mod rebase;
 mod roster;
+mod salvage;
 mod timestamps;
 
 pub(crate) use amount::Amount;

@@ -70,6 +70,8 @@ pub(crate) enum Command {
     Node(NodeArgs),
     /// Recover from the permanent loss of nodes
     Recover(RecoverArgs),
+    /// Verify a stopped node's data directory, and salvage what is intact
+    Check(quorate_server::CheckArgs),
     /// Turn copied data directories into a separate test cluster
     Drill(DrillArgs),
     /// Create, alter, list and drop spaces

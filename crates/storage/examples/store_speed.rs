@@ -177,7 +177,7 @@ fn clear(dir: &Path, shards: u32) -> Result<(), StoreError> {
             shard,
             mark: Checkpoint::default(),
             clear: true,
-            durable: false,
+            durable: true,
             ops: Vec::new(),
         })?;
         store.persist(shard)?;

@@ -61,7 +61,7 @@ pub use error::{ReadError, StoreError};
 
 use lsm_tree::{Cache, DescriptorTable};
 use quorate_base::ShardId;
-use quorate_data::table::{Checkpoint, Flush, Table};
+use quorate_data::table::{Checkpoint, Flush, KeyRange, Table};
 use reader::Reader;
 use shard::Shard;
 use std::collections::BTreeMap;
@@ -187,7 +187,7 @@ impl Store {
         is_needed: &dyn Fn(ShardId) -> bool,
     ) -> Result<(Self, BTreeMap<ShardId, StoreError>), StoreError> {
         let (mut shards, mut damaged) = (BTreeMap::new(), BTreeMap::new());
-        for (path, name) in files::list(&dir)? {
+        for (path, name) in if dir.exists() { files::list(&dir)? } else { Vec::new() } {
             // Ignore unrelated files.
             let Ok(id) = name.parse::<ShardId>() else { continue };
             let open = |number| Shard::open(id, path.clone(), number, Arc::clone(&shared));
@@ -288,6 +288,14 @@ impl Store {
         report: &mut dyn FnMut(ReadError),
     ) {
         self.shard(shard).scrub(pace, report);
+    }
+
+    /// Visits the keys in a damaged `range` that a readable block or the memtable has. They may have
+    /// been changed or deleted in the unreadable blocks. Very long keys are not in order.
+    pub fn known_keys(&self, shard: ShardId, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
+        let published = self.shard(shard).published();
+        let snapshot = Arc::clone(&published.read().expect("no holder of this lock panics"));
+        snapshot.known_keys(range, visit);
     }
 
     /// Makes [`Store::maintain`] tolerate less waste and fewer runs in `shard`, until its next

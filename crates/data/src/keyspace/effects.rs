@@ -172,12 +172,12 @@ pub(crate) struct Recorder {
     index: Index,
     operation: u32,
     now: Millis,
-    replaying: bool,
+    pub(super) replaying: bool,
     /// Prepared effects are being applied. They were recorded on an equivalent but not identical
     /// state.
     applying_prepared: bool,
     /// The entry is being replayed from the log.
-    following: bool,
+    pub(super) following: bool,
     /// The replica id, if the shard is eventual. Intent is then recorded along with effects.
     replica: Option<ReplicaId>,
     /// The batch header of an eventual shard.
@@ -659,7 +659,10 @@ impl Keyspace {
 
     /// Replays one operation, or returns `None` if it is malformed. Preconditions are checked
     /// first, so that a corrupt log or table cannot cause a panic.
-    fn replay_operation(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
+    pub(super) fn replay_operation(
+        &mut self,
+        reader: &mut Reader<'_>,
+    ) -> Option<Result<(), ApplyError>> {
         let seed = self.index.seed();
         let place = |key: &[u8]| place_hash(seed, key);
         match reader.u8()? {

@@ -98,6 +98,7 @@ impl Command {
             Self::Serve(_)
             | Self::Plan(_)
             | Self::Demo(_)
+            | Self::Check(_)
             | Self::Drill(_)
             | Self::Sim(_)
             | Self::Lab(_)

@@ -10,6 +10,7 @@ mod backup;
 mod backup_series;
 mod big_collections;
 mod byzantine;
+mod check;
 mod clients;
 mod cluster;
 mod containers;

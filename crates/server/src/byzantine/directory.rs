@@ -30,8 +30,8 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const ROOT: &str = "byzantine";
 pub(super) const CHARTER: &str = "charter.toml";
-pub(super) const JOURNAL: &str = "journal";
-pub(super) const STORE: &str = "store";
+pub(crate) const JOURNAL: &str = "journal";
+pub(crate) const STORE: &str = "store";
 pub(super) const DAMAGED_STORE: &str = "store.damaged";
 const MEMBER: &str = "member.json";
 

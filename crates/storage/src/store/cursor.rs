@@ -35,12 +35,18 @@ pub(super) struct Query {
     pub(super) stored: KeyRange,
     pub(super) order: Order,
     caching: Caching,
+    skips_damage: bool,
 }
 
 impl Query {
     pub(super) fn new(from: &[u8], to: &[u8], order: Order, caching: Caching) -> Self {
         let range = KeyRange { from: from.to_vec(), to: to.to_vec() };
-        Self { range, stored: keys::whole_groups(from, to), order, caching }
+        Self { range, stored: keys::whole_groups(from, to), order, caching, skips_damage: false }
+    }
+
+    /// Passes over unreadable blocks, so the pairs returned may be outdated.
+    pub(super) fn skipping_damage(self) -> Self {
+        Self { skips_damage: true, ..self }
     }
 }
 
@@ -97,7 +103,7 @@ impl<'a> Cursor<'a> {
     /// Moves past a block. An unreadable one is an error only if the scan needs some of its keys.
     fn pass(&mut self, keys: BlockKeys, failure: Option<Cause>) -> Result<(), ReadError> {
         let Query { range, stored, order, .. } = self.query;
-        if let Some(cause) = failure {
+        if let Some(cause) = failure.filter(|_| !self.query.skips_damage) {
             let lost = self.part.holes.outside(self.part.file.range_of(&keys));
             let mut needed = lost.iter().filter(|lost| overlap(lost, range).is_some());
             let first = if *order == Order::Ascending { needed.next() } else { needed.next_back() };

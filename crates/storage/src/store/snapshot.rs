@@ -156,6 +156,21 @@ impl Snapshot {
         if open && visit_sorted(&mut long, order, &mut visit) { walked } else { failure }
     }
 
+    /// See [`super::Store::known_keys`].
+    pub(super) fn known_keys(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
+        let Some(view) = &self.view else { return };
+        let query =
+            Query::new(&range.from, &range.to, Order::Ascending, Caching::On).skipping_damage();
+        for pair in view.pairs(&query).flatten().filter(is_live) {
+            if let Ok((key, _)) = view.decode(&pair)
+                && range.contains(key)
+                && !view.gone.hides(&pair.key.user_key, pair.key.seqno)
+            {
+                visit(key);
+            }
+        }
+    }
+
     /// Like `scan`, but also passes the stored pairs, and does not sort groups of long keys.
     pub(super) fn walk(
         &self,

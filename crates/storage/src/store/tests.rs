@@ -5,7 +5,7 @@ mod long_values;
 use super::*;
 use proptest::prelude::*;
 use quorate_base::Prng;
-use quorate_data::table::{HEAD_BYTES, KeyRange, Run, TableOp};
+use quorate_data::table::{HEAD_BYTES, Run, TableOp};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,0 +1,235 @@
+//! Recovers the intact keys of a damaged table, and replays a log over them.
+//!
+//! A key is kept whole or not at all. A lost key is absent from the copy, so an operation that needs
+//! an absent key is left out, and one that replaces the key brings it back.
+
+use super::Keyspace;
+use super::effects::{
+    ApplyError, CLEAR, CLOSE, DELETE, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, FORMAT, OPEN, PATCH, PUT,
+    REMOVE, RENAME, ReplayError, SET, has_flag,
+};
+use super::flush::{
+    ELEMENT, EVENTUAL_KEY, METADATA_KEY, RECORD, TIMESTAMPS_PREFIX, decode_record, element_key,
+    split_key,
+};
+use crate::place::place_hash;
+use crate::table::{Flush, KeyRange, Table, TableError};
+use quorate_base::codec::Reader;
+use quorate_base::{Index, Term};
+use std::collections::BTreeSet;
+
+/// What a table has lost.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// The unreadable ranges. They may have had keys whose names are lost too.
+    pub ranges: Vec<LostRange>,
+    /// The lost keys whose names are known.
+    pub keys: BTreeSet<Vec<u8>>,
+    /// The metadata, which holds function libraries, is unreadable.
+    pub has_metadata: bool,
+}
+
+/// An unreadable range of a table.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LostRange {
+    /// Its table keys.
+    pub range: KeyRange,
+    /// The nearest intact key below it, in `SCAN` order.
+    pub after: Option<Vec<u8>>,
+    /// The nearest intact key above it.
+    pub before: Option<Vec<u8>>,
+}
+
+/// Visits the table keys of a damaged range that some readable part of the table mentions, a place's
+/// records before its elements.
+pub type KnownKeys<'a> = dyn Fn(&KeyRange, &mut dyn FnMut(&[u8])) + 'a;
+
+/// Passes the pairs of all intact keys to `keep`. CRDT state is left out, so the copy suits
+/// only a shard's sole replica. Fails if a read fails that succeeded before.
+pub fn copy_intact(
+    table: &dyn Table,
+    known: &KnownKeys<'_>,
+    keep: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<Loss, TableError> {
+    let has_metadata = table.get(METADATA_KEY).is_err();
+    let loss = Loss { has_metadata, ..Loss::default() };
+    let mut copy = Copier { table, keep, loss, collections: Vec::new(), last: None };
+    let mut from = Vec::new();
+    while let Err(error) = table.scan(&from, None, &mut |key, value| {
+        value.into_iter().for_each(|value| copy.visit(key, value));
+        true
+    }) {
+        let KeyRange { from: start, to } = error.range().clone();
+        let range = KeyRange { from: start.max(from), to };
+        if copy.collections.iter().any(|it| it.from < range.to && range.from < it.to) {
+            return Err(error);
+        }
+        let after = copy.last.clone();
+        // Newer files may have some of its keys, and filters may rule out the damaged one.
+        known(&range, &mut |key| match (table.get(key), split_key(key)) {
+            (Ok(value), _) => value.into_iter().for_each(|value| copy.visit(key, &value)),
+            (Err(_), Some((_, RECORD, name))) => _ = copy.loss.keys.insert(name.to_vec()),
+            (Err(_), _) => {}
+        });
+        from = range.to.clone();
+        copy.loss.ranges.push(LostRange { range, after, before: None });
+    }
+    Ok(copy.loss)
+}
+
+struct Copier<'a> {
+    table: &'a dyn Table,
+    keep: &'a mut dyn FnMut(&[u8], &[u8]),
+    loss: Loss,
+    /// The elements of the intact collections at the current place.
+    collections: Vec<KeyRange>,
+    /// The last intact key.
+    last: Option<Vec<u8>>,
+}
+
+impl Copier<'_> {
+    fn visit(&mut self, key: &[u8], value: &[u8]) {
+        self.collections.retain(|elements| *key < *elements.to);
+        let is_kept = match split_key(key) {
+            Some((place, RECORD, name)) => self.check_record(place, name, value),
+            Some((_, ELEMENT, _)) => self.collections.iter().any(|it| it.contains(key)),
+            Some(_) => false,
+            None => !(EVENTUAL_KEY[0]..=TIMESTAMPS_PREFIX[0]).contains(&key[0]),
+        };
+        if is_kept {
+            (self.keep)(key, value);
+        }
+    }
+
+    /// Returns whether all of a key is readable.
+    fn check_record(&mut self, place: u64, name: &[u8], record: &[u8]) -> bool {
+        let is_intact = decode_record(name, record).is_some_and(|entry| {
+            let Some(coll) = entry.coll() else { return true };
+            let [from, to] = [0, 1].map(|next| element_key(place, coll.generation + next, b""));
+            let is_readable = self.table.scan(&from, Some(&to), &mut |_, _| true).is_ok();
+            self.collections.extend(is_readable.then_some(KeyRange { from, to }));
+            is_readable
+        });
+        if is_intact {
+            let open = self.loss.ranges.iter_mut().rev().take_while(|it| it.before.is_none());
+            open.for_each(|range| range.before = Some(name.to_vec()));
+            self.last = Some(name.to_vec());
+        } else {
+            self.loss.keys.insert(name.to_vec());
+        }
+        is_intact
+    }
+}
+
+impl Keyspace {
+    /// Replays an entry of a shard's sole replica over the result of [`copy_intact`], and updates
+    /// `loss`. The table's key count must be too high, since lost keys may be deleted.
+    pub fn salvage(
+        &mut self,
+        index: Index,
+        payload: &[u8],
+        loss: &mut Loss,
+    ) -> Result<(), ReplayError> {
+        let mut reader = Reader::new(payload);
+        let now = match reader.u8() {
+            None => return Ok(()),
+            Some(FORMAT) => reader.u64().ok_or(ReplayError::Malformed(1))?,
+            Some(_) => return self.salvage_batch(index, payload, loss),
+        };
+        self.recorder.begin(index, now);
+        (self.recorder.replaying, self.recorder.following) = (true, true);
+        while !reader.is_empty() {
+            let at = payload.len() - reader.rest().len();
+            match self.salvage_operation(&mut reader, loss).ok_or(ReplayError::Malformed(at))? {
+                Ok(()) => {}
+                Err(ApplyError::Unfit(what)) => return Err(ReplayError::Unfit(at, what)),
+                Err(ApplyError::Table(error)) => return Err(ReplayError::Table(error)),
+            }
+        }
+        (self.recorder.replaying, self.recorder.following) = (false, false);
+        Ok(())
+    }
+
+    /// Returns what [`Keyspace::salvage`] changed, without CRDT state. The keys must be recounted.
+    pub fn finish_salvage(mut self, applied: Index, term: Term) -> Flush {
+        self.eventual = None;
+        self.flush_now(applied, term)
+    }
+
+    /// Whether a key exists, expired or not.
+    pub(crate) fn has_stored(&mut self, key: &[u8]) -> Result<bool, TableError> {
+        let place = place_hash(self.index.seed(), key);
+        self.load_head(place, key)?;
+        Ok(self.index.get(place, key).is_some_and(|entry| !entry.is_tomb()))
+    }
+
+    fn salvage_operation(
+        &mut self,
+        reader: &mut Reader<'_>,
+        loss: &mut Loss,
+    ) -> Option<Result<(), ApplyError>> {
+        let (operation, mut after) = (reader.rest(), reader.clone());
+        if let Some(([source, target], versions)) = read_change(&mut after) {
+            let needs_key = matches!(operation, [PATCH | EXPIRE | RENAME, ..] | [OPEN, _, 0, ..]);
+            let is_lost = match needs_key.then(|| self.has_stored(source)).transpose() {
+                Ok(exists) => exists == Some(false),
+                Err(error) => return Some(Err(error.into())),
+            };
+            loss.keys.remove(source);
+            if is_lost {
+                loss.keys.insert(target.to_vec());
+                // Later entries name collections by their versions.
+                (0..versions).for_each(|_| _ = self.recorder.bump());
+                *reader = after;
+                return Some(Ok(()));
+            }
+            loss.keys.remove(target);
+        } else if operation[0] == CLEAR {
+            loss.clear_keys();
+        }
+        self.replay_operation(reader)
+    }
+}
+
+impl Loss {
+    /// The shard was emptied, so it lacks no key.
+    pub(crate) fn clear_keys(&mut self) {
+        (self.ranges, self.keys) = Default::default();
+    }
+}
+
+/// Reads an operation that changes keys. Returns them, and the number of versions that it takes.
+fn read_change<'a>(reader: &mut Reader<'a>) -> Option<([&'a [u8]; 2], u32)> {
+    let (key, versions) = match reader.u8()? {
+        code @ (SET | DELETE) => {
+            let flags = reader.u8()?;
+            reader.take(if has_flag(flags, FLAG_EXPIRES) { 8 } else { 0 })?;
+            if has_flag(flags, FLAG_DEAD) {
+                reader.varint()?;
+            }
+            let key = reader.bytes()?;
+            if code == SET {
+                reader.bytes()?;
+            }
+            (key, 1)
+        }
+        PATCH => ((reader.bytes()?, reader.varint()?, reader.bytes()?).0, 1),
+        EXPIRE => ((reader.bytes()?, reader.u64()?).0, 1),
+        RENAME => return Some(([reader.bytes()?, reader.bytes()?], 1)),
+        OPEN => {
+            let key = reader.take(2).and_then(|_| reader.bytes())?;
+            loop {
+                match reader.u8()? {
+                    PUT => _ = (reader.bytes()?, reader.bytes()?),
+                    REMOVE => _ = reader.bytes()?,
+                    CLOSE => break,
+                    _ => return None,
+                }
+            }
+            let (is_doomed, ..) = (reader.u8()? != 0, reader.u8()?, reader.bytes()?);
+            (key, 1 + u32::from(is_doomed))
+        }
+        _ => return None,
+    };
+    Some(([key, key], versions))
+}

@@ -1,0 +1,208 @@
+//! Damaged table files: `quorate check`, its `--salvage`, and the scrub.
+
+use crate::support::node::quorate;
+use crate::support::{Client, Node, eventually};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+const SPACE: &str =
+    "[[space]]\nname = \"likes\"\nprefix = \"like:\"\nshards = 1\nconsistency = \"eventual\"\n";
+const PREFIXES: [&str; 2] = ["", "like:"];
+
+struct Place(TempDir);
+
+impl Place {
+    /// Leaves a stopped node whose tables have strings, and a hash of several blocks, in each space.
+    fn filled() -> Self {
+        let place = Self(TempDir::new().expect("a temporary directory"));
+        fs::write(place.path("config.toml"), SPACE).expect("a file of ours");
+        let mut node = place.start("data");
+        let mut client = node.client();
+        for prefix in PREFIXES {
+            let pad = |name: String| format!("<{prefix}{name}>{}", "-".repeat(300));
+            let pairs = |name: &'static str, count| {
+                (0..count).map(move |n| format!(" {prefix}{name}{n} {}", pad(format!("{name}{n}"))))
+            };
+            run(&mut client, &format!("MSET{}", String::from_iter(pairs("k", 150))));
+            run(&mut client, &format!("HSET {prefix}big{}", String::from_iter(pairs("f", 60))));
+            run(&mut client, &format!("HSET {prefix}small a 1"));
+        }
+        node.terminate();
+        place
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn start(&self, data: &str) -> Node {
+        let config = self.path("config.toml").display().to_string();
+        Node::start(&self.path(data), &["--workers", "1", "--shards", "1", "--config", &config])
+    }
+
+    /// Runs `quorate check data`, and returns its exit code and output.
+    fn check(&self, args: &[&str]) -> (Option<i32>, String) {
+        let mut command = quorate();
+        let output = command.current_dir(self.0.path()).args(["check", "data"]).args(args).output();
+        let output = output.expect("the binary runs");
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
+        )
+    }
+
+    fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+        let (mut files, mut dirs) = (BTreeMap::new(), vec![self.path("data")]);
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(dir).expect("a directory") {
+                let path = entry.expect("an entry").path();
+                match fs::read(&path) {
+                    Ok(bytes) => drop(files.insert(path, bytes)),
+                    Err(_) => dirs.push(path),
+                }
+            }
+        }
+        files
+    }
+
+    /// Flips a bit of `text` in the first table file that has it.
+    fn damage(&self, text: &str) {
+        let is_table = |path: &Path| path.parent().is_some_and(|dir| dir.ends_with("tables"));
+        let mut tables = self.files().into_iter().filter(|(path, _)| is_table(path));
+        let found = tables.find_map(|(path, bytes)| {
+            Some((bytes.windows(text.len()).position(|it| it == text.as_bytes())?, path, bytes))
+        });
+        let (at, path, mut bytes) = found.expect("a table has the text");
+        bytes[at] ^= 1;
+        fs::write(path, bytes).expect("a file of ours");
+    }
+}
+
+fn run(client: &mut Client, line: &str) {
+    let reply = client.line(line);
+    assert!(!reply.is_error(), "{reply:?}");
+}
+
+/// Returns each key's value, and checks the key count.
+fn contents(client: &mut Client) -> BTreeMap<String, Vec<String>> {
+    let mut found = BTreeMap::new();
+    for key in client.line("KEYS *").items().iter().map(|key| key.text()) {
+        let mut value = match &*client.call(&["TYPE", &key]).text() {
+            "hash" => client.call(&["HGETALL", &key]).items().iter().map(|it| it.text()).collect(),
+            _ => vec![client.call(&["GET", &key]).text()],
+        };
+        value.sort();
+        found.insert(key, value);
+    }
+    assert_eq!(client.line("DBSIZE").number(), Some(found.len() as i64));
+    found
+}
+
+#[test]
+fn a_salvage_keeps_all_but_the_keys_with_an_unreadable_part() {
+    let place = Place::filled();
+    let mut node = place.start("data");
+    let mut client = node.client();
+    for p in PREFIXES {
+        // These reach only the journal.
+        run(&mut client, &format!("HSET {p}big added 1"));
+        run(&mut client, &format!("HINCRBY {p}small a 1"));
+        run(&mut client, &format!("SET {p}k7 replaced"));
+        run(&mut client, &format!("DEL {p}k8"));
+        run(&mut client, &format!("HSET {p}new a 1"));
+    }
+    run(&mut client, "RENAME big moved");
+    client.call(&["SET", "long", &"x".repeat(1_500_000)]);
+    let expected = contents(&mut client);
+    let (code, text) = place.check(&[]);
+    assert!(code == Some(1) && text.contains("another process uses"), "{text}");
+    node.kill();
+    let (code, text) = place.check(&[]);
+    assert!(code == Some(0) && text.starts_with("data is intact"), "{text}");
+
+    for name in ["f30", "k7", "k8"] {
+        PREFIXES.iter().for_each(|prefix| place.damage(&format!("<{prefix}{name}>")));
+    }
+    let before = place.files();
+    let (code, text) = place.check(&[]);
+    assert!(
+        code == Some(3) && text.contains("unreadable: ") && text.contains("--salvage"),
+        "{text}"
+    );
+    assert_eq!(place.check(&["--salvage", "data/new"]).0, Some(1));
+    let (code, text) = place.check(&["--salvage", "new", "--json"]);
+    assert_eq!(code, Some(3), "{text}");
+    assert!(place.files() == before, "the directory was changed");
+
+    let report: Value = serde_json::from_str(&text).expect("JSON");
+    let node = place.start("new");
+    let mut client = node.client();
+    let found = contents(&mut client);
+    assert_eq!(report["salvaged"]["keys"], found.len());
+    assert!(found.iter().all(|(key, value)| expected.get(key) == Some(value)));
+    assert!(found.len() >= expected.len() - 6 * 14, "{} of {}", found.len(), expected.len());
+    for (shard, hash) in [(0, "moved"), (1, "like:big")] {
+        let lost = report["shards"][shard]["keys"].as_array().expect("a list");
+        let lost: Vec<&str> = lost.iter().filter_map(|key| key["name"].as_str()).collect();
+        assert!(lost.contains(&hash), "{lost:?}");
+        assert!(lost.iter().all(|key| expected.contains_key(*key) && !found.contains_key(*key)));
+    }
+    assert!(
+        ["k7", "like:k7", "new", "like:new", "long"].iter().all(|key| found.contains_key(*key))
+    );
+    run(&mut client, "INCR like:later");
+    assert_eq!(node.restart().client().line("INCR like:later").number(), Some(2));
+}
+
+#[test]
+fn a_lost_table_leaves_the_other_shards() {
+    let place = Place::filled();
+    fs::write(place.path("data/store/0/1/current"), "").expect("a file of ours");
+    let (code, text) = place.check(&["--salvage", "new"]);
+    assert!(code == Some(3) && text.contains("lost: its whole table"), "{text}");
+    let found = contents(&mut place.start("new").client());
+    assert_eq!(found.keys().filter(|key| key.starts_with("like:")).count(), 152);
+}
+
+#[test]
+fn a_member_is_checked_but_not_salvaged() {
+    let place = Place::filled();
+    let mut node = place.start("data");
+    let init = quorate().args(["cluster", "init", "--at", &node.address.to_string()]).output();
+    assert!(init.as_ref().is_ok_and(|init| init.status.success()), "{init:?}");
+    node.terminate();
+    let (code, text) = place.check(&[]);
+    assert_eq!(code, Some(0), "{text}");
+    let (code, text) = place.check(&["--salvage", "new"]);
+    assert!(
+        code == Some(1) && text.contains("standalone") && !place.path("new").exists(),
+        "{text}"
+    );
+}
+
+#[test]
+fn the_scrub_finds_damage_that_nothing_reads() {
+    let place = Place::filled();
+    place.damage("<f30>");
+    let node = place.start("data");
+    let status = |args: &[&str]| {
+        let output =
+            quorate().args(["status", "--at", &node.address.to_string()]).args(args).output();
+        String::from_utf8_lossy(&output.expect("the binary runs").stdout).into_owned()
+    };
+    let pass = eventually("a pass ends", || {
+        let report: Value = serde_json::from_str(&status(&["--json"])).ok()?;
+        Some(report["nodes"][0]["status"]["scrub"].clone()).filter(|pass| !pass.is_null())
+    });
+    assert!(pass["faults"] == 1 && pass["bytes"].as_u64() > Some(100_000), "{pass}");
+    assert!(status(&[]).contains("1 fault found"));
+    let log = node.stderr();
+    assert!(
+        log.contains("store/0/1/tables/") && log.contains("a checksum does not match"),
+        "{log}"
+    );
+    assert!(!node.client().line("HGETALL big").text().contains("store/"));
+}

@@ -1,0 +1,200 @@
+//! `quorate check`: verifies the directory of a stopped node, which it does not change.
+//!
+//! `inspect` checks the identity files and the journal. This module scrubs the tables, works out which
+//! keys they have lost, and checks that each table and the journal fit together.
+
+mod report;
+mod salvage;
+
+use crate::byzantine;
+use crate::datadir::{RESTORING, read_identity};
+use crate::error::ServeError;
+use crate::inspect::{Finding, inspect};
+use quorate_base::ShardId;
+use quorate_base::text::printable_lines;
+use quorate_data::keyspace::salvage::{Loss, copy_intact};
+use quorate_drivers::salvage::Continuation;
+use quorate_storage::journal::{Contents, Expected, FileDisk};
+use quorate_storage::store::{Store, StoreError, StoreOptions};
+use report::{Report, ShardReport};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// The exit code for a directory with damage.
+const DAMAGED: u8 = 3;
+
+const HELP: &str = "\
+Reads every file of the directory and changes none. For each damaged shard it lists the unreadable \
+ranges, the intact keys next to them, and the lost keys whose names are known.
+
+--salvage copies everything else to a new directory for `quorate serve`. A key with any unreadable \
+part is left out. This is for standalone nodes: a cluster repairs its members from their peers.
+
+Examples:
+  quorate check ./quorate-data
+  quorate check ./quorate-data --json | jq '.shards[].keys'
+  quorate check ./quorate-data --salvage ./salvaged
+
+Exit code: 0 no damage, 1 the check or the salvage failed, 2 invalid options, 3 damage was found.";
+
+/// The options of `quorate check`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub struct CheckArgs {
+    /// Data directory of a stopped node
+    dir: PathBuf,
+    /// Copy everything that is intact to this new or empty directory
+    #[arg(long, value_name = "NEW_DIR")]
+    salvage: Option<PathBuf>,
+    /// Print JSON, with all known names of lost keys
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs `quorate check`.
+pub fn check(args: &CheckArgs) -> ExitCode {
+    match run(args) {
+        Ok(report) => {
+            let text =
+                if args.json { format!("{:#}", report.json()) } else { report.text(&args.dir) };
+            println!("{}", printable_lines(&text));
+            if report.is_intact() { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED) }
+        }
+        Err(why) => {
+            eprintln!("quorate: {}", printable_lines(&why.to_string()));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+type Failure = Box<dyn std::error::Error>;
+
+/// A shard's table, and the journal's entries that continue it.
+struct Source<'a> {
+    shard: ShardId,
+    store: &'a Store,
+    entries: Continuation,
+}
+
+fn run(args: &CheckArgs) -> Result<Report, Failure> {
+    let dir = &args.dir;
+    let _lock = lock(dir)?;
+    if dir.join(RESTORING).exists() {
+        return Err(ServeError::Restoring(dir.clone()).into());
+    }
+    let inspection = inspect(dir)?;
+    let (is_member, mut journal) = (inspection.is_member, inspection.journal);
+    let files = inspection.findings.iter().map(Finding::to_string).collect();
+    let mut report = Report { is_member, files, ..Report::default() };
+    let identity = read_identity(dir).ok().flatten().map(|(identity, _)| identity);
+    let is_standalone = is_member == Some(false);
+    let identity = identity.filter(|_| is_standalone);
+    let mut target = args
+        .salvage
+        .as_ref()
+        .map(|new| salvage::Target::begin(dir, new, identity.clone()))
+        .transpose()?;
+
+    // A member has no use for the table of a replica that it has removed.
+    let is_hosted =
+        |journal: &Contents, shard| is_standalone || journal.has_state(shard) != Some(false);
+    let is_needed = |shard| journal.needs_table(shard) && is_hosted(&journal, shard);
+    let (store, unopened) =
+        Store::open_read_only(&dir.join("store"), StoreOptions::default(), &is_needed)?;
+    let mut shards = BTreeSet::from_iter(store.shards().into_iter().chain(journal.shards()));
+    shards.extend(unopened.keys().copied().chain(0..identity.map_or(0, |it| it.map().shards())));
+    for shard in shards {
+        let mut found = ShardReport { shard, ..ShardReport::default() };
+        found.faults = scrub(&store, shard, &unopened, &mut report.bytes);
+        let applied = store.table(shard).mark().applied;
+        if is_standalone && journal.is_behind_table(shard, applied) {
+            found.faults.insert("the journal is older than its table".into());
+        }
+        let is_hosted = is_hosted(&journal, shard);
+        let (records, shortfall) = journal.take(shard, applied);
+        let entries = Continuation::new(records.entries, applied);
+        let gap = entries
+            .gap()
+            .map(|index| format!("neither its table nor the journal has entry {index}"));
+        found.shortfall = shortfall.map(|it| it.to_string()).or(gap).filter(|_| is_hosted);
+        found.is_table_lost = unopened.contains_key(&shard);
+        let source = Source { shard, store: &store, entries };
+        match &mut target {
+            Some(target) => found.loss = target.add(source)?,
+            None if !found.faults.is_empty() => found.loss = source.copy(&mut |_, _| {})?,
+            None => {}
+        }
+        report.shards.extend(Some(found).filter(|found| !found.is_intact()));
+    }
+    let has_byzantine = check_byzantine(dir, &mut report)?;
+    report.salvaged = target.map(|target| target.finish(has_byzantine)).transpose()?;
+    Ok(report)
+}
+
+impl Source<'_> {
+    /// Passes the pairs of the table's intact keys to `keep`.
+    fn copy(&self, keep: &mut dyn FnMut(&[u8], &[u8])) -> Result<Loss, Failure> {
+        let Self { shard, store, .. } = self;
+        let copied = copy_intact(
+            &*store.table(*shard),
+            &|range, visit| store.known_keys(*shard, range, visit),
+            keep,
+        );
+        Ok(copied.map_err(|error| {
+            format!("reads of shard {shard} fail at random: {error}; try again")
+        })?)
+    }
+}
+
+/// Takes the directory's lock without creating it. No node has used a directory that has none.
+fn lock(dir: &Path) -> Result<Option<File>, ServeError> {
+    let failed = |source| ServeError::DataDir { doing: "lock", path: dir.to_owned(), source };
+    let lock = match File::open(dir.join("LOCK")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(failed)?,
+    };
+    match lock.try_lock() {
+        Ok(()) => Ok(Some(lock)),
+        Err(TryLockError::WouldBlock) => Err(ServeError::Locked(dir.to_owned())),
+        Err(TryLockError::Error(error)) => Err(failed(error)),
+    }
+}
+
+/// Returns the faults in a shard's files, and adds their size to `bytes`.
+fn scrub(
+    store: &Store,
+    shard: ShardId,
+    unopened: &BTreeMap<ShardId, StoreError>,
+    bytes: &mut u64,
+) -> BTreeSet<String> {
+    let mut faults = BTreeSet::from_iter(unopened.get(&shard).map(StoreError::to_string));
+    let mut pace = |read| {
+        *bytes += read;
+        true
+    };
+    store.scrub(shard, &mut pace, &mut |error| _ = faults.insert(error.to_string()));
+    faults
+}
+
+/// Checks the files of the byzantine spaces. Returns whether there are any.
+fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
+    let spaces = match std::fs::read_dir(dir.join(byzantine::directory::ROOT)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        spaces => {
+            spaces?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<BTreeSet<_>>>()?
+        }
+    };
+    for space in spaces.iter().filter(|space| space.is_dir()) {
+        let disk = &mut FileDisk::reading(&space.join(byzantine::directory::JOURNAL));
+        report
+            .files
+            .extend(Contents::read(disk, Expected::AnyRoot)?.damage().map(ToString::to_string));
+        let path = space.join(byzantine::directory::STORE);
+        let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| false)?;
+        report.files.extend(scrub(&store, 0, &unopened, &mut report.bytes));
+    }
+    Ok(!spaces.is_empty())
+}

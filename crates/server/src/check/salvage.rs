@@ -1,0 +1,120 @@
+//! Builds a standalone node's directory from the intact keys and usable journal entries of another.
+//! The result is laid out like a restored backup: complete tables, and an empty journal.
+
+use super::report::Salvaged;
+use super::{Failure, Source};
+use crate::Restoring;
+use crate::datadir::{Identity, SpaceIdentity};
+use quorate_archive::{About, SpaceAbout};
+use quorate_base::ShardId;
+use quorate_data::Keyspace;
+use quorate_data::keyspace::salvage::Loss;
+use quorate_data::table::{Checkpoint, Flush, TableOp, read_stretch};
+use quorate_node::cluster::SpaceKind;
+use quorate_storage::store::{Store, StoreError};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// Pairs that are copied at once.
+/// At the bound: they are persisted.
+const COPIED_BYTES_MAX: usize = 32 << 20;
+
+/// The key count until the keys are counted. Replay may delete keys that the copy lacks.
+const UNCOUNTED: u64 = 1 << 62;
+
+const NOT_STANDALONE: &str = "--salvage needs the directory of a standalone node, with an intact \
+    identity. A member's replica must not pass for complete after losing keys: start the member, \
+    which repairs itself from its peers, or replace it with an empty directory. If no peer has the \
+    data, restore a backup";
+
+/// The new directory.
+pub(super) struct Target {
+    path: PathBuf,
+    identity: Identity,
+    restoring: Restoring,
+    store: Store,
+    marks: BTreeMap<ShardId, Checkpoint>,
+}
+
+impl Target {
+    /// `identity` is that of the directory `old`, if it is a standalone node's.
+    pub(super) fn begin(
+        old: &Path,
+        new: &Path,
+        identity: Option<Identity>,
+    ) -> Result<Self, Failure> {
+        let identity = identity.ok_or(NOT_STANDALONE)?;
+        let existing = std::path::absolute(new)?.ancestors().find_map(|it| it.canonicalize().ok());
+        if existing.is_some_and(|it| old.canonicalize().is_ok_and(|old| it.starts_with(old))) {
+            return Err(format!("--salvage needs a directory outside {}", old.display()).into());
+        }
+        let restoring = Restoring::begin(new)?;
+        let store = restoring.store()?;
+        Ok(Self { path: new.to_owned(), identity, restoring, store, marks: BTreeMap::new() })
+    }
+
+    /// Copies a shard, and returns what it has lost.
+    pub(super) fn add(&mut self, source: Source<'_>) -> Result<Loss, Failure> {
+        let (shard, stored) = (source.shard, source.store.table(source.shard).mark());
+        let mut mark = Checkpoint { keys: UNCOUNTED, ..stored };
+        let (mut ops, mut bytes, mut written) = (Vec::new(), 0, Ok(()));
+        let mut loss = source.copy(&mut |key, value| {
+            ops.push(TableOp::Put(key.to_vec(), value.to_vec()));
+            bytes += key.len() + value.len() + size_of::<TableOp>();
+            if bytes >= COPIED_BYTES_MAX {
+                let full = std::mem::take(&mut ops);
+                bytes = 0;
+                written = std::mem::replace(&mut written, Ok(()))
+                    .and_then(|()| self.write(shard, mark, full));
+            }
+        })?;
+        written?;
+        if stored == Checkpoint::default() && ops.is_empty() && source.entries.end().is_none() {
+            return Ok(loss);
+        }
+        self.write(shard, mark, ops)?;
+        if let Some(end) = source.entries.end() {
+            (mark.applied, mark.term) = end;
+            let mut keyspace = Keyspace::new(shard, self.identity.seed, self.store.table(shard));
+            keyspace.load_requests()?;
+            for entry in source.entries.committed(shard, self.kind_of(shard))? {
+                let (index, replayed) =
+                    (entry.index, keyspace.salvage(entry.index, &entry.payload, &mut loss));
+                replayed.map_err(|error| format!("entry {index} of shard {shard}: {error}"))?;
+            }
+            self.store.write(keyspace.finish_salvage(mark.applied, mark.term))?;
+        }
+        mark.keys = read_stretch(&*self.store.table(shard), b"", usize::MAX)?.keys;
+        self.write(shard, mark, Vec::new())?;
+        self.marks.insert(shard, mark);
+        Ok(loss)
+    }
+
+    /// Completes the directory.
+    pub(super) fn finish(self, omits_byzantine: bool) -> Result<Salvaged, Failure> {
+        let spaces = self.identity.spaces.iter().map(|space| SpaceAbout {
+            id: space.id,
+            name: space.name.clone(),
+            prefix: space.prefix.clone().into_bytes(),
+            first_shard: space.first_shard,
+            shards: space.shards,
+            eventual: space.eventual,
+        });
+        let (seed, databases) = (self.identity.seed, self.identity.databases);
+        let about = About { seed, databases, spaces: spaces.collect(), ..About::default() };
+        self.restoring.finish(&self.store, &about, &self.marks)?;
+        let keys = self.marks.values().map(|mark| mark.keys).sum();
+        Ok(Salvaged { dir: self.path, keys, omits_byzantine })
+    }
+
+    fn write(&self, shard: ShardId, mark: Checkpoint, ops: Vec<TableOp>) -> Result<(), StoreError> {
+        self.store.write(Flush { shard, mark, clear: false, durable: true, ops })?;
+        self.store.persist(shard).map(drop)
+    }
+
+    fn kind_of(&self, shard: ShardId) -> SpaceKind {
+        let mut spaces = self.identity.spaces.iter();
+        let space = spaces.find(|it| (it.first_shard..it.first_shard + it.shards).contains(&shard));
+        space.map_or(SpaceKind::Strong, SpaceIdentity::kind)
+    }
+}
