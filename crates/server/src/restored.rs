@@ -4,7 +4,8 @@
 //! restoring     exists until the restore is complete, so that no node serves partial data
 //!               and a repeated restore starts over
 //! store/        the tables, fully flushed
-//! journal/      no entries; in a cluster it makes this node each shard's only replica
+//! journal/      no entries, but the tables' checkpoints; in a cluster it makes this node each
+//!               shard's only replica
 //! node.json     a new identity with the original key layout
 //! cluster.map   for a cluster's backup: a new cluster with only this node
 //! ```
@@ -150,6 +151,8 @@ impl Restoring {
         } else {
             journal.prepare().map_err(ServeError::Journal)?;
         }
+        let applied = marks.iter().map(|(shard, mark)| (*shard, mark.applied));
+        journal.require_tables(applied).map_err(ServeError::Journal)?;
         journal.mark().map_err(ServeError::Journal)?;
         identity.save(&self.path).map_err(failed)?;
         std::fs::remove_file(self.path.join(RESTORING))

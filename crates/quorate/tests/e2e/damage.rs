@@ -143,10 +143,10 @@ fn a_segment_that_is_missing_is_refused_by_its_name() {
     let data = TempDir::new().expect("a temporary directory");
     let mut node = Node::start(data.path(), &["--workers", "1"]);
     let mut client = node.client();
-    // Its shard is not flushed, so that the journal keeps everything since.
-    assert_eq!(client.line("SET idle 1").bytes(), b"OK");
     let value = "v".repeat(VALUE_BYTES);
     for n in 0..2 * KEYS {
+        // Its shard is not flushed, so that every segment is needed.
+        assert_eq!(client.line("INCR idle").number(), Some(n as i64 + 1));
         assert_eq!(client.call(&["SET", &format!("{{busy}}{}", n % 4), &value]).bytes(), b"OK");
     }
     node.kill();
@@ -174,6 +174,6 @@ fn a_segment_that_is_missing_is_refused_by_its_name() {
 
     let node = Node::start(data.path(), &["--workers", "1"]);
     let mut client = node.client();
-    assert_eq!(client.line("GET idle").bytes(), b"1");
+    assert_eq!(client.line("GET idle").text(), (2 * KEYS).to_string());
     assert_eq!(client.line("STRLEN {busy}0").number(), Some(VALUE_BYTES as i64));
 }

@@ -73,7 +73,13 @@ impl Contents {
         };
         let (condition, recovered) = match read {
             Ok((intact, recovered)) => (Condition::Intact(Box::new(intact)), recovered),
-            Err(JournalError::Rot(rot)) => {
+            Err(JournalError::Rot(mut rot)) => {
+                // Only the root knows which segment should precede the spares.
+                let first = segments.keys().next().copied().unwrap_or(0);
+                if let Some(root) = root.as_ref().filter(|it| (1..first).contains(&it.segment)) {
+                    (rot.path, rot.offset) = (disk.path(root.segment), 0);
+                    rot.what = "the segment is missing";
+                }
                 let salvage = salvage::read(disk, &segments, root.as_ref(), lacks_root)?;
                 (Condition::Damaged(rot, salvage), Recovered::default())
             }
