@@ -21,6 +21,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 const MAGIC: &[u8; 8] = b"QRsums01";
 /// Shorter than a block's header, so each block starts in a unit of its own.
 const OFFSET_UNIT: u64 = 32;
+/// The entries on each side of an estimated position that are compared first.
+const NEAR_ENTRIES: usize = 4;
 /// The size of one read of a whole file.
 const READ_BYTES: usize = 256 << 10;
 /// The alignment that direct I/O needs.
@@ -88,7 +90,22 @@ impl Sums {
 
     /// Whether the block with this header was written at `offset`.
     pub(super) fn has(&self, offset: u64, header: &Header) -> bool {
-        self.0.binary_search(&entry(offset, header)).is_ok()
+        let entry = entry(offset, header);
+        self.near(entry.0).contains(&entry) || self.0.binary_search(&entry).is_ok()
+    }
+
+    /// Returns a few entries that probably include the one for `unit`. Blocks have similar sizes, so
+    /// interpolation spares the cache misses of a binary search.
+    fn near(&self, unit: u32) -> &[(u32, u32)] {
+        let Some(&(last_unit, _)) = self.0.last() else { return &[] };
+        let last = self.0.len() - 1;
+        let blocks_per_unit = last as f32 / last_unit.max(1) as f32;
+        let closer = |at: usize| {
+            let distance = (unit as f32 - self.0[at].0 as f32) * blocks_per_unit;
+            at.saturating_add_signed(distance as isize).min(last)
+        };
+        let at = closer(closer(0));
+        &self.0[at.saturating_sub(NEAR_ENTRIES)..=(at + NEAR_ENTRIES).min(last)]
     }
 }
 
