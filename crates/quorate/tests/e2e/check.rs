@@ -1,7 +1,7 @@
 //! Damaged table files: `quorate check`, its `--salvage`, and the scrub.
 
 use crate::support::node::quorate;
-use crate::support::{Client, Node, eventually};
+use crate::support::{Client, Node, Value as Reply, eventually};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -89,9 +89,9 @@ fn run(client: &mut Client, line: &str) {
 /// Returns each key's value, and checks the key count.
 fn contents(client: &mut Client) -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::new();
-    for key in client.line("KEYS *").items().iter().map(|key| key.text()) {
+    for key in client.line("KEYS *").items().iter().map(Reply::text) {
         let mut value = match &*client.call(&["TYPE", &key]).text() {
-            "hash" => client.call(&["HGETALL", &key]).items().iter().map(|it| it.text()).collect(),
+            "hash" => client.call(&["HGETALL", &key]).items().iter().map(Reply::text).collect(),
             _ => vec![client.call(&["GET", &key]).text()],
         };
         value.sort();

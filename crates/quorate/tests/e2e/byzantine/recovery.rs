@@ -229,13 +229,17 @@ fn a_corrupt_table_is_kept_until_it_is_replaced() {
     it.nodes[..GATEWAY].iter_mut().for_each(|node| drop(node.kill()));
     let [store, damaged] =
         ["store", "store.damaged"].map(|name| it.place.data("m0/byzantine/ledger").join(name));
-    fs::write(store.join("0/pointer"), "corrupt").expect("a file of ours");
+    let manifests = (1..10).map(|generation| format!("0/{generation}/current"));
+    let manifests: Vec<String> = manifests.filter(|name| store.join(name).exists()).collect();
+    for name in &manifests {
+        fs::write(store.join(name), "corrupt").expect("a file of ours");
+    }
     // Otherwise the replica would rebuild the checkpoint from its journal at once.
     let journal = it.place.data("m0/byzantine/ledger/journal");
     fs::rename(&journal, it.place.data("journal")).expect("a directory of ours");
     it.nodes[0].start_again();
     wait_for_log(&it.nodes[0], "a byzantine space stops");
-    assert_eq!(fs::read(damaged.join("0/pointer")).expect("it was kept"), b"corrupt");
+    assert_eq!(fs::read(damaged.join(&manifests[0])).expect("it was kept"), b"corrupt");
     it.nodes[0].kill();
     fs::remove_dir_all(&journal).expect("a directory of ours");
     fs::rename(it.place.data("journal"), &journal).expect("a directory of ours");
