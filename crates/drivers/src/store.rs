@@ -39,6 +39,10 @@ const PROMPT_BYTES: u64 = 256 << 10;
 /// Persisting a shard needs free space of 1.5 times its unpersisted bytes, plus this margin.
 const PERSIST_MARGIN_BYTES: u64 = 8 << 20;
 
+/// How long a persist that cannot read back its file is retried while writes continue.
+/// At the bound: writes are rejected as on a full disk, until a retry succeeds.
+const UNREADABLE_PATIENCE: Micros = 30 * SECOND;
+
 /// Time spent persisting tables at shutdown.
 /// At the bound: the journal keeps what the tables lack.
 const CLOSE_PATIENCE: Micros = 5 * SECOND;
@@ -172,8 +176,12 @@ pub struct StoreDriver {
     /// Flushes waiting for disk space, at most one per shard. They are dropped at shutdown, since
     /// the journal has their contents.
     deferred: VecDeque<Flush>,
-    /// Shards waiting for disk space. The journal driver knows whether there are any.
+    /// Shards waiting for disk space, or for reads to work again.
     short: BTreeSet<ShardId>,
+    /// Those that wait for reads, and since when.
+    unreadable: BTreeMap<ShardId, Micros>,
+    /// The last [`Notice::Waits`].
+    waits: bool,
     /// The time of the last retry on a full disk.
     retried_at: Micros,
     /// The time of the last activity.
@@ -225,6 +233,8 @@ impl StoreDriver {
             hurried: BTreeSet::new(),
             deferred: VecDeque::new(),
             short: BTreeSet::new(),
+            unreadable: BTreeMap::new(),
+            waits: false,
             retried_at: now,
             active_at: now,
         }
@@ -235,7 +245,7 @@ impl StoreDriver {
         self.requests.push_back(request);
     }
 
-    /// Whether a shard is waiting for disk space.
+    /// Whether a shard is waiting for disk space, or for reads to work again.
     pub fn is_short(&self, shard: ShardId) -> bool {
         self.short.contains(&shard)
     }
@@ -338,8 +348,12 @@ impl StoreDriver {
             unreachable!("no table is being persisted")
         };
         self.doing = Doing::Nothing;
+        if matches!(done, Err(StoreError::Unreadable(_))) {
+            self.unreadable.entry(shard).or_insert(self.active_at);
+        } else {
+            self.unreadable.remove(&shard);
+        }
         let mark = match done {
-            // A new file that cannot be read back is retried like one that does not fit.
             Err(StoreError::Full { .. } | StoreError::Unreadable(_)) => {
                 // This triggers the next compaction attempt.
                 notices.push(Notice::CompactionWanted(shard));
@@ -501,6 +515,7 @@ impl StoreDriver {
         tables.drop_shard(shard)?;
         self.unpersisted.remove(&shard);
         self.hurried.remove(&shard);
+        self.unreadable.remove(&shard);
         self.deferred.retain(|flush| flush.shard != shard);
         self.undurable.retain(|(other, _)| *other != shard);
         self.note_space(shard, true, notices);
@@ -511,14 +526,16 @@ impl StoreDriver {
     /// Notifies the journal driver when the first shard starts, or the last stops, waiting for
     /// space.
     fn note_space(&mut self, shard: ShardId, has_space: bool, notices: &mut Vec<Notice>) {
-        let before = self.short.is_empty();
         if has_space {
             self.short.remove(&shard);
         } else {
             self.short.insert(shard);
         }
-        if self.short.is_empty() != before {
-            notices.push(Notice::Waits(before));
+        let is_overdue = |since: &Micros| self.active_at >= since + UNREADABLE_PATIENCE;
+        let waits =
+            self.short.iter().any(|shard| self.unreadable.get(shard).is_none_or(is_overdue));
+        if std::mem::replace(&mut self.waits, waits) != waits {
+            notices.push(Notice::Waits(waits));
         }
     }
 }

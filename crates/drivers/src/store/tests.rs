@@ -1,5 +1,6 @@
 use super::*;
 use quorate_data::table::{NoTable, TableOp};
+use quorate_storage::store::ReadError;
 use std::cell::{Cell, RefCell};
 
 /// Tables that track only sizes and checkpoints.
@@ -8,6 +9,8 @@ struct Fake {
     unpersisted: RefCell<BTreeMap<ShardId, u64>>,
     marks: RefCell<BTreeMap<ShardId, Checkpoint>>,
     free_bytes: Cell<u64>,
+    /// Fails every persist.
+    read_error: Option<ReadError>,
 }
 
 impl Tables for Fake {
@@ -80,6 +83,10 @@ impl Server {
                 }
                 Next::Persist(shard) => {
                     assert!(std::mem::take(&mut synced), "the journal is synced first");
+                    if let Some(error) = tables.read_error.clone() {
+                        self.driver.on_persisted(Err(error.into()), tables, notices).unwrap();
+                        continue;
+                    }
                     tables.unpersisted.borrow_mut().remove(&shard);
                     let mark = tables.marks.borrow().get(&shard).copied().unwrap_or_default();
                     self.driver.on_persisted(Ok(mark), tables, notices).unwrap();
@@ -216,4 +223,21 @@ fn all_shards_with_many_changes_are_persisted_once_writes_stop() {
     }
     server.run(IDLE);
     assert_eq!(server.persisted, [2, 3, 0]);
+}
+
+#[test]
+fn a_persist_outlasts_read_errors_and_only_a_long_outage_stops_writes() {
+    for (outage, waits) in [(3 * SECOND, &[][..]), (2 * UNREADABLE_PATIENCE, &[true, false])] {
+        let mut server = Server::new();
+        server.tables.read_error =
+            Some(ReadError::of_new_file("7".into(), std::io::Error::from_raw_os_error(5)));
+        server.write(0, 7, 1, true);
+        server.run(outage);
+        assert_eq!((server.durable(), server.flushed()), (Vec::new(), 0));
+        server.tables.read_error = None;
+        server.run(outage + SECOND);
+        assert_eq!((server.durable().first(), server.flushed()), (Some(&(0, 7)), 1));
+        server.notices.retain(|notice| matches!(notice, Notice::Waits(_)));
+        assert_eq!(server.notices, Vec::from_iter(waits.iter().copied().map(Notice::Waits)));
+    }
 }

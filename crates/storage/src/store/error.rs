@@ -113,6 +113,11 @@ impl StoreError {
 }
 
 impl ReadError {
+    /// A failed read of a file that holds no keys yet.
+    pub fn of_new_file(path: PathBuf, error: std::io::Error) -> Self {
+        Self::without_keys(path, error.into())
+    }
+
     pub(super) fn new(path: PathBuf, cause: Cause, range: KeyRange) -> Self {
         Self { path, cause, range: Box::new(range) }
     }
