@@ -196,7 +196,17 @@ rare_paths! {
     SnapshotWaited, "snapshot waited for a flush or the journal",
         "A snapshot arrived while the old state was in use.";
     TableGivenUp, "damaged table given up",
-        "A replica's table could not be read.";
+        "A replica's table could not be repaired in place.";
+    ReadErrorPassed, "read error passed",
+        "A key range that had failed could be read again.";
+    RangeRepaired, "key range repaired from a peer",
+        "A replica replaced an unreadable key range with another's.";
+    RangeRewritten, "key range repaired from memory",
+        "A replica wrote an unreadable key range anew.";
+    ReplayBlocked, "replay stopped by damage",
+        "A log entry needed data that could not be read.";
+    ReplaySkipped, "replay skipped unreadable keys",
+        "A replica replayed past damage to reach a peer's checkpoint.";
     TableDamagedAtStart, "damaged table found at a start",
         "A table could not be read at startup.";
     TransferAfterCorruption, "damaged leader handed over",

@@ -4,6 +4,12 @@
 //! batches, each of which carries the log index that the table then covers. Implemented by an LSM
 //! tree in `storage` and by a simulated disk in `sim`.
 
+mod patch;
+mod ranges;
+
+pub use patch::Patch;
+pub use ranges::{KeyRange, KeyRanges};
+
 use crate::keyspace::loading::take_from;
 use crate::keyspace::size_estimate::weigh;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -297,37 +303,12 @@ impl Run {
     }
 }
 
-/// The table keys with `from ≤ key < to`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyRange {
-    /// The lowest key.
-    pub from: Vec<u8>,
-    /// The lowest key above the range.
-    pub to: Vec<u8>,
-}
-
-impl KeyRange {
-    /// The range of a whole table. No table key starts with `0xff`.
-    pub fn all() -> Self {
-        Self { from: Vec::new(), to: vec![0xff] }
-    }
-
-    /// The range of one key.
-    pub fn of(key: &[u8]) -> Self {
-        Self { from: key.to_vec(), to: [key, &[0]].concat() }
-    }
-
-    /// Whether `key` is in the range.
-    pub fn contains(&self, key: &[u8]) -> bool {
-        self.from.as_slice() <= key && key < self.to.as_slice()
-    }
-}
-
 /// A failed table read: an I/O error or corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableError {
     text: String,
     range: Box<KeyRange>,
+    is_unreadable: bool,
 }
 
 impl TableError {
@@ -338,7 +319,17 @@ impl TableError {
 
     /// An error that affects only `range`.
     pub fn in_range(text: impl Into<String>, range: KeyRange) -> Self {
-        Self { text: text.into(), range: Box::new(range) }
+        Self { text: text.into(), range: Box::new(range), is_unreadable: true }
+    }
+
+    /// An error for bytes that were read as they were written, but make no sense.
+    pub fn malformed(text: impl Into<String>) -> Self {
+        Self { is_unreadable: false, ..Self::new(text) }
+    }
+
+    /// Whether the disk failed. Everything outside [`TableError::range`] can then be trusted.
+    pub fn is_unreadable(&self) -> bool {
+        self.is_unreadable
     }
 
     /// The keys that this error makes unreadable. The range contains the key at which the read

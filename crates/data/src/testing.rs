@@ -17,7 +17,7 @@ use crate::place::database::DATABASES;
 use crate::place::{SpaceMap, SpaceShards, place_hash};
 use crate::settings::Settings;
 use crate::table::HEAD_BYTES;
-use crate::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
+use crate::table::{Checkpoint, Flush, KeyRange, KeyRanges, Table, TableError, TableOp, Visit};
 use crate::value::entry::{Entry, Kind};
 use quorate_base::{Millis, Prng, ShardId};
 use quorate_resp::{Proto, Reply};
@@ -33,15 +33,16 @@ pub struct MemoryTable(Arc<Mutex<Content>>);
 struct Content {
     pairs: BTreeMap<Vec<u8>, Vec<u8>>,
     mark: Checkpoint,
-    /// Nothing can be read.
-    damaged: bool,
+    /// The keys that cannot be read.
+    damaged: KeyRanges,
     reads: Cell<u64>,
 }
 
 impl Content {
-    fn check(&self) -> Result<(), TableError> {
-        self.reads.update(|reads| reads + 1);
-        if self.damaged { Err(TableError::new("the test damaged it")) } else { Ok(()) }
+    fn check(&self, from: &[u8], to: Option<&[u8]>) -> Result<(), TableError> {
+        let overlaps = |it: &KeyRange| from < &it.to[..] && to.is_none_or(|to| &it.from[..] < to);
+        let damaged = self.damaged.iter().find(overlaps);
+        damaged.map_or(Ok(()), |range| Err(TableError::in_range("the test damaged it", range)))
     }
 }
 
@@ -51,14 +52,17 @@ impl MemoryTable {
         let mut content = self.content();
         if flush.clear {
             content.pairs.clear();
-            content.damaged = false;
+            content.damaged = KeyRanges::default();
         }
         for op in &flush.ops {
             match op {
                 TableOp::DeletePrefix(prefix) => {
                     content.pairs.retain(|key, _| !key.starts_with(prefix));
                 }
-                TableOp::DeleteRange(range) => content.pairs.retain(|key, _| !range.contains(key)),
+                TableOp::DeleteRange(range) => {
+                    content.pairs.retain(|key, _| !range.contains(key));
+                    content.damaged.remove(range);
+                }
                 TableOp::Delete(key) => drop(content.pairs.remove(key)),
                 TableOp::Run(run) => run.each(|key, value| {
                     if value.is_none() {
@@ -84,9 +88,24 @@ impl MemoryTable {
         content.mark = flush.mark;
     }
 
-    /// Makes reads fail until a flush clears the table.
+    /// Makes all reads fail, until a flush replaces the keys.
     pub fn damage(&self) {
-        self.content().damaged = true;
+        self.damage_range(KeyRange::all());
+    }
+
+    /// Like [`MemoryTable::damage`], for some keys.
+    pub fn damage_range(&self, range: KeyRange) {
+        self.content().damaged.add(range);
+    }
+
+    /// Whether any key cannot be read.
+    pub fn is_damaged(&self) -> bool {
+        !self.content().damaged.is_empty()
+    }
+
+    /// Makes all keys readable, as after an outage of the disk.
+    pub fn heal(&self) {
+        self.content().damaged = KeyRanges::default();
     }
 
     /// All pairs in order.
@@ -112,14 +131,15 @@ impl Table for MemoryTable {
     fn may_contain(&self, key: &[u8]) -> bool {
         let content = self.content();
         // Like a filter, with many false positives.
-        content.damaged
+        content.damaged.contains(key)
             || content.pairs.contains_key(key)
             || key.last().is_some_and(|it| it % 2 == 0)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         let content = self.content();
-        content.check()?;
+        content.reads.update(|reads| reads + 1);
+        content.check(key, Some(&KeyRange::of(key).to))?;
         Ok(content.pairs.get(key).cloned())
     }
 
@@ -130,13 +150,18 @@ impl Table for MemoryTable {
         visit: &mut Visit<'_>,
     ) -> Result<(), TableError> {
         let content = self.content();
-        content.check()?;
+        content.reads.update(|reads| reads + 1);
         for (key, value) in content.pairs.range(from.to_vec()..) {
-            if to.is_some_and(|to| key.as_slice() >= to) || !visit(key, Some(value)) {
+            if to.is_some_and(|to| key.as_slice() >= to) {
                 break;
+            } else if !content.damaged.is_empty() {
+                content.check(from, Some(&KeyRange::of(key).to))?;
+            }
+            if !visit(key, Some(value)) {
+                return Ok(());
             }
         }
-        Ok(())
+        content.check(from, to)
     }
 
     fn bytes(&self) -> u64 {
@@ -158,7 +183,8 @@ impl Table for MemoryTable {
 
     fn snapshot(&self) -> Box<dyn Table> {
         let content = self.content();
-        let copy = Content { pairs: content.pairs.clone(), reads: Cell::default(), ..*content };
+        let (pairs, damaged) = (content.pairs.clone(), content.damaged.clone());
+        let copy = Content { pairs, damaged, reads: Cell::default(), ..*content };
         Box::new(Self(Arc::new(Mutex::new(copy))))
     }
 }

@@ -204,6 +204,9 @@ pub(crate) const SCRIPT_LIMITS_LEVEL: u32 = 17;
 /// Leaders keep the order of connections, and coordinate transactions.
 pub(crate) const COORDINATOR_LEVEL: u32 = 17;
 
+/// The level from which replicas repair key ranges from each other.
+pub(crate) const REPAIR_LEVEL: u32 = 17;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

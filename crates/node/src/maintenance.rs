@@ -24,8 +24,8 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::sweep::SweepPhase;
-use quorate_data::table::Checkpoint;
-use std::collections::{BTreeSet, VecDeque};
+use quorate_data::table::{Checkpoint, TableError};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How often maintenance runs while there is something for it to do.
 const INTERVAL_MS: Millis = 100;
@@ -99,6 +99,10 @@ pub(crate) struct Maintenance {
 
     /// Flushes that ended while their shard was lent.
     flushed_late: Vec<(ShardId, Checkpoint)>,
+    /// Some shard may be under repair, or keep a table for a damaged peer.
+    pub(crate) has_repairs: bool,
+    /// Damage that was found while its shard was lent.
+    pub(crate) damaged_while_lent: BTreeMap<ShardId, TableError>,
     /// When shutdown began.
     pub(crate) stopping_since: Option<Millis>,
 }
@@ -128,6 +132,7 @@ impl Worker {
         }
         let expires = |k: &Keyspace| k.has_expiries() && self.shards.is_primary(k.shard());
         let wanted = self.maintenance.budget.is_exceeded
+            || self.maintenance.has_repairs
             || self.maintenance.reclaim_at.is_some()
             || self.maintenance.sizes.has_news()
             || self.maintenance.looked != self.journal.last_ticket()
@@ -169,6 +174,7 @@ impl Worker {
                 self.forget_archivers(shard);
             }
         }
+        self.tick_repairs(interval_over);
         self.maintainer().load();
         let is_idle = self.shards.db.iter().all(|it| it.resident() && !it.has_expiries());
         self.maintenance.idle_at = is_idle.then(|| self.shards.db.insertions());
@@ -290,6 +296,7 @@ impl Worker {
             self.hand_out_table(shard);
         }
 
+        self.repair_after_flush(shard);
         if !self.shards.is_serving(shard) {
             self.resume_after_flush(shard);
         }
@@ -310,8 +317,7 @@ impl Worker {
         if self.flush_view().is_contained(shard) {
             self.write_rest_again(shard);
         }
-        self.maintenance.wanted.insert(shard);
-        self.maintainer().flush_more();
+        self.maintainer().want_flush(shard);
     }
 
     /// Rewrites a flushed shard's uncommitted entries to the newest journal segment, so that they
@@ -398,12 +404,17 @@ impl Maintainer<'_> {
     fn enforce_memory_budget(&mut self) {
         self.maintenance.loading.added_bytes = 0;
         if let Some(shard) = self.unloader().step() {
-            self.maintenance.wanted.insert(shard);
-            self.flush_more();
+            self.want_flush(shard);
         }
     }
 
     // --- flushing ----------------------------------------------------------------------------
+
+    /// Flushes a shard as soon as possible, however little has changed.
+    pub(crate) fn want_flush(&mut self, shard: ShardId) {
+        self.maintenance.wanted.insert(shard);
+        self.flush_more();
+    }
 
     /// Flushes a shard if enough of it has changed, or on shutdown.
     #[inline]

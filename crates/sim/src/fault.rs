@@ -25,7 +25,7 @@ pub enum Kind {
     Loop,
     /// Disks stall, slow down, fill up, or fail a sync.
     Disk,
-    /// Bits flip in journals and stores, on a minority of the nodes.
+    /// Bits flip in journals and tables, and reads fail for a while.
     Rot,
     /// Machines are suspended, sometimes with their monotonic clocks.
     Sleep,
@@ -259,6 +259,20 @@ pub enum Fault {
         /// The node crashes and is down this long. With 0 it keeps running, and may read the pair.
         down_us: Micros,
     },
+    /// The strong tables of all running nodes are corrupted, each in other places.
+    RotEverywhere {
+        /// Selects the places.
+        seed: u64,
+        /// All nodes crash and are down this long. With 0 they keep running.
+        down_us: Micros,
+    },
+    /// Every read of a table fails, although nothing is corrupted.
+    ReadErrors {
+        /// The affected nodes.
+        nodes: Vec<usize>,
+        /// The duration.
+        for_us: Micros,
+    },
 }
 
 /// Probabilities of packet faults, in parts per million.
@@ -312,6 +326,8 @@ impl Fault {
             Self::SyncError { .. } => "sync error",
             Self::RotJournal { .. } => "journal rot",
             Self::RotStore { .. } => "store rot",
+            Self::RotEverywhere { .. } => "store rot everywhere",
+            Self::ReadErrors { .. } => "read errors",
         }
     }
 }
@@ -384,6 +400,11 @@ impl fmt::Display for Planned {
             Fault::DiskSlow { node, factor, for_us } => {
                 write!(f, " of node {} by a factor of {factor} for {:.0} ms", node + 1, ms(*for_us))
             }
+            Fault::RotEverywhere { down_us, .. } => write!(f, ", down for {:.0} ms", ms(*down_us)),
+            Fault::ReadErrors { nodes, for_us } => {
+                let nodes: Vec<_> = nodes.iter().map(|n| (n + 1).to_string()).collect();
+                write!(f, " of nodes {} for {:.0} ms", nodes.join(", "), ms(*for_us))
+            }
             Fault::RotJournal { node, down_us, .. } | Fault::RotStore { node, down_us, .. } => {
                 write!(f, " of node {}, down for {:.0} ms", node + 1, ms(*down_us))
             }
@@ -402,6 +423,9 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
         kinds.into_iter().partition(|kind| *kind == Kind::Sleep);
     let mut planned = draw_all(&mut part(seed, 2), &others, shape, end);
     planned.extend(draw_all(&mut part(seed, 19), &sleep, shape, end));
+    if others.contains(&Kind::Rot) {
+        planned.extend(draw_wide_damage(&mut part(seed, 610), shape, end));
+    }
     if is_targeted {
         planned.extend(targeted::schedule(&mut part(seed, 26), shape, end));
     }
@@ -418,6 +442,23 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
     }
     planned.sort_by_key(|planned| planned.at);
     planned
+}
+
+/// Draws damage that hits a majority of the nodes.
+fn draw_wide_damage(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
+    let draw = |prng: &mut Prng| {
+        let (at, for_us) = (prng.below(end.max(1)), magnitude(prng, 10 * MILLISECOND, 4 * SECOND));
+        let fault = match prng.below(4) {
+            0 => Fault::RotEverywhere { seed: prng.next_u64(), down_us: for_us },
+            1 => Fault::RotEverywhere { seed: prng.next_u64(), down_us: 0 },
+            _ => {
+                let nodes = (0..shape.nodes).filter(|_| ppm(prng, 800_000)).collect();
+                Fault::ReadErrors { nodes, for_us }
+            }
+        };
+        Planned { at, fault }
+    };
+    (0..prng.below(5)).map(|_| draw(prng)).collect()
 }
 
 fn draw_all(prng: &mut Prng, kinds: &[Kind], shape: &Shape, end: Micros) -> Vec<Planned> {

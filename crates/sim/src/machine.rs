@@ -9,7 +9,7 @@ use crate::store::{self, SimTables, StoreProcess};
 use crate::table::{Content, SimTable};
 use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
-use quorate_data::table::Checkpoint;
+use quorate_data::table::{Checkpoint, TableError};
 use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Plan, Start, StartError};
 use quorate_node::cluster::{Change, ClusterMap};
@@ -46,6 +46,7 @@ pub(crate) enum Input {
     Persisted(u64),
     Flushed(ShardId, Checkpoint),
     FlushWanted(ShardId),
+    TableDamaged(ShardId, TableError),
     Wiped,
     JournalRead(quorate_node::JournalRead, Vec<quorate_log::Entry>),
     DiskFull(bool),
@@ -294,6 +295,11 @@ impl Machine {
             Some(process) => process.store.tables()[at].damage(seed / tables / 4, spreads),
             None => self.tables[at].damage(seed / tables / 4, spreads),
         }
+    }
+
+    /// Records damage that leaves the tables fit to be opened.
+    pub(crate) fn note_damage_in_place(&mut self, is_damaged: bool) {
+        (self.damaged, self.notices_damage) = (self.damaged || is_damaged, false);
     }
 
     /// Whether the running node has a damaged table, noticed or not.

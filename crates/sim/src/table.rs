@@ -1,12 +1,15 @@
 //! A shard's table on a simulated disk.
 //!
 //! A table has a live state, which readers see, and a durable one, which survives a crash. A flush
-//! changes the live state, and [`SimTable::persist`] makes it durable. Reading a corrupted pair
-//! fails like a checksum mismatch until the table is cleared.
+//! changes the live state, and [`SimTable::persist`] makes it durable. Reading a damaged key
+//! range fails like a checksum mismatch until a flush replaces it.
 
 use quorate_data::table::HEAD_BYTES;
-use quorate_data::table::{Checkpoint, Flush, Table, TableError, TableOp, Visit};
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_data::table::{
+    Checkpoint, Flush, KeyRange, KeyRanges, Table, TableError, TableOp, Visit,
+};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A removed key remains as a tombstone until the next persist, as in an LSM tree.
@@ -19,7 +22,9 @@ pub(crate) struct Content {
     pairs: Arc<Pairs>,
     /// Keys with tombstones; some may have been rewritten since.
     removed: Vec<Vec<u8>>,
-    damaged: Arc<BTreeSet<Vec<u8>>>,
+    damaged: Arc<KeyRanges>,
+    /// All reads fail while this is set. Shared with snapshots and across restarts.
+    outage: Arc<AtomicBool>,
     mark: Checkpoint,
 }
 
@@ -43,7 +48,7 @@ impl Content {
                 }
                 TableOp::DeleteRange(range) => {
                     pairs.retain(|key, _| !range.contains(key));
-                    Arc::make_mut(&mut self.damaged).retain(|key| !range.contains(key));
+                    Arc::make_mut(&mut self.damaged).remove(range);
                 }
                 TableOp::Delete(key) => remove(pairs, &mut self.removed, key),
                 TableOp::Run(run) => run.each(|key, value| {
@@ -80,15 +85,18 @@ impl Content {
         }
     }
 
-    /// Corrupts pair `nth`, modulo their number, and all later ones if `spreads`. Returns false if
-    /// the table is empty.
+    /// Returns the range of pair `nth`, modulo their number, and of all later ones if `spreads`.
+    fn range_at(&self, nth: u64, spreads: bool) -> Option<KeyRange> {
+        let nth = nth.checked_rem(self.pairs.len() as u64)?;
+        let range = KeyRange::of(self.pairs.keys().nth(nth as usize)?);
+        Some(if spreads { KeyRange { from: range.from, ..KeyRange::all() } } else { range })
+    }
+
+    /// Corrupts [`Self::range_at`]. Returns false if the table is empty.
     pub(crate) fn damage(&mut self, nth: u64, spreads: bool) -> bool {
-        let count = self.pairs.len() as u64;
-        let Some(nth) = nth.checked_rem(count) else { return false };
-        let most = if spreads { usize::MAX } else { 1 };
-        let keys = self.pairs.keys().skip(nth as usize).take(most).cloned();
-        Arc::make_mut(&mut self.damaged).extend(keys);
-        true
+        let range = self.range_at(nth, spreads);
+        Arc::make_mut(&mut self.damaged).extend(range.clone());
+        range.is_some()
     }
 
     /// Whether any key, tombstone or value matches.
@@ -98,14 +106,21 @@ impl Content {
 
     /// Whether a full scan would find corruption.
     pub(crate) fn is_damaged(&self) -> bool {
-        !self.damaged.is_empty()
+        !self.damaged.is_empty() || self.outage.load(Ordering::Relaxed)
     }
 
-    fn check(&self, key: &[u8]) -> Result<(), TableError> {
-        if self.damaged.is_empty() || !self.damaged.contains(key) {
-            return Ok(());
-        }
-        Err(TableError::new(format!("a block with a pair of {} bytes is damaged", key.len())))
+    fn errors(&self) -> impl Iterator<Item = TableError> {
+        let outage = self.outage.load(Ordering::Relaxed).then(|| TableError::new("a read failed"));
+        let rot =
+            self.damaged.iter().map(|range| TableError::in_range("a block is damaged", range));
+        outage.into_iter().chain(rot)
+    }
+
+    /// Returns the first error among the keys from `from` on and below `to`.
+    fn error_in(&self, from: &[u8], to: Option<&[u8]>) -> Option<TableError> {
+        self.errors().find(|error| {
+            from < &error.range().to[..] && to.is_none_or(|to| &error.range().from[..] < to)
+        })
     }
 }
 
@@ -122,6 +137,15 @@ struct State {
     /// Applied to `live` and not yet to `durable`.
     unpersisted: Vec<Flush>,
     unpersisted_bytes: u64,
+}
+
+impl State {
+    fn damage(&mut self, ranges: Vec<KeyRange>) -> bool {
+        for content in [&mut self.live, &mut self.durable] {
+            Arc::make_mut(&mut content.damaged).extend(ranges.iter().cloned());
+        }
+        !ranges.is_empty()
+    }
 }
 
 /// A running node's table. Clones share their content.
@@ -201,7 +225,34 @@ impl SimTable {
     /// Corrupts live and durable pairs. Returns false if there are none.
     pub(crate) fn damage(&self, nth: u64, spreads: bool) -> bool {
         let mut state = self.state();
-        state.live.damage(nth, spreads) | state.durable.damage(nth, spreads)
+        let range = state.live.range_at(nth, spreads);
+        state.damage(range.into_iter().collect())
+    }
+
+    /// Corrupts the pairs of each place, and each record of the shard, that `is_hit` accepts. Returns
+    /// false if there are none.
+    pub(crate) fn damage_some(&self, is_hit: impl Fn(&[u8]) -> bool) -> bool {
+        let mut state = self.state();
+        // A summary belongs to the place that follows its prefix.
+        let is_hit = |key: &&Vec<u8>| {
+            let key = key.strip_prefix(&[0x91]).unwrap_or(key);
+            is_hit(&key[..key.len().min(8)])
+        };
+        let ranges = state.live.pairs.keys().filter(is_hit).map(|key| KeyRange::of(key)).collect();
+        state.damage(ranges)
+    }
+
+    /// Makes all reads fail until the returned flag is cleared.
+    pub(crate) fn begin_outage(&self) -> Arc<AtomicBool> {
+        let mut state = self.state();
+        state.durable.outage = Arc::clone(&state.live.outage);
+        state.live.outage.store(true, Ordering::Relaxed);
+        Arc::clone(&state.live.outage)
+    }
+
+    /// Returns what a scrub would find.
+    pub(crate) fn errors(&self) -> Vec<TableError> {
+        self.state().live.errors().collect()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -254,7 +305,11 @@ impl Table for Content {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        self.check(key)?;
+        if self.is_damaged()
+            && let Some(error) = self.error_in(key, Some(&KeyRange::of(key).to))
+        {
+            return Err(error);
+        }
         Ok(self.pairs.get(key).cloned().flatten())
     }
 
@@ -264,6 +319,8 @@ impl Table for Content {
         to: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), TableError> {
+        let error = self.error_in(from, to);
+        let to = error.as_ref().map(|error| &error.range().from[..]).or(to);
         for (key, value) in self
             .pairs
             .range::<[u8], _>((std::ops::Bound::Included(from), std::ops::Bound::Unbounded))
@@ -271,12 +328,11 @@ impl Table for Content {
             if to.is_some_and(|to| key.as_slice() >= to) {
                 break;
             }
-            self.check(key)?;
             if !visit(key, value.as_deref()) {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        error.map_or(Ok(()), Err)
     }
 
     fn mark(&self) -> Checkpoint {

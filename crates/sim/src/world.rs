@@ -38,6 +38,7 @@ mod members;
 mod promptness;
 mod recovery;
 mod residency;
+mod rot;
 mod rotation;
 mod sequential;
 mod stability;

@@ -118,8 +118,11 @@ fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mu
     let unwell = unwell.filter(|shard| !is_new(shard));
     unwell.for_each(|shard| *states.entry(shard.state.name()).or_default() += 1);
     for (state, number) in states {
-        let advice = if state == "damaged" {
-            "it is waiting for a snapshot from another replica; check its disk"
+        let advice = if [ReplicaState::Damaged, ReplicaState::Degraded]
+            .iter()
+            .any(|it| it.name() == state)
+        {
+            "it repairs itself if another replica has the unreadable data; check its disk and its log"
         } else {
             "it catches up automatically; if this persists, check its log"
         };

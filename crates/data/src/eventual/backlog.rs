@@ -230,8 +230,9 @@ impl BacklogEntry {
         if let Some(payload) = &self.payload {
             return Ok(Arc::clone(payload));
         }
-        let missing =
-            || TableError::new(format!("backlog batch {} is missing from the table", self.index));
+        let missing = || {
+            TableError::malformed(format!("backlog batch {} is missing from the table", self.index))
+        };
         table.get(&key_of(self.index))?.map(Arc::new).ok_or_else(|| table.fail(missing()))
     }
 }

@@ -293,7 +293,7 @@ impl Timestamps {
             return Ok(record.clone());
         }
         let Some(bytes) = table.get(name)? else { return Ok(Record::default()) };
-        let damaged = || table.fail(TableError::new("a timestamp record is corrupt"));
+        let damaged = || table.fail(TableError::malformed("a timestamp record is corrupt"));
         Record::decode(&bytes).ok_or_else(damaged)
     }
 

@@ -125,6 +125,14 @@ impl ReplayError {
     pub fn is_newer(&self) -> bool {
         *self == Self::Malformed(0)
     }
+
+    /// Returns the error of the disk, if that was the cause.
+    pub fn unreadable(&self) -> Option<&TableError> {
+        match self {
+            Self::Table(error) if error.is_unreadable() => Some(error),
+            _ => None,
+        }
+    }
 }
 
 impl std::fmt::Display for ReplayError {
@@ -185,6 +193,10 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
+    pub(super) fn is_applying_prepared(&self) -> bool {
+        self.applying_prepared
+    }
+
     pub(crate) fn begin(&mut self, index: Index, now: Millis) {
         assert!(self.batch.is_empty(), "the batch for entry {} was not taken", self.index);
         if index != self.index {
@@ -618,7 +630,7 @@ impl Keyspace {
         (self.recorder.replaying, self.recorder.following) = (true, true);
         let mut result = Ok(());
         while result.is_ok() && !reader.is_empty() {
-            result = match self.replay_operation(&mut reader) {
+            result = match self.replay_next(&mut reader) {
                 Some(Ok(())) => Ok(()),
                 Some(Err(ApplyError::Unfit(what))) => Err(ReplayError::Unfit(at(&reader), what)),
                 Some(Err(ApplyError::Table(error))) => Err(ReplayError::Table(error)),
@@ -646,7 +658,7 @@ impl Keyspace {
         let mut reader = Reader::new(effects);
         let mut result = Ok(());
         while result.is_ok() && !reader.is_empty() {
-            result = match self.replay_operation(&mut reader) {
+            result = match self.replay_next(&mut reader) {
                 Some(Ok(())) => Ok(()),
                 Some(Err(ApplyError::Table(error))) => Err(error),
                 Some(Err(ApplyError::Unfit(_))) | None => Err(self.fail("a prepared transaction")),

@@ -49,7 +49,7 @@ pub fn each_key(
     match damaged {
         Some(name) => {
             let name = String::from_utf8_lossy(&name).into_owned();
-            Err(TableError::new(format!("the record of key {name:?} cannot be read")))
+            Err(TableError::malformed(format!("the record of key {name:?} cannot be read")))
         }
         None => {
             if goes_on {

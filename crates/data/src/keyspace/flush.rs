@@ -28,7 +28,7 @@ use crate::types::unmergeable::Unmergeable;
 use crate::keyspace::Keyspace;
 use crate::keyspace::slot_ownership::SlotOwnership;
 
-use crate::table::{Checkpoint, Flush, Run, TableError, TableOp};
+use crate::table::{Checkpoint, Flush, Patch, Run, TableError, TableOp};
 use crate::value::WARM_MAX;
 use crate::value::entry::{Coll, Cycle, EXPIRES, Entry, Kind, RAW, STORED, TOMB};
 use crate::value::sorted::{Sorted, Sub};
@@ -104,10 +104,16 @@ pub(crate) struct FlushBuilder {
     tombs: Vec<u64>,
     mark: Checkpoint,
     clear: bool,
+    durable: bool,
     has_summaries: bool,
+    patch: Option<Box<Patch>>,
 }
 
 impl FlushBuilder {
+    pub(super) fn add_patch(&mut self, patch: Patch) {
+        self.patch = Some(Box::new(patch));
+    }
+
     /// Writes `entry` if it is still due, except for the elements of a big collection.
     #[inline]
     pub(crate) fn capture(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
@@ -324,10 +330,16 @@ impl Keyspace {
     /// Begins a flush of everything that changed since the last one was begun. `applied` and
     /// `term` are of the last entry whose effects memory holds. Only one flush runs at a time.
     pub fn begin_flush(&mut self, applied: Index, term: Term) {
+        self.begin_flush_with(applied, term, Vec::new());
+    }
+
+    /// Begins a flush with `ops`, which may delete the shard's own records.
+    pub(super) fn begin_flush_with(&mut self, applied: Index, term: Term, mut ops: Vec<TableOp>) {
         assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
+        assert!(self.skipped().is_empty(), "shard {} has skipped a part of its log", self.shard);
         let places = LazySort::new(std::mem::take(&mut self.dirty));
         let clear = self.is_emptied() | std::mem::take(&mut self.cleared);
-        let mut ops = Vec::new();
+        let (durable, lacks_records) = (!ops.is_empty(), clear || !ops.is_empty());
         for (place, generation) in self.dead.drain(..).filter(|_| !clear) {
             ops.push(TableOp::DeletePrefix(element_key(place, generation, b"")));
             let summary = summary::key(place, generation);
@@ -339,18 +351,18 @@ impl Keyspace {
         (self.dirty_bytes, self.deleted_bytes) = (0, 0);
         self.flushing = Some(Vec::new());
         let mark = Checkpoint { applied, term, keys: self.keys };
-        if let Some(record) = self.requests.record(clear) {
+        if let Some(record) = self.requests.record(lacks_records) {
             ops.push(TableOp::Put(REQUESTS_KEY.to_vec(), record));
         }
-        if let Some(record) = self.transactions.record(clear) {
+        if let Some(record) = self.transactions.record(lacks_records) {
             ops.push(TableOp::Put(TRANSACTIONS_KEY.to_vec(), record));
         }
         if std::mem::take(&mut self.ownership_changed)
-            || clear && self.ownership != SlotOwnership::default()
+            || lacks_records && self.ownership != SlotOwnership::default()
         {
             ops.push(TableOp::Put(OWNERSHIP_KEY.to_vec(), self.ownership.encode()));
         }
-        ops.extend(self.flush_metadata(clear));
+        ops.extend(self.flush_metadata(lacks_records));
         self.flush_eventual(clear, &mut ops);
         self.flush_builder = Some(FlushBuilder {
             places,
@@ -364,7 +376,9 @@ impl Keyspace {
             tombs: Vec::new(),
             mark,
             clear,
+            durable,
             has_summaries: self.has_summaries,
+            patch: None,
         });
     }
 
@@ -379,7 +393,7 @@ impl Keyspace {
             builder.detached = detached;
             return None;
         }
-        let FlushBuilder { mut ops, packed, mut tombs, mark, clear, .. } =
+        let FlushBuilder { mut ops, packed, mut tombs, mark, clear, durable, patch, .. } =
             self.flush_builder.take()?;
         if let Some(index) = detached {
             self.garbage.add_index(index);
@@ -389,7 +403,11 @@ impl Keyspace {
             ops.push(TableOp::Run(packed));
         }
         self.flushing = Some(tombs);
-        Some(Flush { shard: self.shard, mark, clear, durable: false, ops })
+        let mut flush = Flush { shard: self.shard, mark, clear, durable, ops };
+        if let Some(patch) = patch {
+            patch.apply_to(&mut flush);
+        }
+        Some(flush)
     }
 
     /// Abandons a flush that was not submitted. The keyspace must then be dropped, because the

@@ -294,7 +294,7 @@ fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing, TableErro
     })?;
     match corrupt {
         None => Ok((keys, next)),
-        Some(name) => Err(TableError::new(format!(
+        Some(name) => Err(TableError::malformed(format!(
             "the record of key {name:?} cannot be read: it is corrupt or was written by a newer version"
         ))),
     }

@@ -1,6 +1,6 @@
 //! Recovers replicas that have lost acknowledged entries, without a membership change.
 //!
-//! A replica is *lost* after corruption of its journal or table, and while a snapshot replaces its
+//! A replica is *lost* after corruption or a rollback of its disk, and while a snapshot replaces its
 //! state. Its acknowledgements may have formed quorums, and its votes may have elected leaders. So
 //! it does not campaign until it again holds every entry that it may have helped to commit. If it
 //! may have forgotten votes, it does not vote either. Being lost is part of its durable state.
@@ -111,6 +111,19 @@ impl RaftLog {
             self.reached.mark(RarePath::VotesForgotten);
         }
         self.lose();
+    }
+
+    /// Handles a heartbeat whose commit index lies beyond this replica's log. A leader sends at most what the
+    /// replica has acknowledged, so unless a known loss explains that, its disk was rolled back.
+    pub(super) fn check_rollback(&mut self, acknowledged: Index) {
+        if self.loss.as_ref().is_some_and(|loss| loss.forgot_votes || acknowledged <= loss.bound.1)
+        {
+            return;
+        }
+        self.reached.mark(RarePath::VotesForgotten);
+        self.life = 0;
+        self.lose();
+        self.loss.as_mut().expect("it has just been lost").forgot_votes = true;
     }
 
     /// Marks this replica as lost and starts a new incarnation.

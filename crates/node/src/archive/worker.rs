@@ -139,7 +139,12 @@ impl Worker {
             (b"table", &[_, archiver, since, ..]) => {
                 let from = args.get(5).copied().unwrap_or_default();
                 let answer = self.table_answer(shard, archiver, since, from);
-                (answer.map(|answer| answer.encode()).map_err(|error| error.to_string()), 0)
+                (
+                    answer
+                        .map(|answer| answer.encode())
+                        .map_err(|it| self.fail_archiver(shard, &it)),
+                    0,
+                )
             }
             (b"unshared", _) if args.len() == 4 => (self.unshared_answer(shard, args[3]), 0),
             _ => (Err("the shard's leader does not support this archive request".into()), 0),
@@ -150,6 +155,11 @@ impl Worker {
             Err(why) => reply = replies::error(&format!("ERR {why}")),
         }
         Done { reply, changed: false, observed }
+    }
+
+    fn fail_archiver(&mut self, shard: ShardId, error: &TableError) -> String {
+        self.report_damage(shard, error);
+        error.to_string()
     }
 
     fn log_answer(
@@ -256,7 +266,7 @@ impl Worker {
             TABLE_BYTES_MAX,
             lacks,
         );
-        let stretch = stretch.map_err(|error| error.to_string())?;
+        let stretch = stretch.map_err(|error| self.fail_archiver(shard, &error))?;
         let batches = stretch.batches.iter().map(|batch| batch.to_vec()).collect();
         Ok(UnsharedAnswer { copy, has_more: stretch.upto < commit, batches }.encode())
     }

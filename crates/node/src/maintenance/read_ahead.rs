@@ -116,7 +116,10 @@ impl Ahead {
 }
 
 impl Worker {
-    pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch, fetched }: WasRead) {
+    pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch, fetched, patch }: WasRead) {
+        if let Some((read, patch)) = patch.map(|it| *it) {
+            return self.on_patch_read(read, patch);
+        }
         for fetched in fetched {
             let shard = fetched.shard;
             self.loader().on_fetched(fetched);

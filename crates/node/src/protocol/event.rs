@@ -13,7 +13,9 @@ use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::keyspace::fetching::{Fetch, Fetched};
-use quorate_data::table::{Checkpoint, Flush, Stretch, Table, TableError, read_stretch};
+use quorate_data::table::{
+    Checkpoint, Flush, KeyRange, Patch, Stretch, Table, TableError, read_stretch,
+};
 use quorate_log::{Entry, Record};
 use quorate_resp::Proto;
 use std::collections::BTreeSet;
@@ -438,7 +440,25 @@ pub(crate) enum ReadTask {
         pairs: usize,
     },
     Fetches(Vec<Fetch>),
+    Patch {
+        read: PatchRead,
+        table: Box<dyn Table>,
+        wanted: Vec<KeyRange>,
+    },
 }
+
+/// A read of key ranges for a repair.
+#[derive(Debug)]
+pub(crate) struct PatchRead {
+    pub(crate) shard: ShardId,
+    /// The damaged replica, unless it is this one.
+    pub(crate) peer: Option<NodeId>,
+    pub(crate) attempt: u64,
+}
+
+/// The pairs of one repair attempt.
+/// At the bound: the next attempt continues; if skipped keys alone exceed it, a snapshot follows.
+const PATCH_BYTES_MAX: usize = 16 << 20;
 
 impl ReadAhead {
     /// Whether it only fills the block cache for a scan.
@@ -448,8 +468,12 @@ impl ReadAhead {
 
     /// Blocks on the disk, so call it on a background thread. Several may run at once.
     pub fn read(self) -> WasRead {
-        let mut done =
-            WasRead { ticket: self.ticket, stretch: Stretch::default(), fetched: Vec::new() };
+        let mut done = WasRead {
+            ticket: self.ticket,
+            stretch: Stretch::default(),
+            fetched: Vec::new(),
+            patch: None,
+        };
         match self.task {
             // The actual read reports any error.
             ReadTask::Stretch { table, from, pairs } => {
@@ -457,6 +481,9 @@ impl ReadAhead {
             }
             ReadTask::Fetches(fetches) => {
                 done.fetched = fetches.into_iter().map(Fetch::read).collect();
+            }
+            ReadTask::Patch { read, table, wanted } => {
+                done.patch = Some(Box::new((read, Patch::read(&*table, wanted, PATCH_BYTES_MAX))));
             }
         }
         done
@@ -476,4 +503,5 @@ pub struct WasRead {
     pub ticket: u64,
     pub(crate) stretch: Stretch,
     pub(crate) fetched: Vec<Fetched>,
+    pub(crate) patch: Option<Box<(PatchRead, Patch)>>,
 }

@@ -24,6 +24,7 @@ pub(crate) mod placement;
 pub mod proof;
 #[cfg(test)]
 mod released;
+pub(crate) mod repair;
 pub(crate) mod scope;
 pub(crate) mod stale;
 

@@ -91,7 +91,7 @@ fn drop_ended(worker: &mut Worker, shard: ShardId) {
     let (now, replica) = (worker.turn.now.mono, worker.shards.replica(shard));
     let may_leave = match &replica.phase {
         Phase::Serving => replica.over_since.is_some_and(|since| now >= since + PURGE_GRACE_MS),
-        Phase::Damaged { .. } => true,
+        Phase::Incomplete | Phase::Damaged { .. } => true,
         Phase::Installing(install) => !install.is_writing(),
         _ => false,
     };

@@ -550,8 +550,10 @@ pub enum ReplicaState {
     Installing,
     /// It lost what it once acknowledged, and does not vote until it has caught up.
     Lost,
-    /// Its table is corrupt, and it awaits a snapshot from the leader.
+    /// It serves nothing until its table is repaired.
     Damaged,
+    /// Part of its table is unreadable. It serves the rest.
+    Degraded,
     /// A value from a newer release.
     #[default]
     #[serde(other)]
@@ -724,7 +726,9 @@ impl NodeStatus {
     /// Whether the node has a serving replica of `shard`.
     pub fn has_whole(&self, shard: ShardId) -> bool {
         let at = self.shards.binary_search_by_key(&shard, |own| own.shard);
-        at.is_ok_and(|at| self.shards[at].state == ReplicaState::Serving)
+        at.is_ok_and(|at| {
+            matches!(self.shards[at].state, ReplicaState::Serving | ReplicaState::Degraded)
+        })
     }
 
     /// The space that has this id.
@@ -762,8 +766,14 @@ impl Role {
 
 impl ReplicaState {
     /// All known states.
-    pub const ALL: [Self; 5] =
-        [Self::Serving, Self::Rebuilding, Self::Installing, Self::Lost, Self::Damaged];
+    pub const ALL: [Self; 6] = [
+        Self::Serving,
+        Self::Rebuilding,
+        Self::Installing,
+        Self::Lost,
+        Self::Damaged,
+        Self::Degraded,
+    ];
 
     /// Returns the serialized name.
     pub fn name(self) -> &'static str {
@@ -773,6 +783,7 @@ impl ReplicaState {
             Self::Installing => "installing",
             Self::Lost => "lost",
             Self::Damaged => "damaged",
+            Self::Degraded => "degraded",
             Self::Unknown => "unknown",
         }
     }

@@ -528,9 +528,31 @@ fn a_replica_whose_table_cannot_be_read_is_rebuilt_from_another() {
     cluster.crash(0);
     cluster.nodes[0].tables[SHARD as usize].damage();
     cluster.restart(0);
+    cluster.advance(10_000);
     until(&mut cluster, "replaced", |it| map(it).copies[&SHARD].last_id == 4);
     settle(&mut cluster);
     everywhere(&mut cluster, "DBSIZE", ":60|");
+}
+
+#[test]
+fn replicas_keep_their_tables_through_read_errors_on_all_nodes() {
+    let mut cluster = flushed();
+    for node in &mut cluster.nodes {
+        node.workers[0].shards.db.shard(SHARD).unload();
+        node.tables[SHARD as usize].damage();
+    }
+    for (at, key) in (0..3).flat_map(|at| (0..60).map(move |key| (at, key))) {
+        let client = cluster.nodes[at].client();
+        cluster.run(at, client, &format!("GET e:k{key}"));
+    }
+    cluster.advance(15_000);
+    assert!(cluster.nodes.iter().all(|node| node.workers[0].shards[SHARD].damage.is_known()));
+    cluster.nodes.iter().for_each(|node| node.tables[SHARD as usize].heal());
+    cluster.advance(3_000);
+    (0..3).for_each(|at| at_once(&mut cluster, at, &format!("SET e:new{at} 1"), "+OK|"));
+    settle(&mut cluster);
+    everywhere(&mut cluster, "DBSIZE", ":63|");
+    assert_eq!(map(&cluster).copies[&SHARD].last_id, 3);
 }
 
 #[test]

@@ -521,12 +521,13 @@ fn a_script_in_a_transaction_keeps_to_the_shards_that_it_waited_for() {
 }
 
 #[test]
-fn a_table_that_cannot_be_compacted_is_fetched_from_the_others_if_there_are_any() {
+fn a_table_that_cannot_be_compacted_is_repaired_and_never_lost() {
     let (mut cluster, clients) = super::distributed_txn::cluster(1);
     let key = super::distributed_txn::key_in(&cluster, "k", 0);
     let leader = cluster.leader(0).unwrap();
     assert_eq!(cluster.wait(leader, clients[leader], &format!("SET {key} 1"), 1_000), "+OK|");
     cluster.advance(1_000);
+    cluster.nodes[leader].tables[0].damage();
     cluster.nodes[leader].turn(
         0,
         vec![Event::TableDamaged {
@@ -535,11 +536,10 @@ fn a_table_that_cannot_be_compacted_is_fetched_from_the_others_if_there_are_any(
         }],
     );
     cluster.advance(5_000);
-    assert_ne!(cluster.leader(0), Some(leader));
     let is_whole = |cluster: &super::cluster::Cluster| {
         cluster.nodes.iter().all(|node| node.workers[0].replicas().iter().all(|r| r.serving))
     };
-    assert!(is_whole(&cluster));
+    assert!(is_whole(&cluster) && !cluster.nodes[leader].tables[0].is_damaged());
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
     others.iter().for_each(|at| cluster.crash(*at));
     cluster.nodes[leader].turn(

@@ -30,6 +30,7 @@ use quorate_base::mutation::Mutation;
 use quorate_base::rare::{RarePath, Reached};
 use quorate_base::{Millis, ShardId, mutation};
 use quorate_data::Keyspace;
+use quorate_data::table::KeyRanges;
 use quorate_log::Outputs;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -115,6 +116,8 @@ impl Worker {
             Phase::Installing(_) => self.install_more(shard),
             Phase::Leaving => self.resume_leaving(shard),
             Phase::Serving
+            | Phase::Resigning { .. }
+            | Phase::Incomplete
             | Phase::Damaged { .. }
             | Phase::Absent
             | Phase::Opening { .. }
@@ -269,7 +272,7 @@ impl Worker {
         let slot = &self.shards[shard];
         let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
         let ask_at = match &replica.phase {
-            Phase::Damaged { ask_at, .. } => Some(*ask_at),
+            Phase::Damaged { ask_at, .. } | Phase::Resigning { until: ask_at } => Some(*ask_at),
             Phase::Installing(install) => Some(install.stalls_at()),
             _ => None,
         };
@@ -338,6 +341,7 @@ impl Worker {
         self.check_functions(shard);
         self.check_leader(shard);
         self.tick_damage(shard);
+        self.advance_repair(shard);
         // Followers flush too.
         self.maintainer().flush_if_due(shard);
         let applied = self.shards.applied(shard);
@@ -469,7 +473,8 @@ impl Worker {
             // Nothing but the empty entry may be ahead of what is committed.
             replica.memory = replica.memory.min(commit);
         }
-        if ahead || replica.memory > commit || is_building_flush || is_cut {
+        let has_failed = matches!(replica.phase, Phase::Resigning { .. });
+        if ahead || has_failed || replica.memory > commit || is_building_flush || is_cut {
             self.turn.mark(RarePath::Rebuilt);
             self.turn.report_shard_event(shard, ShardEventKind::Rebuilt, None);
             self.rebuild(shard);
@@ -512,21 +517,25 @@ impl Worker {
     pub(crate) fn rebuild(&mut self, shard: ShardId) {
         self.shards.replica(shard).phase = Phase::Rebuilding;
         self.maintainer().abort_flush(shard);
+        if self.shards.kind(shard) == SpaceKind::Eventual {
+            // It first waits for the journal.
+            return self.shards.mark_ready(shard);
+        }
+        let (now, damage) = (self.turn.now.mono, &mut self.shards[shard].damage);
+        if damage.replay_target().is_some() {
+            damage.end_attempt(&KeyRanges::default(), now);
+        }
         if self.shards.db.shard(shard).is_flushing() {
             return self.turn.mark(RarePath::RebuildWaited);
         }
-        let keyspace = self.shards.db.remove(shard).expect("log and data stay together");
-        let table = keyspace.into_table();
-        let mut keyspace = Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table));
-        let loaded = keyspace.load_requests();
-        let memory = keyspace.durable().applied;
-        self.shards.db.insert(keyspace);
+        let memory = self.reopen(shard);
+        let loaded = self.shards.db.shard(shard).load_requests();
         let slot = &mut self.shards[shard];
         slot.log.replay_after(memory);
         let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
         (replica.memory, replica.told, replica.phase) = (memory, memory, Phase::Serving);
         if let Err(error) = loaded {
-            self.abandon_table(shard, &error.to_string());
+            self.on_failed_opening(shard, &error);
         }
         self.shards.mark_ready(shard);
     }

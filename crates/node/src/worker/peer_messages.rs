@@ -232,6 +232,8 @@ impl Worker {
             PeerMessage::Received { transfer, number } => {
                 self.on_chunk_received(from, shard, transfer, number);
             }
+            PeerMessage::Repair(_) if !self.shards.hosts(shard) => {}
+            PeerMessage::Repair(message) => self.on_repair_message(from, shard, message),
             PeerMessage::Want => self.on_want(shard, from),
             PeerMessage::Leads { term, index, members } => {
                 self.on_leads(from, shard, (term, index), members);

@@ -2,9 +2,11 @@
 //! those behind it, whose data is read meanwhile.
 
 use super::Worker;
+use crate::replication::replica::Phase;
 use crate::replication::unapplied::Unapplied;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
+use quorate_data::Keyspace;
 use quorate_log::Entry;
 
 /// The payloads of a shard's waiting entries.
@@ -27,7 +29,14 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
     waiting.bytes += delivered.iter().map(|entry| entry.payload.len()).sum::<usize>();
     waiting.entries.extend(delivered.drain(..));
     while let Some(Entry { index, payload, .. }) = waiting.entries.front() {
-        if !worker.shards.is_serving(shard) {
+        let damage = &worker.shards[shard].damage;
+        let (skips, limit) = (damage.replay_target().is_some(), damage.replay_limit());
+        let can_replay = match worker.shards.replica(shard).phase {
+            Phase::Serving => true,
+            Phase::Incomplete => skips,
+            _ => false,
+        };
+        if !can_replay || limit.is_some_and(|limit| *index > limit) {
             return;
         }
         let memory = worker.shards.replica(shard).memory;
@@ -40,9 +49,13 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
             worker.shards.replica(shard).unapplied = waiting;
             return;
         }
-        if let Err(error) = worker.shards.db.shard(shard).replay(*index, payload) {
-            // Recover from a replica whose state matches the entry.
-            return worker.abandon_table(shard, &format!("entry {index}: {error}"));
+        let keyspace = worker.shards.db.shard(shard);
+        let replay = if skips { Keyspace::replay_skipping } else { Keyspace::replay };
+        if let Err(error) = replay(keyspace, *index, payload) {
+            return worker.on_failed_replay(shard, &format!("entry {index}"), &error);
+        } else if skips && !keyspace.skipped().is_empty() {
+            worker.turn.mark(RarePath::ReplaySkipped);
+            worker.shards.replica(shard).phase = Phase::Incomplete;
         }
         worker.shards.replica(shard).memory = *index;
         waiting.bytes -= payload.len();

@@ -94,14 +94,15 @@ impl Worker {
             },
         };
         let state = match shard.replica.as_ref().map(|replica| &replica.phase) {
-            Some(Phase::Damaged { .. }) => ReplicaState::Damaged,
+            Some(Phase::Damaged { .. } | Phase::Incomplete) => ReplicaState::Damaged,
             Some(Phase::Installing(_)) => ReplicaState::Installing,
-            Some(Phase::Rebuilding) => ReplicaState::Rebuilding,
+            Some(Phase::Rebuilding | Phase::Resigning { .. }) => ReplicaState::Rebuilding,
             Some(Phase::Absent | Phase::Opening { .. } | Phase::Founding | Phase::Leaving) => {
                 return None;
             }
-            None if shard.damage.is_unserved() => ReplicaState::Damaged,
+            Some(Phase::Serving) | None if shard.damage.is_unserved() => ReplicaState::Damaged,
             Some(Phase::Serving) | None if log.is_lost() => ReplicaState::Lost,
+            Some(Phase::Serving) | None if shard.damage.is_known() => ReplicaState::Degraded,
             Some(Phase::Serving) | None => ReplicaState::Serving,
         };
         let last = log.last_index();

@@ -7,6 +7,8 @@ use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::NoteKind;
 use quorate_node::cluster::elections::name_of;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// By this time into a star partition, earlier requests are answered and Paxos has elected a
 /// leader.
@@ -49,6 +51,7 @@ pub(crate) enum Ending {
     DiskFull {
         node: usize,
     },
+    ReadErrors(Vec<Arc<AtomicBool>>),
 }
 
 impl World {
@@ -99,6 +102,10 @@ impl World {
             Fault::PowerLoss { nodes, .. } => nodes.iter().any(|node| runs(*node)),
             Fault::RotJournal { node, .. } => runs(*node) && may_damage(*node),
             Fault::RotStore { node, .. } => runs(*node) && may_damage(*node),
+            Fault::RotEverywhere { .. } | Fault::ReadErrors { .. } => {
+                self.machines.iter().all(|machine| !machine.damaged)
+                    && (self.operator.is_none() || self.may_lose_disk())
+            }
             _ => true,
         }
     }
@@ -194,6 +201,8 @@ impl World {
                 self.witness.on_lost(node);
                 self.stop(node, End::PowerLoss, down_us);
             }
+            Fault::RotEverywhere { seed, down_us } => self.rot_everywhere(seed, down_us),
+            Fault::ReadErrors { nodes, for_us } => self.fail_reads(&nodes, for_us),
             Fault::RotStore { node, seed, down_us } => {
                 let damaged = self.machines[node].damage_table(seed);
                 self.machines[node].damaged |= damaged;
@@ -256,6 +265,9 @@ impl World {
             Ending::Noise(noise) => self.net.end_noise(noise),
             Ending::SlowLink { a, b, extra_us } => self.net.slow(a, b, -extra_us),
             Ending::ClockStep { node, by_us } => self.machines[node].clock.jump(now, -by_us),
+            Ending::ReadErrors(outages) => {
+                outages.iter().for_each(|outage| outage.store(false, Ordering::Relaxed));
+            }
             Ending::DiskFull { node } => {
                 self.machines[node].set_free_space(FreeSpace::Everything);
             }

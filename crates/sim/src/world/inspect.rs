@@ -20,6 +20,7 @@ impl World {
                 self.reached.mark(RarePath::NodeRepaired);
             }
         }
+        self.scrub();
         self.note_views();
         self.watch_promptness();
         self.watch_cache_size();

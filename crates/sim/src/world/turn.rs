@@ -300,6 +300,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::Persisted(ticket) => Event::Persisted { ticket },
         Input::Flushed(shard, mark) => Event::Flushed { shard, mark },
         Input::FlushWanted(shard) => Event::FlushWanted { shard },
+        Input::TableDamaged(shard, error) => Event::TableDamaged { shard, error },
         Input::DiskFull(full) => Event::DiskFull { full },
         Input::DiskFree(bytes) => Event::DiskFree { bytes },
         Input::ReserveUsed(used) => Event::ReserveUsed { used },
@@ -348,6 +349,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
             trace.add_bytes(bytes);
         }
         Input::JournalRead(read, entries) => trace.add([47, read.after, entries.len() as u64]),
+        Input::TableDamaged(shard, _) => trace.add([61, u64::from(*shard)]),
         Input::Wiped => trace.add([41]),
         Input::ByzantineSpace(_) => trace.add([42]),
         Input::ByzantineReply(conn, slot, _) => trace.add([43, *conn, *slot]),

@@ -24,3 +24,18 @@ fn a_snapshot_does_not_make_a_lost_replica_count_towards_a_quorum() {
     (0..5).for_each(|_| group.replicate(0, &[0, 1, 2]));
     assert!(group.logs[0].commit() > commit && !group.logs[1].is_lost());
 }
+
+#[test]
+fn a_replica_whose_disk_was_rolled_back_does_not_vote_until_it_has_caught_up() {
+    let mut group = Group::of(3);
+    group.elect(0, &[0, 1, 2]);
+    group.logs[0].propose(vec![1]).unwrap();
+    group.replicate(0, &[0, 1, 2]);
+    group.logs[1] = RaftLog::new(SHARD, 2, &[1, 2, 3], Restored::default(), 7).unwrap();
+    (0..5).for_each(|_| group.replicate(0, &[0, 1]));
+    assert!(group.logs[1].is_lost());
+
+    (0..5).for_each(|_| group.replicate(0, &[0, 1, 2]));
+    assert!(!group.logs[1].is_lost());
+    assert_eq!(group.logs[1].commit(), group.logs[0].commit());
+}

@@ -42,14 +42,6 @@ const GRACE_MS: Millis = 2_000;
 const AGAIN_MS: Millis = 2_000;
 
 impl Worker {
-    /// Gives up the local replica because its backlog is unreadable.
-    pub(super) fn lose_backlog(&mut self, shard: ShardId) {
-        if self.shards.is_serving(shard) {
-            self.abandon_table(shard, "its backlog for other replicas cannot be read");
-        }
-        self.replicator().end_local_replica(shard);
-    }
-
     /// Takes one step towards the state that the cluster map lists for this node.
     pub(super) fn tick_local_replica(&mut self, shard: ShardId) {
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
@@ -299,7 +291,7 @@ impl Worker {
             // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
             Ok(_) if has_successor => self.drop_local_replica(shard),
             Ok(_) => {}
-            Err(_) => self.lose_backlog(shard),
+            Err(error) => _ = self.on_failed_use(shard, &error),
         }
     }
 

@@ -56,8 +56,12 @@ impl Worker {
             let peer = self.shards.local_replica(shard).and_then(|own| own.streams.get(id));
             let wanted = |dot, _| peer.is_some_and(|peer| wants(peer, dot));
             let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-            let Ok(stretch) = keyspace.backlog_between((after, upto), BATCHES_BYTES, wanted) else {
-                return self.lose_backlog(shard);
+            let stretch = match keyspace.backlog_between((after, upto), BATCHES_BYTES, wanted) {
+                Ok(stretch) => stretch,
+                Err(error) => {
+                    self.on_failed_use(shard, &error);
+                    return;
+                }
             };
             let peer = self.shards.peer_mut(shard, node, id).expect("it was just found");
             if let Some(message) = peer.send(me, stretch.batches, (stretch.upto, commit)) {
@@ -139,11 +143,11 @@ impl Worker {
         None
     }
 
-    /// Merges and logs a batch. Returns false if that failed and the table was abandoned.
+    /// Merges and logs a batch. Returns false if that failed, which suspends the replica.
     fn merge(&mut self, shard: ShardId, batch: &[u8]) -> bool {
         let index = self.shards[shard].log.next_index();
         if let Err(error) = self.shards.db.shard(shard).replay(index, batch) {
-            self.abandon_table(shard, &format!("a batch from another replica: {error}"));
+            self.on_failed_replay(shard, "a batch from another replica", &error);
             return false;
         }
         self.replicator().log_merged(shard, batch.to_vec());

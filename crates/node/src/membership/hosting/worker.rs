@@ -219,7 +219,7 @@ impl Worker {
         let slot = &self.shards[shard];
         let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
         let can = match &replica.phase {
-            Phase::Serving | Phase::Damaged { .. } => true,
+            Phase::Serving | Phase::Incomplete | Phase::Damaged { .. } => true,
             Phase::Installing(install) => !install.is_writing(),
             _ => false,
         };
@@ -240,14 +240,8 @@ impl Worker {
 
     /// Starts removing the local replica.
     pub(crate) fn leave(&mut self, shard: ShardId) {
-        let replica = self.shards.replica(shard);
-        replica.phase = Phase::Leaving;
-        replica.held.forget();
-        replica.sending.clear();
-        self.proposer().drop_changes(shard);
-        self.replicator().end_local_replica(shard);
-        self.maintainer().abort_flush(shard);
-        self.stop_serving(shard);
+        self.shards[shard].damage = Damage::default();
+        self.suspend(shard, Phase::Leaving);
         self.resume_leaving(shard);
     }
 
@@ -260,7 +254,6 @@ impl Worker {
         }
         self.turn.keep_reached(slot.log.reached());
         slot.log = Box::new(NoLog::default());
-        slot.damage = Damage::default();
         slot.persists += 1;
         let replica = slot.replica.as_mut().expect("it was just seen");
         (replica.memory, replica.told, replica.opening) = (0, 0, None);

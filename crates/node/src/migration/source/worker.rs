@@ -23,12 +23,20 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
+use quorate_data::Error;
 use quorate_data::db::migration::{Limits, first_unmergeable};
 use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
 use quorate_data::place::Migration;
 use quorate_resp::Proto;
 
 impl Worker {
+    fn fail_migration(&mut self, shard: ShardId, error: &Error) {
+        match error {
+            Error::Store(error) => _ = self.on_failed_use(shard, error),
+            error => self.abandon_table(shard, &error.to_string()),
+        }
+    }
+
     /// Sends a request on this node's own behalf.
     pub(crate) fn send_internal_request(
         &mut self,
@@ -174,7 +182,7 @@ impl Worker {
             Ok(None) => {}
             Err(error) => {
                 self.migrator().stop_migrating(shard);
-                self.abandon_table(shard, &error.to_string());
+                self.fail_migration(shard, &error);
             }
         }
     }
@@ -445,7 +453,7 @@ impl Worker {
         self.shards.trace(&mut self.turn, shard, before);
         let (dropped, next) = match dropped {
             Ok(dropped) => dropped,
-            Err(error) => return self.abandon_table(shard, &error.to_string()),
+            Err(error) => return self.fail_migration(shard, &error),
         };
         self.shards.replica(shard).moves.tidying = (share.id, next.unwrap_or(0));
         match next {

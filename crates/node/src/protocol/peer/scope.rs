@@ -76,6 +76,7 @@ impl PeerMessage {
             Self::Log(_)
             | Self::Request(_)
             | Self::Chunk(_)
+            | Self::Repair(_)
             | Self::Stale(_)
             | Self::Eventual(_) => Scope::Shard,
             Self::Publish { sharded: _, channel, payload: _ } => Scope::Channel(channel),

@@ -19,7 +19,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::flush::REQUESTS_KEY;
-use quorate_data::table::{Checkpoint, Flush, TableError, TableOp};
+use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::ReplicaName;
 use std::collections::VecDeque;
 
@@ -106,7 +106,7 @@ impl Worker {
                 Err(error) => {
                     // The next leader sends its own table.
                     self.shards.replica(shard).sending.remove(&peer);
-                    return self.abandon_table(shard, &error.to_string());
+                    return self.report_damage(shard, &error);
                 }
             }
         }
@@ -187,6 +187,7 @@ impl Worker {
         let install = Installing { from, transfer, next: 0, chunks, ready, writing, mark, moved };
         self.shards.replica(shard).phase = Phase::Installing(Box::new(install));
         if !ready {
+            self.shards[shard].damage = Damage::default();
             self.maintainer().abort_flush(shard);
             let slot = &mut self.shards[shard];
             slot.log.begin_install();
@@ -271,21 +272,11 @@ impl Worker {
         (replica.memory, replica.told) = (mark.applied, mark.applied);
         replica.phase = Phase::Serving;
         if let Err(error) = loaded {
-            self.abandon_table(shard, &error.to_string());
+            self.on_failed_opening(shard, &error);
         }
         self.replicator().start_local_replica(shard);
         self.replicator().follow_peers(shard);
         self.drain(shard);
-    }
-
-    pub(crate) fn on_table_damaged(&mut self, shard: ShardId, error: &TableError) {
-        if self.topology.in_cluster()
-            && self.shards.hosts(shard)
-            && self.shards.is_serving(shard)
-            && self.has_peer(shard)
-        {
-            self.abandon_table(shard, &error.to_string());
-        }
     }
 
     /// Gives up a corrupt table. The replica becomes lost, and waits for a snapshot.
@@ -296,15 +287,7 @@ impl Worker {
              other nodes. Check the disk"
         )));
         self.shards[shard].damage = Damage::unserved(why.to_owned());
-        self.proposer().drop_changes(shard);
-        let ask_at = self.turn.now.mono;
-        let replica = self.shards.replica(shard);
-        replica.phase = Phase::Damaged { told: false, ask_at };
-        replica.held.forget();
-        replica.sending.clear();
-        self.maintainer().abort_flush(shard);
-        self.stop_serving(shard);
-        self.shards.mark_ready(shard);
+        self.suspend(shard, Phase::Damaged { told: false, ask_at: self.turn.now.mono });
     }
 
     /// Compacts a leader's log up to `unneeded`, except for the entries that follow its snapshots.

@@ -3,6 +3,8 @@
 use super::*;
 use crate::cluster::Change;
 use crate::protocol::peer::delivery::{Delivery, Piece};
+use crate::protocol::peer::repair::Repairing;
+use quorate_data::table::{KeyRange, Patch};
 
 use crate::protocol::plan::{Part, Plan, Step};
 use quorate_data::prepared::TransactionId;
@@ -222,9 +224,18 @@ fn the_requests_of_coordinators_round_trip() {
         })
     });
     let shown = crate::protocol::peer::stale::Shown { shard: 300, index: 400, time: 500 };
-    for message in
-        requests.into_iter().chain([PeerMessage::Stale(StaleMessage::Shown(vec![shown]))])
-    {
+    let (range, mark) = (KeyRange::of(b"k"), Checkpoint { applied: 300, term: 4, keys: 5 });
+    let (ranges, pairs) = ([range.clone()].into_iter().collect(), vec![(b"k".into(), b"v".into())]);
+    let repairs = [
+        Repairing::Ask(300),
+        Repairing::Offer(Some(300)),
+        Repairing::Offer(None),
+        Repairing::Fetch(vec![range]),
+        Repairing::Patch(Patch { ranges, pairs, mark, is_cut: true }),
+    ];
+    let repairs = repairs.map(|says| PeerMessage::Repair(RepairMessage { attempt: 7, says }));
+    let shown = PeerMessage::Stale(StaleMessage::Shown(vec![shown]));
+    for message in requests.into_iter().chain(repairs).chain([shown]) {
         let bytes = message.encode();
         assert!((1..bytes.len()).all(|len| PeerMessage::decode(&bytes[..len]).is_none()));
         assert_eq!(PeerMessage::decode(&bytes), Some(message));

@@ -1,0 +1,141 @@
+//! Replay past unreadable data, up to a checkpoint at which another replica supplies it.
+//!
+//! An operation whose key cannot be read is skipped, and so is every later one on that key. Memory and
+//! table are then wrong in the *skipped ranges* and right everywhere else, so only a flush with a
+//! [`Patch`] of those ranges may follow, after which the keyspace must be opened anew.
+
+use super::Keyspace;
+use super::effects::{
+    ApplyError, CLOSE, DELETE, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, OPEN, PATCH, PUT, REMOVE, RENAME,
+    ReplayError, SET, has_flag,
+};
+use super::summary::SUMMARY_PREFIX;
+use crate::place::place_hash;
+use crate::table::{KeyRange, KeyRanges, Patch, TableError};
+use quorate_base::Index;
+use quorate_base::codec::Reader;
+
+/// What a replay has left out.
+#[derive(Debug, Default)]
+pub(crate) struct Skipping {
+    is_on: bool,
+    ranges: KeyRanges,
+    /// The versions of the current entry's further changes are unknown, so those are skipped too.
+    has_lost_count: bool,
+}
+
+impl Keyspace {
+    /// Like [`Keyspace::replay`], but skips the operations on unreadable keys.
+    pub fn replay_skipping(&mut self, index: Index, payload: &[u8]) -> Result<(), ReplayError> {
+        (self.skipping.is_on, self.skipping.has_lost_count) = (true, false);
+        let result = self.replay(index, payload);
+        self.skipping.is_on = false;
+        result
+    }
+
+    /// The ranges in which this keyspace is wrong.
+    pub fn skipped(&self) -> &KeyRanges {
+        &self.skipping.ranges
+    }
+
+    /// Like [`Keyspace::begin_flush`], with a patch that covers what was skipped. Memory must be at its
+    /// checkpoint.
+    pub fn begin_patched_flush(&mut self, mut patch: Patch) {
+        let skipped = std::mem::take(&mut self.skipping.ranges);
+        assert!(skipped.iter().all(|range| patch.ranges.covers(&range)), "the patch is incomplete");
+        self.begin_flush(patch.mark.applied, patch.mark.term);
+        if skipped.is_empty() {
+            patch.mark.keys = self.keys;
+        }
+        self.flush_builder.as_mut().expect("it has just begun").add_patch(patch);
+        self.skipping.ranges = skipped;
+    }
+
+    /// Runs `load`, which reads the record at `key`. The record counts as skipped if that fails.
+    pub(super) fn load_or_skip(
+        &mut self,
+        key: &[u8],
+        load: impl FnOnce(&mut Self) -> Result<(), TableError>,
+    ) -> Result<(), TableError> {
+        load(self).inspect_err(|_| self.skipping.ranges.add(KeyRange::of(key)))
+    }
+
+    /// Replays or skips one operation.
+    #[inline]
+    pub(super) fn replay_next(
+        &mut self,
+        reader: &mut Reader<'_>,
+    ) -> Option<Result<(), ApplyError>> {
+        if self.skipping.is_on {
+            self.replay_or_skip(reader)
+        } else {
+            self.replay_operation(reader)
+        }
+    }
+
+    #[cold]
+    fn replay_or_skip(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
+        let mut after = reader.clone();
+        let Some((keys, versions)) = read_change(&mut after) else {
+            return self.replay_operation(reader);
+        };
+        let places = keys.map(|key| place_hash(self.index.seed(), key));
+        let is_skipped = |place: &u64| self.skipping.ranges.contains(&place.to_be_bytes());
+        if !self.skipping.has_lost_count && !places.iter().any(is_skipped) {
+            match self.replay_operation(reader) {
+                Some(Err(ApplyError::Table(error))) if error.is_unreadable() => {}
+                result => return result,
+            }
+        }
+        *reader = after;
+        self.skipping.ranges.extend(places.into_iter().flat_map(ranges_of));
+        (0..versions).for_each(|_| _ = self.recorder.bump());
+        // How many versions a prepared effect takes depends on whether its key has expired.
+        self.skipping.has_lost_count |= self.recorder.is_applying_prepared();
+        Some(Ok(()))
+    }
+}
+
+/// Returns the table keys of a place: its records and elements, and their summaries.
+fn ranges_of(place: u64) -> [KeyRange; 2] {
+    [&[][..], &[SUMMARY_PREFIX]].map(|prefix| {
+        let [from, to] = [place, place + 1].map(|it| [prefix, &it.to_be_bytes()].concat());
+        KeyRange { from, to }
+    })
+}
+
+/// Reads an operation that changes keys. Returns them, and the number of versions that it takes.
+fn read_change<'a>(reader: &mut Reader<'a>) -> Option<([&'a [u8]; 2], u32)> {
+    let (key, versions) = match reader.u8()? {
+        code @ (SET | DELETE) => {
+            let flags = reader.u8()?;
+            reader.take(if has_flag(flags, FLAG_EXPIRES) { 8 } else { 0 })?;
+            if has_flag(flags, FLAG_DEAD) {
+                reader.varint()?;
+            }
+            let key = reader.bytes()?;
+            if code == SET {
+                reader.bytes()?;
+            }
+            (key, 1)
+        }
+        PATCH => ((reader.bytes()?, reader.varint()?, reader.bytes()?).0, 1),
+        EXPIRE => ((reader.bytes()?, reader.u64()?).0, 1),
+        RENAME => return Some(([reader.bytes()?, reader.bytes()?], 1)),
+        OPEN => {
+            let key = reader.take(2).and_then(|_| reader.bytes())?;
+            loop {
+                match reader.u8()? {
+                    PUT => _ = (reader.bytes()?, reader.bytes()?),
+                    REMOVE => _ = reader.bytes()?,
+                    CLOSE => break,
+                    _ => return None,
+                }
+            }
+            let (is_doomed, ..) = (reader.u8()? != 0, reader.u8()?, reader.bytes()?);
+            (key, 1 + u32::from(is_doomed))
+        }
+        _ => return None,
+    };
+    Some(([key, key], versions))
+}

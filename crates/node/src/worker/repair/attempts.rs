@@ -1,0 +1,264 @@
+//! Drives the attempts of a replica to make its table readable (`shards/repair.rs`).
+
+use super::Worker;
+use crate::cluster::{REPAIR_LEVEL, SpaceKind};
+use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::repair::{RepairMessage, Repairing};
+use crate::replication::replica::Phase;
+use crate::shards::repair::{Repair, Source, Step};
+use quorate_base::ids::NodeId;
+use quorate_base::rare::RarePath;
+use quorate_base::{Index, Millis, ShardId};
+use quorate_data::Keyspace;
+use quorate_data::table::{KeyRanges, Patch};
+
+/// How long an eventual replica retries its own disk before an intact one replaces it.
+const REPLACE_AFTER_MS: Millis = 10_000;
+
+/// The log entries that pile up behind one that cannot be replayed.
+/// At the bound: the replica is given up, and waits for a snapshot.
+const BLOCKED_BYTES_MAX: usize = 256 << 20;
+
+fn repair(worker: &mut Worker, shard: ShardId) -> &mut Repair {
+    worker.shards[shard].damage.repair_mut().expect("the table is being repaired")
+}
+
+fn enter(worker: &mut Worker, shard: ShardId, step: Step) -> Step {
+    let now = worker.turn.now.mono;
+    repair(worker, shard).enter(step, now)
+}
+
+fn post(worker: &mut Worker, shard: ShardId, peer: NodeId, says: Repairing) {
+    let message = RepairMessage { attempt: repair(worker, shard).attempt(), says };
+    worker.links.post_in_order(peer, Address::Shard(shard), PeerMessage::Repair(message));
+}
+
+/// Takes the next step if the current one is complete or overdue.
+pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
+    let (now, slot) = (worker.turn.now.mono, &worker.shards[shard]);
+    let is_active = !worker.stopping && worker.shards.is_home(shard);
+    let Some(repair) = slot.damage.repair().filter(|_| is_active) else { return };
+    let (memory, is_blocked) = (slot.applied_index(), repair.blocked_after().is_some());
+    let phase = slot.replica.as_ref().map(|replica| &replica.phase);
+    let can_replay = matches!(phase, Some(Phase::Serving | Phase::Incomplete));
+    let is_flushing = worker.shards.db.get(shard).is_some_and(Keyspace::is_flushing);
+    if is_blocked && slot.log.bytes() > BLOCKED_BYTES_MAX {
+        return worker.abandon_table(shard, "its table stays unreadable");
+    }
+    match *repair.step() {
+        Step::Pausing if repair.is_overdue(now) => begin(worker, shard),
+        Step::Pausing => {}
+        _ if repair.is_overdue(now) => fail(worker, shard),
+        Step::Asking(peer, _) | Step::Replaying(peer, _) | Step::Fetching(peer, _)
+            if !worker.links.is_up(peer) =>
+        {
+            fail(worker, shard);
+        }
+        Step::Resigning(peer) if can_replay && (is_blocked || !slot.log.is_leader()) => {
+            ask(worker, shard, peer);
+        }
+        // It has become the leader meanwhile.
+        Step::Replaying(_, index) | Step::Patching(index, _) if memory > index => {
+            fail(worker, shard);
+        }
+        Step::Replaying(peer, index) if memory == index => fetch(worker, shard, peer, index),
+        Step::Rewriting if !is_flushing && !worker.shards.has_changes(shard) => {
+            rewrite(worker, shard)
+        }
+        Step::Patching(..) if !is_flushing => flush(worker, shard),
+        _ => {}
+    }
+}
+
+/// Repeats a request, which the peer answers once it has flushed.
+pub(super) fn ask_again(worker: &mut Worker, shard: ShardId) {
+    if let Some(&Step::Asking(peer, least)) = worker.shards[shard].damage.repair().map(Repair::step)
+    {
+        post(worker, shard, peer, Repairing::Ask(least));
+    }
+}
+
+fn begin(worker: &mut Worker, shard: ShardId) {
+    let mut peers = worker.shards.keepers(shard);
+    peers.retain(|node| *node != worker.links.node && worker.links.is_up(*node));
+    let mut sources = Vec::from_iter(can_rewrite(worker, shard).then_some(Source::Memory));
+    sources.extend(peers.into_iter().map(Source::Peer));
+    // A range that fails again after it was readable is better replaced.
+    let at = if worker.shards[shard].damage.was_reread() { sources.len() } else { 0 };
+    sources.insert(at, Source::OwnDisk);
+    let (attempt, now) = (worker.turn.prng.next_u64(), worker.turn.now.mono);
+    match repair(worker, shard).begin(&sources, attempt, now) {
+        Some(Source::OwnDisk) => {
+            enter(worker, shard, Step::Rereading);
+            let wanted = repair(worker, shard).unreadable().iter().collect();
+            let table = worker.shards.db.shard(shard).table_snapshot();
+            let read = PatchRead { shard, peer: None, attempt };
+            let task = ReadTask::Patch { read, table, wanted };
+            worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
+        }
+        Some(Source::Memory) => {
+            enter(worker, shard, Step::Rewriting);
+            advance(worker, shard);
+        }
+        Some(Source::Peer(_)) if !worker.topology.all_know(&worker.links, REPAIR_LEVEL) => {
+            worker.abandon_table(shard, "its table stays unreadable");
+        }
+        Some(Source::Peer(peer)) if worker.shards.kind(shard) == SpaceKind::Eventual => {
+            ask(worker, shard, peer);
+        }
+        Some(Source::Peer(peer)) => {
+            enter(worker, shard, Step::Resigning(peer));
+            if worker.shards.may_execute(shard) {
+                super::hand_over(worker, shard);
+            }
+            advance(worker, shard);
+        }
+        // No peer is intact, so an eventual replica serves what it can read.
+        None if worker.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
+        None => {}
+    }
+}
+
+fn can_rewrite(worker: &Worker, shard: ShardId) -> bool {
+    worker.shards.is_serving(shard)
+        && worker.shards.db.get(shard).is_some_and(Keyspace::can_rewrite)
+}
+
+fn rewrite(worker: &mut Worker, shard: ShardId) {
+    if !can_rewrite(worker, shard) {
+        return fail(worker, shard);
+    }
+    let (index, term) = worker.shards[shard].applied();
+    let ranges = repair(worker, shard).unreadable().clone();
+    worker.turn.mark(RarePath::RangeRewritten);
+    worker.shards.db.shard(shard).begin_rewriting_flush(index, term, &ranges);
+    enter(worker, shard, Step::Flushing(index, ranges));
+    worker.maintainer().resume_flush(shard);
+}
+
+fn ask(worker: &mut Worker, shard: ShardId, peer: NodeId) {
+    let memory = worker.shards[shard].applied_index();
+    enter(worker, shard, Step::Asking(peer, memory));
+    post(worker, shard, peer, Repairing::Ask(memory));
+}
+
+/// Handles a peer's answer to [`Repairing::Ask`].
+pub(super) fn on_offer(worker: &mut Worker, shard: ShardId, from: NodeId, offer: Option<Index>) {
+    let now = worker.turn.now.mono;
+    let Step::Asking(peer, least) = *repair(worker, shard).step() else { return };
+    match (worker.shards.kind(shard), offer) {
+        _ if peer != from => {}
+        (SpaceKind::Strong, Some(index)) if index >= least => {
+            enter(worker, shard, Step::Replaying(peer, index));
+            resume_replay(worker, shard);
+        }
+        (SpaceKind::Eventual, Some(_))
+            if now >= repair(worker, shard).since() + REPLACE_AFTER_MS =>
+        {
+            worker.abandon_table(shard, "its table stays unreadable");
+        }
+        (SpaceKind::Eventual, Some(_)) => repair(worker, shard).start_over(now),
+        _ => fail(worker, shard),
+    }
+}
+
+fn fetch(worker: &mut Worker, shard: ShardId, peer: NodeId, index: Index) {
+    let mut wanted = Vec::from_iter(worker.shards.db.shard(shard).skipped().iter());
+    let mut others = repair(worker, shard).unreadable().clone();
+    wanted.iter().for_each(|range| others.remove(range));
+    wanted.extend(others.iter());
+    enter(worker, shard, Step::Fetching(peer, index));
+    post(worker, shard, peer, Repairing::Fetch(wanted));
+}
+
+/// Handles what a source has of the unreadable ranges.
+pub(super) fn on_patch(worker: &mut Worker, shard: ShardId, from: Source, patch: Patch) {
+    match *repair(worker, shard).step() {
+        Step::Rereading if from == Source::OwnDisk => {
+            if !patch.ranges.is_empty() {
+                worker.turn.mark(RarePath::ReadErrorPassed);
+                worker.shards[shard].damage.note_reread(true);
+            }
+            end(worker, shard, &patch.ranges);
+        }
+        Step::Fetching(peer, index) if from == Source::Peer(peer) => {
+            let skipped = worker.shards.db.shard(shard).skipped();
+            let is_whole = skipped.iter().all(|range| patch.ranges.covers(&range));
+            if is_whole && !patch.ranges.is_empty() && patch.mark.applied == index {
+                enter(worker, shard, Step::Patching(index, patch));
+                advance(worker, shard);
+            } else if patch.is_cut && patch.ranges.iter().all(|range| skipped.covers(&range)) {
+                worker.abandon_table(shard, "too much of its table is unreadable");
+            } else {
+                fail(worker, shard);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn flush(worker: &mut Worker, shard: ShardId) {
+    let Step::Patching(index, patch) = enter(worker, shard, Step::Pausing) else {
+        unreachable!("the caller has seen the step")
+    };
+    if worker.shards.has_changes(shard) {
+        return fail(worker, shard);
+    }
+    enter(worker, shard, Step::Flushing(index, patch.ranges.clone()));
+    worker.turn.mark(RarePath::RangeRepaired);
+    worker.shards.db.shard(shard).begin_patched_flush(patch);
+    worker.maintainer().resume_flush(shard);
+}
+
+/// Handles the end of any flush.
+pub(super) fn on_flushed(worker: &mut Worker, shard: ShardId) {
+    match worker.shards[shard].damage.repair().map(Repair::step) {
+        Some(Step::Flushing(_, ranges)) => {
+            let ranges = ranges.clone();
+            worker.shards[shard].damage.note_reread(false);
+            end(worker, shard, &ranges);
+        }
+        _ => advance(worker, shard),
+    }
+}
+
+fn fail(worker: &mut Worker, shard: ShardId) {
+    end(worker, shard, &KeyRanges::default());
+}
+
+/// Ends the attempt, which has made `repaired` readable, and begins the next one.
+fn end(worker: &mut Worker, shard: ShardId, repaired: &KeyRanges) {
+    let now = worker.turn.now.mono;
+    if worker.shards[shard].damage.end_attempt(repaired, now) {
+        let text = format!("the table of shard {shard} is readable again");
+        worker.turn.effects.push(Effect::Notice(text));
+    }
+    let is_repaired = worker.shards[shard].damage.repair().is_none();
+    if worker.topology.in_cluster()
+        && (is_repaired || worker.shards.kind(shard) == SpaceKind::Strong)
+    {
+        resume(worker, shard);
+    }
+    advance(worker, shard);
+}
+
+/// Lets the replica go on as far as it can.
+fn resume(worker: &mut Worker, shard: ShardId) {
+    match worker.shards.replica(shard).phase {
+        Phase::Incomplete => worker.rebuild(shard),
+        _ => resume_replay(worker, shard),
+    }
+}
+
+/// Has the log deliver the entries again that were dropped while replay had stopped.
+fn resume_replay(worker: &mut Worker, shard: ShardId) {
+    let replica = worker.shards.replica(shard);
+    let (memory, can_replay) =
+        (replica.memory, matches!(replica.phase, Phase::Serving | Phase::Incomplete));
+    if can_replay && worker.shards.kind(shard) == SpaceKind::Strong {
+        worker.shards[shard].log.replay_after(memory);
+    }
+    worker.shards.mark_ready(shard);
+}

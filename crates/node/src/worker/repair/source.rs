@@ -1,0 +1,74 @@
+//! Supplies a damaged peer with key ranges (`shards/repair.rs`).
+
+use super::Worker;
+use crate::cluster::SpaceKind;
+use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
+use crate::protocol::peer::Address;
+use crate::protocol::peer::message::PeerMessage;
+use crate::protocol::peer::repair::{RepairMessage, Repairing};
+use quorate_base::ids::NodeId;
+use quorate_base::{Index, ShardId};
+use quorate_data::table::{KeyRange, Patch};
+
+pub(super) fn answer(worker: &mut Worker, to: (ShardId, NodeId), attempt: u64, says: Repairing) {
+    let message = PeerMessage::Repair(RepairMessage { attempt, says });
+    worker.links.post_in_order(to.1, Address::Shard(to.0), message);
+}
+
+/// Offers a table that covers index `least`, or refuses. A replica that must first catch up or flush is
+/// silent, and the peer asks again.
+pub(super) fn on_ask(
+    worker: &mut Worker,
+    (shard, peer): (ShardId, NodeId),
+    attempt: u64,
+    least: Index,
+) {
+    let (now, slot) = (worker.turn.now.mono, &worker.shards[shard]);
+    let members = slot.log.members();
+    let is_member = [members.voters, members.learners, members.outgoing].concat().contains(&peer);
+    let least = least.max(1);
+    let will_flush = worker.shards.is_serving(shard)
+        && slot.damage.replay_limit().is_none_or(|limit| limit >= least);
+    let offer = match worker.shards.kind(shard) {
+        // An eventual replica is replaced as a whole, so it asks only whether this one is intact.
+        SpaceKind::Eventual => {
+            let is_intact = worker.shards.is_open(shard) && !slot.damage.is_known();
+            is_intact.then_some(least)
+        }
+        SpaceKind::Strong if !is_member || !super::keeps_table(&worker.shards, shard) => None,
+        SpaceKind::Strong => {
+            let table = worker.shards.db.shard(shard).table_snapshot();
+            if table.mark().applied >= least {
+                worker.maintenance.has_repairs = true;
+                Some(worker.shards[shard].damage.offer(peer, attempt, table, now))
+            } else if will_flush {
+                return flush_for(worker, shard, least);
+            } else {
+                None
+            }
+        }
+    };
+    answer(worker, (shard, peer), attempt, Repairing::Offer(offer));
+}
+
+fn flush_for(worker: &mut Worker, shard: ShardId, least: Index) {
+    let replica = worker.shards.replica(shard);
+    if replica.memory >= least && !worker.shards.db.shard(shard).is_flushing() {
+        worker.maintainer().want_flush(shard);
+    }
+}
+
+/// Reads ranges of the offered table for a peer.
+pub(super) fn on_fetch(
+    worker: &mut Worker,
+    (shard, peer): (ShardId, NodeId),
+    attempt: u64,
+    wanted: Vec<KeyRange>,
+) {
+    let Some(table) = worker.shards[shard].damage.take_offer(peer, attempt) else {
+        return answer(worker, (shard, peer), attempt, Repairing::Patch(Patch::default()));
+    };
+    let task =
+        ReadTask::Patch { read: PatchRead { shard, peer: Some(peer), attempt }, table, wanted };
+    worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
+}

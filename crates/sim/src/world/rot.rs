@@ -1,0 +1,64 @@
+//! Damage to the tables of many nodes at once, and the scrub that finds it.
+
+use super::What;
+use super::World;
+use super::faults::Ending;
+use crate::machine::{End, Input};
+use crate::queue::Micros;
+use crate::table::SimTable;
+use quorate_base::{Prng, ShardId};
+
+/// The inspections after which a node's scrub finds damage, on average.
+const SCRUB_INSPECTIONS: u64 = 40;
+
+impl World {
+    fn tables_of(&self, node: usize) -> &[SimTable] {
+        self.machines[node].process.as_ref().map_or(&[], |process| process.store.tables())
+    }
+
+    /// Damages every replica of every strong shard. Each node has its own part of the keys, so all data
+    /// stays intact on all replicas but one.
+    pub(super) fn rot_everywhere(&mut self, seed: u64, down_us: Micros) {
+        let (nodes, share) = (self.shape.nodes as u64, 1 + seed % 4);
+        for node in 0..self.shape.nodes {
+            let is_hit = |group: &[u8]| {
+                let hash = quorate_base::hash::hash64(seed, group);
+                hash % nodes == node as u64 && (hash / nodes).is_multiple_of(share)
+            };
+            let tables = (0..).zip(self.tables_of(node));
+            let strong = tables.filter(|(shard, _)| !self.agreement.is_eventual(*shard));
+            let is_damaged = strong.fold(false, |any, (_, table)| table.damage_some(is_hit) | any);
+            self.machines[node].note_damage_in_place(is_damaged);
+        }
+        if down_us > 0 {
+            (0..self.shape.nodes).for_each(|node| self.stop(node, End::PowerLoss, down_us));
+        }
+    }
+
+    /// Makes all table reads of `nodes` fail for a while.
+    pub(super) fn fail_reads(&mut self, nodes: &[usize], for_us: Micros) {
+        let mut outages = Vec::new();
+        for &node in nodes {
+            outages.extend(self.tables_of(node).iter().map(SimTable::begin_outage));
+            self.machines[node].note_damage_in_place(true);
+        }
+        self.queue.push(self.now + for_us, What::FaultEnds(Ending::ReadErrors(outages)));
+    }
+
+    /// Lets some nodes report the damage that no other read has found.
+    pub(super) fn scrub(&mut self) {
+        for node in 0..self.shape.nodes {
+            let turn = Prng::new(self.now ^ node as u64).below(SCRUB_INSPECTIONS);
+            if turn > 0 || !self.machines[node].damaged {
+                continue;
+            }
+            let errors = |(shard, table): (ShardId, &SimTable)| {
+                table.errors().into_iter().map(move |error| (shard, error))
+            };
+            for (shard, error) in Vec::from_iter((0..).zip(self.tables_of(node)).flat_map(errors)) {
+                let home = quorate_node::home(shard, self.shape.workers);
+                self.deliver(node, home, Input::TableDamaged(shard, error));
+            }
+        }
+    }
+}
