@@ -66,8 +66,6 @@ enum Chunk {
     },
     /// The position of [`Output::set_mark`].
     Checkpoint,
-    /// The position of [`Output::close_gate`], with the barriers of what was taken from behind it.
-    Gate(VecDeque<Barrier>),
 }
 
 impl Output {
@@ -144,49 +142,6 @@ impl Output {
     #[inline]
     pub(crate) fn is_marked(&self) -> bool {
         self.marked
-    }
-
-    /// Holds all that follows until [`Output::open_gate`]; one gate at a time.
-    pub(crate) fn close_gate(&mut self) {
-        self.push_tail();
-        self.queue.push_back(Chunk::Gate(VecDeque::new()));
-    }
-
-    /// Removes the bytes behind the gate. Reply ids stay valid.
-    pub(crate) fn take_behind_gate(&mut self) -> Vec<u8> {
-        self.push_tail();
-        let mut chunks = self.queue.iter_mut().skip_while(|it| !matches!(it, Chunk::Gate(_)));
-        let Some(Chunk::Gate(barriers)) = chunks.next() else { unreachable!("a gate is closed") };
-        let mut out = Vec::new();
-        for chunk in chunks {
-            match chunk {
-                Chunk::Local(segment) => {
-                    out.append(&mut segment.bytes);
-                    barriers
-                        .extend(segment.barriers.drain(..).map(|it| Barrier { start: 0, ..it }));
-                }
-                Chunk::Remote { before, reply, .. } => {
-                    out.append(before);
-                    out.append(reply.as_mut().expect("no reply is pending"));
-                }
-                Chunk::Checkpoint | Chunk::Gate(_) => {}
-            }
-        }
-        self.queued_bytes -= out.len();
-        out
-    }
-
-    /// Puts `bytes` in the place of the gate. They wait for the commits of what was taken from behind it.
-    pub(crate) fn open_gate(&mut self, bytes: Vec<u8>) {
-        self.queued_bytes += bytes.len();
-        for chunk in &mut self.queue {
-            if let Chunk::Gate(barriers) = chunk {
-                *chunk =
-                    Chunk::Local(Segment { bytes, gone: 0, barriers: std::mem::take(barriers) });
-                return;
-            }
-        }
-        unreachable!("a gate is closed");
     }
 
     fn push_tail(&mut self) {
@@ -294,7 +249,6 @@ impl Output {
             Chunk::Local(segment) => is_free(segment),
             Chunk::Remote { reply, .. } => reply.is_some(),
             Chunk::Checkpoint => true,
-            Chunk::Gate(_) => false,
         });
         (all && !self.muted && is_free(&self.tail)).then(|| self.take(committed))
     }
@@ -322,7 +276,6 @@ impl Output {
                     append(out, reply);
                 }
                 Chunk::Checkpoint => self.marked = false,
-                Chunk::Gate(_) => return false,
                 Chunk::Local(segment) => {
                     if !segment.release(out, committed) {
                         return false;

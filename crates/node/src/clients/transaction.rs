@@ -15,13 +15,13 @@ use crate::protocol::request::Args;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
 use crate::shards::lending::Release;
 use crate::users::rights::Access;
+use crate::worker::Worker;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
 use crate::worker::execute::Dependencies;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::CROSS_SLOT;
-use crate::worker::{Worker, stored_changes};
 use quorate_base::ShardId;
 use quorate_data::command::{Channels, KeyUse, Keys, flag};
 use quorate_data::{Error, Spec, database};
@@ -166,15 +166,9 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     {
         return byzantine::requests::exec(&space.clone(), worker, conn);
     }
-    stored_changes::defer(worker, conn);
-    execute(worker, conn);
-    stored_changes::proceed(worker, conn);
-}
-
-fn execute(worker: &mut Worker, conn: &mut Conn) {
     let mut shards = ShardList::new();
     let mut some = ShardList::new();
-    for (command, args) in conn.multi.iter().flat_map(|multi| &multi.queued) {
+    for (command, args) in &multi.queued {
         if let Command::Data(spec) = command {
             some.clear();
             shards_in_exec(worker, spec, &args.slices(), &mut some);

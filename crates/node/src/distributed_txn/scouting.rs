@@ -51,7 +51,7 @@ pub(crate) struct SuspendedScript {
 impl Scouting {
     /// Returns `None` unless scouting pays after this many rounds, the last of which ran `commands`.
     pub(crate) fn after(rounds: u32, commands: usize, round_trip_ms: Millis) -> Option<Self> {
-        // The later rounds are for a function whose library has state, which misleads a scout.
+        // The later rounds are for a script that misleads its scout, for example by reading a clock.
         let pays = (FIRST_ROUND..WIDENED_MAX / 2).contains(&rounds);
         let per_step = COMMANDS_PER_STEP + COMMANDS_PER_MS * round_trip_ms as usize;
         let steps_left = STEPS_MIN + commands / per_step;

@@ -41,7 +41,7 @@ use quorate_data::command::{Keys, flag};
 use quorate_data::{Ctx, Error, Spec, database};
 use quorate_resp::{Proto, Reply};
 use quorate_script::header::flag_of;
-use quorate_script::{Limits, Registered, header};
+use quorate_script::{Engine, Limits, Registered, Script, header};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -57,12 +57,19 @@ const SWAP_PENDING: &str = "TRYAGAIN This SWAPDB has not ended yet; ask for its 
 #[derive(Debug, Default)]
 pub(crate) struct Functions {
     pub(crate) known: Known,
-    /// Libraries whose code the engine has run, by name.
-    loaded: BTreeMap<Vec<u8>, Vec<Registered>>,
+    /// The libraries that the engine has compiled, by name.
+    loaded: BTreeMap<Vec<u8>, Loaded>,
     /// Lowercase names of functions that have used undeclared keys.
     wide: BTreeSet<Vec<u8>>,
     /// Cached permissions, by username.
     pub(crate) rights: HashMap<Vec<u8>, Arc<Rights>>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    code: Script,
+    /// The functions with the top-level variables that calls have left behind.
+    instance: Option<Vec<Registered>>,
 }
 
 /// The internal command that changes the definitions stored in a shard.
@@ -153,6 +160,27 @@ pub(crate) fn user_of_call(args: &Args) -> Option<Vec<u8>> {
 }
 
 impl Functions {
+    /// Looks up a function in the instance of its library that `is_kept`, or else in a new one.
+    fn instantiate(
+        &mut self,
+        engine: &mut Engine,
+        (library, function): (&[u8], &[u8]),
+        limits: Limits,
+        is_kept: bool,
+    ) -> Result<Option<Registered>, String> {
+        if !self.loaded.contains_key(library) {
+            let text = &self.known.definitions.libraries.0[library].code;
+            let code = engine.compile_library(&text[header::library(text)?.1..], &limits)?;
+            self.loaded.insert(library.to_vec(), Loaded { code, instance: None });
+        }
+        let (loaded, mut own) = (self.loaded.get_mut(library).expect("it is compiled"), None);
+        let instance = if is_kept { &mut loaded.instance } else { &mut own };
+        if instance.is_none() {
+            *instance = Some(engine.run_library(&loaded.code, limits)?);
+        }
+        Ok(instance.iter().flatten().find(|registered| registered.name == function).cloned())
+    }
+
     pub(super) fn is_wide(&self, name: &[u8]) -> bool {
         !self.wide.is_empty() && self.wide.contains(&name.to_ascii_lowercase())
     }
@@ -299,40 +327,33 @@ impl Worker {
     }
 
     /// Returns a function's callback, loading its library into the engine if needed.
+    ///
+    /// Top-level variables cannot be rolled back, so nothing may remain of them after a run that is
+    /// discarded. Any run on a read set may be, and gets an instance of its own.
     pub(super) fn callback(
         &mut self,
         library: &[u8],
         function: &[u8],
         limits: Limits,
     ) -> Result<Registered, Error> {
-        if !self.functions.loaded.contains_key(library) {
-            let libraries = Arc::clone(&self.functions.known.definitions.libraries);
-            let code = &libraries.0[library].code;
-            let registered = self.run_library(code, limits).map_err(Error::owned)?.1;
-            self.functions.loaded.insert(library.to_vec(), registered);
+        let is_kept = !self.has_read_set();
+        if is_kept && self.unit.begin_function() {
+            self.functions.loaded.values_mut().for_each(|loaded| loaded.instance = None);
         }
-        let mut all = self.functions.loaded[library].iter();
-        let found = all.find(|registered| registered.name == function).cloned();
-        found.ok_or(Error::text("ERR The library does not register this function any more"))
-    }
-
-    /// Runs a library's code. Returns its name and the functions that it registers.
-    fn run_library(
-        &mut self,
-        code: &[u8],
-        limits: Limits,
-    ) -> Result<(Vec<u8>, Vec<Registered>), String> {
-        let (name, start) = header::library(code)?;
         let mut engine = self.scripts.take_engine();
-        let registered = engine.load_library(&code[start..], limits);
+        let found = self.functions.instantiate(&mut engine, (library, function), limits, is_kept);
         self.scripts.put_engine(engine);
-        Ok((name, registered?))
+        let found = found.map_err(Error::owned)?;
+        found.ok_or(Error::text("ERR The library does not register this function any more"))
     }
 
     /// Builds the stored form of a library from its code.
     fn read_library(&mut self, code: &[u8]) -> Result<(Vec<u8>, Library), String> {
         let limits = self.script_limits();
-        let (name, registered) = self.run_library(code, limits)?;
+        let (name, start) = header::library(code)?;
+        let mut engine = self.scripts.take_engine();
+        let registered = engine.load_library(&code[start..], limits);
+        self.scripts.put_engine(engine);
         let function = |registered: Registered| Function {
             name: registered.name,
             description: registered.description,
@@ -342,7 +363,7 @@ impl Worker {
                 .filter_map(|flag| flag_of(flag))
                 .fold(header::Flags::default(), header::Flags::with),
         };
-        let functions = registered.into_iter().map(function).collect();
+        let functions = registered?.into_iter().map(function).collect();
         Ok((name, Library { code: code.to_vec(), functions }))
     }
 

@@ -384,7 +384,10 @@ fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
     match valid(worker, &pairs_of(args)) {
         Ok(values) if values.is_empty() => conn.reply().ok(),
-        Ok(values) => change(worker, conn, values),
+        Ok(values) => match values.iter().find(|(name, _)| conn.in_exec && is_shared(name)) {
+            Some((name, _)) => conn.error(&format!("ERR {name} cannot change in a transaction")),
+            None => change(worker, conn, values),
+        },
         Err(text) => conn.error(&text),
     }
 }
@@ -394,17 +397,6 @@ fn is_shared(name: &str) -> bool {
     [NOTIFY, BY_ADDRESS].contains(&name)
         || CHOICES.iter().any(|it| it.0 == name)
         || limits::Setting::find(name).is_some()
-}
-
-/// Whether this `CONFIG SET` is valid, and would change a persistent setting.
-pub(crate) fn stores_change(worker: &Worker, args: &[&[u8]]) -> bool {
-    let pairs = pairs_of(args);
-    let is_stored = |(name, _): &(String, String)| {
-        is_shared(name)
-            || [MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name) && worker.topology.is_dynamic()
-    };
-    matches!(&pairs[..], [(name, _)] if name == "requirepass")
-        || valid(worker, &pairs).is_ok_and(|values| values.iter().any(is_stored))
 }
 
 fn pairs_of<'a>(args: &[&'a [u8]]) -> Vec<(String, &'a [u8])> {

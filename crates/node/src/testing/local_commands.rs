@@ -1,7 +1,6 @@
 //! Commands about the connection inside `MULTI`, and client-side caches of what scripts read.
 
 use super::Node;
-use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 
 #[test]
@@ -108,62 +107,4 @@ fn a_script_can_be_loaded_and_called_in_one_transaction() {
         cluster.run(1, client, line);
     }
     assert_eq!(cluster.wait(1, client, "EXEC", 6_000), format!("*3|$40|{SHA}|:1|+OK|"));
-}
-
-/// Sends the lines at once, and returns the replies after those to `MULTI` and the queued commands.
-fn exec(cluster: &mut Cluster, client: crate::ConnId, lines: &str) -> String {
-    cluster.nodes[0].feed(client, format!("{}\r\n", lines.replace("; ", "\r\n")).as_bytes());
-    cluster.advance(1_000);
-    cluster.nodes[0].text(client).rsplit("+QUEUED|").next().unwrap().into()
-}
-
-const STORED_CHANGES: [(&str, &str); 6] = [
-    (
-        "MULTI; INCR a; ACL SETUSER shop on >pw +@all ~*; ACL USERS; INCR b; AUTH shop pw; EXEC; ACL WHOAMI",
-        "*5|:1|+OK|*2|$7|default|$4|shop|:1|+OK|$4|shop|",
-    ),
-    (
-        "MULTI; CONFIG SET notify-keyspace-events Kx; CONFIG GET notify-keyspace-events; \
-         ACL SETUSER shop nonsense; EXEC",
-        "*3|+OK|*2|$22|notify-keyspace-events|$2|xK|-ERR Error in ACL SETUSER modifier 'nonsense': Syntax error|",
-    ),
-    ("WATCH a; INCR a; MULTI; ACL DELUSER shop; INCR a; EXEC; ACL WHOAMI", "*-1|$4|shop|"),
-    (
-        "MULTI; FUNCTION LOAD \"#!lua name=l\\nredis.register_function('f', function() return 7 end)\"; \
-         INCR a; EXEC; FCALL f 0",
-        "*2|$1|l|:3|:7|",
-    ),
-    (
-        "MULTI; FUNCTION FLUSH; FCALL f 0; EXEC; FCALL f 0",
-        "-ERR A transaction cannot call a function after changing the libraries, which takes effect only \
-         after its commands on keys|-EXECABORT Transaction discarded because of previous errors.|:7|",
-    ),
-    (
-        "MULTI; ACL DELUSER shop; INCR a; FUNCTION FLUSH; EXEC; PING",
-        "*3|:1|:4|-ERR The connection is closing; this command was not executed|",
-    ),
-];
-
-#[test]
-fn users_functions_and_settings_change_after_the_commands_on_keys() {
-    for workers in [1, 2] {
-        let (mut cluster, mut alone) =
-            (super::layout::cluster_of(3, workers), super::Node::new(workers));
-        let clients = (cluster.nodes[0].client(), alone.client());
-        for (lines, expected) in STORED_CHANGES {
-            assert_eq!(exec(&mut cluster, clients.0, lines), expected);
-            alone.feed(clients.1, format!("{}\r\n", lines.replace("; ", "\r\n")).as_bytes());
-            alone.settle();
-            assert_eq!(alone.text(clients.1).rsplit("+QUEUED|").next(), Some(expected));
-        }
-    }
-}
-
-#[test]
-fn a_message_does_not_enter_the_reply_of_a_transaction_with_such_a_change() {
-    let mut cluster = super::layout::cluster_of(3, 1);
-    let client = cluster.nodes[0].client();
-    exec(&mut cluster, client, "HELLO 3; SUBSCRIBE news");
-    let lines = "MULTI; PUBLISH news 1; ACL SETUSER a; ACL SETUSER b; EXEC";
-    assert_eq!(exec(&mut cluster, client, lines), "*3|:1|+OK|+OK|>3|$7|message|$4|news|$1|1|");
 }

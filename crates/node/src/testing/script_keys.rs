@@ -89,6 +89,29 @@ fn follow(cluster: &mut Cluster, client: ConnId, line: &str) -> (String, u64) {
     (cluster.wait(1, client, line, 60_000), executions(cluster) - before)
 }
 
+#[test]
+fn a_discarded_run_leaves_nothing_in_the_variables_of_its_library() {
+    let (mut cluster, clients) = cluster(1);
+    let mut alone = super::Node::with_shards(2, 4);
+    let here = alone.client();
+    let library = "#!lua name=l\\nlocal cache, ready = {}, false \
+        redis.register_function('sum', function() local sum = 0 \
+          if not ready then redis.call('MSET', 'x', 1, 'y', 1, 'z', 1) ready = true end \
+          for _, key in ipairs({'a', 'b', 'c', 'd', 'e'}) do \
+            cache[key] = cache[key] or redis.call('GET', key) or 0 sum = sum + cache[key] end \
+          return sum end)";
+    for (line, expected) in [
+        ("MSET a 1 b 2 c 3 d 4 e 5", "+OK|"),
+        (&format!("FUNCTION LOAD \"{library}\""), "$1|l|"),
+        ("FCALL sum 0", ":15|"),
+        ("EXISTS x y z", ":3|"),
+        ("FCALL sum 0", ":15|"),
+    ] {
+        assert_eq!(cluster.wait(1, clients[1], line, 5_000), expected, "{line}");
+        alone.check(here, line, expected);
+    }
+}
+
 /// Each key names the next one, which may be in any shard.
 #[test]
 fn a_long_chain_of_keys_takes_few_executions() {

@@ -21,6 +21,10 @@ pub(crate) struct AtomicUnit {
     shards: Vec<ShardId>,
     /// The `PUBLISH` commands that wait for the end.
     messages: Vec<(&'static ServerSpec, Args)>,
+    /// A function has run in it, and may have changed its library's variables.
+    has_function: bool,
+    /// Such a unit was rolled back.
+    has_undone_function: bool,
 }
 
 impl AtomicUnit {
@@ -46,8 +50,15 @@ impl AtomicUnit {
         }
     }
 
+    /// Notes that a function is about to run. Returns whether an earlier one has been rolled back.
+    pub(crate) fn begin_function(&mut self) -> bool {
+        self.has_function = true;
+        std::mem::take(&mut self.has_undone_function)
+    }
+
     /// Closes the unit without effect.
     pub(crate) fn roll_back(&mut self, db: &mut Db) {
+        self.has_undone_function |= std::mem::take(&mut self.has_function);
         self.is_open = false;
         self.shards.drain(..).for_each(|shard| db.shard(shard).roll_back());
         self.messages = Vec::new();
@@ -57,7 +68,7 @@ impl AtomicUnit {
 impl Worker {
     /// Closes the unit, keeps its changes and publishes its messages.
     pub(crate) fn commit_unit(&mut self) {
-        self.unit.is_open = false;
+        (self.unit.is_open, self.unit.has_function) = (false, false);
         self.unit.shards.drain(..).for_each(|shard| self.shards.db.shard(shard).keep());
         self.publish_deferred();
     }

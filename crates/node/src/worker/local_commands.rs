@@ -70,7 +70,7 @@ impl Worker {
 }
 
 /// The replies of an executed transaction of `count` commands; none for an error or a broken `WATCH`.
-pub(super) fn elements(reply: &[u8], count: usize) -> Option<Vec<&[u8]>> {
+fn elements(reply: &[u8], count: usize) -> Option<Vec<&[u8]>> {
     let mut rest = reply.strip_prefix(format!("*{count}\r\n").as_bytes())?;
     (0..count).map(|_| take_value(&mut rest).ok().flatten()).collect()
 }
