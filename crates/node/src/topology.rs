@@ -104,6 +104,11 @@ impl Topology {
         }
     }
 
+    /// Whether some node is known to lack `level`. A peer that has not reported yet may have it.
+    pub(crate) fn has_older(&self, links: &Links, level: u32) -> bool {
+        self.cluster_map().map_or_else(|| links.has_older(level), |map| map.level < level)
+    }
+
     /// Whether leaders order pipelines and coordinate transactions. In a static cluster this must not
     /// depend on which links are up, or a restart of one node would reorder the others' pipelines.
     #[inline]

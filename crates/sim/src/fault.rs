@@ -598,7 +598,7 @@ mod tests {
             assert_eq!(planned, schedule(seed, &shape, 60 * SECOND));
             names.extend(planned.iter().map(|planned| planned.fault.name()));
         }
-        assert_eq!(names.len(), 20, "{names:?}");
+        assert_eq!(names.len(), 22, "{names:?}");
     }
 
     #[test]

@@ -148,6 +148,8 @@ pub(crate) struct Machine {
     pub(crate) free_space: FreeSpace,
     /// Durable state was corrupted and is not yet known to be repaired.
     pub(crate) damaged: bool,
+    /// The tables whose read errors the node may yet report, although they have passed.
+    pub(crate) late_reports: usize,
     /// Since when the node can serve the eventual space locally (`world/promptness.rs`).
     pub(crate) able_since: Option<Micros>,
     /// Until when it was entitled to hold its clients after a start (`world/promptness.rs`).
@@ -189,6 +191,7 @@ impl Machine {
             disk_fault: DiskFault::default(),
             free_space: FreeSpace::default(),
             damaged: false,
+            late_reports: 0,
             able_since: None,
             held_until: 0,
             level: shape.level,
@@ -221,6 +224,7 @@ impl Machine {
             disk_fault: DiskFault::default(),
             free_space: FreeSpace::default(),
             damaged: false,
+            late_reports: 0,
             able_since: None,
             held_until: 0,
             level: self.level,
@@ -270,6 +274,7 @@ impl Machine {
     pub(crate) fn stop(&mut self, end: End) {
         let Some(process) = self.process.take() else { return };
         self.life += 1;
+        self.late_reports = 0;
         self.able_since = None;
         self.tables = process.store.tables().iter().map(SimTable::durable).collect();
         let disk = process.journal.into_disk();

@@ -9,11 +9,24 @@ use quorate_data::table::{
     Checkpoint, Flush, KeyRange, KeyRanges, Table, TableError, TableOp, Visit,
 };
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A removed key remains as a tombstone until the next persist, as in an LSM tree.
 type Pairs = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// While it is on, all reads of a table fail.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outage(Arc<Mutex<bool>>);
+
+impl Outage {
+    pub(crate) fn set(&self, is_on: bool) {
+        *self.0.lock().expect("nobody panics while holding the switch") = is_on;
+    }
+
+    fn is_on(&self) -> bool {
+        *self.0.lock().expect("nobody panics while holding the switch")
+    }
+}
 
 /// The live or durable state of a table.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +36,8 @@ pub(crate) struct Content {
     /// Keys with tombstones; some may have been rewritten since.
     removed: Vec<Vec<u8>>,
     damaged: Arc<KeyRanges>,
-    /// All reads fail while this is set. Shared with snapshots and across restarts.
-    outage: Arc<AtomicBool>,
+    /// Shared with snapshots and across restarts.
+    outage: Outage,
     mark: Checkpoint,
 }
 
@@ -106,11 +119,11 @@ impl Content {
 
     /// Whether a full scan would find corruption.
     pub(crate) fn is_damaged(&self) -> bool {
-        !self.damaged.is_empty() || self.outage.load(Ordering::Relaxed)
+        !self.damaged.is_empty() || self.outage.is_on()
     }
 
     fn errors(&self) -> impl Iterator<Item = TableError> {
-        let outage = self.outage.load(Ordering::Relaxed).then(|| TableError::new("a read failed"));
+        let outage = self.outage.is_on().then(|| TableError::new("a read failed"));
         let rot =
             self.damaged.iter().map(|range| TableError::in_range("a block is damaged", range));
         outage.into_iter().chain(rot)
@@ -242,12 +255,11 @@ impl SimTable {
         state.damage(ranges)
     }
 
-    /// Makes all reads fail until the returned flag is cleared.
-    pub(crate) fn begin_outage(&self) -> Arc<AtomicBool> {
+    /// Returns the switch that makes all reads fail.
+    pub(crate) fn outage(&self) -> Outage {
         let mut state = self.state();
-        state.durable.outage = Arc::clone(&state.live.outage);
-        state.live.outage.store(true, Ordering::Relaxed);
-        Arc::clone(&state.live.outage)
+        state.durable.outage = state.live.outage.clone();
+        state.live.outage.clone()
     }
 
     /// Returns what a scrub would find.

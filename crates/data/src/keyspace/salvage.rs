@@ -4,14 +4,12 @@
 //! an absent key is left out, and one that replaces the key brings it back.
 
 use super::Keyspace;
-use super::effects::{
-    ApplyError, CLEAR, CLOSE, DELETE, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, FORMAT, OPEN, PATCH, PUT,
-    REMOVE, RENAME, ReplayError, SET, has_flag,
-};
+use super::effects::{ApplyError, CLEAR, EXPIRE, FORMAT, OPEN, PATCH, RENAME, ReplayError};
 use super::flush::{
     ELEMENT, EVENTUAL_KEY, METADATA_KEY, RECORD, TIMESTAMPS_PREFIX, decode_record, element_key,
     split_key,
 };
+use super::skipping::read_change;
 use crate::place::place_hash;
 use crate::table::{Flush, KeyRange, Table, TableError};
 use quorate_base::codec::Reader;
@@ -196,40 +194,4 @@ impl Loss {
     pub(crate) fn clear_keys(&mut self) {
         (self.ranges, self.keys) = Default::default();
     }
-}
-
-/// Reads an operation that changes keys. Returns them, and the number of versions that it takes.
-fn read_change<'a>(reader: &mut Reader<'a>) -> Option<([&'a [u8]; 2], u32)> {
-    let (key, versions) = match reader.u8()? {
-        code @ (SET | DELETE) => {
-            let flags = reader.u8()?;
-            reader.take(if has_flag(flags, FLAG_EXPIRES) { 8 } else { 0 })?;
-            if has_flag(flags, FLAG_DEAD) {
-                reader.varint()?;
-            }
-            let key = reader.bytes()?;
-            if code == SET {
-                reader.bytes()?;
-            }
-            (key, 1)
-        }
-        PATCH => ((reader.bytes()?, reader.varint()?, reader.bytes()?).0, 1),
-        EXPIRE => ((reader.bytes()?, reader.u64()?).0, 1),
-        RENAME => return Some(([reader.bytes()?, reader.bytes()?], 1)),
-        OPEN => {
-            let key = reader.take(2).and_then(|_| reader.bytes())?;
-            loop {
-                match reader.u8()? {
-                    PUT => _ = (reader.bytes()?, reader.bytes()?),
-                    REMOVE => _ = reader.bytes()?,
-                    CLOSE => break,
-                    _ => return None,
-                }
-            }
-            let (is_doomed, ..) = (reader.u8()? != 0, reader.u8()?, reader.bytes()?);
-            (key, 1 + u32::from(is_doomed))
-        }
-        _ => return None,
-    };
-    Some(([key, key], versions))
 }

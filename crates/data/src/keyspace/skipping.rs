@@ -105,7 +105,7 @@ fn ranges_of(place: u64) -> [KeyRange; 2] {
 }
 
 /// Reads an operation that changes keys. Returns them, and the number of versions that it takes.
-fn read_change<'a>(reader: &mut Reader<'a>) -> Option<([&'a [u8]; 2], u32)> {
+pub(super) fn read_change<'a>(reader: &mut Reader<'a>) -> Option<([&'a [u8]; 2], u32)> {
     let (key, versions) = match reader.u8()? {
         code @ (SET | DELETE) => {
             let flags = reader.u8()?;

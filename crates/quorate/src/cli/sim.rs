@@ -20,7 +20,7 @@ const SIM_HELP: &str = "\
 Faults: crash (killed processes, power loss), pause (like SIGSTOP), partition (full, partial, \
 one-way, flapping), network (lost, duplicated, reordered, corrupt or delayed packets), clock \
 (jumps, drift), loop (slow event loops), disk (stalls, slow syncs, full, failing), rot (bit \
-flips on a minority of nodes), sleep (suspended machines and clocks), targeted (sequences aimed \
+flips, read errors), sleep (suspended machines and clocks), targeted (sequences aimed \
 at the protocols' weak points), partial (nodes connected only through one node). Each seed picks \
 some of the allowed faults; `--faults none` disables them all.
 

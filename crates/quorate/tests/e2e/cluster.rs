@@ -549,6 +549,36 @@ fn tables_that_cannot_be_read_are_repaired_from_the_others() {
     drop(repair(rot, &[]));
 }
 
+#[test]
+#[ignore = "long"]
+fn replicas_with_bad_blocks_in_different_places_repair_each_other() {
+    let _turn = alone();
+    let mut cluster = Cluster::start(&["--workers", "1", "--shards", "2"]);
+    let value = |n: usize| format!("<{n}>{}", "-".repeat(5_000));
+    let mut client = cluster.client(0);
+    (0..200).for_each(|n| assert_eq!(client.line(&format!("SET k{n} {}", value(n))).text(), "OK"));
+    (0..NODES).for_each(|at| cluster.wait_until_whole(at));
+    (0..NODES).for_each(|at| cluster.terminate(at));
+    for at in 0..NODES {
+        let (tables, text) = (generations(&cluster, at), format!("<{}>", 50 * at));
+        let files = tables.iter().flat_map(|it| std::fs::read_dir(it.join("tables")).unwrap());
+        let found = files.map(|file| file.unwrap().path()).find_map(|path| {
+            let bytes = std::fs::read(&path).unwrap();
+            Some((bytes.windows(text.len()).position(|it| it == text.as_bytes())?, path))
+        });
+        let (offset, path) = found.expect("a table has the value");
+        flip_byte(&path, offset as u64);
+    }
+    (0..NODES).for_each(|at| cluster.restart(at));
+    for at in 0..NODES {
+        eventually("a repair", || cluster.log(at).contains("is readable again").then_some(()));
+        assert!(!cluster.log(at).contains("installed a snapshot"));
+    }
+    cluster.settle();
+    let mut client = cluster.client(0);
+    (0..200).for_each(|n| assert_eq!(client.line(&format!("GET k{n}")).text(), value(n)));
+}
+
 /// The directories of a stopped node's tables.
 fn generations(cluster: &Cluster, at: usize) -> Vec<PathBuf> {
     let list = |path: PathBuf| {

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
-const NOT_RUN: [(&str, &str, &str); 20] = [
+const NOT_RUN: [(&str, &str, &str); 21] = [
     ("README.md", "Demo", "runs until it is stopped; demo.rs does the same"),
     ("docs/demo.md", "The demo", "the same"),
     ("docs/demo.md", "Scripting", "the same"),
@@ -34,6 +34,7 @@ const NOT_RUN: [(&str, &str, &str); 20] = [
     ("docs/byzantine.md", "Receipts", "byzantine.rs runs them"),
     ("docs/byzantine.md", "Export", "byzantine.rs runs them"),
     ("docs/byzantine.md", "Resume a stopped space", "byzantine/recovery.rs runs them"),
+    ("docs/recovery.md", "Check and salvage a directory", "check.rs runs them"),
     ("docs/lab.md", "The lab", "lab.rs runs them"),
     ("docs/residency-ledger.md", "Residency reports", "residency_ledger.rs runs them"),
     ("docs/residency-ledger.md", "Format", "needs a report; quorate-ledger's tests pin the hashes"),

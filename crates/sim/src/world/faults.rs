@@ -5,10 +5,9 @@ use crate::fault::{Fault, Noise};
 use crate::journal::FreeSpace;
 use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::table::Outage;
 use crate::trace::NoteKind;
 use quorate_node::cluster::elections::name_of;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// By this time into a star partition, earlier requests are answered and Paxos has elected a
 /// leader.
@@ -51,7 +50,7 @@ pub(crate) enum Ending {
     DiskFull {
         node: usize,
     },
-    ReadErrors(Vec<Arc<AtomicBool>>),
+    ReadErrors(Vec<Outage>),
 }
 
 impl World {
@@ -266,7 +265,7 @@ impl World {
             Ending::SlowLink { a, b, extra_us } => self.net.slow(a, b, -extra_us),
             Ending::ClockStep { node, by_us } => self.machines[node].clock.jump(now, -by_us),
             Ending::ReadErrors(outages) => {
-                outages.iter().for_each(|outage| outage.store(false, Ordering::Relaxed));
+                outages.iter().for_each(|outage| outage.set(false));
             }
             Ending::DiskFull { node } => {
                 self.machines[node].set_free_space(FreeSpace::Everything);

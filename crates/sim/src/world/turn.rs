@@ -178,7 +178,9 @@ impl World {
                 self.ask_store(node, store::Request::Write(flush));
             }
             Effect::Damage(what) => {
-                if !machine.damaged {
+                let is_late = machine.late_reports > 0;
+                machine.late_reports -= usize::from(is_late);
+                if !machine.damaged && !is_late {
                     self.violate(format!(
                         "node {} reports corruption on healthy disks: {what}",
                         node + 1

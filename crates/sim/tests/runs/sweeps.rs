@@ -501,6 +501,22 @@ fn concurrent_pipelines_are_those_of_one_sequential_server() {
 
 #[test]
 #[ignore = "long"]
+fn replicas_that_are_all_damaged_repair_each_other() {
+    let kinds = vec![Kind::Rot];
+    let options = Options { nodes: Some(3), kinds, faults_us: 6 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..8 {
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    for path in [RarePath::ReadErrorPassed, RarePath::RangeRepaired, RarePath::ReplaySkipped] {
+        assert!(stats.reached.count(path) > 0, "not reached: {}", path.name());
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn undoing_a_blocked_move_loses_no_write() {
     let options = Options { load: Some("undos"), faults_us: 15 * SECOND, ..Options::default() };
     let mut stats = Stats::default();

@@ -102,8 +102,11 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             enter(worker, shard, Step::Rewriting);
             advance(worker, shard);
         }
-        Some(Source::Peer(_)) if !worker.topology.all_know(&worker.links, REPAIR_LEVEL) => {
+        Some(Source::Peer(_)) if worker.topology.has_older(&worker.links, REPAIR_LEVEL) => {
             worker.abandon_table(shard, "its table stays unreadable");
+        }
+        Some(Source::Peer(_)) if !worker.topology.all_know(&worker.links, REPAIR_LEVEL) => {
+            fail(worker, shard);
         }
         Some(Source::Peer(peer)) if worker.shards.kind(shard) == SpaceKind::Eventual => {
             ask(worker, shard, peer);
