@@ -423,7 +423,8 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
         kinds.into_iter().partition(|kind| *kind == Kind::Sleep);
     let mut planned = draw_all(&mut part(seed, 2), &others, shape, end);
     planned.extend(draw_all(&mut part(seed, 19), &sleep, shape, end));
-    if others.contains(&Kind::Rot) {
+    let rots_eventual = shape.eventual_load().is_some() && shape.kinds.contains(&Kind::Rot);
+    if others.contains(&Kind::Rot) || rots_eventual {
         planned.extend(draw_wide_damage(&mut part(seed, 610), shape, end));
     }
     if is_targeted {

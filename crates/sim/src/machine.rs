@@ -448,7 +448,7 @@ impl Machine {
         let plan = plan(&mut contents)?;
         let (mut journal, recovered) = if let Some(rot) = contents.damage() {
             found.push(format!("the journal was set aside: {rot}"));
-            let mut successor = contents.successor(MemoryDisk::default(), options.clone())?;
+            let mut successor = contents.successor(MemoryDisk::default(), options)?;
             plan.write(&mut successor)?;
             disk.replace_segments(successor.into_disk());
             Journal::open(disk, options)?
@@ -472,7 +472,7 @@ fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
     const TRIES: usize = 20;
     let mut prng = Prng::new(seed);
     let frames = |disk: &MemoryDisk| {
-        Journal::open(disk.clone(), options.clone()).map(|(_, found)| found.report.frames)
+        Journal::open(disk.clone(), *options).map(|(_, found)| found.report.frames)
     };
     let Ok(all) = frames(disk) else { return false };
     let numbers = disk.numbers();

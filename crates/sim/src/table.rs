@@ -153,7 +153,7 @@ struct State {
 }
 
 impl State {
-    fn damage(&mut self, ranges: Vec<KeyRange>) -> bool {
+    fn damage(&mut self, ranges: &[KeyRange]) -> bool {
         for content in [&mut self.live, &mut self.durable] {
             Arc::make_mut(&mut content.damaged).extend(ranges.iter().cloned());
         }
@@ -239,7 +239,7 @@ impl SimTable {
     pub(crate) fn damage(&self, nth: u64, spreads: bool) -> bool {
         let mut state = self.state();
         let range = state.live.range_at(nth, spreads);
-        state.damage(range.into_iter().collect())
+        state.damage(range.as_slice())
     }
 
     /// Corrupts the pairs of each place, and each record of the shard, that `is_hit` accepts. Returns
@@ -251,8 +251,9 @@ impl SimTable {
             let key = key.strip_prefix(&[0x91]).unwrap_or(key);
             is_hit(&key[..key.len().min(8)])
         };
-        let ranges = state.live.pairs.keys().filter(is_hit).map(|key| KeyRange::of(key)).collect();
-        state.damage(ranges)
+        let hit = state.live.pairs.keys().filter(is_hit);
+        let ranges = Vec::from_iter(hit.map(|key| KeyRange::of(key)));
+        state.damage(&ranges)
     }
 
     /// Returns the switch that makes all reads fail.

@@ -135,9 +135,9 @@ mod tests {
             }
             let adds = prng.below(2) == 0;
             if adds {
-                set.add(range)
+                set.add(range);
             } else {
-                set.remove(&range)
+                set.remove(&range);
             }
             model[keys].fill(adds);
             assert!((0..24).all(|key| set.contains(&[key]) == model[usize::from(key)]));

@@ -8,6 +8,8 @@ use quorate_node::{Durability, testing::Node};
 use quorate_storage::journal::{BLOCK_BYTES, Expected, MemoryDisk, Options, RootDetail};
 use std::cell::RefCell;
 
+type Defects = Vec<(ShardId, Defect)>;
+
 /// Empty tables, and which of them were dropped.
 #[derive(Default)]
 struct Empty(RefCell<Vec<ShardId>>);
@@ -71,7 +73,7 @@ fn start(
     disk: &mut MemoryDisk,
     tables: &Empty,
     unreadable: &[ShardId],
-) -> Result<(Vec<(ShardId, Defect)>, Vec<Index>), StartError> {
+) -> Result<(Defects, Vec<Index>), StartError> {
     let mut start = Start::new(config, 1);
     let mut contents = Contents::read(disk, Expected::Root)?;
     let plan = start.plan(&mut contents, tables, &unreadable.iter().copied().collect())?;

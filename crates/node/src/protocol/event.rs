@@ -448,7 +448,7 @@ pub(crate) enum ReadTask {
 }
 
 /// A read of key ranges for a repair.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct PatchRead {
     pub(crate) shard: ShardId,
     /// The damaged replica, unless it is this one.

@@ -175,7 +175,7 @@ fn write_table(
         match &result {
             Err(StoreError::Full { .. }) => drop(inputs.send(Input::Impaired(FULL.into()))),
             Err(StoreError::Unreadable(error)) => {
-                tracing::warn!("a flush waits for the disk: {error}")
+                tracing::warn!("a flush waits for the disk: {error}");
             }
             _ => return result,
         }

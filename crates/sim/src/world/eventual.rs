@@ -134,6 +134,11 @@ impl World {
 
     /// Whether every shard can survive the loss of one disk. A run loses at most one.
     pub(super) fn may_lose_disk(&self) -> bool {
+        !self.witness.has_lost_disk && self.is_replicated()
+    }
+
+    /// Whether every shard can spare a replica.
+    pub(super) fn is_replicated(&self) -> bool {
         let Some(map) = self.newest_map() else { return false };
         let has_spare = |shard: ShardId| match map.copies.get(&shard) {
             Some(copies) => copies.nodes(EventualState::Serving).count() > 1,
@@ -144,7 +149,7 @@ impl World {
                 self.holders(shard).len() >= 3 && views.all(|view| view.voters.len() >= 3)
             }
         };
-        !self.witness.has_lost_disk && map.shards_in_use().into_iter().all(has_spare)
+        map.shards_in_use().into_iter().all(has_spare)
     }
 
     /// Destroys a node, if every shard can survive that.

@@ -7,6 +7,7 @@ use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::table::Outage;
 use crate::trace::NoteKind;
+use quorate_node::cluster::LEVEL;
 use quorate_node::cluster::elections::name_of;
 
 /// By this time into a star partition, earlier requests are answered and Paxos has elected a
@@ -103,7 +104,8 @@ impl World {
             Fault::RotStore { node, .. } => runs(*node) && may_damage(*node),
             Fault::RotEverywhere { .. } | Fault::ReadErrors { .. } => {
                 self.machines.iter().all(|machine| !machine.damaged)
-                    && (self.operator.is_none() || self.may_lose_disk())
+                    && self.shape.level == LEVEL
+                    && (self.operator.is_none() || self.is_replicated())
             }
             _ => true,
         }

@@ -130,7 +130,7 @@ const RESERVE_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 const ZEROS_BYTES: usize = 1024 * 1024;
 
 /// A journal's configuration.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The length of a segment, in bytes; a multiple of [`BLOCK_BYTES`]. A frame that is
     /// larger gets a larger segment of its own.

@@ -116,7 +116,8 @@ pub(super) fn read<D: Disk>(
         }
         _ => false,
     };
-    if !is_end_intact && !(is_closed && root.is_some_and(|root| root.summary.is_some())) {
+    let has_summary = is_closed && root.is_some_and(|root| root.summary.is_some());
+    if !is_end_intact && !has_summary {
         salvage.on_hole();
     }
     Ok(salvage)

@@ -252,7 +252,7 @@ impl View {
         let mut sources: Vec<Source<'a>> = Vec::new();
         match query.order {
             Order::Ascending => {
-                sources.push(Box::new(self.recent.range(from, to).cloned().map(Ok)))
+                sources.push(Box::new(self.recent.range(from, to).cloned().map(Ok)));
             }
             Order::Descending => {
                 for run in self.recent.ranges(from, to) {

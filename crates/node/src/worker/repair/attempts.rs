@@ -65,7 +65,7 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
         }
         Step::Replaying(peer, index) if memory == index => fetch(worker, shard, peer, index),
         Step::Rewriting if !is_flushing && !worker.shards.has_changes(shard) => {
-            rewrite(worker, shard)
+            rewrite(worker, shard);
         }
         Step::Patching(..) if !is_flushing => flush(worker, shard),
         _ => {}

@@ -127,7 +127,7 @@ fn an_obsolete_frame_costs_no_unreplicated_write() {
     wait_for(&nodes[0], "space show e", "settled");
     wait_until_healthy(&nodes[2]);
     let set = |node: &Node, key| {
-        eventually(key, || (node.client().call(&["SET", key, "1"]).text() == "OK").then_some(()))
+        eventually(key, || (node.client().call(&["SET", key, "1"]).text() == "OK").then_some(()));
     };
     set(&nodes[2], "e:shared");
     nodes[..2].iter_mut().for_each(|node| drop(node.terminate()));

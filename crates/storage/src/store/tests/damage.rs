@@ -64,9 +64,9 @@ fn check_around_damage(table: &dyn Table, model: &Model) -> (Vec<KeyRange>, usiz
             let (text, range) = (error.to_string(), error.range().clone());
             assert!(!text.contains('/') && !text.contains("Checksum"), "{text}");
             if is_back {
-                rest.to = range.from.clone()
+                rest.to = range.from.clone();
             } else {
-                rest.from = range.to.clone()
+                rest.from = range.to.clone();
             }
             ranges.push(range);
         }
@@ -178,7 +178,7 @@ fn a_stale_block_is_neither_read_nor_compacted() {
         match way {
             "lost sums" => fs::remove_file(files::sums_path(&tree, 3)).unwrap(),
             "stale sums" => {
-                fs::rename(files::sums_path(&tree, 2), files::sums_path(&tree, 3)).unwrap()
+                fs::rename(files::sums_path(&tree, 2), files::sums_path(&tree, 3)).unwrap();
             }
             _ => {}
         }
