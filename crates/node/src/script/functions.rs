@@ -160,6 +160,11 @@ pub(crate) fn user_of_call(args: &Args) -> Option<Vec<u8>> {
 }
 
 impl Functions {
+    /// Resets the top-level variables of all libraries, which cannot be rolled back.
+    pub(crate) fn reset_variables(&mut self) {
+        self.loaded.values_mut().for_each(|loaded| loaded.instance = None);
+    }
+
     /// Looks up a function in the instance of its library that `is_kept`, or else in a new one.
     fn instantiate(
         &mut self,
@@ -327,9 +332,7 @@ impl Worker {
     }
 
     /// Returns a function's callback, loading its library into the engine if needed.
-    ///
-    /// Top-level variables cannot be rolled back, so nothing may remain of them after a run that is
-    /// discarded. Any run on a read set may be, and gets an instance of its own.
+    /// Any run on a read set may be discarded, and gets top-level variables of its own.
     pub(super) fn callback(
         &mut self,
         library: &[u8],
@@ -337,9 +340,6 @@ impl Worker {
         limits: Limits,
     ) -> Result<Registered, Error> {
         let is_kept = !self.has_read_set();
-        if is_kept && self.unit.begin_function() {
-            self.functions.loaded.values_mut().for_each(|loaded| loaded.instance = None);
-        }
         let mut engine = self.scripts.take_engine();
         let found = self.functions.instantiate(&mut engine, (library, function), limits, is_kept);
         self.scripts.put_engine(engine);

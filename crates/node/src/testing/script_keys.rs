@@ -92,7 +92,7 @@ fn follow(cluster: &mut Cluster, client: ConnId, line: &str) -> (String, u64) {
 #[test]
 fn a_discarded_run_leaves_nothing_in_the_variables_of_its_library() {
     let (mut cluster, clients) = cluster(1);
-    let mut alone = super::Node::with_shards(2, 4);
+    let mut alone = Node::with_shards(2, 4);
     let here = alone.client();
     let library = "#!lua name=l\\nlocal cache, ready = {}, false \
         redis.register_function('sum', function() local sum = 0 \
@@ -110,6 +110,47 @@ fn a_discarded_run_leaves_nothing_in_the_variables_of_its_library() {
         assert_eq!(cluster.wait(1, clients[1], line, 5_000), expected, "{line}");
         alone.check(here, line, expected);
     }
+}
+
+#[test]
+fn a_discarded_run_leaves_no_setting_of_cjson() {
+    let (mut cluster, clients) = cluster(1);
+    let mut alone = Node::with_shards(2, 4);
+    let here = alone.client();
+    let line = "EVAL \"local exact = cjson.encode(1234.5) cjson.encode_number_precision(2) \
+        redis.call('MGET', redis.call('GET', 'a'), 'c', 'd', 'e') local _ = redis.call('GET', 'b') .. '' \
+        cjson.encode_number_precision(14) return exact\" 0";
+    for (line, expected) in [("MSET a b b c", "+OK|"), (line, "$6|1234.5|")] {
+        assert_eq!(cluster.wait(1, clients[1], line, 5_000), expected);
+        alone.check(here, line, expected);
+    }
+}
+
+#[test]
+fn a_function_forgets_a_write_that_a_change_of_leader_has_lost() {
+    let mut cluster = Cluster::new(3, 1, 1);
+    cluster.elect();
+    let old = cluster.leader(0).unwrap();
+    let client = cluster.nodes[old].client();
+    let library = "#!lua name=l\\nlocal id redis.register_function('id', function(keys) \
+        id = id or redis.call('INCR', keys[1]) return id end)";
+    assert_eq!(cluster.wait(old, client, &format!("FUNCTION LOAD \"{library}\""), 5_000), "$1|l|");
+    cluster.nodes[old].feed(client, b"FCALL id 1 ids\r\n");
+    cluster.nodes[old].message_batches.clear();
+    cluster.isolate(old, true);
+    cluster.nodes[old].disconnect(client);
+    let other = cluster.nodes[(old + 1) % 3].client();
+    assert_eq!(cluster.wait((old + 1) % 3, other, "SET ids 10", 5_000), "+OK|");
+    cluster.isolate(old, false);
+    cluster.advance(1_000);
+    let new = cluster.leader(0).unwrap();
+    let worker = &mut cluster.nodes[new].workers[0];
+    worker.shards[0].log.transfer(old as u64 + 1);
+    worker.drain(0);
+    cluster.nodes[new].turn(0, Vec::new());
+    cluster.advance(100);
+    assert_eq!(cluster.leader(0), Some(old));
+    assert_eq!(cluster.wait((old + 1) % 3, other, "FCALL id 1 ids", 5_000), ":11|");
 }
 
 /// Each key names the next one, which may be in any shard.

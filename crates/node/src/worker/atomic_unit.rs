@@ -21,10 +21,20 @@ pub(crate) struct AtomicUnit {
     shards: Vec<ShardId>,
     /// The `PUBLISH` commands that wait for the end.
     messages: Vec<(&'static ServerSpec, Args)>,
-    /// A function has run in it, and may have changed its library's variables.
-    has_function: bool,
-    /// Such a unit was rolled back.
-    has_undone_function: bool,
+    /// The Lua code that has run in it.
+    lua: LuaRuns,
+    /// That of the units that were rolled back since Lua code last ran.
+    undone: LuaRuns,
+}
+
+/// The kinds of Lua code that have run, and may have left state in the engine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LuaRuns {
+    #[default]
+    None,
+    Scripts,
+    /// Possibly scripts too.
+    Functions,
 }
 
 impl AtomicUnit {
@@ -50,15 +60,22 @@ impl AtomicUnit {
         }
     }
 
-    /// Notes that a function is about to run. Returns whether an earlier one has been rolled back.
-    pub(crate) fn begin_function(&mut self) -> bool {
-        self.has_function = true;
-        std::mem::take(&mut self.has_undone_function)
+    /// Notes that Lua code is about to run. Returns whether it is the unit's first, and what has been
+    /// rolled back since the last.
+    pub(crate) fn begin_lua(&mut self, runs: LuaRuns) -> (bool, LuaRuns) {
+        let is_first = self.lua == LuaRuns::None;
+        self.lua = self.lua.max(runs);
+        (is_first, std::mem::take(&mut self.undone))
+    }
+
+    /// Notes that Lua code is undone in another way than by a rollback of its unit.
+    pub(crate) fn undo_lua(&mut self, runs: LuaRuns) {
+        self.undone = self.undone.max(runs);
     }
 
     /// Closes the unit without effect.
     pub(crate) fn roll_back(&mut self, db: &mut Db) {
-        self.has_undone_function |= std::mem::take(&mut self.has_function);
+        self.undone = self.undone.max(std::mem::take(&mut self.lua));
         self.is_open = false;
         self.shards.drain(..).for_each(|shard| db.shard(shard).roll_back());
         self.messages = Vec::new();
@@ -68,7 +85,7 @@ impl AtomicUnit {
 impl Worker {
     /// Closes the unit, keeps its changes and publishes its messages.
     pub(crate) fn commit_unit(&mut self) {
-        (self.unit.is_open, self.unit.has_function) = (false, false);
+        (self.unit.is_open, self.unit.lua) = (false, LuaRuns::None);
         self.unit.shards.drain(..).for_each(|shard| self.shards.db.shard(shard).keep());
         self.publish_deferred();
     }

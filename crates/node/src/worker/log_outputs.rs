@@ -488,6 +488,8 @@ impl Worker {
 
     /// Drops all pending requests. Their gateways retry at the next leader.
     pub(crate) fn stop_serving(&mut self, shard: ShardId) {
+        // A function may have kept something of a write that is now lost.
+        self.functions.reset_variables();
         self.migrator().stop_migrating(shard);
         coordinator::stop(self, shard);
         for job in self.jobs.jobs_asked(shard, |_| true) {
