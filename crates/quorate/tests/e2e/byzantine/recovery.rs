@@ -27,8 +27,10 @@ fn released_ledger() -> Ledger {
     it
 }
 
+/// Upgrades a node so that it can be rolled back.
 fn upgrade(node: &mut Node) {
     node.kill();
+    node.launch.args.extend(["--level".into(), "16".into()]);
     node.launch.program = Launch::new(&node.launch.data, &[]).program;
     node.start_again();
 }
