@@ -202,7 +202,7 @@ rare_paths! {
     RangeRepaired, "key range repaired from a peer",
         "A replica replaced an unreadable key range with another's.";
     RangeRewritten, "key range repaired from memory",
-        "A replica wrote an unreadable key range anew.";
+        "A replica rewrote an unreadable key range.";
     ReplayBlocked, "replay stopped by damage",
         "A log entry needed data that could not be read.";
     ReplaySkipped, "replay skipped unreadable keys",

@@ -14,7 +14,7 @@ impl Keyspace {
         self.resident && self.eventual.is_none() && self.skipped().is_empty()
     }
 
-    /// Like [`Keyspace::begin_flush`], but the flush also writes `ranges` anew.
+    /// Like [`Keyspace::begin_flush`], but the flush also rewrites `ranges`.
     pub fn begin_rewriting_flush(&mut self, applied: Index, term: Term, ranges: &KeyRanges) {
         assert!(self.can_rewrite(), "shard {} is not in memory", self.shard);
         let ranges = KeyRanges::from_iter(ranges.iter().map(whole_places));

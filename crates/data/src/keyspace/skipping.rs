@@ -2,7 +2,7 @@
 //!
 //! An operation whose key cannot be read is skipped, and so is every later one on that key. Memory and
 //! table are then wrong in the *skipped ranges* and right everywhere else, so only a flush with a
-//! [`Patch`] of those ranges may follow, after which the keyspace must be opened anew.
+//! [`Patch`] of those ranges may follow, after which the keyspace must be reopened.
 
 use super::Keyspace;
 use super::effects::{

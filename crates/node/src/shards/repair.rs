@@ -137,7 +137,7 @@ impl Repair {
         self.until <= now
     }
 
-    /// Whether the peers may have what is unreadable: they have not all just been asked in vain.
+    /// Whether the peers may have what is unreadable: the last cycle that asked them did not just fail.
     pub(crate) fn has_hope(&self, now: Millis) -> bool {
         self.peers_at <= now
     }

@@ -174,7 +174,7 @@ fn a_key_that_no_replica_can_read_gets_an_error_while_the_others_are_served() {
 }
 
 #[test]
-fn what_is_in_memory_is_written_anew_without_a_peer_or_a_new_leader() {
+fn what_is_in_memory_is_rewritten_without_a_peer_or_a_new_leader() {
     let mut cluster = stored(1 << 30);
     let before = cluster.nodes[0].tables[0].pairs();
     let elections = reached(&cluster, RarePath::LeadershipGained);
