@@ -114,12 +114,10 @@ impl RaftLog {
         for mut message in std::mem::take(&mut self.raft.msgs) {
             self.mark_answer(&mut message);
             self.mark_request(&mut message);
+            self.shorten_repeated_probe(&mut message);
             let Some(mut bytes) = wire::encode(&message, self.floor, self.raft.store()) else {
                 continue;
             };
-            if self.repeats_long_probe(&message, bytes.len()) {
-                continue;
-            }
             if message.get_msg_type() == MessageType::MsgHeartbeat {
                 self.sleep.announced_floor = self.floor;
             }

@@ -12,7 +12,7 @@ use crate::Proximity;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
 use raft::ProgressState;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -54,8 +54,8 @@ pub(super) struct Pace {
     /// Whether some voter is far away.
     pub(super) is_far: bool,
     pub(super) preferred: Vec<NodeId>,
-    /// For each follower, the position of the last long probe and when it may be repeated.
-    long_probes: BTreeMap<NodeId, (Index, Millis)>,
+    /// For each follower, the position of the long probe that may still be queued.
+    long_probes: BTreeMap<NodeId, Index>,
     /// The members that are far away, learners included.
     far_members: Vec<NodeId>,
     /// The followers that are limited to [`FAR_INFLIGHT_MAX`] appends.
@@ -151,25 +151,30 @@ impl RaftLog {
         self.pace.throttled = lagging;
     }
 
-    /// Whether this append of `bytes` repeats a long probe that is probably still queued. On a narrow link
-    /// the copies would arrive faster than they drain.
-    pub(super) fn repeats_long_probe(&mut self, append: &Message, bytes: usize) -> bool {
+    /// Removes the entries from a probe that repeats a long one. On a narrow link the copies would arrive
+    /// faster than they drain.
+    pub(super) fn shorten_repeated_probe(&mut self, append: &mut Message) {
         let is_probed = |peer: &raft::Progress| peer.state == ProgressState::Probe;
-        if bytes <= LONG_PROBE_BYTES
+        if append.get_msg_type() != MessageType::MsgAppend
             || !self.pace.far_members.contains(&append.to)
             || !self.raft.prs().get(append.to).is_some_and(is_probed)
         {
-            return false;
+            return;
         }
-        let now = self.now.mono;
-        self.pace.long_probes.retain(|_, (_, until)| now < *until);
-        let last = self.pace.long_probes.get(&append.to);
-        let repeats = last.is_some_and(|(index, _)| *index == append.index);
-        if !repeats {
-            let until = now + ELECTION_MS_MAX;
-            self.pace.long_probes.insert(append.to, (append.index, until));
+        let slots = append.entries.iter().filter_map(|entry| self.raft.store().get(entry.index));
+        if slots.map(|slot| slot.payload.len()).sum::<usize>() > LONG_PROBE_BYTES
+            && self.pace.long_probes.insert(append.to, append.index) == Some(append.index)
+        {
+            append.entries.clear();
         }
-        repeats
+    }
+
+    /// Allows another long probe once the last, or a later one without entries, is answered. Links keep
+    /// the order, so it is no longer queued, although the follower may have ignored it.
+    pub(super) fn note_probe_answered(&mut self, reply: &Message) {
+        if !reply.reject || self.pace.long_probes.get(&reply.from) == Some(&reply.index) {
+            self.pace.long_probes.remove(&reply.from);
+        }
     }
 
     /// Allows all probes again, because earlier ones may be lost.

@@ -343,7 +343,7 @@ fn difference(shard: u32, there: &Held, here: &Held) -> Option<String> {
     for (a, b) in [(there, here), (here, there)] {
         let other = a.dump.entries.iter().find(|entry| !b.dump.entries.contains(entry));
         if let Some(entry) = other {
-            what += &format!("; only on node {}: {entry:?}", a.node);
+            what += &format!("; only on node {}: {:.400}", a.node, format!("{entry:?}"));
         }
     }
     Some(what)

@@ -804,3 +804,13 @@ fn a_pipeline_continues_after_its_loan_has_yielded_a_shard() {
     let options = Options { load, faults_us, ..Options::default() };
     assert_sound(&run_seed(249_362_394_582, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_far_follower_catches_up_at_once_after_a_snapshot() {
+    let kinds = vec![Kind::Rot, Kind::Crash, Kind::Partition, Kind::Disk];
+    assert_sound(&run_seed(
+        720_059,
+        &Options { kinds, faults_us: 8 * SECOND, ..Options::default() },
+    ));
+}

@@ -149,6 +149,37 @@ fn a_far_follower_is_sent_a_bounded_number_of_bytes_ahead() {
 }
 
 #[test]
+fn a_long_probe_is_repeated_once_the_follower_has_answered_what_came_after_it() {
+    let mut logs = [1, 2, 3].map(|id| voter(id, Restored::default()));
+    (0..1_000).step_by(10).for_each(|now| settle(now, &mut logs));
+    let leader = logs.iter().position(RaftLog::is_leader).unwrap();
+    let far = (leader + 1) % 3;
+    set_round_trip(&mut logs[leader], 20);
+    logs[leader].link_reset(far as u64 + 1);
+    let index = logs[leader].propose(vec![1; 100_000]).unwrap();
+    let mut long_probes = 0;
+    for now in (1_000..1_500).step_by(10) {
+        for from in 0..3 {
+            logs[from].tick(clocks(now));
+            let out = take(&mut logs[from]);
+            logs[from].persisted(out.seq);
+            for (to, bytes) in out.send_now.into_iter().chain(out.send_durable) {
+                let (from, at) = (from as u64 + 1, to as usize - 1);
+                let kind = wire::decode(from, to, &bytes).map(|it| it.message.get_msg_type());
+                if at == far && kind == Some(raft::eraftpb::MessageType::MsgAppend) {
+                    long_probes += usize::from(bytes.len() > 100_000);
+                } else {
+                    logs[at].step(clocks(now), from, &bytes);
+                }
+            }
+        }
+    }
+    assert_eq!(long_probes, 1);
+    (1_500..1_800).step_by(10).for_each(|now| settle(now, &mut logs));
+    assert_eq!(logs[far].last_index(), index);
+}
+
+#[test]
 fn preferred_voters_are_first_in_line() {
     let conf = Conf::of_voters(&[1, 2, 3, 4, 5]);
     for shard in 0..4 {
