@@ -22,6 +22,7 @@ use crate::protocol::replies;
 use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::redis_sync::RedisSync;
 use crate::residency::admission::RuleCheck;
+use crate::script::instances::ExecutionId;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
@@ -123,6 +124,8 @@ pub(crate) struct Transaction {
     pub(crate) stage: Stage,
     /// The result of executing on the read set.
     pub(crate) outcome: Option<Outcome>,
+    /// The execution that has taken effect.
+    committed: Option<ExecutionId>,
     /// Its entry in [`Transactions::due`].
     pub(crate) due: Option<Millis>,
 }
@@ -332,7 +335,7 @@ impl Transaction {
                 Some(&MOVED) => Next::Abort(AbortReason::Moved),
                 Some(&REFUSED) => Next::Abort(AbortReason::Answer(reply[1..].to_vec())),
                 Some(b'-') => Next::Answer(reply),
-                _ => match self.outcome.take().and_then(|outcome| outcome.again) {
+                _ => match self.take_committed().and_then(|outcome| outcome.again) {
                     Some(again) => {
                         self.begin_to_wait(again);
                         Next::Look
@@ -350,9 +353,13 @@ impl Transaction {
         }
     }
 
+    fn take_committed(&mut self) -> Option<Outcome> {
+        self.outcome.take().inspect(|outcome| self.committed = Some(outcome.execution))
+    }
+
     /// Continues after successful validation.
     fn resume_seen(&mut self) -> Next {
-        if let Some(outcome) = self.outcome.take() {
+        if let Some(outcome) = self.take_committed() {
             let Some(again) = outcome.again else { return Next::Answer(outcome.reply) };
             self.begin_to_wait(again);
             return Next::Await;
@@ -592,6 +599,7 @@ impl Worker {
             still_seen: BTreeMap::new(),
             stage,
             outcome,
+            committed: None,
             due: None,
         };
         self.cluster.transactions.set_due(number, &mut transaction, due);
@@ -620,6 +628,9 @@ impl Worker {
         mut next: Next,
     ) {
         let now = self.turn.now.mono;
+        if let Some(execution) = transaction.committed.take() {
+            self.functions.commit_execution(execution);
+        }
         loop {
             if matches!(next, Next::Answer(_) | Next::Replan) {
                 self.cluster.transactions.set_due(number, &mut transaction, None);

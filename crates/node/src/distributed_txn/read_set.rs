@@ -29,6 +29,7 @@
 
 pub(crate) mod answered;
 mod execution;
+mod trials;
 
 pub(crate) use execution::Execution;
 
@@ -48,6 +49,7 @@ use crate::protocol::plan::{Division, Part, Step, Whole};
 use crate::protocol::replies;
 use crate::protocol::request::Args;
 use crate::residency::admission::RuleCheck;
+use crate::script::instances::ExecutionId;
 use crate::worker::Worker;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
@@ -62,9 +64,11 @@ use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
 use quorate_data::remote_key::{encode, is_on_one_key};
+use quorate_data::settings::Settings;
 use quorate_data::{Db, Error, Spec};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
+use trials::Trials;
 
 /// The internal command that applies effects to a shard.
 pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
@@ -87,6 +91,7 @@ const GUESSES_MAX: usize = 20_000;
 
 /// A worker's state while commands execute on a read set.
 pub(crate) struct ActiveReadSet {
+    pub(crate) execution: ExecutionId,
     /// The worker's own data, swapped out. Between two steps of an execution, the read set.
     db: Db,
     /// The keys in the read set.
@@ -103,6 +108,7 @@ pub(crate) struct ActiveReadSet {
     /// Commands that scripts have executed.
     calls: usize,
     scouting: Option<Scouting>,
+    trials: Option<Trials>,
     /// Commands executed speculatively.
     guesses: usize,
     /// The remote keys, and those among them that must be fetched despite their size.
@@ -137,10 +143,12 @@ pub(crate) struct Outcome {
     pub(crate) division: Division,
     /// There is no reply yet: the command waits.
     pub(crate) again: Option<Again>,
+    pub(crate) execution: ExecutionId,
 }
 
 /// The result of one execution on a read set.
 pub(crate) struct Executed {
+    pub(crate) id: ExecutionId,
     /// Each command's reply, or the index of its deferred command in `later`.
     pub(crate) replies: Vec<Result<Vec<u8>, usize>>,
     pub(crate) effects: BTreeMap<ShardId, Vec<u8>>,
@@ -163,6 +171,8 @@ pub(crate) struct MissingInputs {
     pub(crate) remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// Remote keys that must be fetched after all.
     pub(crate) bulky: BTreeSet<Vec<u8>>,
+    /// The shards of the remote keys that lacked replies, and are too big for that.
+    pub(crate) large_in: BTreeSet<ShardId>,
 }
 
 impl ActiveReadSet {
@@ -180,7 +190,7 @@ impl ActiveReadSet {
 
     /// Returns whether a script's command waits for a step of a scouting execution.
     pub(crate) fn waits_for(&mut self, spec: &Spec, args: &[&[u8]], proto: Proto) -> bool {
-        let Self { scouting: Some(scouting), keys, wanted, remote, .. } = self else {
+        let Self { scouting: Some(scouting), keys, wanted, remote, trials, db, .. } = self else {
             return false;
         };
         scouting.wait_for(|| {
@@ -188,13 +198,24 @@ impl ActiveReadSet {
             if let Some(key) = used.first().filter(|_| is_on_one_key(spec, args))
                 && let Some(remote) = remote.get(key)
             {
-                return Vec::from_iter(
-                    remote.step_to(encode(args, proto)).map(|it| (key.clone(), it)),
-                );
+                let is_here = trials.as_ref().is_some_and(|trials| trials.covers(db, key));
+                let step = (!is_here).then(|| remote.step_to(encode(args, proto))).flatten();
+                return Vec::from_iter(step.map(|it| (key.clone(), it)));
             }
             let lacking = used.into_iter().filter(|it| !keys.contains(it) && !wanted.contains(it));
             BTreeSet::from_iter(lacking).into_iter().map(|key| (key, Vec::new())).collect()
         })
+    }
+
+    /// Predicts the reply to the last command on a remote key, if its shard has not tried that yet.
+    pub(crate) fn predict(&mut self, key: &[u8], settings: &Settings) -> Option<Vec<u8>> {
+        let remote = self.remote.get(key).filter(|remote| remote.is_guess())?;
+        self.trials.as_mut()?.reply(&mut self.db, settings, key, &remote.done)
+    }
+
+    /// Makes the worker's own data whole again.
+    fn end_trials(&mut self) {
+        self.trials.iter_mut().for_each(|trials| trials.end(&mut self.db));
     }
 
     /// Whether execution has become speculative.
@@ -236,10 +257,12 @@ impl ActiveReadSet {
                 self.bulky.insert(key.clone());
             }
         }
+        let large = self.remote.iter().filter(|(_, remote)| remote.stays_remote());
+        let large_in = large.map(|(key, _)| self.db.map().place(key).shard).collect();
         let remote = self.remote.iter_mut();
         let remote = remote.map(|(key, remote)| (key.clone(), std::mem::take(&mut remote.done)));
         let (wanted, bulky) = (std::mem::take(&mut self.wanted), std::mem::take(&mut self.bulky));
-        Some(MissingInputs { wanted, remote: remote.collect(), bulky })
+        Some(MissingInputs { wanted, remote: remote.collect(), bulky, large_in })
     }
 }
 
@@ -344,7 +367,7 @@ impl Worker {
                 or_abort(Next::Look, AbortReason::Busy)
             };
         }
-        if let Some(MissingInputs { wanted, remote, bulky }) = executed.lacks {
+        if let Some(MissingInputs { wanted, remote, bulky, .. }) = executed.lacks {
             // If the wider plan fails, a batch needs the old one to retry its scripts singly.
             let mut whole = division.whole.clone().expect("it was just seen");
             whole.more.extend(wanted);
@@ -408,6 +431,7 @@ impl Worker {
         let Some(mut read_set) = self.cluster.transactions.read_set.take() else {
             return act(self);
         };
+        read_set.end_trials();
         std::mem::swap(&mut self.shards.db, &mut read_set.db);
         act(self);
         std::mem::swap(&mut self.shards.db, &mut read_set.db);
@@ -529,7 +553,7 @@ impl Driver<'_> {
 
     /// After an optimistic execution, plans the commit, or only validation if nothing changed.
     fn commit_or_check(&self, transaction: &mut Transaction, mut executed: Executed) -> Next {
-        let again = executed.again.take();
+        let (again, execution) = (executed.again.take(), executed.id);
         let old = &transaction.what.division;
         let (exec, coordinator) = (old.has_many_replies(), old.coordinator());
         let changes = !executed.effects.is_empty() || !executed.later.is_empty();
@@ -545,11 +569,11 @@ impl Driver<'_> {
         let (mut division, later) = executed.deal_out(exec, parts, coordinator);
         if changes {
             division.parts.entry(coordinator).or_default().commands.extend(later);
-            transaction.outcome = Some(Outcome { reply: Vec::new(), division, again });
+            transaction.outcome = Some(Outcome { reply: Vec::new(), division, again, execution });
             return Next::Name;
         }
         let reply = division.plan.compose(&BTreeMap::new(), transaction.what.proto);
-        transaction.outcome = Some(Outcome { reply, division, again });
+        transaction.outcome = Some(Outcome { reply, division, again, execution });
         Next::Check
     }
 
@@ -563,7 +587,7 @@ impl Driver<'_> {
         self.turn.mark(RarePath::TogetherLocked);
         let old = &transaction.what.division;
         let (exec, coordinator) = (old.has_many_replies(), old.coordinator());
-        let (mut parts, again) = (BTreeMap::new(), executed.again.take());
+        let (mut parts, again, execution) = (BTreeMap::new(), executed.again.take(), executed.id);
         for (shard, effects) in std::mem::take(&mut executed.effects) {
             let commands = vec![Args::new(&[ADOPT, &effects])];
             parts.insert(shard, Part { watched: Vec::new(), commands });
@@ -571,7 +595,7 @@ impl Driver<'_> {
         let (mut division, later) = executed.deal_out(exec, BTreeMap::new(), coordinator);
         let amended: Vec<ShardId> = parts.keys().copied().collect();
         division.parts = parts;
-        transaction.outcome = Some(Outcome { reply: Vec::new(), division, again });
+        transaction.outcome = Some(Outcome { reply: Vec::new(), division, again, execution });
         let patient = transaction.patient;
         for shard in &amended {
             self.ask_to_prepare(number, transaction, *shard, patient);

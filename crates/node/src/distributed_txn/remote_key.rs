@@ -15,7 +15,8 @@
 //!   reply. After repeated conflicts the keys are locked, as for any read set.
 //! - *Few rounds*: a speculative command gets the reply that it got in the last round, if it was in
 //!   that. A key whose commands still change after several rounds is fetched, sooner if it is smaller.
-//!   Its shard first loads it if it is on disk. For the largest keys, see `scouting.rs`.
+//!   Its shard first loads it if it is on disk. For the largest keys, see `scouting.rs` and
+//!   `read_set/trials.rs`.
 //! - *Correctness*: the final run uses no speculative reply. Its effects commit only if the key's
 //!   version is unchanged.
 //!
@@ -147,6 +148,11 @@ impl RemoteKey {
             .filter(|it| self.is_guess() && (1..=fetched_bytes_max(rounds)).contains(it))
     }
 
+    /// Whether its commands still change, and no round will fetch it.
+    pub(crate) fn stays_remote(&self) -> bool {
+        self.is_guess() && !(1..=fetched_bytes_max(u32::MAX)).contains(&self.bytes)
+    }
+
     /// Whether exactly what the shard has tried was executed.
     pub(crate) fn is_settled(&self) -> bool {
         !self.is_guess() && self.done.len() == self.asked.len()
@@ -212,9 +218,9 @@ impl Worker {
         let Some(key) = big.first() else { return self.run_data_call(call, out) };
         if is_on_one_key(spec, args) {
             let remote = read_set.remote.get_mut(key).expect("it was just seen");
-            match remote.reply_to(encode(args, call.proto), spec.is(flag::WRITE)) {
-                Some(Ok(reply)) => out.extend_from_slice(reply),
-                Some(Err(failure)) => return Err(failure.clone()),
+            let known = remote.reply_to(encode(args, call.proto), spec.is(flag::WRITE)).cloned();
+            match read_set.predict(key, &self.settings).map(Ok).or(known) {
+                Some(reply) => out.extend(reply?),
                 None => return self.run_data_call(call, out),
             }
         } else if let Some(halves) = spec.halve.and_then(|halve| halve(args)) {

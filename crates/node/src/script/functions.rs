@@ -19,6 +19,7 @@
 //! the sender's version of the libraries, and a leader with an older one makes the sender retry.
 
 use super::commands::name_since;
+use super::instances::{ExecutionId, Instances};
 use super::libraries::{Function, Libraries, Library, Policy};
 use super::{SINCE, libraries};
 use crate::clients::conn::{Conn, Parked};
@@ -26,7 +27,7 @@ use crate::cluster::NUMBERS_LEVEL;
 use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
 use crate::cluster::rollout::{Answer, worker as rollout};
 use crate::cluster::swaps::SwapOutcome;
-use crate::protocol::ids::{ConnId, home};
+use crate::protocol::ids::{ConnId, WorkerId, home};
 use crate::protocol::message::{Forwarded, Message, Question};
 use crate::protocol::peer::message::Body;
 use crate::protocol::replies;
@@ -59,6 +60,8 @@ pub(crate) struct Functions {
     pub(crate) known: Known,
     /// The libraries that the engine has compiled, by name.
     loaded: BTreeMap<Vec<u8>, Loaded>,
+    /// The number of the last execution on a read set.
+    executions: u64,
     /// Lowercase names of functions that have used undeclared keys.
     wide: BTreeSet<Vec<u8>>,
     /// Cached permissions, by username.
@@ -68,8 +71,7 @@ pub(crate) struct Functions {
 #[derive(Debug)]
 struct Loaded {
     code: Script,
-    /// The functions with the top-level variables that calls have left behind.
-    instance: Option<Vec<Registered>>,
+    instances: Instances,
 }
 
 /// The internal command that changes the definitions stored in a shard.
@@ -162,28 +164,40 @@ pub(crate) fn user_of_call(args: &Args) -> Option<Vec<u8>> {
 impl Functions {
     /// Resets the top-level variables of all libraries, which cannot be rolled back.
     pub(crate) fn reset_variables(&mut self) {
-        self.loaded.values_mut().for_each(|loaded| loaded.instance = None);
+        self.loaded.values_mut().for_each(|loaded| loaded.instances = Instances::default());
     }
 
-    /// Looks up a function in the instance of its library that `is_kept`, or else in a new one.
+    pub(crate) fn begin_execution(&mut self, worker: WorkerId) -> ExecutionId {
+        self.executions += 1;
+        ExecutionId { worker, number: self.executions }
+    }
+
+    /// Lets later executions see what this one has left in top-level variables.
+    pub(crate) fn commit_execution(&mut self, id: ExecutionId) {
+        self.loaded.values_mut().for_each(|loaded| loaded.instances.commit(id));
+    }
+
+    /// Drops the top-level variables that an execution has used so far.
+    pub(crate) fn discard_execution(&mut self, id: ExecutionId) {
+        self.loaded.values_mut().for_each(|loaded| loaded.instances.discard(id));
+    }
+
+    /// Looks up a function in the instance of its library for `execution`.
     fn instantiate(
         &mut self,
         engine: &mut Engine,
         (library, function): (&[u8], &[u8]),
         limits: Limits,
-        is_kept: bool,
+        execution: Option<ExecutionId>,
     ) -> Result<Option<Registered>, String> {
         if !self.loaded.contains_key(library) {
             let text = &self.known.definitions.libraries.0[library].code;
             let code = engine.compile_library(&text[header::library(text)?.1..], &limits)?;
-            self.loaded.insert(library.to_vec(), Loaded { code, instance: None });
+            self.loaded.insert(library.to_vec(), Loaded { code, instances: Instances::default() });
         }
-        let (loaded, mut own) = (self.loaded.get_mut(library).expect("it is compiled"), None);
-        let instance = if is_kept { &mut loaded.instance } else { &mut own };
-        if instance.is_none() {
-            *instance = Some(engine.run_library(&loaded.code, limits)?);
-        }
-        Ok(instance.iter().flatten().find(|registered| registered.name == function).cloned())
+        let Loaded { code, instances } = self.loaded.get_mut(library).expect("it is compiled");
+        let instance = instances.get(execution, || engine.run_library(code, limits))?;
+        Ok(instance.iter().find(|registered| registered.name == function).cloned())
     }
 
     pub(super) fn is_wide(&self, name: &[u8]) -> bool {
@@ -332,16 +346,15 @@ impl Worker {
     }
 
     /// Returns a function's callback, loading its library into the engine if needed.
-    /// Any run on a read set may be discarded, and gets top-level variables of its own.
     pub(super) fn callback(
         &mut self,
         library: &[u8],
         function: &[u8],
         limits: Limits,
     ) -> Result<Registered, Error> {
-        let is_kept = !self.has_read_set();
+        let execution = self.cluster.transactions.read_set.as_ref().map(|it| it.execution);
         let mut engine = self.scripts.take_engine();
-        let found = self.functions.instantiate(&mut engine, (library, function), limits, is_kept);
+        let found = self.functions.instantiate(&mut engine, (library, function), limits, execution);
         self.scripts.put_engine(engine);
         let found = found.map_err(Error::owned)?;
         found.ok_or(Error::text("ERR The library does not register this function any more"))

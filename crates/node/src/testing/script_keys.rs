@@ -113,6 +113,26 @@ fn a_discarded_run_leaves_nothing_in_the_variables_of_its_library() {
 }
 
 #[test]
+fn a_cross_shard_call_sees_the_variables_that_the_last_one_has_left() {
+    for level in [16, 17] {
+        let (mut cluster, clients) = cluster_at(level, 1);
+        let library = "#!lua name=l\\nlocal calls = 0 \
+            redis.register_function('count', function(keys, args) calls = calls + 1 \
+              for _, key in ipairs(keys) do redis.call(args[1], key) end return calls end)";
+        cluster.wait(1, clients[1], &format!("FUNCTION LOAD \"{library}\""), 5_000);
+        let keys = [0, 1].map(|shard| key_in(&cluster, "k", shard)).join(" ");
+        for (n, command) in (1..).zip(["INCR", "INCR", "GET", "INCR"]) {
+            let line = format!("FCALL count 2 {keys} {command}");
+            assert_eq!(
+                cluster.wait(1, clients[1], &line, 5_000),
+                format!(":{n}|"),
+                "level {level}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_discarded_run_leaves_no_setting_of_cjson() {
     let (mut cluster, clients) = cluster(1);
     let mut alone = Node::with_shards(2, 4);
@@ -190,6 +210,35 @@ fn a_chain_may_be_longer_than_the_limit_of_executions() {
     let (reply, executions) = follow(&mut cluster, clients[1], &format!("EVAL \"{walk}\" 0"));
     assert_eq!(reply, ":999|");
     assert!(executions < 80, "{executions}");
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_that_depend_on_a_key_too_big_to_fetch_take_few_executions() {
+    let (mut cluster, clients) = cluster(1);
+    let big = key_in(&cluster, "big", 1);
+    let fill = format!(
+        "for n = 0, 2999 do redis.call('HSET', KEYS[1], n, n + 1) end \
+         return redis.call('HSET', KEYS[1], 'filler', string.rep('x', {}))",
+        quorate_data::db::READ_SET_BYTES_MAX / 2
+    );
+    assert_eq!(cluster.wait(1, clients[1], &format!("EVAL \"{fill}\" 1 {big}"), 5_000), ":1|");
+    let walk = "local at = redis.call('GET', KEYS[1]) or 0 for n = 1, 1000 do \
+        local next = redis.call('HGET', KEYS[2], at) redis.call('HDEL', KEYS[2], at) at = next end \
+        redis.call('SET', KEYS[1], at) return tonumber(at)";
+    // The coordinator is the big key's shard at once, or only after a hand-over.
+    for (round, shard) in [(1, 0), (2, 2), (3, 3)] {
+        let start = key_in(&cluster, "at", shard);
+        cluster.wait(1, clients[1], &format!("SET {start} {}", 1000 * (round - 1)), 5_000);
+        let (reply, executions) =
+            follow(&mut cluster, clients[1], &format!("EVAL \"{walk}\" 2 {start} {big}"));
+        assert_eq!(reply, format!(":{}|", 1000 * round));
+        assert!(executions < 30, "{executions}");
+        let left = cluster.wait(1, clients[1], &format!("HLEN {big}"), 5_000);
+        assert_eq!(number(&left), 3001 - 1000 * round);
+    }
+    cluster.advance(3_000);
+    assert!(is_at_rest(&cluster));
 }
 
 fn number(reply: &str) -> u64 {

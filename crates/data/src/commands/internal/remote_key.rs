@@ -37,7 +37,7 @@ use crate::table::NoTable;
 use crate::value::Value;
 use crate::value::entry::{Coll, Entry, Kind};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
-use quorate_base::{Millis, Prng};
+use quorate_base::{Millis, Prng, ShardId};
 use quorate_resp::{Proto, Reply};
 
 /// Elements of each end of a list that a preview shows.
@@ -77,13 +77,9 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (effects, preview) = ctx.db.on_its_own(key, now, |db| {
         for (at, command) in commands.iter().enumerate() {
             let call = Call::decode(key, command).ok_or(MALFORMED)?;
-            let mut reply = Vec::new();
-            if let Err(error) = execute(db, (now, &mut prng, settings), &call, &mut reply) {
-                reply.clear();
-                Reply::new(&mut reply, call.proto).error(error.to_string().as_bytes());
-                if error.is_failure() {
-                    put_varint(&mut failures, at as u64);
-                }
+            let (reply, has_failed) = execute(db, (now, &mut prng, settings), &call);
+            if has_failed {
+                put_varint(&mut failures, at as u64);
             }
             put_bytes(&mut replies, &reply);
             if replies.len() > READ_SET_BYTES_MAX {
@@ -163,24 +159,71 @@ pub(crate) fn loaded_bytes_max(args: &[&[u8]]) -> Option<u64> {
     number(args[2]).ok().filter(|max| *max > 0 && args.len() > 3)
 }
 
-/// Executes a command. The caller writes the reply for an error.
+/// Executes a command. Returns its reply, and whether that is a failure of the server.
 fn execute(
     db: &mut Db,
     (now, prng, settings): (Millis, &mut Prng, &Settings),
     call: &Call<'_>,
-    reply: &mut Vec<u8>,
-) -> Result<(), Error> {
+) -> (Vec<u8>, bool) {
+    let mut reply = Vec::new();
     let mut ctx = Ctx {
         db,
         prng,
-        reply: Reply::new(reply, call.proto),
+        reply: Reply::new(&mut reply, call.proto),
         settings,
         now,
         in_transaction: true,
         retried: false,
         blocked: None,
     };
-    demand::run(&mut ctx, call.spec, &call.args)
+    let Err(error) = demand::run(&mut ctx, call.spec, &call.args) else { return (reply, false) };
+    reply.clear();
+    Reply::new(&mut reply, call.proto).error(error.to_string().as_bytes());
+    (reply, error.is_failure())
+}
+
+/// A key that has left its shard for a temporary keyspace.
+struct LentKey {
+    key: Vec<u8>,
+    place: u64,
+    own: Option<Box<Keyspace>>,
+    facts: Option<Facts>,
+}
+
+/// Predicts the replies of a `keys|try` one command at a time, for a coordinator that has the key.
+/// The key's shard must not be used before [`Trial::end`].
+pub struct Trial {
+    lent: LentKey,
+    now: Millis,
+    prng: Prng,
+    /// The number of commands executed.
+    executed: usize,
+}
+
+impl Trial {
+    /// Returns `None` unless the key is in memory.
+    pub fn begin(db: &mut Db, shard: ShardId, key: &[u8], now: Millis, seed: u64) -> Option<Self> {
+        db.get(shard)?.peek(place_hash(db.map().seed(), key), key)?;
+        Some(Self { lent: db.lend_key(shard, key, now), now, prng: Prng::new(seed), executed: 0 })
+    }
+
+    /// Executes those of `commands` that are new, and returns the reply to the last.
+    pub fn reply(&mut self, db: &mut Db, settings: &Settings, commands: &[Vec<u8>]) -> Vec<u8> {
+        let (key, mut reply) = (self.lent.key.clone(), Vec::new());
+        let new = &commands[std::mem::replace(&mut self.executed, commands.len())..];
+        db.with_lent(&mut self.lent, |db| {
+            for call in new.iter().filter_map(|command| Call::decode(&key, command)) {
+                (reply, _) = execute(db, (self.now, &mut self.prng, settings), &call);
+            }
+        });
+        reply
+    }
+
+    /// Rolls the commands back.
+    pub fn end(self, db: &mut Db) {
+        // The shard has recorded any damage, and `keys|try` reports it.
+        let _ = db.return_key(self.lent);
+    }
 }
 
 impl Db {
@@ -193,42 +236,60 @@ impl Db {
         act: impl FnOnce(&mut Self) -> Result<T, Error>,
     ) -> Result<(Vec<u8>, T), Error> {
         let shard = self.only().expect("nodes ask single shards");
-        let place = place_hash(self.map().seed(), key);
         // Loads the key and records the read.
-        let is_there = self.entry(key)?.is_some();
-        let wanted_events = self.wanted_events();
+        self.entry(key)?;
+        let mut lent = self.lend_key(shard, key, now);
+        let result = self.with_lent(&mut lent, act);
+        Ok((self.return_key(lent)?, result?))
+    }
+
+    /// Moves a key's entry, if it is loaded, into a keyspace of its own.
+    fn lend_key(&mut self, shard: ShardId, key: &[u8], now: Millis) -> LentKey {
+        let (place, wanted_events) = (place_hash(self.map().seed(), key), self.wanted_events());
         let keyspace = self.shard(shard);
-        let is_partial =
-            is_there && keyspace.index.get(place, key).is_some_and(|it| !it.is_whole());
+        let is_whole = keyspace.peek(place, key).map(Entry::is_whole);
+        let is_partial = is_whole == Some(false);
         let table = if is_partial { keyspace.table_snapshot() } else { Box::new(NoTable) };
-        let mut own = Keyspace::new(shard, keyspace.index.seed(), table);
+        let mut own = Box::new(Keyspace::new(shard, keyspace.index.seed(), table));
         own.resident = !is_partial;
         own.cycle = keyspace.cycle;
         own.want_events(wanted_events);
         own.begin_batch(1, now);
-        let lent = is_there.then(|| keyspace.lend(place, key));
-        let facts = lent.as_ref().map(Facts::of);
-        if let Some(entry) = lent {
+        let entry = is_whole.map(|_| keyspace.lend(place, key));
+        let facts = entry.as_ref().map(Facts::of);
+        if let Some(entry) = entry {
             own.put_entry(place, entry);
             own.keys = 1;
         }
         own.begin_savepoint();
-        let rest = self.swap_shard(Box::new(own));
+        LentKey { key: key.to_vec(), place, own: Some(own), facts }
+    }
+
+    fn with_lent<T>(&mut self, lent: &mut LentKey, act: impl FnOnce(&mut Self) -> T) -> T {
+        let own = lent.own.take().expect("no other command is using it");
+        let pinned = self.pin(Some(own.shard()));
+        let rest = self.swap_shard(own);
         let result = act(self);
-        let mut own = self.swap_shard(rest);
+        lent.own = Some(self.swap_shard(rest));
+        self.pin(pinned);
+        result
+    }
+
+    /// Rolls a lent key back, and returns the effects that its commands had.
+    fn return_key(&mut self, lent: LentKey) -> Result<Vec<u8>, Error> {
+        let LentKey { key, place, own, facts } = lent;
+        let mut own = own.expect("no command is using it");
         let mut effects = own.take_batch();
         effects.drain(..HEADER_BYTES.min(effects.len()));
         let touched = !effects.is_empty();
         own.take_events().iter().for_each(|event| event_effect(&mut effects, event));
         own.roll_back();
+        let keyspace = self.shard(own.shard());
         if let Some(facts) = facts {
-            let entry = own.index.remove(place, key).expect("what was lent was given back");
-            self.shard(shard).take_back(place, entry, &facts, touched);
+            let entry = own.index.remove(place, &key).expect("what was lent was given back");
+            keyspace.take_back(place, entry, &facts, touched);
         }
-        if let Some(error) = own.take_damage() {
-            return Err(self.shard(shard).table.fail(error).into());
-        }
-        Ok((effects, result?))
+        own.take_damage().map_or(Ok(effects), |error| Err(keyspace.table.fail(error).into()))
     }
 
     /// Encodes both ends of a list as far as they are loaded, or no value for other types.

@@ -5,6 +5,7 @@ use crate::protocol::peer::message::Hold;
 use crate::protocol::peer::stale::Shown;
 use crate::protocol::plan::{Division, Part, Replies};
 use crate::protocol::request::{Args, BatchClients, BatchId, PendingRequest};
+use crate::script::instances::ExecutionId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::watchers::Author;
@@ -132,6 +133,8 @@ pub(crate) struct Batch {
     pub(crate) rounds: u32,
     /// One step for each command of each member.
     pub(crate) division: Division,
+    /// The execution on a read set that it commits.
+    pub(crate) execution: Option<ExecutionId>,
     /// Server commands, which execute with the decision.
     pub(crate) at_decision: Vec<Args>,
     /// Each shard's latest answer to a fetch.
@@ -168,6 +171,7 @@ impl Batch {
             missing: BTreeSet::new(),
             rounds: 0,
             division: Division::default(),
+            execution: None,
             at_decision: Vec::new(),
             fetched: BTreeMap::new(),
             replies: Replies::new(),

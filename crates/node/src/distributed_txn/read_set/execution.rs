@@ -1,6 +1,7 @@
 //! One execution of commands, with a read set in place of the worker's data.
 
 use super::answered::FetchedKeys;
+use super::trials::Trials;
 use super::{ActiveReadSet, Executed, MissingInputs};
 use crate::distributed_txn::remote_key::RemoteKey;
 use crate::distributed_txn::scouting::{Scouting, Step};
@@ -54,6 +55,8 @@ impl Execution {
         let existed = keys.iter().take_while(|_| !whole.listings.is_empty()).filter(exists);
         let existed = BTreeSet::from_iter(existed.cloned()).into();
         let read_set = ActiveReadSet {
+            execution: worker.functions.begin_execution(worker.id),
+            trials: None,
             db,
             keys,
             wanted: BTreeSet::new(),
@@ -86,6 +89,12 @@ impl Execution {
         })
     }
 
+    /// Lets the execution try commands on the remote keys of a shard that this worker leads.
+    pub(crate) fn with_trials_in(mut self, shard: Option<ShardId>) -> Self {
+        self.read_set.trials = shard.map(|shard| Trials::new(shard, self.chance));
+        self
+    }
+
     /// Executes the remaining commands, until one fails or waits for a step, or the stopwatch is over.
     pub(crate) fn run(mut self, worker: &mut Worker, whole: &Whole, stopwatch: &Stopwatch) -> Self {
         std::mem::swap(&mut worker.shards.db, &mut self.read_set.db);
@@ -108,12 +117,14 @@ impl Execution {
             if read_set.scouting.as_ref().is_some_and(Scouting::is_suspended) {
                 break;
             }
-            if std::mem::take(&mut read_set.has_ended_script)
-                && let Ok(reply) = &reply
-            {
-                self.ended.insert(at, reply.clone());
+            let (has_ended, id) =
+                (std::mem::take(&mut read_set.has_ended_script), read_set.execution);
+            if has_ended {
+                worker.functions.discard_execution(id);
+                self.ended.extend(reply.iter().map(|reply| (at, reply.clone())));
             }
             self.replies.push(reply);
+            let read_set = active(worker);
             // Each script of a batch is an atomic unit of its own, and has rolled itself back.
             read_set.failure.take_if(|_| !whole.riders.is_empty());
             if read_set.failure.is_some() {
@@ -123,6 +134,10 @@ impl Execution {
         worker.settings.command_bytes_max = local_bytes_max;
         worker.turn.restore_chance(real);
         self.read_set = worker.cluster.transactions.read_set.take().expect("it was put there");
+        self.read_set.end_trials();
+        if self.read_set.is_guess() {
+            worker.functions.discard_execution(self.read_set.execution);
+        }
         std::mem::swap(&mut worker.shards.db, &mut self.read_set.db);
         self
     }
@@ -134,7 +149,9 @@ impl Execution {
         whole.ended.extend(ended);
         let lacks = read_set.lacks(whole.remote_rounds, fetched_bytes);
         whole.remote_rounds += u32::from(read_set.remote.values().any(RemoteKey::is_guess));
-        let ActiveReadSet { db, remote, listings, later, failure, again, calls, .. } = read_set;
+        let ActiveReadSet {
+            execution: id, db, remote, listings, later, failure, again, calls, ..
+        } = read_set;
         whole.listings = listings;
         let remote = remote.into_iter().filter(|(_, remote)| !remote.effects.is_empty());
         let remote = Vec::from_iter(remote.map(|(key, it)| (db.map().place(&key).shard, it)));
@@ -142,7 +159,7 @@ impl Execution {
         for (shard, remote) in remote {
             effects.entry(shard).or_default().extend(remote.effects);
         }
-        Executed { replies, effects, later, lacks, failure, calls, again }
+        Executed { id, replies, effects, later, lacks, failure, calls, again }
     }
 
     // --- scouting ----------------------------------------------------------------------------

@@ -58,6 +58,8 @@ pub(super) fn decide(worker: &mut Worker, batch: &mut Batch) -> Step {
     });
     if !changed.is_empty() {
         worker.turn.mark(RarePath::MultiShardReadRetried);
+    } else if let Some(execution) = batch.execution {
+        worker.functions.commit_execution(execution);
     }
     if !is_write {
         return Step::End;

@@ -16,7 +16,7 @@ use crate::distributed_txn::read_set::answered::FetchedKeys;
 use crate::distributed_txn::read_set::{
     ADOPT, Executed, Execution, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
 };
-use crate::distributed_txn::scouting::{Scouting, WIDENED_MAX};
+use crate::distributed_txn::scouting::{FIRST_ROUND, Scouting, WIDENED_MAX};
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::protocol::blocking::CONTENTION_MS;
 use crate::protocol::message::Requested;
@@ -351,10 +351,14 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     let (is_shared, mode) = (batch.members.len() > 1, (batch.class.proto, false));
     let whole = batch.division.whole.as_mut().expect("it has a read set");
     let stopwatch = Stopwatch::new(worker.config.script_watch.filter(|_| is_shared));
+    let own = batch.id.coordinator;
+    let tried_in =
+        (whole.remote_rounds >= FIRST_ROUND && worker.shards.may_execute(own)).then_some(own);
     let Some(execution) = Execution::new(worker, whole, mode, copied, None) else {
         return refuse(INVALID);
     };
-    let mut executed = execution.run(worker, whole, &stopwatch).finish(whole);
+    let mut executed =
+        execution.with_trials_in(tried_in).run(worker, whole, &stopwatch).finish(whole);
     // Each command on a remote key may take a round, so sharing saves little and delays the first.
     let is_tried =
         executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
@@ -397,6 +401,12 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return Step::Execute;
     };
     worker.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
+    if tried_in.is_some()
+        && !is_shared
+        && let Some(other) = better_coordinator(worker, batch, &lacked)
+    {
+        return Step::Abort(Failure::Contended((other, Vec::new())));
+    }
     let scouting = Scouting::after(batch.rounds, executed.calls, worker.links.farthest_ms());
     if scouting.is_some()
         && !is_shared
@@ -404,10 +414,24 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         && let Some(whole) = &mut batch.division.whole
         && let Some(execution) = Execution::new(worker, whole, mode, copied, scouting)
     {
-        worker.cluster.scouts.begin(batch.id, execution, lacked);
+        worker.cluster.scouts.begin(batch.id, execution.with_trials_in(tried_in), lacked);
         return Step::Scout;
     }
     widen(worker, batch, lacked)
+}
+
+/// Returns the shard of a key that keeps lacking replies, unless this one has a remote key itself.
+fn better_coordinator(worker: &Worker, batch: &Batch, lacked: &MissingInputs) -> Option<ShardId> {
+    let own = batch.id.coordinator;
+    let rules = RuleCheck::local(&worker.topology, &worker.commands);
+    let is_allowed = |shard: &ShardId| {
+        is_listable(worker, *shard)
+            && rules.is_none_or(|rules| rules.may_coordinate(*shard, &batch.division))
+    };
+    let mut used =
+        lacked.remote.iter().filter(|(_, commands)| commands.len() > FIRST_ROUND as usize);
+    let has_own = used.any(|(key, _)| worker.shards.db.map().place(key).shard == own);
+    lacked.large_in.iter().copied().find(is_allowed).filter(|it| *it != own && !has_own)
 }
 
 fn read_set_of(batch: &Batch) -> Result<FetchedKeys, Vec<u8>> {
@@ -480,7 +504,7 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
         reply.map_or_else(|at| plan::Step::Whole((AT_DECISION, at as u32)), plan::Step::Given)
     };
     batch.division.plan.steps = executed.replies.into_iter().map(step).collect();
-    batch.at_decision = executed.later;
+    (batch.at_decision, batch.execution) = (executed.later, Some(executed.id));
     let mut parts = BTreeMap::new();
     for (shard, effects) in executed.effects {
         let Some(part) = batch.division.parts.remove(&shard) else { return refuse(INVALID) };
