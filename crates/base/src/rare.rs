@@ -207,6 +207,8 @@ rare_paths! {
         "A log entry needed data that could not be read.";
     ReplaySkipped, "replay skipped unreadable keys",
         "A replica replayed past damage to reach a peer's checkpoint.";
+    ReplicasCompared, "strong replicas compared",
+        "A replica learned whether its table equals the others'.";
     TableDamagedAtStart, "damaged table found at a start",
         "A table could not be read at startup.";
     TransferAfterCorruption, "damaged leader handed over",

@@ -4,9 +4,11 @@
 //! batches, each of which carries the log index that the table then covers. Implemented by an LSM
 //! tree in `storage` and by a simulated disk in `sim`.
 
+mod digest;
 mod patch;
 mod ranges;
 
+pub use digest::Digest;
 pub use patch::Patch;
 pub use ranges::{KeyRange, KeyRanges};
 

@@ -44,6 +44,7 @@ fn main() {
         trust_local: false,
         level: quorate_node::cluster::LEVEL,
         load_window_ms: LOAD_WINDOW_MS,
+        comparison_ms: None,
         piece_bytes: PIECE_BYTES,
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,

@@ -207,6 +207,9 @@ pub(crate) const COORDINATOR_LEVEL: u32 = 17;
 /// The level from which replicas repair key ranges from each other.
 pub(crate) const REPAIR_LEVEL: u32 = 17;
 
+/// Strong replicas compare their tables.
+pub(crate) const COMPARISON_LEVEL: u32 = 17;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

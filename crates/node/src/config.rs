@@ -46,6 +46,8 @@ pub struct Config {
     pub level: u32,
     /// The window for measuring shard load; see [`LOAD_WINDOW_MS`].
     pub load_window_ms: Millis,
+    /// See [`COMPARISON_MS`]. With `None`, strong replicas are never compared.
+    pub comparison_ms: Option<Millis>,
     /// The size of a migration piece; see [`PIECE_BYTES`].
     pub piece_bytes: usize,
     /// Longer log entries and peer messages are fragmented; see [`LONG_BYTES`].
@@ -194,6 +196,9 @@ impl Durability {
         }
     }
 }
+
+/// The time until strong replicas are first compared, and until an incomplete comparison is repeated.
+pub const COMPARISON_MS: Millis = 60_000;
 
 /// The window for measuring load. Simulations may shorten it.
 pub const LOAD_WINDOW_MS: Millis = 10_000;

@@ -18,6 +18,7 @@ use crate::stats::Stats;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
+use crate::worker::comparison;
 use crate::worker::dispatch::RESERVE_COMMAND_BYTES_MAX;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
@@ -103,6 +104,7 @@ pub(crate) struct Maintenance {
     pub(crate) has_repairs: bool,
     /// Damage that was found while its shard was lent.
     pub(crate) damaged_while_lent: BTreeMap<ShardId, TableError>,
+    pub(crate) comparisons: comparison::Schedule,
     /// When shutdown began.
     pub(crate) stopping_since: Option<Millis>,
 }
@@ -139,7 +141,8 @@ impl Worker {
             || !self.maintenance.loading.is_idle()
             || self.maintenance.idle_at != Some(self.shards.db.insertions())
                 && self.shards.db.iter().any(|k| expires(k) || !k.resident());
-        wanted.then_some(self.maintenance.next)
+        let next = self.maintenance.next;
+        wanted.then_some(next).or(comparison::deadline(self).map(|at| at.max(next)))
     }
 
     /// Runs the maintenance tasks that are due.
@@ -168,6 +171,7 @@ impl Worker {
             crate::worker::loading::tick(self);
             self.maintainer().reclaim();
             self.maintainer().sample();
+            comparison::tick(self);
             // Background reads may have found corruption.
             for shard in self.shards.ids() {
                 self.check_damage(shard);
@@ -297,6 +301,7 @@ impl Worker {
         }
 
         self.repair_after_flush(shard);
+        comparison::advance(self, shard);
         if !self.shards.is_serving(shard) {
             self.resume_after_flush(shard);
         }
@@ -447,7 +452,7 @@ impl Maintainer<'_> {
     }
 
     /// Begins a flush, unless one is running or the shard is lent or not ready.
-    fn flush(&mut self, shard: ShardId) {
+    pub(crate) fn flush(&mut self, shard: ShardId) {
         if home(shard, self.config.workers) != self.id || !self.shards.is_serving(shard) {
             return;
         }

@@ -647,6 +647,7 @@ pub(crate) fn node_config(
         trust_local: config.trust_local,
         level: config.level,
         load_window_ms: config.load_window_ms,
+        comparison_ms: Some(quorate_node::config::COMPARISON_MS),
         piece_bytes: PIECE_BYTES,
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,

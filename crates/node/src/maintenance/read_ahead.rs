@@ -18,6 +18,7 @@ use crate::protocol::event::Effect;
 use crate::protocol::event::ReadTask;
 use crate::replication::snapshot::Sending;
 use crate::worker::Worker;
+use crate::worker::comparison;
 use crate::{ReadAhead, WasRead};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
@@ -116,7 +117,11 @@ impl Ahead {
 }
 
 impl Worker {
-    pub(crate) fn on_read_ahead(&mut self, WasRead { ticket, stretch, fetched, patch }: WasRead) {
+    pub(crate) fn on_read_ahead(&mut self, read: WasRead) {
+        let WasRead { ticket, stretch, fetched, patch, digest } = read;
+        if let Some((of, hashed)) = digest.map(|it| *it) {
+            return comparison::on_hashed(self, of, hashed);
+        }
         if let Some((read, patch)) = patch.map(|it| *it) {
             return self.on_patch_read(read, patch);
         }

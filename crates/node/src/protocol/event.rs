@@ -14,7 +14,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::keyspace::fetching::{Fetch, Fetched};
 use quorate_data::table::{
-    Checkpoint, Flush, KeyRange, Patch, Stretch, Table, TableError, read_stretch,
+    Checkpoint, Digest, Flush, KeyRange, Patch, Stretch, Table, TableError, read_stretch,
 };
 use quorate_log::{Entry, Record};
 use quorate_resp::Proto;
@@ -445,6 +445,13 @@ pub(crate) enum ReadTask {
         table: Box<dyn Table>,
         wanted: Vec<KeyRange>,
     },
+    /// The next step of a shard's comparison with this id.
+    Digest {
+        of: (ShardId, u64),
+        table: Box<dyn Table>,
+        digest: Digest,
+        bytes: usize,
+    },
 }
 
 /// A read of key ranges for a repair.
@@ -473,6 +480,7 @@ impl ReadAhead {
             stretch: Stretch::default(),
             fetched: Vec::new(),
             patch: None,
+            digest: None,
         };
         match self.task {
             // The actual read reports any error.
@@ -485,6 +493,9 @@ impl ReadAhead {
             ReadTask::Patch { read, table, wanted } => {
                 done.patch = Some(Box::new((read, Patch::read(&*table, wanted, PATCH_BYTES_MAX))));
             }
+            ReadTask::Digest { of, table, digest, bytes } => {
+                done.digest = Some(Box::new((of, digest.advance(&*table, bytes))));
+            }
         }
         done
     }
@@ -496,6 +507,9 @@ impl std::fmt::Debug for ReadAhead {
     }
 }
 
+/// The result of [`ReadTask::Digest`].
+type Hashed = ((ShardId, u64), Result<Digest, TableError>);
+
 /// The results of a [`ReadAhead`].
 #[derive(Debug)]
 pub struct WasRead {
@@ -504,4 +518,5 @@ pub struct WasRead {
     pub(crate) stretch: Stretch,
     pub(crate) fetched: Vec<Fetched>,
     pub(crate) patch: Option<Box<(PatchRead, Patch)>>,
+    pub(crate) digest: Option<Box<Hashed>>,
 }

@@ -15,6 +15,7 @@
 //! only urgent messages ([`split_urgent`]) may overtake others.
 
 pub(crate) mod answer;
+pub(crate) mod comparison;
 pub(crate) mod delivery;
 pub(crate) mod eventual;
 mod gist;

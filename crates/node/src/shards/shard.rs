@@ -5,6 +5,7 @@ use crate::archive::Archived;
 use crate::clients::waiters::Waiters;
 use crate::cluster::SpaceKind;
 use crate::replication::replica::Replica;
+use crate::shards::comparison::Comparisons;
 use crate::shards::damage::Damage;
 use quorate_base::{Index, ShardId, Term};
 use quorate_data::Keyspace;
@@ -34,6 +35,7 @@ pub(crate) struct Shard {
     /// In a cluster: this node's replica of it.
     pub(crate) replica: Option<Box<Replica>>,
     pub(crate) damage: Damage,
+    pub(crate) comparisons: Comparisons,
     pub(crate) archived: Archived,
 
     /// How many commands executed here since the node started.
@@ -62,6 +64,7 @@ impl Shard {
             is_cut: false,
             replica: None,
             damage: Damage::default(),
+            comparisons: Comparisons::default(),
             archived: Archived::default(),
 
             commands: 0,

@@ -457,6 +457,10 @@ pub struct ShardStatus {
     pub commands: u64,
     /// On the leader: a key blocks the migration of keys to an eventual space.
     pub blocked_move: Option<BlockedMoveStatus>,
+    /// When a strong replica was last compared with others, by the wall clock.
+    pub compared_ms: Option<Millis>,
+    /// The comparisons since startup in which it did not agree with a majority.
+    pub differences: u64,
 }
 
 /// A blocked migration. Only the node's log names the key, since a status may be shown to anyone.
@@ -552,7 +556,7 @@ pub enum ReplicaState {
     Lost,
     /// It serves nothing until its table is repaired.
     Damaged,
-    /// Part of its table is unreadable. It serves the rest.
+    /// Part of its table is unreadable, or differs from another replica's. It serves what it can read.
     Degraded,
     /// A value from a newer release.
     #[default]

@@ -23,6 +23,7 @@ use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
+use crate::worker::comparison;
 use crate::worker::{Worker, coordinator, handlers, ordered, replay, stale_reads};
 use crate::{config, journal};
 use quorate_base::ids::NodeId;
@@ -342,6 +343,7 @@ impl Worker {
         self.check_leader(shard);
         self.tick_damage(shard);
         self.advance_repair(shard);
+        comparison::advance(self, shard);
         // Followers flush too.
         self.maintainer().flush_if_due(shard);
         let applied = self.shards.applied(shard);

@@ -13,6 +13,7 @@ use crate::replication::replica::LongEntry;
 use crate::replication::snapshot::note_queue_progress;
 use crate::server_commands::sentinel;
 use crate::status::PeerAbout;
+use crate::worker::comparison;
 use crate::worker::{Worker, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -232,7 +233,8 @@ impl Worker {
             PeerMessage::Received { transfer, number } => {
                 self.on_chunk_received(from, shard, transfer, number);
             }
-            PeerMessage::Repair(_) if !self.shards.hosts(shard) => {}
+            PeerMessage::Repair(_) | PeerMessage::Comparison(_) if !self.shards.hosts(shard) => {}
+            PeerMessage::Comparison(message) => comparison::on_message(self, from, shard, &message),
             PeerMessage::Repair(message) => self.on_repair_message(from, shard, message),
             PeerMessage::Want => self.on_want(shard, from),
             PeerMessage::Leads { term, index, members } => {

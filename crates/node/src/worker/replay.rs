@@ -41,7 +41,12 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
         }
         let memory = worker.shards.replica(shard).memory;
         assert!(*index == memory + 1, "shard {shard}: entry {index} comes after {memory}");
-        if waiting.bytes <= WAITING_BYTES_MAX && !worker.loader().is_replayable(shard, payload) {
+        if worker.shards[shard].comparisons.holds_back(*index) {
+            worker.shards.replica(shard).unapplied = waiting;
+            return;
+        } else if waiting.bytes <= WAITING_BYTES_MAX
+            && !worker.loader().is_replayable(shard, payload)
+        {
             worker.turn.mark(RarePath::ReplayWaited);
             for later in waiting.entries.iter().rev().take(new).rev() {
                 worker.loader().is_replayable(shard, &later.payload);

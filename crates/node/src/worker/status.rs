@@ -102,7 +102,11 @@ impl Worker {
             }
             Some(Phase::Serving) | None if shard.damage.is_unserved() => ReplicaState::Damaged,
             Some(Phase::Serving) | None if log.is_lost() => ReplicaState::Lost,
-            Some(Phase::Serving) | None if shard.damage.is_known() => ReplicaState::Degraded,
+            Some(Phase::Serving) | None
+                if shard.damage.is_known() || shard.comparisons.is_undecided() =>
+            {
+                ReplicaState::Degraded
+            }
             Some(Phase::Serving) | None => ReplicaState::Serving,
         };
         let last = log.last_index();
@@ -142,6 +146,8 @@ impl Worker {
             resident: keyspace.resident(),
             commands: shard.commands,
             blocked_move: map.and_then(|map| blocked_move(map, shard)),
+            compared_ms: shard.comparisons.compared_at(),
+            differences: shard.comparisons.differences(),
         })
     }
 }

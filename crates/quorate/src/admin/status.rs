@@ -128,7 +128,8 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
         section("Backup", line.wrapped(width));
     }
     if let Some(line) = scrub(survey) {
-        section("Scrub", line.wrapped(width));
+        let lines = [line].into_iter().chain(comparisons(survey));
+        section("Scrub", lines.flat_map(|line| line.wrapped(width)).collect());
     }
     if all_shards {
         section("Shards", shards(survey, width));
@@ -381,6 +382,23 @@ fn scrub(survey: &Survey) -> Option<Line> {
     Some(Line::new(
         style,
         format!("{read} of tables read{nodes} within {}; {found} found", age(old)),
+    ))
+}
+
+/// Summarises the last comparisons of strong replicas.
+fn comparisons(survey: &Survey) -> Option<Line> {
+    let replicas =
+        || survey.answers().flat_map(|facts| facts.shards.iter().map(|it| (it, facts.time_ms)));
+    let ages =
+        || replicas().filter_map(|(shard, now)| Some(now.saturating_sub(shard.compared_ms?)));
+    let (style, found) = match replicas().map(|(shard, _)| shard.differences as usize).sum() {
+        0 => (Style::Plain, "no differences".into()),
+        differences => (Style::Warn, count(differences, "difference")),
+    };
+    let compared = count(ages().count(), "strong replica");
+    Some(Line::new(
+        style,
+        format!("{compared} compared within {}; {found} found", age(ages().max()?)),
     ))
 }
 

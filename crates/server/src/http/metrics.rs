@@ -48,6 +48,12 @@ pub(super) fn text(status: &NodeStatus) -> String {
         out.gauge("scrub_bytes", "Bytes that the last scrub read.", pass.bytes);
         out.gauge("scrub_faults", "Faults that the last scrub found.", pass.faults);
     }
+    if let Some(at) = status.shards.iter().filter_map(|shard| shard.compared_ms).min() {
+        let help = "The oldest of the last comparisons of this node's strong replicas.";
+        out.gauge("strong_compared_seconds", help, at / 1_000);
+        let differences: u64 = status.shards.iter().map(|shard| shard.differences).sum();
+        out.gauge("strong_differences", "Comparisons in which one of them differed.", differences);
+    }
     out.0
 }
 

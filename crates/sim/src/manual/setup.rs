@@ -206,6 +206,7 @@ impl Setup {
             shard_bytes_max: 0,
             shard_load_max: 0,
             load_window_ms: LOAD_WINDOW_MS,
+            comparison_ms: None,
             piece_bytes: PIECE_BYTES,
             load_pairs: LOAD_PAIRS,
             long_bytes: LONG_BYTES,

@@ -77,6 +77,7 @@ impl PeerMessage {
             | Self::Request(_)
             | Self::Chunk(_)
             | Self::Repair(_)
+            | Self::Comparison(_)
             | Self::Stale(_)
             | Self::Eventual(_) => Scope::Shard,
             Self::Publish { sharded: _, channel, payload: _ } => Scope::Channel(channel),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::Change;
+use crate::protocol::peer::comparison::{Comparing, Verdict};
 use crate::protocol::peer::delivery::{Delivery, Piece};
 use crate::protocol::peer::repair::Repairing;
 use quorate_data::table::{KeyRange, Patch};
@@ -234,8 +235,16 @@ fn the_requests_of_coordinators_round_trip() {
         Repairing::Patch(Patch { ranges, pairs, mark, is_cut: true }),
     ];
     let repairs = repairs.map(|says| PeerMessage::Repair(RepairMessage { attempt: 7, says }));
+    let comparisons = [
+        Comparing::Begin(300),
+        Comparing::Digest(Some(u64::MAX)),
+        Comparing::Digest(None),
+        Comparing::Verdict(Verdict::Undecided),
+    ];
+    let comparisons =
+        comparisons.map(|says| PeerMessage::Comparison(ComparisonMessage { id: 7, says }));
     let shown = PeerMessage::Stale(StaleMessage::Shown(vec![shown]));
-    for message in requests.into_iter().chain(repairs).chain([shown]) {
+    for message in requests.into_iter().chain(repairs).chain(comparisons).chain([shown]) {
         let bytes = message.encode();
         assert!((1..bytes.len()).all(|len| PeerMessage::decode(&bytes[..len]).is_none()));
         assert_eq!(PeerMessage::decode(&bytes), Some(message));
