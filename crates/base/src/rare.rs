@@ -201,6 +201,8 @@ rare_paths! {
         "A key range that had failed could be read again.";
     RangeRepaired, "key range repaired from a peer",
         "A replica replaced an unreadable key range with another's.";
+    RangeMerged, "eventual keys repaired from a peer",
+        "An eventual replica replaced unreadable keys with another's, merged with its own batches.";
     RangeRewritten, "key range repaired from memory",
         "A replica rewrote an unreadable key range.";
     ReplayBlocked, "replay stopped by damage",

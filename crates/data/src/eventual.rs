@@ -16,7 +16,8 @@
 //! | `backlog.rs` | batches that some replica may lack |
 //! | `adopt.rs`, `rebase.rs`, `timestamps.rs`, `read_ahead.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that lost a last-writer-wins conflict |
-//! | `digest.rs` | detecting divergence between replicas |
+//! | `digest.rs`, `element_digest.rs` | detecting divergence between replicas |
+//! | `repair.rs`, `supply.rs`, `places.rs`, `recount.rs` | repairing unreadable keys from other replicas |
 //! | `backup.rs`, `salvage.rs` | restoring batches that only other replicas had; replaying batches over a damaged table |
 //!
 //! # Why replicas converge
@@ -78,6 +79,7 @@
 //!      │ number u32  a delta of that history
 //! 0x86               the conflicts
 //! 0x87 │ …           timestamps
+//! 0x88               1: the number of keys may be too high
 //! ```
 //!
 //! Nothing identifies the replica that wrote the table, so a new replica can start from it.
@@ -93,16 +95,21 @@ mod conflicts;
 mod demand;
 mod digest;
 mod dot;
+mod element_digest;
 mod expiry;
 mod histories;
 mod history;
 mod lifetime;
 mod merge;
+mod places;
 pub(crate) mod read_ahead;
 pub mod reads;
 mod rebase;
+mod recount;
+mod repair;
 mod roster;
 mod salvage;
+mod supply;
 mod timestamps;
 
 pub(crate) use amount::Amount;
@@ -112,11 +119,14 @@ pub(crate) use batch::Format as BatchFormat;
 pub use conflicts::{Conflict, Conflicts};
 pub use digest::{Comparison, Digests};
 pub use dot::{CLOCK_AHEAD_MS_MAX, Dot, REPLICA_ID_MAX, ReplicaId, VersionVector};
+pub use element_digest::{ElementDigest, Window};
+pub use places::places_in;
 pub use roster::Roster;
+pub use supply::{Excerpt, Request, Supply};
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{ApplyError, ReplayError};
-use crate::keyspace::flush::{CONFLICTS_KEY, EVENTUAL_KEY};
+use crate::keyspace::flush::{BACKLOG_PREFIX, CONFLICTS_KEY, EVENTUAL_KEY, HISTORY_PREFIX};
 use crate::place::place_hash;
 use crate::table::{TableError, TableOp};
 use crate::value::entry::Entry;
@@ -126,6 +136,7 @@ use histories::Histories;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis};
+use recount::KeyCount;
 use timestamps::Timestamps;
 
 const RECORD_FORMAT: u8 = 2;
@@ -156,6 +167,9 @@ pub struct Eventual {
     conflicts: Conflicts,
     timestamps: Timestamps,
     compaction: Compaction,
+    count: KeyCount,
+    /// A repair has skipped a change, so it is unknown how many keys the skipped places had.
+    has_skipped: bool,
     /// The last expired key that was left in place for a retired replica: its expiry and place.
     retained_until: Option<(Millis, u64)>,
     duty: Duty,
@@ -271,6 +285,9 @@ impl Eventual {
         });
         if had_retired && (clears || self.roster.last_retirement().is_none()) {
             self.timestamps.clear();
+        }
+        if clears {
+            self.count.on_clear();
         }
         self.roster.hear(batch, epoch);
         self.duty =
@@ -483,14 +500,17 @@ impl Keyspace {
     pub(crate) fn load_eventual(&mut self) -> Result<(), TableError> {
         let Some(mut eventual) = self.stored_eventual()? else { return Ok(()) };
         eventual.last_index = self.durable.applied;
-        eventual.histories = self.load_histories()?;
-        eventual.backlog = self.load_backlog()?;
-        if let Some(record) = self.table.get(CONFLICTS_KEY)? {
-            let conflicts = Conflicts::decode(&record);
-            eventual.conflicts = conflicts.ok_or_else(|| self.fail("the conflict record"))?;
-        }
+        let all = |prefix| [places::section(prefix)].into_iter().collect();
+        eventual.histories = self.load_histories(&all(HISTORY_PREFIX))?;
+        eventual.backlog = self.load_backlog(&all(BACKLOG_PREFIX))?;
+        (eventual.conflicts, eventual.count) = (self.load_conflicts()?, self.load_count()?);
         self.eventual = Some(Box::new(eventual));
         Ok(())
+    }
+
+    fn load_conflicts(&self) -> Result<Conflicts, TableError> {
+        let Some(record) = self.table.get(CONFLICTS_KEY)? else { return Ok(Conflicts::default()) };
+        Conflicts::decode(&record).ok_or_else(|| self.fail("the conflict record"))
     }
 
     /// Whether the stored roster lists this replica. Only then may it start from the table: every
@@ -505,14 +525,19 @@ impl Keyspace {
         self.table.get(EVENTUAL_KEY)?.map(decode).transpose()
     }
 
-    /// Appends the changed CRDT state to a flush, or all of it if the flush clears the table.
-    pub(crate) fn flush_eventual(&mut self, clear: bool, ops: &mut Vec<TableOp>) {
+    /// Appends the changed CRDT state to a flush, or all of it if the flush clears the table. With
+    /// `rewrites`, it replaces all that memory holds.
+    pub(crate) fn flush_eventual(&mut self, clear: bool, rewrites: bool, ops: &mut Vec<TableOp>) {
         let Some(eventual) = &mut self.eventual else { return };
         ops.push(TableOp::Put(EVENTUAL_KEY.to_vec(), eventual.encode()));
-        eventual.histories.flush(clear, eventual.format, &eventual.seen, ops);
+        if rewrites && !clear {
+            ops.push(TableOp::DeleteRange(Eventual::rewritten_keys()));
+        }
+        eventual.count.flush(ops);
+        eventual.histories.flush(rewrites, eventual.format, &eventual.seen, ops);
         eventual.timestamps.flush(clear, ops);
         eventual.backlog.flush(clear, &self.table, ops);
-        if let Some(record) = eventual.conflicts.record(clear) {
+        if let Some(record) = eventual.conflicts.record(rewrites) {
             ops.push(TableOp::Put(CONFLICTS_KEY.to_vec(), record));
         }
     }

@@ -112,13 +112,28 @@ impl LocalLog {
             reads: Vec::new(),
             reached: Reached::default(),
         };
-        for entry in entries.into_iter().filter(|entry| !lost && entry.index > applied) {
+        // A replica that has lost its name never replays its entries, but offers them to the others.
+        let is_nameless = name == ReplicaName::NONE;
+        let keeps = !lost || is_nameless;
+        for entry in entries.into_iter().filter(|entry| keeps && entry.index > applied) {
             if entry.index != log.next_index() {
-                return Err(RestoreError::Gap { expected: log.next_index(), found: entry.index });
+                if !is_nameless {
+                    return Err(RestoreError::Gap {
+                        expected: log.next_index(),
+                        found: entry.index,
+                    });
+                } else if !log.entries.is_empty() {
+                    break;
+                }
+                // Its table is older than its journal.
+                log.base = entry.index - 1;
             }
             log.push(entry.payload);
         }
         (log.written, log.commit) = (log.last_index(), log.last_index());
+        if is_nameless {
+            log.delivered = log.commit;
+        }
         Ok(log)
     }
 

@@ -210,6 +210,9 @@ pub(crate) const REPAIR_LEVEL: u32 = 17;
 /// Strong replicas compare their tables.
 pub(crate) const COMPARISON_LEVEL: u32 = 17;
 
+/// The level from which eventual replicas compare all elements of large collections.
+pub(crate) const ELEMENT_DIGESTS_LEVEL: u32 = 17;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

@@ -61,6 +61,8 @@ pub(crate) struct EventualShard {
     pub(crate) deliveries: Deliveries,
     /// The local replica, once it has data.
     pub(crate) own: Option<LocalReplica>,
+    /// The streams of a replica that is suspended. Its peers cannot tell, and keep their ends.
+    pub(crate) suspended: Option<(ReplicaId, Streams)>,
     /// The epoch and time of the last change requested from the meta group.
     pub(crate) asked: Option<(u64, Millis)>,
 }

@@ -10,7 +10,7 @@ use super::dot::{Dot, ReplicaId, VersionVector};
 use crate::keyspace::Keyspace;
 use crate::keyspace::checked_table::CheckedTable;
 use crate::keyspace::flush::BACKLOG_PREFIX;
-use crate::table::{TableError, TableOp};
+use crate::table::{KeyRange, KeyRanges, TableError, TableOp};
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis};
 use std::collections::VecDeque;
@@ -32,6 +32,8 @@ pub struct Backlog {
     removed: Vec<Index>,
     /// All batches trimmed since the replica started.
     pub(super) trimmed: VersionVector,
+    /// The table keys that a repair could not load.
+    pub(super) lost: KeyRanges,
 }
 
 #[derive(Clone, Debug)]
@@ -113,6 +115,14 @@ impl Backlog {
     /// Returns the last index before a batch's table key, or `None` for any other key.
     pub fn index_before(key: &[u8]) -> Option<Index> {
         Index::from_be_bytes(key.strip_prefix(BACKLOG_PREFIX)?.try_into().ok()?).checked_sub(1)
+    }
+
+    /// Returns the table keys of the batches that are not in memory.
+    pub(super) fn stored_range(&self) -> Option<KeyRange> {
+        let mut stored = self.batches.iter().filter(|entry| entry.payload.is_none());
+        let first = stored.next()?.index;
+        let last = stored.next_back().map_or(first, |entry| entry.index);
+        Some(KeyRange { from: key_of(first), to: key_of(last + 1) })
     }
 
     pub(super) fn unstored_bytes(&self) -> usize {
@@ -265,22 +275,24 @@ impl Keyspace {
         Ok(Stretch { batches, upto: upto.max(after) })
     }
 
-    pub(super) fn load_backlog(&self) -> Result<Backlog, TableError> {
+    pub(super) fn load_backlog(&self, ranges: &KeyRanges) -> Result<Backlog, TableError> {
         let (mut backlog, mut is_sound) = (Backlog::default(), true);
-        self.table.scan(BACKLOG_PREFIX, Some(&[BACKLOG_PREFIX[0] + 1]), &mut |key, value| {
-            let Some(value) = value else { return true };
-            let index = key[BACKLOG_PREFIX.len()..].try_into().map(Index::from_be_bytes);
-            let (Ok(index), Ok(batch)) = (index, Batch::parse(value)) else {
-                is_sound = false;
-                return false;
-            };
-            let changes =
-                batch.operations().filter(super::batch::Operation::changes_keys).count() as u32;
-            let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
-            backlog.add(BacklogEntry { index, dot, now, changes, bytes, payload: None });
-            backlog.stored = index;
-            true
-        })?;
+        for range in ranges.iter() {
+            self.table.scan(&range.from, Some(&range.to), &mut |key, value| {
+                let Some(value) = value else { return true };
+                let index = key[BACKLOG_PREFIX.len()..].try_into().map(Index::from_be_bytes);
+                let (Ok(index), Ok(batch)) = (index, Batch::parse(value)) else {
+                    is_sound = false;
+                    return false;
+                };
+                let changes =
+                    batch.operations().filter(super::batch::Operation::changes_keys).count() as u32;
+                let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
+                backlog.add(BacklogEntry { index, dot, now, changes, bytes, payload: None });
+                backlog.stored = index;
+                true
+            })?;
+        }
         if is_sound { Ok(backlog) } else { Err(self.fail("a backlog batch")) }
     }
 

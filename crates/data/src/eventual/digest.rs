@@ -5,7 +5,8 @@
 //! changed them. Those batches are in its backlog, since the sender lacked them.
 //!
 //! A hash covers type, expiry and value, and nothing that depends on history. For a big collection
-//! it covers the length and a window of elements that moves each round.
+//! it covers the length and a window of elements that moves each round, and only if it is loaded.
+//! `element_digest.rs` compares all of it.
 //!
 //! ```text
 //! digests   context │ round │ from │ until │ ( place u64 │ hash u64 ) …
@@ -30,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Elements of one collection in a digest.
 /// At the bound: the next round covers the next ones.
-const DIGEST_ELEMENTS_MAX: usize = 512;
+pub(super) const DIGEST_ELEMENTS_MAX: usize = 512;
 
 /// Bytes of batches by which a replica may be ahead in a digest comparison.
 /// At the bound: the keys are compared in the next round.
@@ -72,6 +73,10 @@ impl Digests {
     /// Whether no keys follow these.
     pub fn is_last(&self) -> bool {
         self.until == PLACES
+    }
+
+    pub(super) fn places(&self) -> impl Iterator<Item = u64> {
+        self.hashes.keys().copied()
     }
 
     /// Appends the encoded digests.
@@ -196,7 +201,10 @@ impl Keyspace {
 
     /// Returns the places changed by batches that `context` lacks, or `None` if they are unknown or
     /// too many.
-    fn changed_since(&self, context: &VersionVector) -> Result<Option<BTreeSet<u64>>, TableError> {
+    pub(super) fn changed_since(
+        &self,
+        context: &VersionVector,
+    ) -> Result<Option<BTreeSet<u64>>, TableError> {
         if !context.covers(&self.eventual().expect(IS_EVENTUAL).backlog.trimmed) {
             return Ok(None);
         }
@@ -213,8 +221,12 @@ impl Keyspace {
     }
 }
 
+pub(super) fn hash_of_head(entry: &Entry) -> u64 {
+    hash64(entry.kind() as u64, &entry.expiry().unwrap_or(0).to_le_bytes())
+}
+
 fn hash_of(entry: &Entry, round: u64) -> u64 {
-    let head = hash64(entry.kind() as u64, &entry.expiry().unwrap_or(0).to_le_bytes());
+    let head = hash_of_head(entry);
     let Some(coll) = entry.coll() else { return hash64(head, entry.value().unwrap_or_default()) };
     let parts = coll.len().div_ceil(DIGEST_ELEMENTS_MAX).max(1) as u64;
     let first = (round % parts) as usize * DIGEST_ELEMENTS_MAX;

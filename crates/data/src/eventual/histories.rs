@@ -9,7 +9,7 @@ use super::history::History;
 use crate::keyspace::Keyspace;
 use crate::keyspace::flush::HISTORY_PREFIX;
 use crate::keyspace::index::bucket_hash;
-use crate::table::{TableError, TableOp};
+use crate::table::{KeyRanges, TableError, TableOp};
 use hashbrown::HashTable;
 use quorate_base::codec::{Reader, put_bytes};
 use std::collections::{BTreeMap, VecDeque};
@@ -232,12 +232,14 @@ fn delta_key(place: u64, number: u32) -> Vec<u8> {
 }
 
 impl Keyspace {
-    pub(super) fn load_histories(&self) -> Result<Histories, TableError> {
+    pub(super) fn load_histories(&self, ranges: &KeyRanges) -> Result<Histories, TableError> {
         let (mut histories, mut is_sound) = (Histories::default(), true);
-        self.table.scan(HISTORY_PREFIX, Some(&[HISTORY_PREFIX[0] + 1]), &mut |key, record| {
-            is_sound = record.is_none_or(|record| histories.decode(key, record).is_some());
-            is_sound
-        })?;
+        for range in ranges.iter() {
+            self.table.scan(&range.from, Some(&range.to), &mut |key, record| {
+                is_sound &= record.is_none_or(|record| histories.decode(key, record).is_some());
+                is_sound
+            })?;
+        }
         for KeyHistory { place, key, history, .. } in &histories.keys {
             histories.changed.extend(history.dots().map(|dot| (dot, *place)));
             histories.unordered.extend(history.is_unordered.then(|| (*place, key.clone())));

@@ -23,12 +23,15 @@ impl Keyspace {
         eventual: &mut Eventual,
         batch: &Batch<'_>,
     ) -> Result<(), ApplyError> {
-        let Eventual { me, seen, histories, conflicts, .. } = eventual;
+        let Eventual { me, seen, histories, conflicts, has_skipped, .. } = eventual;
         let (mut applied, mut adopted) = (seen.clone(), None);
         applied.add(batch.dot);
         for operation in batch.operations() {
             match &operation {
-                Operation::Clear => self.merge_clear(histories, conflicts, batch, &applied)?,
+                Operation::Clear => {
+                    self.merge_clear(histories, conflicts, batch, &applied)?;
+                    *has_skipped |= !self.skipped().is_empty();
+                }
                 Operation::Roster { .. } | Operation::Ask => {}
                 Operation::Adopted(dot) => {
                     adopted = Some(*dot).filter(|_| batch.format == Format::V2);
@@ -41,17 +44,19 @@ impl Keyspace {
                 _ => {
                     let key = operation.key().expect("all others have a key");
                     let place = place_hash(self.index.seed(), key);
-                    if !self.resident {
-                        Demand::of(&operation, batch, histories.get(place, key))
-                            .load(self, place, key)?;
-                    }
-                    histories.change(place, key, batch.dot, |history| {
-                        let mut merging =
-                            Merging { keyspace: self, place, key, history, conflicts, batch };
-                        if let Some(old) = adopted {
-                            merging.note_replaced(&operation, old);
+                    *has_skipped |= !self.merge_or_skip(place, |keyspace| {
+                        if !keyspace.resident {
+                            Demand::of(&operation, batch, histories.get(place, key))
+                                .load(keyspace, place, key)?;
                         }
-                        merging.merge(&operation, &applied)
+                        histories.change(place, key, batch.dot, |history| {
+                            let mut merging =
+                                Merging { keyspace, place, key, history, conflicts, batch };
+                            if let Some(old) = adopted {
+                                merging.note_replaced(&operation, old);
+                            }
+                            merging.merge(&operation, &applied)
+                        })
                     })?;
                 }
             }
@@ -91,8 +96,11 @@ impl Keyspace {
         for (key, mut history) in histories.take_all() {
             let place = place_hash(self.index.seed(), &key);
             let demand = Demand::of(&Operation::Clear, batch, Some(&history));
-            if !demand.is_empty() {
-                demand.load(self, place, &key)?;
+            let load = |it: &mut Self| {
+                if demand.is_empty() { Ok(()) } else { demand.load(it, place, &key) }
+            };
+            if !self.merge_or_skip(place, load)? {
+                continue;
             }
             history.begin(&Operation::Clear, batch);
             Merging { keyspace: self, place, key: &key, history: &mut history, conflicts, batch }

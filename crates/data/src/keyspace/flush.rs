@@ -10,7 +10,7 @@
 //! 0x80                                         the requests executed (`keyspace/requests.rs`)
 //! 0x81                                         transactions over several shards (`keyspace/prepared.rs`)
 //! 0x82                                         migration state (`keyspace/slot_ownership.rs`)
-//! 0x83 to 0x87                                 CRDT state (`eventual.rs`)
+//! 0x83 to 0x88                                 CRDT state (`eventual.rs`)
 //! 0x90                                         node metadata (`keyspace/metadata.rs`)
 //! 0x91                                         lengths of big collections (`keyspace/summary.rs`)
 //! ```
@@ -48,7 +48,7 @@ pub const TRANSACTIONS_KEY: &[u8] = &[0x81];
 pub(crate) const OWNERSHIP_KEY: &[u8] = &[0x82];
 
 /// Table key of an eventual replica's version vector and roster.
-pub(crate) const EVENTUAL_KEY: &[u8] = &[0x83];
+pub const EVENTUAL_KEY: &[u8] = &[0x83];
 
 /// Prefixes of an eventual replica's backlog and histories.
 pub(crate) const BACKLOG_PREFIX: &[u8] = &[0x84];
@@ -59,6 +59,9 @@ pub(crate) const CONFLICTS_KEY: &[u8] = &[0x86];
 
 /// The prefix of the timestamps that it keeps while another replica is retired.
 pub(crate) const TIMESTAMPS_PREFIX: &[u8] = &[0x87];
+
+/// Table key of the mark that its number of keys may be too high.
+pub(crate) const RECOUNT_KEY: &[u8] = &[0x88];
 
 /// Table key of the node's metadata.
 pub(crate) const METADATA_KEY: &[u8] = &[0x90];
@@ -363,7 +366,7 @@ impl Keyspace {
             ops.push(TableOp::Put(OWNERSHIP_KEY.to_vec(), self.ownership.encode()));
         }
         ops.extend(self.flush_metadata(lacks_records));
-        self.flush_eventual(clear, &mut ops);
+        self.flush_eventual(clear, lacks_records, &mut ops);
         self.flush_builder = Some(FlushBuilder {
             places,
             detached: None,

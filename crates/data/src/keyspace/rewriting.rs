@@ -1,4 +1,4 @@
-//! Repairs a table from memory, if that holds every key.
+//! Repairs a table from memory, as far as that holds its content.
 
 use super::Keyspace;
 use super::flush::REQUESTS_KEY;
@@ -9,14 +9,19 @@ use crate::value::sorted::Sub;
 use quorate_base::{Index, Term};
 
 impl Keyspace {
-    /// Whether memory holds all that the table does. An eventual replica's backlog is only stored.
-    pub fn can_rewrite(&self) -> bool {
-        self.resident && self.eventual.is_none() && self.skipped().is_empty()
+    /// Returns the part of `ranges` of which memory holds all that the table does.
+    pub fn rewritable(&self, ranges: &KeyRanges) -> KeyRanges {
+        match self.eventual() {
+            _ if !self.skipped().is_empty() => KeyRanges::default(),
+            Some(eventual) => eventual.rewritable(ranges, self.resident),
+            None if self.resident => ranges.clone(),
+            None => KeyRanges::default(),
+        }
     }
 
     /// Like [`Keyspace::begin_flush`], but the flush also rewrites `ranges`.
     pub fn begin_rewriting_flush(&mut self, applied: Index, term: Term, ranges: &KeyRanges) {
-        assert!(self.can_rewrite(), "shard {} is not in memory", self.shard);
+        assert!(self.rewritable(ranges) == *ranges, "shard {} is not in memory", self.shard);
         let ranges = KeyRanges::from_iter(ranges.iter().map(whole_places));
         let (seed, dirty) = (self.index.seed(), self.cycle.dirty());
         let named = self.index.iter().map(|entry| (place_hash(seed, entry.key()), entry.key()));

@@ -11,7 +11,7 @@ use super::effects::{
 };
 use super::summary::SUMMARY_PREFIX;
 use crate::place::place_hash;
-use crate::table::{KeyRange, KeyRanges, Patch, TableError};
+use crate::table::{KeyRange, KeyRanges, Patch, TableError, TableOp};
 use quorate_base::Index;
 use quorate_base::codec::Reader;
 
@@ -49,6 +49,43 @@ impl Keyspace {
         }
         self.flush_builder.as_mut().expect("it has just begun").add_patch(patch);
         self.skipping.ranges = skipped;
+    }
+
+    /// Begins a flush that deletes the keys in `dropped`, and writes the shard's own records again. The
+    /// patch must cover the skipped places, and its checkpoint be that of memory.
+    pub(crate) fn begin_flush_over(&mut self, patch: Patch, dropped: &KeyRanges) {
+        let skipped = std::mem::take(&mut self.skipping.ranges);
+        assert!(skipped.iter().all(|range| patch.ranges.covers(&range)), "the patch is incomplete");
+        let ops = dropped.iter().map(TableOp::DeleteRange).collect();
+        self.begin_flush_with(patch.mark.applied, patch.mark.term, ops);
+        self.flush_builder.as_mut().expect("it has just begun").add_patch(patch);
+        self.skipping.ranges = skipped;
+    }
+
+    /// Skips all further operations on `places`.
+    pub(crate) fn skip(&mut self, places: &KeyRanges) {
+        self.skipping.ranges.extend(places.iter());
+    }
+
+    /// Runs `merge`, which changes only `place`. Returns false if the place is skipped instead.
+    #[inline]
+    pub(crate) fn merge_or_skip(
+        &mut self,
+        place: u64,
+        merge: impl FnOnce(&mut Self) -> Result<(), TableError>,
+    ) -> Result<bool, TableError> {
+        if !self.skipping.is_on {
+            return merge(self).map(|()| true);
+        } else if self.skipping.ranges.contains(&place.to_be_bytes()) {
+            return Ok(false);
+        }
+        self.take_damage();
+        // Some reads fail without failing the merge.
+        match merge(self).err().or_else(|| self.take_damage()) {
+            Some(error) if error.is_unreadable() => self.skipping.ranges.extend(ranges_of(place)),
+            error => return error.map_or(Ok(true), Err),
+        }
+        Ok(false)
     }
 
     /// Runs `load`, which reads the record at `key`. The record counts as skipped if that fails.

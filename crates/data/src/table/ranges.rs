@@ -88,6 +88,14 @@ impl KeyRanges {
         self.extend(rests);
     }
 
+    /// Returns the keys that are not in `other`.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        let mut rest = self.clone();
+        other.iter().for_each(|range| rest.remove(&range));
+        rest
+    }
+
     /// Returns the last range that starts within `bound`.
     fn last(&self, bound: Bound<&[u8]>) -> Option<(&Vec<u8>, &Vec<u8>)> {
         self.ends.range::<[u8], _>((Bound::Unbounded, bound)).next_back()

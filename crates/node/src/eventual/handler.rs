@@ -18,6 +18,7 @@ pub(crate) use report::CONFLICTS;
 use crate::cluster::SpaceKind;
 use crate::config::Config;
 use crate::disk::Disk;
+use crate::eventual::scrub::Question;
 use crate::journal::Journal;
 use crate::links::Links;
 use crate::maintenance::eviction::SpaceSizes;
@@ -68,6 +69,7 @@ impl Worker {
             self.merge_waiting(shard);
             self.replicator().make_statement(shard, true);
             self.compact_changes(shard);
+            self.recount(shard);
             self.watch_peers(shard);
             self.scrub(shard);
             self.compare(shard);
@@ -144,10 +146,10 @@ impl Worker {
             }
             EventualMessage::Cache(report) => self.on_cache_report(shard, *report),
             EventualMessage::Compare { copy, check, digests } => {
-                if let Some(own) = self.shards.local_replica_mut(shard) {
-                    own.scrub.asked = Some((copy, check, digests));
-                    self.compare(shard);
-                }
+                self.on_compare(shard, (copy, check, Question::Keys(digests)));
+            }
+            EventualMessage::CompareElements { copy, check, digest } => {
+                self.on_compare(shard, (copy, check, Question::Elements(digest)));
             }
             EventualMessage::Compared { copy, check, same } => {
                 if let Some(own) = self.shards.local_replica_mut(shard) {

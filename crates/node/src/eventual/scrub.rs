@@ -1,13 +1,14 @@
 //! Background comparison of a shard's replicas. The primary sends digests of one key range after
-//! another (`quorate_data::eventual::Digests`), and the others reply whether their data matches.
+//! another (`quorate_data::eventual::Digests`), and the others reply whether their data matches. The large
+//! collections of a range follow it, window by window.
 //!
 //! A replica that differs from the primary is replaced. The primary itself is replaced if it
 //! differs from two or more replicas and matches none. As always, the leaving replica first
 //! delivers its unreplicated writes.
 
 use quorate_base::Millis;
-use quorate_data::eventual::{Digests, ReplicaId};
-use std::collections::BTreeMap;
+use quorate_data::eventual::{Digests, ElementDigest, ReplicaId};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Keys that are compared at a time.
 /// At the bound: the next ones follow a second later.
@@ -18,21 +19,40 @@ const CHECK_MS: Millis = 1_000;
 /// The minimum interval between full passes.
 const ROUND_MS: Millis = 10_000;
 
+/// What the primary asks the others to compare.
+#[derive(Clone, Debug)]
+pub(crate) enum Question {
+    Keys(Box<Digests>),
+    Elements(Box<ElementDigest>),
+}
+
+/// What follows a check once it has passed.
+#[derive(Debug)]
+pub(crate) enum Sequel {
+    /// The large collections among its keys, and then the keys from this place on, if there are more.
+    Keys(Vec<Vec<u8>>, Option<u64>),
+    /// The window that begins with this element, or else the next collection.
+    Elements(Option<Vec<u8>>),
+}
+
 /// One replica's scrub state.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     /// The number of full passes completed.
     pub(crate) round: u64,
     round_began: Millis,
-    /// The current check covers the places `from..until`; `until` is `None` for the last range.
+    /// The place at which the next keys begin.
     pub(crate) from: u64,
-    until: Option<u64>,
+    /// The collections to compare before those, and the element at which the first one resumes.
+    large: VecDeque<Vec<u8>>,
+    element: Vec<u8>,
+    sequel: Option<Sequel>,
     /// The current check's number, to which `verdicts` belong.
     check: u64,
     verdicts: BTreeMap<ReplicaId, Option<bool>>,
     next_at: Millis,
     /// On a non-primary: the primary's last digests, held until this replica has caught up.
-    pub(crate) asked: Option<(ReplicaId, u64, Box<Digests>)>,
+    pub(crate) asked: Option<(ReplicaId, u64, Question)>,
     /// The comparisons that this replica took part in, of which `differed` found a difference.
     pub(crate) compared: u64,
     pub(crate) differed: u64,
@@ -62,18 +82,34 @@ impl Scrub {
             (None, ..) if verdicts.is_empty() => return None,
             (None, ..) => {}
         }
-        self.from = self.until.unwrap_or(0);
-        if self.until.is_none() {
-            self.round += 1;
-            self.next_at = self.round_began + ROUND_MS;
-            self.round_began = now.max(self.next_at);
+        match self.sequel.take()? {
+            Sequel::Elements(Some(element)) => self.element = element,
+            Sequel::Elements(None) => self.end_collection(),
+            Sequel::Keys(large, until) => {
+                (self.large, self.from) = (large.into(), until.unwrap_or(0));
+                if until.is_none() {
+                    self.round += 1;
+                    self.next_at = self.round_began + ROUND_MS;
+                    self.round_began = now.max(self.next_at);
+                }
+            }
         }
         None
     }
 
+    /// Returns the collection and the first element of the next check, unless that is of keys.
+    pub(crate) fn window(&self) -> Option<(Vec<u8>, Vec<u8>)> {
+        Some((self.large.front()?.clone(), self.element.clone()))
+    }
+
+    pub(crate) fn end_collection(&mut self) {
+        self.large.pop_front();
+        self.element.clear();
+    }
+
     /// Starts a check with the replicas in `asked`, and returns its number.
-    pub(crate) fn begin(&mut self, now: Millis, digests: &Digests, asked: &[ReplicaId]) -> u64 {
-        self.until = (!digests.is_last()).then_some(digests.until);
+    pub(crate) fn begin(&mut self, now: Millis, sequel: Sequel, asked: &[ReplicaId]) -> u64 {
+        self.sequel = Some(sequel);
         self.verdicts = asked.iter().map(|copy| (*copy, None)).collect();
         (self.check, self.next_at) = (self.check + 1, now + CHECK_MS);
         self.check
@@ -106,7 +142,7 @@ mod tests {
             (&[Some(false)], Some(2)),
         ] {
             let mut scrub = Scrub::default();
-            let check = scrub.begin(0, &Digests::default(), &[2, 3][..verdicts.len()]);
+            let check = scrub.begin(0, Sequel::Elements(None), &[2, 3][..verdicts.len()]);
             for (copy, verdict) in (2..).zip(verdicts) {
                 scrub.on_verdict(
                     copy,

@@ -107,6 +107,14 @@ impl Streams {
         }
     }
 
+    /// Continues after a time in which all messages were dropped. The peers repeat their subscriptions.
+    pub(crate) fn resume(&mut self) {
+        for peer in self.0.values_mut() {
+            peer.inflow = Inflow { round: peer.inflow.round, ..Inflow::default() };
+            peer.outflow.iter_mut().for_each(|outflow| outflow.done = outflow.sent);
+        }
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Peer)> {
         self.0.iter().map(|(id, peer)| (*id, peer))
     }

@@ -53,6 +53,8 @@ pub(crate) enum Reader {
     Backlog(NodeId),
     /// Gives an archiver the flushed batches that only this replica has.
     Unshared,
+    /// Counts the keys of a repaired eventual replica.
+    Recount,
 }
 
 /// The key range that is prefetched for a reader and not yet scanned.
@@ -118,12 +120,14 @@ impl Ahead {
 
 impl Worker {
     pub(crate) fn on_read_ahead(&mut self, read: WasRead) {
-        let WasRead { ticket, stretch, fetched, patch, digest } = read;
+        let WasRead { ticket, stretch, fetched, patch, digest, supply } = read;
         if let Some((of, hashed)) = digest.map(|it| *it) {
             return comparison::on_hashed(self, of, hashed);
         }
         if let Some((read, patch)) = patch.map(|it| *it) {
             return self.on_patch_read(read, patch);
+        } else if let Some((read, supply)) = supply.map(|it| *it) {
+            return self.on_supply_read(read, supply);
         }
         for fetched in fetched {
             let shard = fetched.shard;
@@ -151,7 +155,9 @@ impl Worker {
             Reader::Load => self.maintenance.hurry(),
             // An archiver polls.
             Reader::Archive(_) | Reader::Unshared => {}
-            Reader::Migration | Reader::Backlog(_) => self.migrator().hurry(shard),
+            Reader::Migration | Reader::Backlog(_) | Reader::Recount => {
+                self.migrator().hurry(shard)
+            }
             Reader::Snapshot(peer) => {
                 let now = self.turn.now.mono;
                 let sending = self.shards.replica(shard).sending.get_mut(&peer);
@@ -204,9 +210,11 @@ impl Maintainer<'_> {
                 }
 
                 Reader::Sample => (None, LOAD_PAIRS),
-                Reader::Load | Reader::Migration | Reader::Backlog(_) | Reader::Unshared => {
-                    (None, self.config.load_pairs)
-                }
+                Reader::Load
+                | Reader::Migration
+                | Reader::Backlog(_)
+                | Reader::Recount
+                | Reader::Unshared => (None, self.config.load_pairs),
             };
             let table = table.unwrap_or_else(|| self.shards.db.shard(shard).table_snapshot());
             self.turn.effects.push(Effect::ReadAhead(ReadAhead {

@@ -12,6 +12,7 @@ use crate::status::RuntimeFacts;
 use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_data::eventual::{Request, Supply};
 use quorate_data::keyspace::fetching::{Fetch, Fetched};
 use quorate_data::table::{
     Checkpoint, Digest, Flush, KeyRange, Patch, Stretch, Table, TableError, read_stretch,
@@ -452,6 +453,14 @@ pub(crate) enum ReadTask {
         digest: Digest,
         bytes: usize,
     },
+    /// Answers a damaged eventual replica. `log` follows the table, and `seed` is that of places.
+    Supply {
+        read: PatchRead,
+        table: Box<dyn Table>,
+        log: Vec<Arc<Vec<u8>>>,
+        seed: u64,
+        request: Request,
+    },
 }
 
 /// A read of key ranges for a repair.
@@ -481,6 +490,7 @@ impl ReadAhead {
             fetched: Vec::new(),
             patch: None,
             digest: None,
+            supply: None,
         };
         match self.task {
             // The actual read reports any error.
@@ -495,6 +505,10 @@ impl ReadAhead {
             }
             ReadTask::Digest { of, table, digest, bytes } => {
                 done.digest = Some(Box::new((of, digest.advance(&*table, bytes))));
+            }
+            ReadTask::Supply { read, table, log, seed, request } => {
+                let supply = Supply::read((&*table, &log), seed, &request, PATCH_BYTES_MAX);
+                done.supply = Some(Box::new((read, supply)));
             }
         }
         done
@@ -519,4 +533,5 @@ pub struct WasRead {
     pub(crate) fetched: Vec<Fetched>,
     pub(crate) patch: Option<Box<(PatchRead, Patch)>>,
     pub(crate) digest: Option<Box<Hashed>>,
+    pub(crate) supply: Option<Box<(PatchRead, Supply)>>,
 }

@@ -13,12 +13,15 @@
 //!  flushes at c, with the patch
 //! ```
 //!
+//! That is for strong shards; `worker/repair/merging.rs` has the exchange between eventual replicas.
+//!
 //! A range is thus installed only at the index at which it was read. Outside an attempt, a replica stops
 //! before the first entry that it cannot replay. It can then still flush, so every replica is a source for
 //! those behind it, and the last one can always be repaired.
 
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
+use quorate_data::eventual::{Excerpt, Supply};
 use quorate_data::table::{KeyRange, KeyRanges, Patch};
 
 /// The unreadable ranges of one table.
@@ -55,6 +58,11 @@ pub(crate) enum Step {
     Fetching(NodeId, Index),
     /// The end of another flush.
     Patching(Index, Patch),
+    /// The answer of this eventual replica. Compaction waits, since the answer may lack any batch that is
+    /// not yet stable.
+    Requesting(NodeId),
+    /// The end of the journal writes and of another flush, to merge that answer.
+    Merging(NodeId, Box<Supply>),
     /// The flush that replaces these ranges.
     Flushing(Index, KeyRanges),
 }
@@ -70,6 +78,8 @@ impl Step {
             | Self::Rewriting
             | Self::Fetching(..)
             | Self::Patching(..)
+            | Self::Requesting(_)
+            | Self::Merging(..)
             | Self::Flushing(..) => 30_000,
         }
     }
@@ -100,6 +110,8 @@ pub(crate) struct Repair {
     pause_ms: Millis,
     /// The peers are left alone until then.
     peers_at: Millis,
+    /// What eventual replicas have supplied so far.
+    excerpts: Vec<Excerpt>,
 }
 
 impl Repair {
@@ -114,6 +126,7 @@ impl Repair {
             tried: Vec::new(),
             pause_ms: PAUSE_MS,
             peers_at: now,
+            excerpts: Vec::new(),
         }
     }
 
@@ -149,7 +162,12 @@ impl Repair {
     /// Returns the index up to which the attempt replays, if it has stopped replay.
     pub(crate) fn target(&self) -> Option<Index> {
         match self.step {
-            Step::Pausing | Step::Rereading | Step::Rewriting | Step::Resigning(_) => None,
+            Step::Pausing
+            | Step::Rereading
+            | Step::Rewriting
+            | Step::Resigning(_)
+            | Step::Requesting(_)
+            | Step::Merging(..) => None,
             Step::Asking(_, index)
             | Step::Replaying(_, index)
             | Step::Fetching(_, index)
@@ -176,10 +194,29 @@ impl Repair {
         self.blocked_after = index;
     }
 
-    /// Ends the cycle without giving up hope.
+    /// Returns the places that the excerpts have.
+    pub(crate) fn supplied(&self) -> KeyRanges {
+        self.excerpts.iter().flat_map(|excerpt| excerpt.places.iter()).collect()
+    }
+
+    /// Adds an excerpt, and keeps those that are usable.
+    pub(crate) fn keep_excerpts(
+        &mut self,
+        new: Option<Excerpt>,
+        is_usable: impl FnMut(&Excerpt) -> bool,
+    ) {
+        self.excerpts.extend(new);
+        self.excerpts.retain(is_usable);
+    }
+
+    pub(crate) fn drop_excerpts(&mut self) {
+        self.excerpts.clear();
+    }
+
+    /// Begins a new cycle, because this one has made progress without repairing anything yet.
     pub(crate) fn start_over(&mut self, now: Millis) {
         self.tried.clear();
-        (self.step, self.until) = (Step::Pausing, now + PAUSE_MS);
+        (self.step, self.until) = (Step::Pausing, now);
     }
 
     /// Starts an attempt with the first of `sources` that this cycle has not tried, or else a pause.
@@ -197,6 +234,7 @@ impl Repair {
             return Some(source);
         }
         self.tried.clear();
+        self.excerpts.clear();
         (self.step, self.until) = (Step::Pausing, now + self.pause_ms.min(REREAD_MS_MAX));
         if has_hope {
             self.peers_at = now + self.pause_ms;

@@ -11,7 +11,7 @@ use quorate_base::{Index, ShardId, Term};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::Flush;
-use quorate_log::{Log, Outputs};
+use quorate_log::{Committed, Entry, Log, Outputs};
 use std::collections::HashMap;
 
 /// One shard's log and waiting lists. It moves between workers together with its [`Keyspace`].
@@ -82,6 +82,14 @@ impl Shard {
         }
         self.log.applied(outputs.commit);
         Ok(())
+    }
+
+    /// Returns the committed entries that follow a table with checkpoint `index`.
+    pub(crate) fn entries_after(&self, index: Index) -> Vec<Entry> {
+        match self.log.committed_after(index, 0, usize::MAX) {
+            Committed::Here(entries) => entries,
+            Committed::Gone | Committed::Other => Vec::new(),
+        }
     }
 
     /// The last index and term whose effects memory holds.

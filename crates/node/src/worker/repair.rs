@@ -1,6 +1,7 @@
 //! Handles shards whose data cannot be read (`shards/damage.rs`). Every reader of a table reports here.
 
 mod attempts;
+mod merging;
 mod source;
 
 use crate::cluster::SpaceKind;
@@ -15,6 +16,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Keyspace;
+use quorate_data::eventual::Supply;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::{Patch, TableError};
 use quorate_log::Outputs;
@@ -240,7 +242,9 @@ impl Worker {
         match says {
             Repairing::Ask(least) => source::on_ask(self, (shard, from), attempt, least),
             Repairing::Fetch(wanted) => source::on_fetch(self, (shard, from), attempt, wanted),
+            Repairing::Request(it) => merging::on_request(self, (shard, from), attempt, it),
             _ if !is_current => {}
+            Repairing::Supply(supply) => merging::on_supply(self, shard, from, supply),
             Repairing::Offer(offer) => attempts::on_offer(self, shard, from, offer),
             Repairing::Patch(patch) => attempts::on_patch(self, shard, Source::Peer(from), patch),
         }
@@ -253,6 +257,10 @@ impl Worker {
         } else if self.shards.get(shard).is_some_and(|slot| slot.damage.is_attempt(attempt)) {
             attempts::on_patch(self, shard, Source::OwnDisk, patch);
         }
+    }
+
+    pub(crate) fn on_supply_read(&mut self, read: PatchRead, supply: Supply) {
+        merging::on_read(self, read, supply);
     }
 
     /// Replaces a shard's keyspace by an empty one on the same table, and returns its checkpoint.

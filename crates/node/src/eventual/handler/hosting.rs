@@ -12,7 +12,8 @@
 //!
 //! The node periodically compares its state with the map, and repeats its request to the meta group
 //! until the map reflects it. So nothing depends on a single message, or on state lost in a crash.
-//! If the node no longer has a listed replica intact, it reports the replica as gone.
+//! A listed replica that is beyond repair retires itself, so that its readable batches are adopted. One
+//! that the node no longer has is reported as gone.
 
 use crate::cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
 use crate::cluster::{Change, MERGE_RULES_LEVEL, SpaceKind};
@@ -76,19 +77,66 @@ impl Worker {
             Some(listed) if listed.state == EventualState::Joining && !is_damaged => {
                 self.join(shard);
             }
+            // It was the last to be left, and serves nothing.
+            _ if has_data && is_damaged && wanted.is_some_and(|it| it.state.writes()) => {
+                self.replicator().end_local_replica(shard);
+            }
             Some(listed) if listed.state.writes() && has_data => self.serve_as(shard, listed),
             Some(Listed { state: EventualState::Retired, .. }) | None if has_data => {
                 self.set_open(shard, false);
                 self.offer_writes(shard);
             }
-            // The replica is unusable. The meta group decides, because the last one must be kept.
             _ => match wanted.filter(|wanted| wanted.state != EventualState::Joining) {
-                Some(wanted) => {
-                    self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id));
-                }
+                Some(wanted) => self.give_up_replica(shard, wanted),
                 None => self.drop_local_replica(shard),
             },
         }
+    }
+
+    /// Takes one step to remove an unusable replica. The meta group decides, because the last one must be
+    /// kept.
+    fn give_up_replica(&mut self, shard: ShardId, wanted: Listed) {
+        let id = wanted.name.id;
+        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
+        let other = copies.members().find(|it| it.name.id != id && it.state.writes());
+        let other = other.map(|it| it.name.id);
+        if !self.may_have_writes(shard, id) {
+            self.ask_meta_for(shard, ReplicaSetChange::Gone(id));
+        } else if wanted.state == EventualState::Retired {
+            self.salvage_backlog(shard, id);
+        } else {
+            let retire = other.map(|other| ReplicaSetChange::Retire(id, other));
+            self.ask_meta_for(shard, retire.unwrap_or(ReplicaSetChange::Gone(id)));
+        }
+    }
+
+    /// Whether this node's table and log are those of replica `id`, and not of a predecessor.
+    fn may_have_writes(&mut self, shard: ShardId, id: ReplicaId) -> bool {
+        let (slot, keyspace) = (&self.shards.logs[shard], self.shards.db.shard(shard));
+        match slot.log.copy() {
+            _ if slot.log.last_index() == 0 => false,
+            Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => true,
+            Some(ReplicaName::NONE) => keyspace.table_knows_replica(id) != Ok(false),
+            name => name.is_some_and(|name| name.id == id) && !slot.log.is_lost(),
+        }
+    }
+
+    /// Starts a retired replica that has nothing but its readable batches, to offer those.
+    fn salvage_backlog(&mut self, shard: ShardId, id: ReplicaId) {
+        let is_flushing = self.shards.db.shard(shard).is_flushing();
+        let log = &self.shards[shard].log;
+        if log.commit() < log.last_index() || is_flushing {
+            return;
+        }
+        let (first, durable) = (log.journal_from(), self.reopen(shard));
+        let log = self.shards[shard].entries_after(durable.max(first - 1));
+        self.shards
+            .db
+            .shard(shard)
+            .salvage_backlog(log.iter().map(|it| (it.index, &it.payload[..])));
+        let own = LocalReplica::new(id, durable, &VersionVector::default());
+        self.shards.eventual_mut(shard).own = Some(own);
+        self.migrator().hurry(shard);
     }
 
     /// Requests a change from the meta group. Returns false if it cannot be asked now.
@@ -152,8 +200,8 @@ impl Worker {
     // --- serving -----------------------------------------------------------------------------
 
     fn serve_as(&mut self, shard: ShardId, listed: Listed) {
-        let (now, is_whole) = (self.turn.now.mono, self.shards.is_serving(shard));
-        if is_whole && self.topology.has_level(MERGE_RULES_LEVEL) {
+        let now = self.turn.now.mono;
+        if self.topology.has_level(MERGE_RULES_LEVEL) {
             // The roster below must not join a batch that began in the older format.
             self.proposer().propose_one(shard);
             self.shards.db.shard(shard).upgrade_batch_format();
@@ -162,15 +210,11 @@ impl Worker {
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
         if listed.state == EventualState::Serving {
             own.leaving = None;
-            self.set_open(shard, is_whole);
-            if !is_whole {
-                self.ask_meta_for(shard, ReplicaSetChange::Leave(listed.name.id));
-            }
-            return;
+            return self.set_open(shard, true);
         }
-        let until = if own.is_open && is_whole { now + GRACE_MS } else { now };
+        let until = if own.is_open { now + GRACE_MS } else { now };
         match *own.leaving.get_or_insert(Leaving::Open(until)) {
-            Leaving::Open(until) if now < until && is_whole => {}
+            Leaving::Open(until) if now < until => {}
             Leaving::Open(_) => {
                 self.set_open(shard, false);
                 let last = Leaving::Closed(self.shards[shard].log.last_index(), now + GRACE_MS);
@@ -291,6 +335,8 @@ impl Worker {
             // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
             Ok(_) if has_successor => self.drop_local_replica(shard),
             Ok(_) => {}
+            // The salvaged backlog is loaded again, without that batch.
+            Err(_) if !self.shards.is_serving(shard) => self.replicator().end_local_replica(shard),
             Err(error) => _ = self.on_failed_use(shard, &error),
         }
     }
@@ -345,15 +391,23 @@ impl Replicator<'_> {
         let (index, is_whole) = (log.last_index(), self.shards.is_serving(shard));
         if is_whole && self.shards.eventual(shard).is_some_and(|eventual| eventual.own.is_none()) {
             self.shards.db.shard(shard).become_eventual(name.id);
-            let own = LocalReplica::new(name.id, index, self.shards.merged(shard).seen());
-            self.shards.eventual_mut(shard).own = Some(own);
+            let mut own = LocalReplica::new(name.id, index, self.shards.merged(shard).seen());
+            let eventual = self.shards.eventual_mut(shard);
+            if let Some((_, streams)) = eventual.suspended.take().filter(|it| it.0 == name.id) {
+                own.streams = streams;
+                own.streams.resume();
+            }
+            eventual.own = Some(own);
         }
     }
 
     /// Drops the [`LocalReplica`], because the replica is removed or its data is unusable.
     pub(crate) fn end_local_replica(&mut self, shard: ShardId) {
         if self.shards.eventual(shard).is_some() {
-            self.shards.eventual_mut(shard).own = None;
+            let eventual = self.shards.eventual_mut(shard);
+            if let Some(own) = eventual.own.take() {
+                eventual.suspended = Some((own.id, own.streams));
+            }
             self.fail_held_deliveries(shard);
         }
     }
@@ -362,6 +416,7 @@ impl Replicator<'_> {
         if self.topology.kind(shard) != SpaceKind::Eventual || self.stopping {
             return;
         }
+        self.shards.eventual_mut(shard).suspended = None;
         let copy = Some(ReplicaName { id: wanted.name.id, life: self.turn.prng.next_u64() | 1 });
         self.shards.replica(shard).phase =
             Phase::Opening { voters: Vec::new(), founds: false, copy };

@@ -1,13 +1,16 @@
 //! Compares replicas in the background (`crate::eventual::scrub`).
 
+use crate::cluster::ELEMENT_DIGESTS_LEVEL;
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
-use crate::eventual::scrub::CHECK_KEYS;
+use crate::eventual::scrub::{CHECK_KEYS, Question, Sequel};
+use crate::maintenance::read_ahead::Reader;
 use crate::protocol::peer::eventual::EventualMessage;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ShardId;
-use quorate_data::eventual::Comparison;
+use quorate_data::eventual::{Comparison, ReplicaId, Window};
 use quorate_data::keyspace::fetching::Wait;
+use quorate_data::table::TableError;
 
 impl Worker {
     /// At the primary: acts on the last check, and begins the next one.
@@ -28,7 +31,7 @@ impl Worker {
         let peers = own.streams.iter().filter(|(id, peer)| peer.is_in_touch() && serves(*id));
         let (ids, nodes): (Vec<_>, Vec<_>) = peers.map(|(id, peer)| (id, peer.node)).unzip();
         let wrong = own.scrub.conclude(now, own.id, copies.nodes(EventualState::Serving).count());
-        let (me, round, from) = (own.id, own.scrub.round, own.scrub.from);
+        let me = own.id;
         if let Some(wrong) = wrong.and_then(|id| copies.get(id).copied())
             && self.ask_meta_for(shard, ReplicaSetChange::Leave(wrong.name.id))
         {
@@ -36,46 +39,106 @@ impl Worker {
         }
         if ids.is_empty() || !is_due(self) {
             return;
-        } else if self.shards.db.shard(shard).request_digests(round, from, CHECK_KEYS) != Wait::No {
-            return self.maintenance.loading.expect(shard);
         }
         self.proposer().propose_one(shard);
-        let Ok(digests) = self.shards.db.shard(shard).digests(round, from, CHECK_KEYS) else {
+        let Ok(Some((question, sequel))) = self.next_question(shard) else {
+            self.maintenance.loading.expect(shard);
             self.check_damage(shard);
             return;
         };
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        let check = own.scrub.begin(now, &digests, &ids);
+        let check = own.scrub.begin(now, sequel, &ids);
         for node in nodes {
-            let digests = Box::new(digests.clone());
-            self.links.post_to_replica(
-                node,
-                shard,
-                EventualMessage::Compare { copy: me, check, digests },
-            );
+            let message = match question.clone() {
+                Question::Keys(digests) => EventualMessage::Compare { copy: me, check, digests },
+                Question::Elements(digest) => {
+                    EventualMessage::CompareElements { copy: me, check, digest }
+                }
+            };
+            self.links.post_to_replica(node, shard, message);
+        }
+    }
+
+    /// Hashes the data of the next check, unless that is still being read.
+    fn next_question(&mut self, shard: ShardId) -> Result<Option<(Question, Sequel)>, TableError> {
+        while let Some((key, from)) =
+            self.shards.local_replica(shard).and_then(|own| own.scrub.window())
+        {
+            match self.shards.db.shard(shard).hash_window(&key, &from)? {
+                Window::Loading => return Ok(None),
+                Window::Hashed(digest, next) => {
+                    return Ok(Some((
+                        Question::Elements(Box::new(digest)),
+                        Sequel::Elements(next),
+                    )));
+                }
+                Window::Gone | Window::Unordered => {
+                    self.shards
+                        .local_replica_mut(shard)
+                        .expect("it was just here")
+                        .scrub
+                        .end_collection();
+                }
+            }
+        }
+        let Some(own) = self.shards.local_replica(shard) else { return Ok(None) };
+        let (round, from, keyspace) =
+            (own.scrub.round, own.scrub.from, self.shards.db.shard(shard));
+        if keyspace.request_digests(round, from, CHECK_KEYS) != Wait::No {
+            return Ok(None);
+        }
+        let digests = keyspace.digests(round, from, CHECK_KEYS)?;
+        let has_windows = self.topology.all_know(&self.links, ELEMENT_DIGESTS_LEVEL);
+        let large = if has_windows { keyspace.large_collections(&digests) } else { Vec::new() };
+        let sequel = Sequel::Keys(large, (!digests.is_last()).then_some(digests.until));
+        Ok(Some((Question::Keys(Box::new(digests)), sequel)))
+    }
+
+    /// Handles the primary's id, the number of its check and its question.
+    pub(super) fn on_compare(&mut self, shard: ShardId, asked: (ReplicaId, u64, Question)) {
+        if let Some(own) = self.shards.local_replica_mut(shard) {
+            own.scrub.asked = Some(asked);
+            self.compare(shard);
+        }
+    }
+
+    /// Counts some more keys, if a repair has left their number too high.
+    pub(super) fn recount(&mut self, shard: ShardId) {
+        if self.shards.is_serving(shard)
+            && !self.shards[shard].damage.is_known()
+            && let Some(from) = self.shards.db.shard(shard).recounts_from()
+            && let Some(until) = self.maintainer().read_until(shard, Reader::Recount, &from)
+        {
+            match self.shards.db.shard(shard).recount_some(until.as_deref()) {
+                Ok(()) => self.migrator().hurry(shard),
+                Err(error) => self.report_damage(shard, &error),
+            }
         }
     }
 
     /// Compares the primary's last digests with the local data, once this replica has caught up.
     pub(super) fn compare(&mut self, shard: ShardId) {
         let asked = self.shards.local_replica_mut(shard).and_then(|own| own.scrub.asked.take());
-        let Some((primary, check, digests)) = asked.filter(|_| self.shards.is_serving(shard))
+        let Some((primary, check, question)) = asked.filter(|_| self.shards.is_serving(shard))
         else {
             return;
         };
         self.proposer().propose_one(shard);
         let keyspace = self.shards.db.shard(shard);
-        let comparison = match keyspace.request_comparison(&digests) {
-            Wait::No => keyspace.compare(&digests),
-            Wait::Brief | Wait::Long => {
-                self.maintenance.loading.expect(shard);
-                Ok(Comparison::Later)
-            }
+        let comparison = match &question {
+            Question::Keys(digests) => match keyspace.request_comparison(digests) {
+                Wait::No => keyspace.compare(digests),
+                Wait::Brief | Wait::Long => Ok(Comparison::Later),
+            },
+            Question::Elements(digest) => keyspace.compare_window(digest),
         };
+        if comparison == Ok(Comparison::Later) {
+            self.maintenance.loading.expect(shard);
+        }
         self.check_damage(shard);
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let same = match comparison {
-            Ok(Comparison::Later) => return own.scrub.asked = Some((primary, check, digests)),
+            Ok(Comparison::Later) => return own.scrub.asked = Some((primary, check, question)),
             Ok(Comparison::Missed) | Err(_) => return,
             Ok(comparison) => comparison == Comparison::Same,
         };

@@ -6,6 +6,7 @@ use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::maintenance::read_ahead::Reader;
 use crate::protocol::peer::eventual::Batch;
 use crate::protocol::shard_event::ShardEventKind;
+use crate::shards::repair::{Repair, Step};
 use crate::worker::Worker;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
@@ -175,7 +176,8 @@ impl Worker {
 
     /// Compacts a bounded number of stable changes.
     pub(super) fn compact_changes(&mut self, shard: ShardId) {
-        if !self.shards.is_serving(shard) {
+        let step = self.shards[shard].damage.repair().map(Repair::step);
+        if !self.shards.is_serving(shard) || matches!(step, Some(Step::Requesting(_))) {
             return;
         }
         self.proposer().propose_one(shard);

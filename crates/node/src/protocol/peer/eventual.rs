@@ -8,6 +8,7 @@
 //! 6 AWAIT      vector                       7 SEEN   vector
 //! 8 DELIVER    ticket │ see `delivery.rs`   9 DELIVERED  ticket │ reply
 //! 10 COMPARE   replica │ check │ digests    11 COMPARED  replica │ check │ same u8
+//! 12 COMPARE ELEMENTS  replica │ check │ digest; from feature level 17 on
 //! 16 CACHE     replica │ evicts u8 │ suspends u8 │ count × node │ count × ( key │ reads u8 )
 //! ```
 //!
@@ -17,7 +18,7 @@ use crate::protocol::peer::delivery::Delivery;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_data::eventual::reads::Reads;
-use quorate_data::eventual::{Digests, ReplicaId, VersionVector};
+use quorate_data::eventual::{Digests, ElementDigest, ReplicaId, VersionVector};
 use std::sync::Arc;
 
 /// An encoded batch, as stored in a replica's backlog.
@@ -78,6 +79,12 @@ pub(crate) enum EventualMessage {
         copy: ReplicaId,
         check: u64,
         digests: Box<Digests>,
+    },
+    /// The sender's digest of a part of a large collection.
+    CompareElements {
+        copy: ReplicaId,
+        check: u64,
+        digest: Box<ElementDigest>,
     },
     Compared {
         copy: ReplicaId,
@@ -162,6 +169,10 @@ impl EventualMessage {
                 head(10, &[(*copy).into(), *check]);
                 digests.encode(out);
             }
+            Self::CompareElements { copy, check, digest } => {
+                head(12, &[(*copy).into(), *check]);
+                digest.encode(out);
+            }
             Self::Compared { copy, check, same } => {
                 head(11, &[(*copy).into(), *check, (*same).into()]);
             }
@@ -224,6 +235,11 @@ impl EventualMessage {
                 copy: copy(reader)?,
                 check: reader.varint()?,
                 same: reader.u8()? != 0,
+            },
+            12 => Self::CompareElements {
+                copy: copy(reader)?,
+                check: reader.varint()?,
+                digest: Box::new(ElementDigest::decode(reader)?),
             },
             16 => Self::Cache(Box::new(CacheReport {
                 copy: copy(reader)?,

@@ -5,13 +5,19 @@
 //! 2 OFFER  attempt u64 │ index, or 0 for none
 //! 3 FETCH  attempt u64 │ ranges
 //! 4 PATCH  attempt u64 │ index │ term │ keys │ is cut u8 │ ranges │ count × ( key │ value )
+//! 5 REQUEST attempt u64 │ replica │ version vector │ ranges
+//! 6 SUPPLY  attempt u64 │ is intact u8 │ batches │ has excerpt u8 │ [excerpt]
 //!
 //! ranges   count × ( from │ to )
+//! batches  count × batch
+//! excerpt  ranges │ count × ( key │ value ) │ batches
 //! ```
 
+use super::eventual::Batch;
 use super::message::flag;
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_data::eventual::{Excerpt, Request, Supply, VersionVector};
 use quorate_data::table::{Checkpoint, KeyRange, KeyRanges, Pair, Patch};
 
 #[derive(Debug, PartialEq)]
@@ -30,6 +36,9 @@ pub(crate) enum Repairing {
     /// Asks for ranges of that table, the most needed first.
     Fetch(Vec<KeyRange>),
     Patch(Patch),
+    /// Asks an eventual replica for places.
+    Request(Request),
+    Supply(Box<Supply>),
 }
 
 impl RepairMessage {
@@ -39,6 +48,8 @@ impl RepairMessage {
             Repairing::Offer(_) => 2,
             Repairing::Fetch(_) => 3,
             Repairing::Patch(_) => 4,
+            Repairing::Request(_) => 5,
+            Repairing::Supply(_) => 6,
         });
         out.extend_from_slice(&self.attempt.to_le_bytes());
         match &self.says {
@@ -51,6 +62,21 @@ impl RepairMessage {
                 out.push(patch.is_cut.into());
                 put_ranges(out, &Vec::from_iter(patch.ranges.iter()));
                 put_pairs(out, patch.pairs.iter().map(|(key, value)| [key, value]));
+            }
+            Repairing::Request(Request { replica, seen, places }) => {
+                put_varint(out, (*replica).into());
+                seen.encode(out);
+                put_ranges(out, places);
+            }
+            Repairing::Supply(supply) => {
+                out.push(supply.is_intact.into());
+                put_batches(out, &supply.lacking);
+                out.push(supply.excerpt.is_some().into());
+                if let Some(Excerpt { places, pairs, tail }) = &supply.excerpt {
+                    put_ranges(out, &Vec::from_iter(places.iter()));
+                    put_pairs(out, pairs.iter().map(|(key, value)| [key, value]));
+                    put_batches(out, tail);
+                }
             }
         }
     }
@@ -68,6 +94,16 @@ impl RepairMessage {
                 pairs.iter().all(|(key, _)| ranges.contains(key)).then_some(())?;
                 Repairing::Patch(Patch { ranges, pairs, mark, is_cut })
             }
+            5 => Repairing::Request(Request {
+                replica: reader.varint()?.try_into().ok()?,
+                seen: VersionVector::decode(reader)?,
+                places: ranges(reader)?,
+            }),
+            6 => {
+                let (is_intact, lacking) = (flag(reader)?, batches(reader)?);
+                let excerpt = if flag(reader)? { Some(excerpt(reader)?) } else { None };
+                Repairing::Supply(Box::new(Supply { lacking, excerpt, is_intact }))
+            }
             _ => return None,
         };
         Some(Self { attempt, says })
@@ -76,7 +112,10 @@ impl RepairMessage {
     pub(super) fn content_bytes(&self) -> usize {
         match &self.says {
             Repairing::Ask(_) | Repairing::Offer(_) => 0,
-            Repairing::Fetch(ranges) => ranges.iter().map(|it| it.from.len() + it.to.len()).sum(),
+            Repairing::Supply(supply) => supply.bytes(),
+            Repairing::Fetch(ranges) | Repairing::Request(Request { places: ranges, .. }) => {
+                ranges.iter().map(|it| it.from.len() + it.to.len()).sum()
+            }
             Repairing::Patch(patch) => patch.pairs.iter().map(|it| it.0.len() + it.1.len()).sum(),
         }
     }
@@ -89,6 +128,20 @@ fn put_pairs<'a>(out: &mut Vec<u8>, pairs: impl ExactSizeIterator<Item = [&'a Ve
 
 fn put_ranges(out: &mut Vec<u8>, ranges: &[KeyRange]) {
     put_pairs(out, ranges.iter().map(|range| [&range.from, &range.to]));
+}
+
+fn put_batches(out: &mut Vec<u8>, batches: &[Batch]) {
+    put_varint(out, batches.len() as u64);
+    batches.iter().for_each(|batch| put_bytes(out, batch));
+}
+
+fn batches(reader: &mut Reader<'_>) -> Option<Vec<Batch>> {
+    (0..reader.varint()?).map(|_| Some(Batch::new(reader.bytes()?.into()))).collect()
+}
+
+fn excerpt(reader: &mut Reader<'_>) -> Option<Excerpt> {
+    let places = KeyRanges::from_iter(ranges(reader)?);
+    Some(Excerpt { places, pairs: pairs(reader)?, tail: batches(reader)? })
 }
 
 fn pairs(reader: &mut Reader<'_>) -> Option<Vec<Pair>> {

@@ -324,7 +324,7 @@ impl Worker {
         let Phase::Damaged { told, ask_at } = &mut replica.phase else { return };
         match log_kind(&*slot.log) {
             SpaceKind::Strong => {}
-            // A damaged eventual replica is replaced, not repaired.
+            // An eventual replica retires, and a new one takes its place.
             SpaceKind::Eventual => return *ask_at = now + ASK_MS,
         }
         let leads = slot.log.is_leader();

@@ -1,6 +1,6 @@
 //! Drives the attempts of a replica to make its table readable (`shards/repair.rs`).
 
-use super::Worker;
+use super::{Worker, merging};
 use crate::cluster::{REPAIR_LEVEL, SpaceKind};
 use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use crate::protocol::peer::Address;
@@ -10,27 +10,24 @@ use crate::replication::replica::Phase;
 use crate::shards::repair::{Repair, Source, Step};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, Millis, ShardId};
+use quorate_base::{Index, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::table::{KeyRanges, Patch};
-
-/// How long an eventual replica retries its own disk before an intact one replaces it.
-const REPLACE_AFTER_MS: Millis = 10_000;
 
 /// The log entries that pile up behind one that cannot be replayed.
 /// At the bound: the replica is given up, and waits for a snapshot.
 const BLOCKED_BYTES_MAX: usize = 256 << 20;
 
-fn repair(worker: &mut Worker, shard: ShardId) -> &mut Repair {
+pub(super) fn repair(worker: &mut Worker, shard: ShardId) -> &mut Repair {
     worker.shards[shard].damage.repair_mut().expect("the table is being repaired")
 }
 
-fn enter(worker: &mut Worker, shard: ShardId, step: Step) -> Step {
+pub(super) fn enter(worker: &mut Worker, shard: ShardId, step: Step) -> Step {
     let now = worker.turn.now.mono;
     repair(worker, shard).enter(step, now)
 }
 
-fn post(worker: &mut Worker, shard: ShardId, peer: NodeId, says: Repairing) {
+pub(super) fn post(worker: &mut Worker, shard: ShardId, peer: NodeId, says: Repairing) {
     let message = RepairMessage { attempt: repair(worker, shard).attempt(), says };
     worker.links.post_in_order(peer, Address::Shard(shard), PeerMessage::Repair(message));
 }
@@ -51,7 +48,10 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
         Step::Pausing if repair.is_overdue(now) => begin(worker, shard),
         Step::Pausing => {}
         _ if repair.is_overdue(now) => fail(worker, shard),
-        Step::Asking(peer, _) | Step::Replaying(peer, _) | Step::Fetching(peer, _)
+        Step::Asking(peer, _)
+        | Step::Replaying(peer, _)
+        | Step::Fetching(peer, _)
+        | Step::Requesting(peer)
             if !worker.links.is_up(peer) =>
         {
             fail(worker, shard);
@@ -68,6 +68,9 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
             rewrite(worker, shard);
         }
         Step::Patching(..) if !is_flushing => flush(worker, shard),
+        Step::Merging(..) => merging::merge_when_idle(worker, shard),
+        // The flush was aborted.
+        Step::Flushing(..) if !is_flushing => fail(worker, shard),
         _ => {}
     }
 }
@@ -83,7 +86,8 @@ pub(super) fn ask_again(worker: &mut Worker, shard: ShardId) {
 fn begin(worker: &mut Worker, shard: ShardId) {
     let mut peers = worker.shards.keepers(shard);
     peers.retain(|node| *node != worker.links.node && worker.links.is_up(*node));
-    let mut sources = Vec::from_iter(can_rewrite(worker, shard).then_some(Source::Memory));
+    let mut sources =
+        Vec::from_iter((!rewritable(worker, shard).is_empty()).then_some(Source::Memory));
     sources.extend(peers.into_iter().map(Source::Peer));
     // A range that fails again after it was readable is better replaced.
     let at = if worker.shards[shard].damage.was_reread() { sources.len() } else { 0 };
@@ -109,7 +113,7 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             fail(worker, shard);
         }
         Some(Source::Peer(peer)) if worker.shards.kind(shard) == SpaceKind::Eventual => {
-            ask(worker, shard, peer);
+            merging::request(worker, shard, peer);
         }
         Some(Source::Peer(peer)) => {
             enter(worker, shard, Step::Resigning(peer));
@@ -118,23 +122,25 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             }
             advance(worker, shard);
         }
-        // No peer is intact, so an eventual replica serves what it can read.
+        // No source has helped, so an eventual replica serves what it can read.
         None if worker.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
         None => {}
     }
 }
 
-fn can_rewrite(worker: &Worker, shard: ShardId) -> bool {
-    worker.shards.is_serving(shard)
-        && worker.shards.db.get(shard).is_some_and(Keyspace::can_rewrite)
+/// Returns the unreadable keys that memory has.
+fn rewritable(worker: &Worker, shard: ShardId) -> KeyRanges {
+    let keyspace = worker.shards.db.get(shard).filter(|_| worker.shards.is_serving(shard));
+    let both = keyspace.zip(worker.shards[shard].damage.repair());
+    both.map(|(keyspace, repair)| keyspace.rewritable(repair.unreadable())).unwrap_or_default()
 }
 
 fn rewrite(worker: &mut Worker, shard: ShardId) {
-    if !can_rewrite(worker, shard) {
+    let ranges = rewritable(worker, shard);
+    if ranges.is_empty() {
         return fail(worker, shard);
     }
     let (index, term) = worker.shards[shard].applied();
-    let ranges = repair(worker, shard).unreadable().clone();
     worker.turn.mark(RarePath::RangeRewritten);
     worker.shards.db.shard(shard).begin_rewriting_flush(index, term, &ranges);
     enter(worker, shard, Step::Flushing(index, ranges));
@@ -149,20 +155,13 @@ fn ask(worker: &mut Worker, shard: ShardId, peer: NodeId) {
 
 /// Handles a peer's answer to [`Repairing::Ask`].
 pub(super) fn on_offer(worker: &mut Worker, shard: ShardId, from: NodeId, offer: Option<Index>) {
-    let now = worker.turn.now.mono;
     let Step::Asking(peer, least) = *repair(worker, shard).step() else { return };
-    match (worker.shards.kind(shard), offer) {
+    match offer {
         _ if peer != from => {}
-        (SpaceKind::Strong, Some(index)) if index >= least => {
+        Some(index) if index >= least => {
             enter(worker, shard, Step::Replaying(peer, index));
             resume_replay(worker, shard);
         }
-        (SpaceKind::Eventual, Some(_))
-            if now >= repair(worker, shard).since() + REPLACE_AFTER_MS =>
-        {
-            worker.abandon_table(shard, "its table stays unreadable");
-        }
-        (SpaceKind::Eventual, Some(_)) => repair(worker, shard).start_over(now),
         _ => fail(worker, shard),
     }
 }
@@ -227,20 +226,21 @@ pub(super) fn on_flushed(worker: &mut Worker, shard: ShardId) {
     }
 }
 
-fn fail(worker: &mut Worker, shard: ShardId) {
+pub(super) fn fail(worker: &mut Worker, shard: ShardId) {
     end(worker, shard, &KeyRanges::default());
 }
 
 /// Ends the attempt, which has made `repaired` readable, and begins the next one.
 fn end(worker: &mut Worker, shard: ShardId, repaired: &KeyRanges) {
     let now = worker.turn.now.mono;
+    let has_flushed = matches!(repair(worker, shard).step(), Step::Flushing(..));
     if worker.shards[shard].damage.end_attempt(repaired, now) {
         let text = format!("the table of shard {shard} is readable again");
         worker.turn.effects.push(Effect::Notice(text));
     }
     let is_repaired = worker.shards[shard].damage.repair().is_none();
     if worker.topology.in_cluster()
-        && (is_repaired || worker.shards.kind(shard) == SpaceKind::Strong)
+        && (is_repaired || has_flushed || worker.shards.kind(shard) == SpaceKind::Strong)
     {
         resume(worker, shard);
     }

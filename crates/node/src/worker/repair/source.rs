@@ -30,11 +30,7 @@ pub(super) fn on_ask(
     let will_flush = worker.shards.is_serving(shard)
         && slot.damage.replay_limit().is_none_or(|limit| limit >= least);
     let offer = match worker.shards.kind(shard) {
-        // An eventual replica is replaced as a whole, so it asks only whether this one is intact.
-        SpaceKind::Eventual => {
-            let is_intact = worker.shards.is_open(shard) && !slot.damage.is_known();
-            is_intact.then_some(least)
-        }
+        SpaceKind::Eventual => None,
         SpaceKind::Strong if !is_member || !super::keeps_table(&worker.shards, shard) => None,
         SpaceKind::Strong => {
             let table = worker.shards.db.shard(shard).table_snapshot();

@@ -1,0 +1,227 @@
+//! Repairs unreadable places of a replica's table with the [`Excerpt`]s of other replicas.
+//!
+//! A key's state depends only on the set of applied batches. So the damaged replica and its source need
+//! not agree on an index, and neither needs to be able to read what the other lacks:
+//!
+//! 1. The replica replays its log, and then merges and logs the batches that only the source has. It
+//!    *skips* every place that it cannot read.
+//! 2. It opens the excerpt as a scratch keyspace, and merges into it the source's log and then the
+//!    batches that only it has, which are in its backlog. Both keyspaces now have the same batches.
+//! 3. One flush writes the scratch keyspace over those places, and the replica restarts from its table.
+//!
+//! Step 2 does what the source will do when it receives those batches, so nothing that it has compacted
+//! matters. Whether a skipped key existed before is unknown, so the keys are counted again (`recount.rs`).
+
+use super::backlog::Backlog;
+use super::batch::{Batch, Operation};
+use super::dot::{ReplicaId, VersionVector};
+use super::places::{places_in, prefixed, section, table_keys};
+use super::recount::KeyCount;
+use super::supply::{Excerpt, readable, reduced};
+use super::{Eventual, IS_EVENTUAL};
+use crate::keyspace::flush::{
+    BACKLOG_PREFIX, CONFLICTS_KEY, HISTORY_PREFIX, RECORD, REQUESTS_KEY, TIMESTAMPS_PREFIX,
+    split_key,
+};
+use crate::keyspace::{Keyspace, version};
+use crate::place::place_hash;
+use crate::table::{Checkpoint, KeyRange, KeyRanges, Patch, Table, TableError, TableOp, Visit};
+use crate::value::entry::Entry;
+use crate::value::sorted::Sub;
+use quorate_base::{Index, Term};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+
+impl Keyspace {
+    /// Returns the batches in the keyspace and in `log`, whether or not those could be replayed.
+    pub fn seen_with<'a>(&self, log: impl Iterator<Item = &'a [u8]>) -> VersionVector {
+        let stored = || Some(self.stored_eventual().ok()??.seen);
+        let mut seen =
+            self.eventual().map(|it| it.seen.clone()).or_else(stored).unwrap_or_default();
+        for batch in log.filter_map(|payload| Batch::parse(payload).ok()) {
+            seen.join(batch.context());
+            seen.add(batch.dot);
+        }
+        seen
+    }
+
+    /// Like [`Keyspace::load_requests`] and [`Keyspace::become_eventual`], but skips the places whose
+    /// history is unreadable, and leaves out such batches of the backlog.
+    pub fn open_skipping(&mut self, me: ReplicaId) -> Result<(), TableError> {
+        self.load_records()?;
+        if let Some(mut eventual) = self.stored_eventual()? {
+            let table = self.table.snapshot();
+            let mut histories = KeyRanges::from_iter([section(HISTORY_PREFIX)]);
+            let lost = places_in(&histories.without(&readable(&*table, section(HISTORY_PREFIX))));
+            // The keys around the places hold nothing, and may be unreadable.
+            histories = prefixed(HISTORY_PREFIX, &places_in(&histories).without(&lost));
+            self.skip(&lost);
+            eventual.histories = self.load_histories(&histories)?;
+            let backlog = readable(&*table, section(BACKLOG_PREFIX));
+            eventual.backlog = self.load_backlog(&backlog)?;
+            eventual.backlog.lost =
+                KeyRanges::from_iter([section(BACKLOG_PREFIX)]).without(&backlog);
+            eventual.conflicts = self.load_conflicts().unwrap_or_default();
+            eventual.count = self.load_count().unwrap_or(KeyCount::TooHigh(None));
+            eventual.last_index = self.durable.applied;
+            self.eventual = Some(Box::new(eventual));
+        }
+        self.become_eventual(me);
+        Ok(())
+    }
+
+    /// Returns the places of an excerpt as this replica must have them at log index `index`, or `None`
+    /// if either side lacks a batch for that.
+    pub fn merge_excerpt(&self, excerpt: &Excerpt, index: Index) -> Option<Patch> {
+        let (seed, own) = (self.index.seed(), self.eventual().expect(IS_EVENTUAL));
+        let table = PairTable(Arc::new(excerpt.pairs.iter().cloned().collect()));
+        let mut scratch = Self::new(self.shard, seed, Box::new(table));
+        scratch.load_requests().ok()?;
+        while !scratch.load_some(usize::MAX).ok()? {}
+        for batch in &excerpt.tail {
+            scratch.merge_batch(index, batch).ok()?;
+        }
+        let seen = scratch.eventual.get_or_insert_default().seen.clone();
+        let lacks = |dot, _| !seen.has(dot);
+        for batch in self.backlog_between((0, Index::MAX), usize::MAX, lacks).ok()?.batches {
+            scratch
+                .merge_batch(index, &reduced(&Batch::own(&batch), seed, &excerpt.places))
+                .ok()?;
+        }
+        let seen = &scratch.eventual()?.seen;
+        (seen.covers(&own.seen) && own.seen.covers(seen))
+            .then(|| scratch.into_patch(table_keys(&excerpt.places), index))
+    }
+
+    /// Returns all data of a scratch keyspace, with versions of the damaged replica's log.
+    fn into_patch(mut self, ranges: KeyRanges, index: Index) -> Patch {
+        let live = self.index.iter().filter(|entry| !entry.is_tomb());
+        let mut keys = Vec::from_iter(
+            live.map(|it| (place_hash(self.index.seed(), it.key()), Sub::from_slice(it.key()))),
+        );
+        keys.sort_unstable();
+        let dirty = self.cycle.dirty();
+        for same_place in keys.chunk_by(|a, b| a.0 == b.0) {
+            for (number, (place, key)) in (1..).zip(same_place) {
+                self.change(*place, key, |entry| {
+                    entry.set_version(version(index, number));
+                    if let Entry::Coll(coll) = entry {
+                        coll.generation = version(index, number);
+                        coll.elements.change_all(dirty);
+                        coll.take_removed();
+                    }
+                });
+            }
+        }
+        self.cleared = true;
+        let (flush, mut pairs) = (self.flush_now(index, 0), Vec::new());
+        for op in flush.ops {
+            match op {
+                TableOp::Put(key, value) => pairs.push((key, value)),
+                TableOp::Run(run) => run.each(|key, value| {
+                    pairs.extend(value.map(|value| (key.to_vec(), value.to_vec())));
+                }),
+                TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
+            }
+        }
+        pairs.retain(|(key, _)| ranges.contains(key));
+        Patch { ranges, pairs, mark: flush.mark, is_cut: false }
+    }
+
+    /// Begins the flush that installs `patches`, which must cover what was skipped and not overlap.
+    /// Returns the keys that it makes readable, or `None` instead if none of them is `unreadable`. The
+    /// keyspace must be reopened afterwards.
+    pub fn begin_merged_flush(
+        &mut self,
+        (applied, term): (Index, Term),
+        patches: Vec<Patch>,
+        unreadable: &KeyRanges,
+    ) -> Option<KeyRanges> {
+        let mut all = Patch { mark: Checkpoint { applied, term, keys: 0 }, ..Patch::default() };
+        for mut patch in patches {
+            all.ranges.extend(patch.ranges.iter());
+            all.pairs.append(&mut patch.pairs);
+            all.mark.keys += patch.mark.keys;
+        }
+        let eventual = self.eventual.as_mut().expect(IS_EVENTUAL);
+        if eventual.has_skipped {
+            self.keys += all.mark.keys;
+            eventual.count = KeyCount::TooHigh(None);
+        }
+        all.mark.keys = self.keys;
+        let mut dropped = eventual.rewritable(unreadable, false);
+        dropped.extend(std::mem::take(&mut eventual.backlog.lost).iter());
+        dropped.add(section(HISTORY_PREFIX));
+        let mut repaired = dropped.clone();
+        repaired.extend(all.ranges.iter().chain([section(BACKLOG_PREFIX)]));
+        if unreadable.without(&repaired) == *unreadable {
+            return None;
+        }
+        self.dead.retain(|(place, _)| !all.ranges.contains(&place.to_be_bytes()));
+        self.begin_flush_over(all, &dropped);
+        Some(repaired)
+    }
+
+    /// Loads nothing but the readable batches of the table and of `log`, so that a replica that is given
+    /// up can offer them for adoption. The keyspace must be new.
+    pub fn salvage_backlog<'a>(&mut self, log: impl Iterator<Item = (Index, &'a [u8])>) {
+        let stored = readable(&*self.table.snapshot(), section(BACKLOG_PREFIX));
+        let mut backlog: Backlog = self.load_backlog(&stored).unwrap_or_default();
+        for (index, payload) in log {
+            let Ok(batch) = Batch::parse(payload) else { continue };
+            let changes = batch.operations().filter(Operation::changes_keys).count() as u32;
+            let shared = batch.rewritten(|it| !matches!(it, Operation::Local(_)));
+            backlog.push(index, &batch, changes, shared);
+        }
+        self.eventual = Some(Box::new(Eventual { backlog, ..Eventual::default() }));
+    }
+}
+
+impl Eventual {
+    /// Returns the part of `ranges` that a flush can write from memory, or that holds nothing needed.
+    pub(crate) fn rewritable(&self, ranges: &KeyRanges, has_data: bool) -> KeyRanges {
+        let data = KeyRange { from: Vec::new(), to: REQUESTS_KEY.to_vec() };
+        let only_stored = [
+            Some(data).filter(|_| !has_data),
+            self.backlog.stored_range(),
+            self.roster.last_retirement().map(|_| section(TIMESTAMPS_PREFIX)),
+        ];
+        ranges.without(&only_stored.into_iter().flatten().collect())
+    }
+
+    /// Returns the keys that a flush replaces when it writes all histories and conflicts again.
+    pub(super) fn rewritten_keys() -> KeyRange {
+        KeyRange { from: HISTORY_PREFIX.to_vec(), ..section(CONFLICTS_KEY) }
+    }
+}
+
+/// The table of a scratch keyspace.
+#[derive(Clone)]
+struct PairTable(Arc<BTreeMap<Vec<u8>, Vec<u8>>>);
+
+impl Table for PairTable {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
+        Ok(self.0.get(key).cloned())
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), TableError> {
+        let mut pairs = self.0.range::<[u8], _>((Included(from), Unbounded));
+        pairs.all(|(key, value)| to.is_none_or(|to| &key[..] < to) && visit(key, Some(value)));
+        Ok(())
+    }
+
+    fn mark(&self) -> Checkpoint {
+        let records = self.0.keys().filter(|key| matches!(split_key(key), Some((_, RECORD, _))));
+        Checkpoint { keys: records.count() as u64, ..Checkpoint::default() }
+    }
+
+    fn snapshot(&self) -> Box<dyn Table> {
+        Box::new(self.clone())
+    }
+}

@@ -1,0 +1,266 @@
+//! Eventual replicas repair unreadable keys from each other, and lose no write in doing so.
+
+use super::cluster::Cluster;
+use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, settle, until};
+use crate::config::Config;
+use crate::protocol::event::Event;
+use crate::protocol::shard_event::ShardEventKind;
+use quorate_data::table::{Flush, KeyRange, Table, TableError, TableOp};
+
+const NODES: [usize; 3] = [0, 1, 2];
+
+fn flush(cluster: &mut Cluster, at: usize) {
+    cluster.nodes[at].turn(0, vec![Event::FlushWanted { shard: SHARD }]);
+    cluster.advance(50);
+}
+
+/// Creates replicas of the counters `e:n0` to `e:n2` and the hashes `e:h0` to `e:h2`, only on disk.
+fn cold() -> Cluster {
+    let config = Config { flush_bytes: 1 << 20, memory_bytes_max: 1, ..config(1) };
+    let mut cluster = cluster_with(3, config, "SHARDS 1");
+    for at in NODES {
+        at_once(&mut cluster, at, &format!("SET e:n{at} 100"), "+OK|");
+        at_once(&mut cluster, at, &format!("HSET e:h{at} a 1 b 2"), ":2|");
+    }
+    settle(&mut cluster);
+    for at in NODES {
+        flush(&mut cluster, at);
+        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+    }
+    cluster
+}
+
+/// Damages the table keys that begin with `prefix` and the place of `key`.
+fn damage_below(cluster: &Cluster, at: usize, prefix: &[u8], key: &str) -> KeyRange {
+    let place = cluster.nodes[at].config.map.place(key.as_bytes()).hash;
+    let [from, to] = [place, place + 1].map(|it| [prefix, &it.to_be_bytes()].concat());
+    damage_range(cluster, at, KeyRange { from, to })
+}
+
+fn damage(cluster: &Cluster, at: usize, key: &str) -> KeyRange {
+    damage_below(cluster, at, &[], key)
+}
+
+fn damage_section(cluster: &Cluster, at: usize, prefix: u8) -> KeyRange {
+    damage_range(cluster, at, KeyRange { from: vec![prefix], to: vec![prefix + 1] })
+}
+
+fn damage_range(cluster: &Cluster, at: usize, range: KeyRange) -> KeyRange {
+    cluster.nodes[at].tables[SHARD as usize].damage_range(range.clone());
+    range
+}
+
+fn scrub(cluster: &mut Cluster, at: usize, range: KeyRange) {
+    let error = TableError::in_range("a bad block", range);
+    cluster.nodes[at].turn(0, vec![Event::TableDamaged { shard: SHARD, error }]);
+}
+
+fn isolate_all(cluster: &mut Cluster, is_cut: bool) {
+    NODES.into_iter().for_each(|at| cluster.isolate(at, is_cut));
+}
+
+/// Waits until all tables are readable and agree, and checks how many replicas were replaced.
+#[track_caller]
+fn assert_repaired(cluster: &mut Cluster, replaced: u16) {
+    until(cluster, "repaired", |it| {
+        it.nodes.iter().all(|node| {
+            let is_readable = !node.tables[SHARD as usize].is_damaged();
+            is_readable && !node.workers[0].shards[SHARD].damage.is_known()
+        }) && map(it).copies[&SHARD].last_id >= 3 + replaced
+    });
+    settle(cluster);
+    assert_eq!(map(cluster).copies[&SHARD].last_id, 3 + replaced);
+    assert!(!super::eventual::has_told(cluster, ShardEventKind::ReplicaDiffers));
+}
+
+#[test]
+fn replicas_that_are_all_damaged_in_different_places_repair_each_other() {
+    let mut cluster = cold();
+    let ranges = NODES.map(|at| {
+        damage(&cluster, at, &format!("e:n{at}"));
+        damage(&cluster, at, &format!("e:h{at}"))
+    });
+    for (at, range) in NODES.into_iter().zip(ranges) {
+        assert_eq!(super::eventual::ask(&mut cluster, at, &format!("INCR e:n{at}")), ":101|");
+        scrub(&mut cluster, at, range);
+    }
+    assert_repaired(&mut cluster, 0);
+    for at in NODES {
+        everywhere(&mut cluster, &format!("GET e:n{at}"), "$3|101|");
+        everywhere(&mut cluster, &format!("HINCRBY e:h{at} b 0"), ":2|");
+    }
+    everywhere(&mut cluster, "DBSIZE", ":6|");
+}
+
+#[test]
+fn replicas_that_cannot_replay_their_unsent_writes_apply_each_once() {
+    let mut cluster = cold();
+    isolate_all(&mut cluster, true);
+    for at in NODES {
+        for key in NODES {
+            at_once(
+                &mut cluster,
+                at,
+                &format!("INCRBY e:n{key} {}", 1 << at),
+                &format!(":{}|", 100 + (1 << at)),
+            );
+        }
+        at_once(&mut cluster, at, &format!("DEL e:h{at}"), ":1|");
+        at_once(&mut cluster, at, &format!("HSET e:h{} new 1", (at + 1) % 2), ":1|");
+        at_once(&mut cluster, at, &format!("SET e:new{at} 1"), "+OK|");
+    }
+    for at in NODES {
+        cluster.crash(at);
+        for key in ["n", "h", "new"] {
+            damage(&cluster, at, &format!("e:{key}{at}"));
+        }
+        cluster.restart(at);
+    }
+    isolate_all(&mut cluster, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:n2", "*3|$3|107|$3|107|$3|107|");
+    everywhere(&mut cluster, "HKEYS e:h0", "*1|$3|new|");
+    everywhere(&mut cluster, "HKEYS e:h1", "*1|$3|new|");
+    everywhere(&mut cluster, "EXISTS e:h2", ":0|");
+    everywhere(&mut cluster, "DBSIZE", ":8|");
+}
+
+#[test]
+fn a_write_to_a_key_that_another_replica_cannot_read_does_not_stop_replication() {
+    let mut cluster = cold();
+    for at in NODES {
+        damage(&cluster, at, &format!("e:n{at}"));
+    }
+    isolate_all(&mut cluster, true);
+    for at in NODES {
+        at_once(&mut cluster, at, &format!("DECR e:n{}", (at + 1) % 3), ":99|");
+    }
+    isolate_all(&mut cluster, false);
+    assert_repaired(&mut cluster, 0);
+    (0..3).for_each(|at| at_once(&mut cluster, at, &format!("SET e:new{at} 1"), "+OK|"));
+    settle(&mut cluster);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:n2", "*3|$2|99|$2|99|$2|99|");
+    everywhere(&mut cluster, "DBSIZE", ":9|");
+}
+
+#[test]
+fn a_history_and_a_backlog_that_a_peer_has_too_are_repaired() {
+    let mut cluster = cold();
+    cluster.isolate(2, true);
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    at_once(&mut cluster, 2, "SET e:n0 5", "+OK|");
+    flush(&mut cluster, 0);
+    cluster.crash(0);
+    damage_below(&cluster, 0, &[0x85], "e:n0");
+    damage_section(&cluster, 0, 0x84);
+    cluster.restart(0);
+    until(&mut cluster, "readable", |it| !it.nodes[0].tables[SHARD as usize].is_damaged());
+    cluster.isolate(2, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:n0", "$1|6|");
+}
+
+#[test]
+fn a_running_replica_rewrites_its_own_records_without_a_peer() {
+    let mut cluster = cold();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    at_once(&mut cluster, 1, "SET e:n0 5", "+OK|");
+    flush(&mut cluster, 0);
+    for prefix in [0x80, 0x83, 0x85] {
+        let range = damage_section(&cluster, 0, prefix);
+        scrub(&mut cluster, 0, range);
+    }
+    until(&mut cluster, "readable", |it| !it.nodes[0].tables[SHARD as usize].is_damaged());
+    cluster.crash(0);
+    cluster.restart(0);
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:n0", "$1|6|");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_wrong_element_of_a_large_collection_on_disk_is_found() {
+    let mut cluster = cold();
+    let fields = String::from_iter((0..4_500).map(|n| format!(" f{n:04} right")));
+    assert_eq!(super::eventual::ask(&mut cluster, 0, &format!("HSET e:large{fields}")), ":4500|");
+    settle(&mut cluster);
+    NODES.into_iter().for_each(|at| flush(&mut cluster, at));
+    let table = cluster.nodes[2].tables[SHARD as usize].clone();
+    let (key, _) = table.pairs().into_iter().find(|(key, _)| key.ends_with(b"f4400")).unwrap();
+    let ops = vec![TableOp::Put(key, b"wrong".to_vec())];
+    table.apply(&Flush { shard: SHARD, ops, mark: table.mark(), clear: false, durable: true });
+    cluster.nodes.iter_mut().for_each(|node| node.workers[0].shards.db.shard(SHARD).unload());
+    until(&mut cluster, "found", |it| {
+        let held = |node: &super::Node| node.workers[0].shards.db.get(SHARD).unwrap().held_bytes();
+        assert!(it.nodes.iter().all(|node| held(node) < 4_500 * 10), "all of it was loaded");
+        super::eventual::has_told(it, ShardEventKind::ReplicaDiffers)
+    });
+    until(&mut cluster, "replaced", |it| map(it).copies[&SHARD].last_id == 4);
+    settle(&mut cluster);
+    everywhere(&mut cluster, "HGET e:large f4400", "$5|right|");
+}
+
+/// Leaves node 0 crashed, with one unsent write in its table and one in its journal.
+fn with_unsent_writes() -> Cluster {
+    let mut cluster = cold();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    flush(&mut cluster, 0);
+    at_once(&mut cluster, 0, "INCR e:n1", ":101|");
+    at_once(&mut cluster, 1, "INCR e:n0", ":101|");
+    cluster.crash(0);
+    cluster
+}
+
+#[test]
+fn a_replica_without_its_version_vector_delivers_its_writes_before_it_is_replaced() {
+    let mut cluster = with_unsent_writes();
+    damage_section(&cluster, 0, 0x83);
+    cluster.restart(0);
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 1);
+    everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|102|$3|101|");
+}
+
+#[test]
+fn a_replica_that_has_lost_the_end_of_its_journal_delivers_the_other_writes() {
+    let mut cluster = with_unsent_writes();
+    cluster.nodes[0].disk[SHARD as usize].has_lost_end = true;
+    cluster.restart(0);
+    cluster.nodes[0].disk[SHARD as usize].has_lost_end = false;
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 1);
+    everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|102|$3|101|");
+}
+
+#[test]
+fn a_replica_that_has_lost_its_table_delivers_the_writes_in_its_journal() {
+    let mut cluster = with_unsent_writes();
+    let node = &mut cluster.nodes[0];
+    let flushed = std::mem::take(&mut node.tables[SHARD as usize]).mark().applied;
+    node.disk[SHARD as usize].entries.retain(|entry| entry.index > flushed);
+    node.disk[SHARD as usize].has_lost_end = true;
+    cluster.restart(0);
+    cluster.nodes[0].disk[SHARD as usize].has_lost_end = false;
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 1);
+    everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|101|$3|101|");
+}
+
+#[test]
+fn a_remote_flush_keeps_the_unsent_write_to_an_unreadable_key() {
+    let mut cluster = cold();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "HSET e:h0 new 1", ":1|");
+    let client = cluster.nodes[1].client();
+    assert_eq!(cluster.wait(1, client, "FLUSHALL", 3_000), "+OK|");
+    cluster.crash(0);
+    damage(&cluster, 0, "e:h0");
+    cluster.restart(0);
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "HKEYS e:h0", "*1|$3|new|");
+    everywhere(&mut cluster, "DBSIZE", ":1|");
+}

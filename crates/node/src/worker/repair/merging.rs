@@ -1,0 +1,220 @@
+//! The attempts of an eventual replica to repair its table from a peer (`data/src/eventual/repair.rs`).
+//!
+//! ```text
+//!  damaged replica                                       peer
+//!                          ── REQUEST places, vector ──▶ reads its table and its log
+//!  stops serving,          ◀─ SUPPLY ───────────────────┤
+//!  merges, flushes, restarts
+//! ```
+//!
+//! The excerpts of several peers add up until they cover every place that the log needs.
+
+use super::Worker;
+use super::attempts::{advance, enter, fail, post, repair};
+use crate::cluster::SpaceKind;
+use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
+use crate::protocol::peer::eventual::Batch;
+use crate::protocol::peer::repair::Repairing;
+use crate::replication::replica::Phase;
+use crate::shards::repair::Step;
+use quorate_base::ids::NodeId;
+use quorate_base::rare::RarePath;
+use quorate_base::{Millis, ShardId};
+use quorate_data::Keyspace;
+use quorate_data::eventual::{Arrival, Excerpt, Request, Supply, places_in};
+use quorate_data::keyspace::effects::ReplayError;
+use quorate_data::keyspace::flush::EVENTUAL_KEY;
+use quorate_data::table::KeyRanges;
+
+/// How long a replica that an intact peer cannot repair retries its own disk, before it is replaced.
+const REPLACE_AFTER_MS: Millis = 10_000;
+
+/// The excerpts that one flush installs.
+/// At the bound: the attempt fails, and the replica is replaced once a peer is intact.
+const EXCERPTS_BYTES_MAX: usize = 128 << 20;
+
+/// Asks a peer for the unreadable places that no excerpt has yet, first those that the log needs.
+pub(super) fn request(worker: &mut Worker, shard: ShardId, peer: NodeId) {
+    let (slot, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let (Some(name), Some(repair)) = (slot.log.copy(), slot.damage.repair()) else { return };
+    let log = slot.entries_after(keyspace.durable().applied);
+    let seen = keyspace.seen_with(log.iter().map(|entry| &entry.payload[..]));
+    let needed = places_in(keyspace.skipped()).without(&repair.supplied());
+    let others = places_in(repair.unreadable()).without(&repair.supplied()).without(&needed);
+    let mut places = Vec::from_iter(needed.iter().chain(others.iter()));
+    if is_unmergeable(worker, shard) {
+        places.clear();
+    }
+    enter(worker, shard, Step::Requesting(peer));
+    post(worker, shard, peer, Repairing::Request(Request { replica: name.id, seen, places }));
+}
+
+/// Without its version vector a table cannot be merged, so only the peer's health matters.
+fn is_unmergeable(worker: &mut Worker, shard: ShardId) -> bool {
+    repair(worker, shard).unreadable().contains(EVENTUAL_KEY)
+}
+
+/// Has the answer to a damaged peer read.
+pub(super) fn on_request(
+    worker: &mut Worker,
+    (shard, peer): (ShardId, NodeId),
+    attempt: u64,
+    request: Request,
+) {
+    let has_table = match worker.shards.kind(shard) {
+        SpaceKind::Eventual => !worker.shards[shard].log.is_lost(),
+        SpaceKind::Strong => false,
+    };
+    if !has_table || !super::keeps_table(&worker.shards, shard) {
+        let refusal = Repairing::Supply(Box::default());
+        return super::source::answer(worker, (shard, peer), attempt, refusal);
+    }
+    let table = worker.shards.db.shard(shard).table_snapshot();
+    let entries = worker.shards[shard].entries_after(table.mark().applied);
+    let log = entries.into_iter().map(|entry| entry.payload).collect();
+    let (read, seed) = (PatchRead { shard, peer: Some(peer), attempt }, worker.config.map.seed());
+    let task = ReadTask::Supply { read, table, log, seed, request };
+    worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
+}
+
+/// Sends the answer that was read.
+pub(super) fn on_read(worker: &mut Worker, read: PatchRead, mut supply: Supply) {
+    let PatchRead { shard, peer: Some(peer), attempt } = read else { return };
+    supply.is_intact &= worker.shards.is_open(shard) && !worker.shards[shard].damage.is_known();
+    super::source::answer(worker, (shard, peer), attempt, Repairing::Supply(Box::new(supply)));
+}
+
+/// Handles a peer's answer. The replica goes on serving unless that can repair something.
+pub(super) fn on_supply(worker: &mut Worker, shard: ShardId, from: NodeId, supply: Box<Supply>) {
+    if !matches!(*repair(worker, shard).step(), Step::Requesting(peer) if peer == from) {
+        return;
+    }
+    let unreadable = repair(worker, shard).unreadable();
+    let needs_no_place = !unreadable.without(&places_in(unreadable)).is_empty();
+    let helps = match &supply.excerpt {
+        Some(excerpt) => needs_no_place || !excerpt.places.is_empty(),
+        None => !supply.lacking.is_empty(),
+    };
+    if !helps || is_unmergeable(worker, shard) {
+        return give_up(worker, shard, supply.is_intact);
+    }
+    enter(worker, shard, Step::Merging(from, supply));
+    advance(worker, shard);
+}
+
+/// Merges the supply once the replica has stopped, and all its entries are durable.
+pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
+    if worker.shards.is_serving(shard) {
+        worker.proposer().propose_one(shard);
+        worker.suspend(shard, Phase::Incomplete);
+    }
+    let log = &worker.shards[shard].log;
+    if log.commit() < log.last_index()
+        || worker.shards.db.shard(shard).is_flushing()
+        || !matches!(worker.shards.replica(shard).phase, Phase::Incomplete)
+    {
+        return;
+    }
+    let Step::Merging(peer, supply) = enter(worker, shard, Step::Pausing) else {
+        unreachable!("the caller has seen the step")
+    };
+    let Supply { lacking, excerpt, is_intact } = *supply;
+    let before = progress(worker, shard);
+    if let Err(error) = replay(worker, shard, peer, &lacking) {
+        match error.unreadable() {
+            Some(error) => worker.report_damage(shard, error),
+            None => return worker.abandon_table(shard, &error.to_string()),
+        }
+        return give_up(worker, shard, is_intact);
+    }
+    let is_cut = excerpt.is_none();
+    if flush(worker, shard, excerpt) {
+        return;
+    }
+    let after = progress(worker, shard);
+    if after.0 == before.0 && (after.1 == before.1 || !is_cut) {
+        return give_up(worker, shard, is_intact);
+    }
+    let now = worker.turn.now.mono;
+    repair(worker, shard).start_over(now);
+    advance(worker, shard);
+}
+
+/// Returns what an attempt that flushes nothing may still have added to.
+fn progress(worker: &mut Worker, shard: ShardId) -> ([KeyRanges; 2], u64) {
+    let repair = repair(worker, shard);
+    ([repair.unreadable().clone(), repair.supplied()], worker.shards[shard].log.last_index())
+}
+
+/// Replays the log and then logs the peer's batches, skipping what is unreadable.
+fn replay(
+    worker: &mut Worker,
+    shard: ShardId,
+    peer: NodeId,
+    lacking: &[Batch],
+) -> Result<(), ReplayError> {
+    let durable = worker.reopen(shard);
+    let source =
+        worker.shards.eventual(shard).and_then(|it| it.copies.at(peer)).map(|it| it.name.id);
+    let (slot, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let me = slot.log.copy().expect("the shard is eventual").id;
+    keyspace.open_skipping(me).map_err(ReplayError::Table)?;
+    for entry in slot.entries_after(durable) {
+        keyspace.replay_skipping(entry.index, &entry.payload)?;
+    }
+    // As in a stream, nothing is accepted from a replica that has left the roster.
+    let is_member =
+        |it: &Keyspace| it.eventual().zip(source).is_some_and(|(it, id)| it.roster().has(id));
+    for batch in lacking {
+        if is_member(keyspace) && matches!(keyspace.arrival(batch), Ok(Arrival::Next)) {
+            keyspace.replay_skipping(slot.log.next_index(), batch)?;
+            slot.log.propose(batch.to_vec()).expect("a replica under repair is not lost");
+        }
+    }
+    let (last, skipped) = (slot.log.last_index(), places_in(keyspace.skipped()));
+    keyspace.take_damage();
+    worker.shards.replica(shard).memory = last;
+    worker.shards.mark_ready(shard);
+    let now = worker.turn.now.mono;
+    skipped.iter().for_each(|range| repair(worker, shard).add(&range, now));
+    Ok(())
+}
+
+/// Adds an excerpt to the earlier ones, and installs all if they cover what was skipped.
+fn flush(worker: &mut Worker, shard: ShardId, excerpt: Option<Excerpt>) -> bool {
+    let (slot, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let applied = slot.applied();
+    let repair = slot.damage.repair_mut().expect("the table is being repaired");
+    let (mut patches, mut covered, mut bytes) = (Vec::new(), KeyRanges::default(), 0);
+    repair.keep_excerpts(excerpt, |excerpt| {
+        bytes += excerpt.bytes();
+        let is_new = excerpt.places.without(&covered) == excerpt.places;
+        let is_usable = is_new && bytes <= EXCERPTS_BYTES_MAX;
+        let patch = is_usable.then(|| keyspace.merge_excerpt(excerpt, applied.0)).flatten();
+        let Some(patch) = patch else { return false };
+        covered.extend(excerpt.places.iter());
+        patches.push(patch);
+        true
+    });
+    if patches.is_empty() || !places_in(keyspace.skipped()).without(&covered).is_empty() {
+        return false;
+    }
+    repair.drop_excerpts();
+    let Some(repaired) = keyspace.begin_merged_flush(applied, patches, repair.unreadable()) else {
+        return false;
+    };
+    enter(worker, shard, Step::Flushing(applied.0, repaired));
+    worker.turn.mark(RarePath::RangeMerged);
+    worker.maintainer().resume_flush(shard);
+    true
+}
+
+/// Ends an attempt that has achieved nothing. If even an intact peer cannot help, it replaces the replica.
+pub(super) fn give_up(worker: &mut Worker, shard: ShardId, is_peer_intact: bool) {
+    let now = worker.turn.now.mono;
+    if is_peer_intact && now >= repair(worker, shard).since() + REPLACE_AFTER_MS {
+        worker.abandon_table(shard, "its table stays unreadable");
+    } else {
+        fail(worker, shard);
+    }
+}
