@@ -73,7 +73,19 @@ impl EventualLoad {
         if ppm(prng, 250_000) && !shape.relaxed && self != Self::Prolonged {
             shape.level = between(prng, EVENTUAL_LEVEL.into(), (LEVEL - 1).into()) as u32;
         }
+        // The other loads check timing, which a repair disturbs.
+        let may_damage =
+            matches!(self, Self::Merges | Self::Multikey | Self::Flushes | Self::Collections);
+        shape.has_wide_damage = may_damage
+            && options.kinds.contains(&Kind::Rot)
+            && ppm(&mut part(seed, 611), if options.all_kinds { 750_000 } else { 250_000 });
+        if shape.has_wide_damage {
+            // With retirement a damaged replica could become the only one.
+            (shape.level, shape.knobs.backlog_bytes) = (LEVEL, BACKLOG_BYTES);
+        }
         let needed = match self {
+            // A lost disk would weaken the checks.
+            Self::Merges if shape.has_wide_damage => return,
             // With retirement the damaged replica could become the only one.
             Self::Merges if shape.relaxed || shape.knobs.backlog_bytes < BACKLOG_BYTES => return,
             Self::Merges if options.all_kinds || ppm(prng, 400_000) => Kind::Rot,
@@ -110,6 +122,7 @@ impl EventualLoad {
     /// replica and the keys are still in the strong space.
     pub(crate) fn draw_warm_up(self, seed: u64, shape: &Shape) -> Micros {
         let warms_up = match self {
+            _ if shape.has_wide_damage => true,
             Self::Merges => shape.kinds.contains(&Kind::Rot),
             _ => ppm(&mut part(seed, 76), 800_000),
         };
@@ -136,6 +149,18 @@ impl EventualLoad {
             // The first one that finds every shard replicated takes effect.
             for at in (between(prng, SETUP_US, end / 2)..end).step_by(SECOND as usize) {
                 planned.push(Planned { at, fault: crate::fault::draw(prng, Kind::Rot, shape) });
+            }
+        }
+        if shape.has_wide_damage {
+            // Each takes effect if every shard is replicated, and the last one is repaired.
+            for at in (SETUP_US..end).step_by(SECOND as usize / 2) {
+                let mut fault = crate::fault::draw_wide_damage(prng, shape);
+                if let Fault::RotEverywhere { down_us, .. } = &mut fault
+                    && shape.relaxed
+                {
+                    *down_us = 0;
+                }
+                planned.push(Planned { at, fault });
             }
         }
         let steps = self == Self::Clocks || self == Self::Merges && ppm(prng, 300_000);

@@ -259,7 +259,7 @@ pub enum Fault {
         /// The node crashes and is down this long. With 0 it keeps running, and may read the pair.
         down_us: Micros,
     },
-    /// The strong tables of all running nodes are corrupted, each in other places.
+    /// The tables of all running nodes are corrupted, each in other places.
     RotEverywhere {
         /// Selects the places.
         seed: u64,
@@ -423,9 +423,12 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
         kinds.into_iter().partition(|kind| *kind == Kind::Sleep);
     let mut planned = draw_all(&mut part(seed, 2), &others, shape, end);
     planned.extend(draw_all(&mut part(seed, 19), &sleep, shape, end));
-    let rots_eventual = shape.eventual_load().is_some() && shape.kinds.contains(&Kind::Rot);
-    if others.contains(&Kind::Rot) || rots_eventual {
-        planned.extend(draw_wide_damage(&mut part(seed, 610), shape, end));
+    if others.contains(&Kind::Rot) {
+        let prng = &mut part(seed, 610);
+        for _ in 0..prng.below(5) {
+            planned
+                .push(Planned { at: prng.below(end.max(1)), fault: draw_wide_damage(prng, shape) });
+        }
     }
     if is_targeted {
         planned.extend(targeted::schedule(&mut part(seed, 26), shape, end));
@@ -446,20 +449,16 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
 }
 
 /// Draws damage that hits a majority of the nodes.
-fn draw_wide_damage(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
-    let draw = |prng: &mut Prng| {
-        let (at, for_us) = (prng.below(end.max(1)), magnitude(prng, 10 * MILLISECOND, 4 * SECOND));
-        let fault = match prng.below(4) {
-            0 => Fault::RotEverywhere { seed: prng.next_u64(), down_us: for_us },
-            1 => Fault::RotEverywhere { seed: prng.next_u64(), down_us: 0 },
-            _ => {
-                let nodes = (0..shape.nodes).filter(|_| ppm(prng, 800_000)).collect();
-                Fault::ReadErrors { nodes, for_us }
-            }
-        };
-        Planned { at, fault }
-    };
-    (0..prng.below(5)).map(|_| draw(prng)).collect()
+pub(crate) fn draw_wide_damage(prng: &mut Prng, shape: &Shape) -> Fault {
+    let for_us = magnitude(prng, 10 * MILLISECOND, 4 * SECOND);
+    match prng.below(4) {
+        0 => Fault::RotEverywhere { seed: prng.next_u64(), down_us: for_us },
+        1 => Fault::RotEverywhere { seed: prng.next_u64(), down_us: 0 },
+        _ => {
+            let nodes = (0..shape.nodes).filter(|_| ppm(prng, 800_000)).collect();
+            Fault::ReadErrors { nodes, for_us }
+        }
+    }
 }
 
 fn draw_all(prng: &mut Prng, kinds: &[Kind], shape: &Shape, end: Micros) -> Vec<Planned> {

@@ -246,9 +246,9 @@ impl SimTable {
     /// false if there are none.
     pub(crate) fn damage_some(&self, is_hit: impl Fn(&[u8]) -> bool) -> bool {
         let mut state = self.state();
-        // A summary belongs to the place that follows its prefix.
+        // A summary or a history belongs to the place that follows its prefix.
         let is_hit = |key: &&Vec<u8>| {
-            let key = key.strip_prefix(&[0x91]).unwrap_or(key);
+            let key = key.strip_prefix(&[0x91]).or(key.strip_prefix(&[0x85])).unwrap_or(key);
             is_hit(&key[..key.len().min(8)])
         };
         let hit = state.live.pairs.keys().filter(is_hit);

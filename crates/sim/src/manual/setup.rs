@@ -127,6 +127,7 @@ impl Setup {
             gateway: self.gateway,
             zones: vec![0; nodes],
             level: LEVEL,
+            has_wide_damage: false,
             has_rules: false,
             undoes_moves: false,
             byzantine: None,

@@ -134,7 +134,9 @@ impl World {
 
     /// Whether every shard can survive the loss of one disk. A run loses at most one.
     pub(super) fn may_lose_disk(&self) -> bool {
-        !self.witness.has_lost_disk && self.is_replicated()
+        !self.witness.has_lost_disk
+            && self.machines.iter().all(|it| !it.damaged)
+            && self.is_replicated()
     }
 
     /// Whether every shard can spare a replica.

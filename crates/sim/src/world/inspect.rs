@@ -12,7 +12,8 @@ impl World {
             let Some(process) = &self.machines[node].process else { continue };
             let mut sound = true;
             for view in process.slots.iter().flat_map(|slot| slot.worker.replicas()) {
-                sound &= view.serving && !view.lost && view.leader.is_some();
+                sound &=
+                    view.serving && !view.lost && (view.leader.is_some() || view.copy.is_some());
             }
             sound &= process.store.tables().iter().all(|table| !table.is_damaged());
             if sound && self.machines[node].damaged {
@@ -51,7 +52,7 @@ impl World {
                 continue;
             };
             for view in process.slots.iter().flat_map(|slot| slot.worker.replicas()) {
-                if !view.serving || view.lost || view.leader.is_none() {
+                if !view.serving || view.lost || view.leader.is_none() && view.copy.is_none() {
                     out += &format!("; node {}: {view:?}", node + 1);
                 }
             }

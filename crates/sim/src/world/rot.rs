@@ -7,16 +7,29 @@ use crate::machine::{End, Input};
 use crate::queue::Micros;
 use crate::table::SimTable;
 use quorate_base::{Prng, ShardId};
+use quorate_node::cluster::replica_sets::EventualState;
 
 /// The inspections after which a node's scrub finds damage, on average.
 const SCRUB_INSPECTIONS: u64 = 40;
 
+/// The first bytes of table keys: of a shard's own records, and of two parts of an eventual replica's.
+const RECORDS: u8 = 0x80;
+const BACKLOG: u8 = 0x84;
+const TIMESTAMPS: u8 = 0x87;
+
 impl World {
+    /// Counts the serving replicas of a shard, if it is eventual.
+    fn serving_replicas(&self, shard: ShardId) -> Option<usize> {
+        let copies = self.newest_map().and_then(|map| map.copies.get(&shard));
+        let count = copies.map_or(0, |it| it.nodes(EventualState::Serving).count());
+        self.agreement.is_eventual(shard).then_some(count)
+    }
+
     fn tables_of(&self, node: usize) -> &[SimTable] {
         self.machines[node].process.as_ref().map_or(&[], |process| process.store.tables())
     }
 
-    /// Damages every replica of every strong shard. Each node has its own part of the keys, so all data
+    /// Damages every replica of every shard. Each node has its own part of the keys, so all data
     /// stays intact on all replicas but one.
     pub(super) fn rot_everywhere(&mut self, seed: u64, down_us: Micros) {
         let (nodes, share) = (self.shape.nodes as u64, 1 + seed % 4);
@@ -25,9 +38,18 @@ impl World {
                 let hash = quorate_base::hash::hash64(seed, group);
                 hash % nodes == node as u64 && (hash / nodes).is_multiple_of(share)
             };
-            let tables = (0..).zip(self.tables_of(node));
-            let strong = tables.filter(|(shard, _)| !self.agreement.is_eventual(*shard));
-            let is_damaged = strong.fold(false, |any, (_, table)| table.damage_some(is_hit) | any);
+            let mut is_damaged = false;
+            for (shard, table) in (0..).zip(self.tables_of(node)) {
+                let serving = self.serving_replicas(shard);
+                is_damaged |= table.damage_some(|group| match (serving, group[0]) {
+                    (None, _) | (Some(2..), ..RECORDS) => is_hit(group),
+                    // Each may be the only copy of an unsent batch, or of what adoption needs.
+                    (_, BACKLOG | TIMESTAMPS) => false,
+                    // A replica without its own records is no source, so two others must be.
+                    (Some(3..), _) => is_hit(&[RECORDS]),
+                    _ => false,
+                });
+            }
             self.machines[node].note_damage_in_place(is_damaged);
         }
         if down_us > 0 {

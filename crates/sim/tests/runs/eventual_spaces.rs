@@ -1,4 +1,5 @@
 //! Whole runs with an eventual space.
+use quorate_base::rare::RarePath;
 use quorate_sim::{EventualLoad, Kind, Options, SECOND, Stats, run_seed};
 
 fn options() -> Options {
@@ -24,6 +25,18 @@ fn run_sound(seed: u64, options: &Options) -> Stats {
 #[ignore = "long"]
 fn a_seed_runs_the_same_way_twice() {
     assert_eq!(run_seed(2, &options()).trace_hash, run_seed(2, &options()).trace_hash);
+}
+
+#[test]
+#[ignore = "long"]
+fn eventual_replicas_that_are_all_damaged_repair_each_other() {
+    let options =
+        Options { kinds: vec![Kind::Rot], all_kinds: true, faults_us: 6 * SECOND, ..options() };
+    let mut stats = Stats::default();
+    (0..6).for_each(|seed| stats.add(&run_sound(seed, &options)));
+    for path in [RarePath::ReadErrorPassed, RarePath::RangeMerged, RarePath::RangeRewritten] {
+        assert!(stats.reached.count(path) > 0, "not reached: {}", path.name());
+    }
 }
 
 #[test]
