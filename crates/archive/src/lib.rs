@@ -24,3 +24,6 @@ pub use archiver::{Archiver, Ask, Progress};
 pub use history::History;
 pub use record::{Checkpoint, Cut, Entry, Record};
 pub use shards::{ShardAtCut, shards_at};
+
+/// The start of the error reply for a shard whose damage no retry will overcome.
+pub const STORE_FAILED: &str = "ERR the store failed: ";

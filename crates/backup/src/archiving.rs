@@ -13,14 +13,14 @@ use crate::replicas::Replicas;
 use crate::repository::{Depth, Key, Repository, RepositoryError, Series, Writer};
 use crate::residency::{self, Contents};
 use crate::uploads::{UploadEvent, Uploader};
-use quorate_archive::{About, Archiver, Ask, Progress, Record};
-use quorate_base::Millis;
+use quorate_archive::{About, Archiver, Ask, Progress, Record, STORE_FAILED};
 use quorate_base::text::printable;
+use quorate_base::{Millis, ShardId};
 use quorate_client::connection::Session;
 use quorate_client::os::random;
 use quorate_client::terminal::{age, bytes, count};
 use quorate_resp::{Value, write_request};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,6 +40,10 @@ const AWAY_MAX: Duration = Duration::from_secs(120);
 /// Persistent errors are reported at this interval. `create` fails after `TROUBLE_MAX`.
 const TROUBLE: Duration = Duration::from_secs(20);
 const TROUBLE_MAX: Duration = Duration::from_secs(300);
+
+/// How long a shard may report damage before `create` fails and `follow` says so. It exceeds the time
+/// that a replica needs to resume after its disk has recovered.
+const DAMAGE_MAX: Duration = Duration::from_secs(3);
 
 /// How often `follow` checks its series and applies `--keep`: once in that time, within these limits.
 const MAINTAIN_MS: (Millis, Millis) = (10_000, 3_600_000);
@@ -142,6 +146,13 @@ pub(crate) struct Done {
     pub(crate) contents: Contents,
 }
 
+/// What a request reads.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Log(ShardId),
+    Table(ShardId),
+}
+
 /// The state of the archiver loop.
 struct Archiving<'a> {
     plan: &'a Plan<'a>,
@@ -175,6 +186,8 @@ struct Archiving<'a> {
     lost: Option<Instant>,
     /// When error replies began since the last cut, and when they were last reported.
     trouble: Option<(Instant, Instant)>,
+    /// When each damaged source's error replies began, and when damage was last reported.
+    damaged: (BTreeMap<Source, Instant>, Option<Instant>),
     /// An error that ends the run.
     fatal: Option<Ended>,
     /// What the series holds so far.
@@ -219,6 +232,7 @@ pub(crate) fn write_series(
         gaps: (0, None),
         lost: None,
         trouble: None,
+        damaged: Default::default(),
         fatal: None,
         is_recorded: false,
         stopped: None,
@@ -340,6 +354,13 @@ impl Archiving<'_> {
             Value::Error(error) if error.starts_with("NOPERM") || error.starts_with("NOAUTH") => {
                 return Err(error);
             }
+            Value::Error(error)
+                if error.starts_with(STORE_FAILED)
+                    && let Some(source) = ask.as_ref().and_then(source_of) =>
+            {
+                self.note_damage(source, &error[STORE_FAILED.len()..])?;
+                None
+            }
             Value::Error(error) => {
                 self.note_trouble(&error)?;
                 None
@@ -348,6 +369,9 @@ impl Archiving<'_> {
         };
         self.asked.pop_front();
         let Some(ask) = ask else { return Ok(()) };
+        if let Some(source) = source_of(&ask).filter(|_| answer.is_some()) {
+            self.damaged.0.remove(&source);
+        }
         let mut records = Vec::new();
         self.archiver.on_answer(now(), &ask, answer.as_deref(), &mut records);
         if let (Some(Record::Table { .. }), Some(answer)) = (records.first(), &answer) {
@@ -454,6 +478,23 @@ impl Archiving<'_> {
         if now.duration_since(reported) > TROUBLE {
             self.trouble = Some((since, now));
             self.plan.say(&format!("recent writes are not backed up yet: {error}"));
+        }
+        Ok(())
+    }
+
+    /// Records that a shard cannot be read. `follow` goes on, since it may still get the logs.
+    fn note_damage(&mut self, source: Source, why: &str) -> Result<(), String> {
+        let why = format!("the backup cannot be completed: {why}");
+        self.last_error = Some(why.clone());
+        let (since, reported) = &mut self.damaged;
+        if since.entry(source).or_insert_with(Instant::now).elapsed() < DAMAGE_MAX {
+            return Ok(());
+        } else if !self.plan.follows {
+            self.fatal = Some(why.clone().into());
+            return Err(why);
+        } else if reported.is_none_or(|at| at.elapsed() > SAY_LOST) {
+            *reported = Some(Instant::now());
+            self.plan.say(&why);
         }
         Ok(())
     }
@@ -641,6 +682,14 @@ impl Archiving<'_> {
         } else {
             eprintln!("{line}");
         }
+    }
+}
+
+fn source_of(ask: &Ask) -> Option<Source> {
+    match *ask {
+        Ask::Log { shard, .. } => Some(Source::Log(shard)),
+        Ask::Table { shard, .. } => Some(Source::Table(shard)),
+        Ask::About | Ask::Moment { .. } => None,
     }
 }
 

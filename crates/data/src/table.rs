@@ -311,6 +311,7 @@ pub struct TableError {
     text: String,
     range: Box<KeyRange>,
     is_unreadable: bool,
+    is_corruption: bool,
 }
 
 impl TableError {
@@ -321,7 +322,22 @@ impl TableError {
 
     /// An error that affects only `range`.
     pub fn in_range(text: impl Into<String>, range: KeyRange) -> Self {
-        Self { text: text.into(), range: Box::new(range), is_unreadable: true }
+        Self {
+            text: text.into(),
+            range: Box::new(range),
+            is_unreadable: true,
+            is_corruption: false,
+        }
+    }
+
+    /// Like [`TableError::in_range`], if the disk worked but returned other bytes than were written.
+    pub fn corruption(text: impl Into<String>, range: KeyRange) -> Self {
+        Self { is_corruption: true, ..Self::in_range(text, range) }
+    }
+
+    /// Whether it came from [`TableError::corruption`]. Other errors of a disk often pass.
+    pub fn is_corruption(&self) -> bool {
+        self.is_corruption
     }
 
     /// An error for bytes that were read as they were written, but make no sense.

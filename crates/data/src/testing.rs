@@ -35,6 +35,8 @@ struct Content {
     mark: Checkpoint,
     /// The keys that cannot be read.
     damaged: KeyRanges,
+    /// Those of them that were written since. As in an LSM tree, only a scan still fails there.
+    rewritten: KeyRanges,
     reads: Cell<u64>,
 }
 
@@ -85,6 +87,17 @@ impl MemoryTable {
                 }),
             }
         }
+        let Content { damaged, rewritten, .. } = &mut *content;
+        let mut note = |key: &[u8]| {
+            rewritten.extend(damaged.contains(key).then(|| KeyRange::of(key)));
+        };
+        for op in &flush.ops {
+            match op {
+                TableOp::Put(key, _) | TableOp::Delete(key) => note(key),
+                TableOp::Run(run) => run.each(|key, _| note(key)),
+                TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
+            }
+        }
         content.mark = flush.mark;
     }
 
@@ -95,7 +108,9 @@ impl MemoryTable {
 
     /// Like [`MemoryTable::damage`], for some keys.
     pub fn damage_range(&self, range: KeyRange) {
-        self.content().damaged.add(range);
+        let mut content = self.content();
+        content.rewritten.remove(&range);
+        content.damaged.add(range);
     }
 
     /// Whether any key cannot be read.
@@ -139,7 +154,9 @@ impl Table for MemoryTable {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         let content = self.content();
         content.reads.update(|reads| reads + 1);
-        content.check(key, Some(&KeyRange::of(key).to))?;
+        if !content.rewritten.contains(key) {
+            content.check(key, Some(&KeyRange::of(key).to))?;
+        }
         Ok(content.pairs.get(key).cloned())
     }
 
@@ -184,7 +201,8 @@ impl Table for MemoryTable {
     fn snapshot(&self) -> Box<dyn Table> {
         let content = self.content();
         let (pairs, damaged) = (content.pairs.clone(), content.damaged.clone());
-        let copy = Content { pairs, damaged, reads: Cell::default(), ..*content };
+        let rewritten = content.rewritten.clone();
+        let copy = Content { pairs, damaged, rewritten, reads: Cell::default(), ..*content };
         Box::new(Self(Arc::new(Mutex::new(copy))))
     }
 }

@@ -1,6 +1,7 @@
 //! Selects the journal entries that can be applied to a table outside a running node.
 
 use quorate_base::{Index, ShardId, Term};
+use quorate_log::raft::is_membership_change;
 use quorate_log::{ElectionRule, Engine, Entry, Opening, Outputs, RestoreError, Restored};
 use quorate_node::cluster::SpaceKind;
 
@@ -38,10 +39,14 @@ impl Continuation {
         self.entries.last().map(|last| (last.index, last.term))
     }
 
-    /// Returns the entries as the log of a standalone node delivers them: long payloads whole, and
-    /// none of the log's own. Such a node commits every entry in its journal.
+    /// Returns the entries as the log of a shard's only voter delivers them: long payloads whole, and
+    /// none of the log's own. Such a voter commits every entry in its journal.
     pub fn committed(self, shard: ShardId, kind: SpaceKind) -> Result<Vec<Entry>, RestoreError> {
-        let entries = self.entries;
+        let mut entries = self.entries;
+        // They name other nodes than the voter below.
+        for entry in entries.iter_mut().filter(|entry| is_membership_change(&entry.payload)) {
+            entry.payload = Default::default();
+        }
         let first = match (kind, entries.first()) {
             (SpaceKind::Strong, Some(first)) => first,
             (SpaceKind::Strong, None) | (SpaceKind::Eventual, _) => return Ok(entries),

@@ -7,7 +7,8 @@
 //!
 //! An incomplete replica starts as *lost* if its shard has others: it keeps what is usable, and
 //! neither votes nor leads until it has caught up (`quorate_log`). If it is the only one, the node
-//! refuses to start.
+//! refuses to start. [`Start::salvaging`] plans a copy of the node instead, and leaves such replicas to
+//! its caller.
 //!
 //! If a table opens but a later read fails, the worker handles it (`quorate_node`).
 //!
@@ -23,7 +24,8 @@ use quorate_base::{Index, Prng, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::table::Checkpoint;
 use quorate_log::{
-    Body, ElectionRule, Engine, LocalLog, Log, Opening, Outputs, Record, RestoreError, Restored,
+    Body, ElectionRule, Engine, Entry, LocalLog, Log, Opening, Outputs, Record, RestoreError,
+    Restored,
 };
 use quorate_node::cluster::replica_sets::EventualState;
 use quorate_node::cluster::{ClusterMap, SpaceKind};
@@ -76,6 +78,8 @@ pub enum Defect {
 pub struct Start<'a> {
     config: &'a Config,
     prng: Prng,
+    /// In a salvage: the shards with damaged tables.
+    damaged: Option<BTreeSet<ShardId>>,
 }
 
 /// How a node will start.
@@ -83,12 +87,24 @@ pub struct Start<'a> {
 pub struct Plan {
     /// The replicas that start as lost, and why.
     pub lost: Vec<(ShardId, Defect)>,
+    /// In a salvage: the damaged replicas that no other node can repair. The plan leaves them out.
+    pub sole: Vec<SoleReplica>,
     logs: Vec<(ShardId, Box<dyn Log>)>,
     /// The losses or, if the journal is damaged, everything that its successor needs.
     records: Vec<Record>,
     /// The tables that contradict their logs.
     mismatched: BTreeSet<ShardId>,
     replayed: usize,
+}
+
+/// A shard's only replica, which is damaged.
+pub struct SoleReplica {
+    /// Its shard.
+    pub shard: ShardId,
+    /// Its usable entries.
+    pub entries: Vec<Entry>,
+    /// Why it is incomplete, unless only a part of its table is unreadable.
+    pub defect: Option<Defect>,
 }
 
 /// The replicas of a node, ready for its workers.
@@ -106,7 +122,7 @@ pub struct Opened {
 /// that ends at the table's checkpoint. The replica becomes the sole voter or, in an eventual
 /// shard, takes its identity from `map`.
 pub fn only_replica(
-    map: &ClusterMap,
+    map: Option<&ClusterMap>,
     shard: ShardId,
     node: NodeId,
     mark: Checkpoint,
@@ -118,7 +134,7 @@ pub fn only_replica(
     let restored =
         Restored { applied: mark.applied, applied_term: mark.term, ..Restored::default() };
     let mut outputs = Outputs::default();
-    let log = match map.copies.get(&shard).and_then(|copies| copies.at(node)) {
+    let log = match map.and_then(|map| map.copies.get(&shard)?.at(node)) {
         Some(copy) => LocalLog::open(shard, copy.name, restored).map(|log| Box::new(log) as _),
         None => opening.open(restored),
     };
@@ -130,7 +146,13 @@ pub fn only_replica(
 impl<'a> Start<'a> {
     /// Prepares a node's startup; `seed` is random.
     pub fn new(config: &'a Config, seed: u64) -> Self {
-        Self { config, prng: Prng::new(seed) }
+        Self { config, prng: Prng::new(seed), damaged: None }
+    }
+
+    /// Like [`Start::new`], but the plan fills a new journal, for a copy of the node. `damaged` are the
+    /// shards whose tables are unreadable in part.
+    pub fn salvaging(config: &'a Config, seed: u64, damaged: BTreeSet<ShardId>) -> Self {
+        Self { damaged: Some(damaged), ..Self::new(config, seed) }
     }
 
     /// Whether other nodes may have this node's data.
@@ -211,6 +233,13 @@ impl<'a> Start<'a> {
             (log, None) => log.map_err(Defect::Log),
         };
         let is_lost = checked.is_err();
+        if self.damaged.as_ref().is_some_and(|damaged| is_lost || damaged.contains(&shard))
+            && (checked.as_ref().is_ok_and(|log| self.is_only_voter(&**log))
+                || self.lost_state(shard, &records, is_rewritten).is_none())
+        {
+            plan.sole.push(SoleReplica { shard, entries: records.entries, defect: checked.err() });
+            return Ok(());
+        }
         let log = match checked {
             Ok(log) => log,
             Err(defect) => {
@@ -232,10 +261,17 @@ impl<'a> Start<'a> {
         plan.replayed += records.entries.iter().filter(|entry| entry.index > mark.applied).count();
         plan.logs.push((shard, log));
         let RecoveredShard { state, entries } = records;
-        let state = ((is_lost || is_rewritten) && !state.is_empty()).then_some(Body::State(state));
-        let entries = entries.into_iter().filter(|_| is_rewritten).map(Body::Entry);
+        let is_copied = is_rewritten || self.damaged.is_some();
+        let state = ((is_lost || is_copied) && !state.is_empty()).then_some(Body::State(state));
+        let entries = entries.into_iter().filter(|_| is_copied).map(Body::Entry);
         plan.records.extend(state.into_iter().chain(entries).map(|body| Record { shard, body }));
         Ok(())
+    }
+
+    /// Whether this is a strong shard's log, and no other node votes in it.
+    fn is_only_voter(&self, log: &dyn Log) -> bool {
+        let (members, node) = (log.members(), self.config.cluster.as_ref().map(|it| it.node));
+        log.copy().is_none() && members.outgoing.is_empty() && members.voters == node.as_slice()
     }
 
     /// Returns the state that marks a replica as lost, or `None` if its shard has no other replica.
@@ -308,6 +344,11 @@ impl<'a> Start<'a> {
 }
 
 impl Plan {
+    /// Returns the shards whose tables the planned replicas use.
+    pub fn tables(&self) -> impl Iterator<Item = ShardId> {
+        self.logs.iter().map(|(shard, _)| *shard).filter(|shard| !self.mismatched.contains(shard))
+    }
+
     /// Durably records the losses in an intact journal, or fills the successor of a damaged one.
     pub fn write<D: Disk>(&self, journal: &mut Journal<D>) -> Result<(), JournalError> {
         if self.records.is_empty() {

@@ -42,6 +42,10 @@ const ARCHIVERS_MAX: usize = 4;
 /// At the bound: it copies the shard again if the log was truncated.
 const SILENT_MS: Millis = 60_000;
 
+/// How long an archiver waits for other replicas to repair lasting damage.
+/// At the bound: it is told that the shard cannot be copied.
+const PEER_REPAIR_MS: Millis = 30_000;
+
 /// Parses a numeric argument of an archiver's request.
 pub(crate) fn number(arg: &[u8]) -> Option<u64> {
     // Archiver ids use all 64 bits.
@@ -137,6 +141,11 @@ impl Archived {
         for archiver in &mut self.archivers {
             archiver.table.take_if(|table| table.mark().applied < index);
         }
+    }
+
+    /// Ends an archiver's copy of the table, which it then starts again.
+    fn drop_copy_of(&mut self, id: u64) {
+        self.archivers.iter_mut().filter(|one| one.id == id).for_each(|one| one.table = None);
     }
 
     /// Drops idle archivers. Returns whether there were any.

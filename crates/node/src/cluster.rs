@@ -213,6 +213,9 @@ pub(crate) const COMPARISON_LEVEL: u32 = 17;
 /// The level from which eventual replicas compare all elements of large collections.
 pub(crate) const ELEMENT_DIGESTS_LEVEL: u32 = 17;
 
+/// A shard's only replica can overwrite keys that it cannot read.
+pub(crate) const OVERWRITE_LEVEL: u32 = 17;
+
 /// The level from which on request ids carry a signature.
 pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
 

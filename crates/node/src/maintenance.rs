@@ -5,7 +5,9 @@ pub(crate) mod eviction;
 pub(crate) mod loading;
 pub(crate) mod read_ahead;
 pub(crate) mod script_misses;
+mod sole_copy;
 
+use crate::cluster::OVERWRITE_LEVEL;
 use crate::config::Config;
 use crate::disk::Disk;
 
@@ -140,7 +142,7 @@ impl Worker {
             || self.maintenance.looked != self.journal.last_ticket()
             || !self.maintenance.loading.is_idle()
             || self.maintenance.idle_at != Some(self.shards.db.insertions())
-                && self.shards.db.iter().any(|k| expires(k) || !k.resident());
+                && self.shards.db.iter().any(|k| expires(k) || !k.resident() || k.needs_recount());
         let next = self.maintenance.next;
         wanted.then_some(next).or(comparison::deadline(self).map(|at| at.max(next)))
     }
@@ -172,15 +174,18 @@ impl Worker {
             self.maintainer().reclaim();
             self.maintainer().sample();
             comparison::tick(self);
+            let may_overwrite = self.topology.all_have(&self.links, OVERWRITE_LEVEL);
             // Background reads may have found corruption.
             for shard in self.shards.ids() {
                 self.check_damage(shard);
+                self.maintainer().tend_sole_copy(shard, may_overwrite);
                 self.forget_archivers(shard);
             }
         }
         self.tick_repairs(interval_over);
         self.maintainer().load();
-        let is_idle = self.shards.db.iter().all(|it| it.resident() && !it.has_expiries());
+        let is_idle = |it: &Keyspace| it.resident() && !it.has_expiries() && !it.needs_recount();
+        let is_idle = self.shards.db.iter().all(is_idle);
         self.maintenance.idle_at = is_idle.then(|| self.shards.db.insertions());
     }
 

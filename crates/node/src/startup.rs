@@ -16,8 +16,9 @@
 //! state before it replies to any peer. So a replica that is absent from the journal has made no
 //! promises, and any remains of its table are deleted.
 
+use crate::cluster::replica_sets::EventualState;
 use crate::cluster::{SpaceKind, elections};
-use crate::config::{Config, Durability};
+use crate::config::{Cluster, Config, Durability};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_log::{
@@ -26,6 +27,17 @@ use quorate_log::{
 
 /// The id of a standalone node.
 const ALONE: NodeId = 1;
+
+impl Cluster {
+    /// Whether another node has a full copy of a shard, given this node's log of it.
+    pub(crate) fn has_other_replica(&self, shard: ShardId, log: &dyn Log) -> bool {
+        let holders = match self.map.as_ref().and_then(|map| map.copies.get(&shard)) {
+            Some(copies) => copies.nodes(EventualState::Serving).collect(),
+            None => log.members().voters,
+        };
+        holders.iter().any(|node| *node != self.node)
+    }
+}
 
 impl Config {
     /// This node is the first of a cluster that has not been founded yet.

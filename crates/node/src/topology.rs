@@ -104,6 +104,16 @@ impl Topology {
         }
     }
 
+    /// Like [`Self::all_know`], but this node and the unreachable ones count too.
+    pub(crate) fn all_have(&self, links: &Links, level: u32) -> bool {
+        self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level) >= level
+    }
+
+    /// Returns the level that every node of a static cluster is known to have.
+    pub(crate) fn static_level(&self, links: &Links) -> u32 {
+        links.levels().map(Option::unwrap_or_default).fold(self.level, u32::min)
+    }
+
     /// Whether some node is known to lack `level`. A peer that has not reported yet may have it.
     pub(crate) fn has_older(&self, links: &Links, level: u32) -> bool {
         self.cluster_map().map_or_else(|| links.has_older(level), |map| map.level < level)

@@ -3,6 +3,7 @@
 //! `inspect` checks the identity files and the journal. This module scrubs the tables, works out which
 //! keys they have lost, and checks that each table and the journal fit together.
 
+mod member;
 mod report;
 mod salvage;
 
@@ -26,12 +27,16 @@ use std::process::ExitCode;
 /// The exit code for a directory with damage.
 const DAMAGED: u8 = 3;
 
+const NO_IDENTITY: &str = "--salvage needs the node's identity, which is lost. Restore a backup or, \
+    in a cluster, replace the node";
+
 const HELP: &str = "\
 Reads every file of the directory and changes none. For each damaged shard it lists the unreadable \
 ranges, the intact keys next to them, and the lost keys whose names are known.
 
 --salvage copies everything else to a new directory for `quorate serve`. A key with any unreadable \
-part is left out. This is for standalone nodes: a cluster repairs its members from their peers.
+part is left out. A cluster member keeps its identity, and only the shards without another replica \
+are salvaged: it repairs the others from its peers.
 
 Examples:
   quorate check ./quorate-data
@@ -91,12 +96,13 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let mut report = Report { is_member, files, ..Report::default() };
     let identity = read_identity(dir).ok().flatten().map(|(identity, _)| identity);
     let is_standalone = is_member == Some(false);
+    if args.salvage.is_some() && identity.is_none() {
+        return Err(NO_IDENTITY.into());
+    }
     let identity = identity.filter(|_| is_standalone);
-    let mut target = args
-        .salvage
-        .as_ref()
-        .map(|new| salvage::Target::begin(dir, new, identity.clone()))
-        .transpose()?;
+    let target = args.salvage.as_ref().zip(identity.clone());
+    let mut target =
+        target.map(|(new, identity)| salvage::Target::begin(dir, new, identity)).transpose()?;
 
     // A member has no use for the table of a replica that it has removed.
     let is_hosted =
@@ -130,7 +136,14 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         report.shards.extend(Some(found).filter(|found| !found.is_intact()));
     }
     let has_byzantine = check_byzantine(dir, &mut report)?;
-    report.salvaged = target.map(|target| target.finish(has_byzantine)).transpose()?;
+    report.salvaged = match (target, &args.salvage) {
+        (Some(target), _) => Some(target.finish(has_byzantine)?),
+        (None, Some(new)) => {
+            let unopened = unopened.into_keys().collect();
+            Some(member::salvage((dir, new), &store, &unopened, &mut report)?)
+        }
+        (None, None) => None,
+    };
     Ok(report)
 }
 

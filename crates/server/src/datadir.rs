@@ -165,6 +165,16 @@ impl DataDir {
         Ok(Self { path, identity, belongs, is_new, _lock: lock })
     }
 
+    /// Wraps a directory whose lock the caller has taken.
+    pub(crate) fn locked(
+        path: PathBuf,
+        identity: Identity,
+        belongs: Option<ClusterMembership>,
+        lock: File,
+    ) -> Self {
+        Self { path, identity, belongs, is_new: false, _lock: lock }
+    }
+
     /// Whether a node has served with this directory.
     pub(crate) fn was_used(&self) -> bool {
         self.journal().exists() || self.store().exists()
@@ -243,6 +253,11 @@ impl Identity {
     /// Whether the directory must have a root.
     pub(crate) fn has_root(&self) -> bool {
         self.format >= ROOT_FORMAT
+    }
+
+    /// Whether the tables may hold long values in chunks.
+    pub(crate) fn has_chunks(&self) -> bool {
+        self.format >= CHUNKS_FORMAT
     }
 
     /// Durably records at least this format, so that older releases reject the directory.

@@ -59,10 +59,11 @@ pub(crate) enum ServeError {
     Cluster { path: PathBuf, reason: String },
     #[error("cannot join the cluster of the node at {address}: {reason}")]
     Join { address: String, reason: String },
-    #[error("{} is missing, and no other node has its data; restore the data directory from a backup", .0.display())]
+    #[error("{} is missing, and no other node has its data; restore the data directory from a backup, \
+         or keep its tables with `quorate check DIR --salvage NEW_DIR`", .0.display())]
     NoJournal(PathBuf),
-    #[error("{damage}: {why}. Nothing was changed. `quorate check {}` lists what is lost; keep a \
-         copy of the directory, and restore a backup", dir.display())]
+    #[error("{damage}: {why}. Nothing was changed. `quorate check {}` lists what is lost, and \
+         with --salvage keeps the rest. Or keep a copy of the directory, and restore a backup", dir.display())]
     Damaged { damage: String, why: StartError, dir: PathBuf },
     #[error("the space {space} is {} the data directory ({}) and {} the configuration, so keys \
          would become inaccessible. Start with the spaces that the data was written with, or \

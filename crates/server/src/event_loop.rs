@@ -346,6 +346,7 @@ impl Shared {
             // The read-ahead thread runs until the process exits.
             Effect::ReadAhead(ahead) => self.outlets.reader.submit(self.id, ahead),
             Effect::UsesDatabases => self.ask_membership(membership::Request::UsesDatabases),
+            Effect::StaticLevel(level) => self.ask_membership(membership::Request::Level(level)),
             Effect::Quiet { databases, is_spread } => {
                 self.ask_membership(membership::Request::Quiet { databases, is_spread });
             }

@@ -24,7 +24,7 @@ pub(crate) const PEERS: &str = "peers.json";
 pub(crate) const STARTS: &str = "starts.json";
 
 /// `node.json` comes first, so that no other file has copies that are not updated.
-const ALL: [&str; 4] = [NODE, CLUSTER_MAP, PEERS, STARTS];
+pub(crate) const ALL: [&str; 4] = [NODE, CLUSTER_MAP, PEERS, STARTS];
 
 /// Each file has one writing thread, except that [`repair`] may write all of them.
 static REPAIRING: RwLock<()> = RwLock::new(());

@@ -77,6 +77,8 @@ pub(crate) enum Request {
     Quiet { databases: BTreeSet<u8>, is_spread: bool },
     /// A database other than 0 is now in use.
     UsesDatabases,
+    /// Every node of the static cluster has this feature level.
+    Level(u32),
     /// Whether the node is now a member of a byzantine space.
     HostsByzantine(bool),
     /// There is a newer cluster map.
@@ -201,7 +203,10 @@ impl MembershipThread {
             state: State::Alone,
             started: Instant::now(),
         };
-        thread.note_level(start.as_ref().map_or(thread.config.level, |it| it.belongs.map.level));
+        let has_static_peers =
+            thread.identity.cluster.as_ref().is_some_and(|it| it.nodes.len() > 1);
+        let own_level = if has_static_peers { 0 } else { thread.config.level };
+        thread.note_level(start.as_ref().map_or(own_level, |it| it.belongs.map.level));
         let links = start.map(|start| thread.belong(start)).transpose()?;
         Ok((thread, links))
     }
@@ -239,6 +244,7 @@ impl MembershipThread {
             Request::Control { client, control } => self.on_control(client, control),
             Request::Quiet { databases, is_spread } => self.on_quiet(databases, is_spread),
             Request::UsesDatabases => self.note_databases(),
+            Request::Level(level) => self.note_level(level),
             Request::HostsByzantine(hosts) => self.note_byzantine(hosts),
             Request::Map(map) => self.on_map(&map),
             Request::Changed { ticket, reply } => {
@@ -282,6 +288,8 @@ impl MembershipThread {
         }
         if level >= CHUNKS_LEVEL {
             self.identity.raise_format(&self.dir, CHUNKS_FORMAT)?;
+        }
+        if self.identity.has_chunks() {
             self.store.allow_chunks();
         }
         Ok(())

@@ -12,7 +12,7 @@
 
 use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
-use crate::datadir::{self, Identity, RESTORING, SpaceIdentity, lock, write_file};
+use crate::datadir::{self, DataDir, Identity, RESTORING, SpaceIdentity, lock, write_file};
 use crate::error::{Error, ServeError};
 use crate::permissions;
 use crate::startup::open_journal;
@@ -30,8 +30,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 /// Files that an interrupted restore may leave.
-const PARTS: [&str; 6] =
-    ["store", "journal", "node.json", "node.tmp", "cluster.map", "cluster.tmp"];
+const PARTS: [&str; 7] =
+    ["store", "journal", "root", "node.json", "node.tmp", "cluster.map", "cluster.tmp"];
 
 const TEXT: &str =
     "A restore into this directory is running or was interrupted: repeat `quorate restore`.\n";
@@ -41,7 +41,7 @@ pub struct Restoring {
     path: PathBuf,
     keeps_size_limits: bool,
     destination: Destination,
-    _lock: File,
+    lock: File,
 }
 
 /// A summary of a restored node.
@@ -80,7 +80,7 @@ impl Restoring {
                 if is_dir { std::fs::remove_dir_all(part) } else { std::fs::remove_file(part) };
             gone.map_err(|source| failed("remove an earlier attempt's files from", source))?;
         }
-        Ok(Self { path, keeps_size_limits: true, destination: Destination::default(), _lock: lock })
+        Ok(Self { path, keeps_size_limits: true, destination: Destination::default(), lock })
     }
 
     /// For a node that only exports the data: it must not evict from a cache that was above its limit.
@@ -141,7 +141,7 @@ impl Restoring {
                 let seed = random().map_err(failed)?;
                 journal
                     .append(
-                        &only_replica(&belongs.map, shard, belongs.node, mark, seed)
+                        &only_replica(Some(&belongs.map), shard, belongs.node, mark, seed)
                             .map_err(ServeError::from)?,
                         false,
                     )
@@ -155,10 +155,23 @@ impl Restoring {
         journal.require_tables(applied).map_err(ServeError::Journal)?;
         journal.mark().map_err(ServeError::Journal)?;
         identity.save(&self.path).map_err(failed)?;
-        std::fs::remove_file(self.path.join(RESTORING))
-            .and_then(|()| File::open(&self.path)?.sync_all())
-            .map_err(failed)?;
+        self.complete().map_err(failed)?;
         Ok(restored)
+    }
+
+    /// Returns the directory as a node with this identity would open it.
+    pub(crate) fn data_dir(
+        &self,
+        identity: Identity,
+        belongs: Option<ClusterMembership>,
+    ) -> std::io::Result<DataDir> {
+        Ok(DataDir::locked(self.path.clone(), identity, belongs, self.lock.try_clone()?))
+    }
+
+    /// Lets nodes use the directory. Its files must be durable.
+    pub(crate) fn complete(&self) -> std::io::Result<()> {
+        std::fs::remove_file(self.path.join(RESTORING))?;
+        File::open(&self.path)?.sync_all()
     }
 
     /// Writes a new single-node cluster map to the meta shard. `has` says which shards were

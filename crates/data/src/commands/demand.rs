@@ -52,17 +52,22 @@ enum Demand {
 }
 
 impl Demand {
+    /// Whether the command's own lookups load all of it.
+    fn is_reloaded(self) -> bool {
+        matches!(self, Self::Record(Depth::Head) | Self::Whole)
+    }
+
     fn of(spec: &Spec, args: &[&[u8]]) -> Self {
         use Kind::{Hash, List, Set, Stream, Zset};
         let has = |from: usize, word| args.iter().skip(from).any(|arg| parse::is_word(arg, word));
         let is_sub = |name| args.get(1).is_some_and(|sub| parse::is_word(sub, name));
         match spec.name {
             "get" | "mget" | "persist" | "delifeq" | "object" => Self::Record(Depth::Value),
-            "expire" | "pexpire" | "expireat" | "pexpireat" | "restore" => {
-                Self::Record(Depth::Value)
-            }
+            "expire" | "pexpire" | "expireat" | "pexpireat" => Self::Record(Depth::Value),
             "set" if has(3, "get") || has(3, "ifeq") => Self::Record(Depth::Value),
-            "set" | "setex" | "psetex" | "mset" | "del" | "unlink" => Self::Record(Depth::Head),
+            "set" | "setex" | "psetex" | "mset" | "del" | "unlink" | "restore" => {
+                Self::Record(Depth::Head)
+            }
             "setnx" | "msetnx" | "exists" | "type" | "touch" | "ttl" | "pttl" | "expiretime"
             | "pexpiretime" | "xlen" | "keys|type" | "keys|await" => Self::Record(Depth::Head),
             "keys|try" if remote_key::accepts_preview(args) => Self::Tried,
@@ -342,8 +347,13 @@ pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> 
         let used = Use { now: ctx.now, ..used };
         while let Some(gap) = used.gap(ctx.db)? {
             // Steps give the size limit a chance to apply.
-            if !ctx.db.at(args[at]).1.fill(used.place, args[at], gap, &mut { STEP_PAIRS })? {
-                break;
+            let keyspace = ctx.db.at(args[at]).1;
+            match keyspace.fill(used.place, args[at], gap, &mut { STEP_PAIRS }) {
+                Ok(true) => {}
+                Ok(false) => break,
+                // The command may only replace the key. If it needs more, it meets the error itself.
+                Err(error) if demand.is_reloaded() && keyspace.is_lost(&error) => break,
+                Err(error) => return Err(error.into()),
             }
         }
         partial.extend((!matches!(used.demand, Demand::Whole)).then_some(at));

@@ -2,6 +2,7 @@
 //! changes memory, and is shared with replay.
 
 use super::coll_mut::CollMut;
+use super::effects::{FLAG_RAW, FLAG_UNREAD, when};
 use super::field_expiry::first_field_expiry;
 use super::flush::record_key;
 use super::lookup::Depth;
@@ -57,7 +58,13 @@ impl Keyspace {
             }
             return Ok(());
         }
-        self.load_head(place, key)?;
+        if expiry == Expiry::Keep {
+            self.load_head(place, key)?;
+        } else if !self.load_unless_lost(place, key)? {
+            let expiry = if let Expiry::At(at) = expiry { Some(at) } else { None };
+            self.set_unread(place, key, value, expiry, FLAG_UNREAD | when(raw, FLAG_RAW));
+            return Ok(());
+        }
         self.purge(place, key);
         if expiry == Expiry::Keep {
             self.recorder.keeps_expiry();
@@ -203,9 +210,12 @@ impl Keyspace {
         self.move_expiry(place, old, expiry);
     }
 
-    /// Deletes `key`; false if it is absent or has expired.
+    /// Deletes `key`; false if it is known to be absent or to have expired.
     pub(crate) fn delete(&mut self, place: u64, key: &[u8]) -> Result<bool, TableError> {
-        self.load_head(place, key)?;
+        if !self.load_unless_lost(place, key)? {
+            self.discard(place, key);
+            return Ok(true);
+        }
         self.purge(place, key);
         let Some(entry) = self.index.get(place, key).filter(|e| !e.is_tomb()) else {
             return Ok(false);
@@ -214,6 +224,10 @@ impl Keyspace {
         self.recorder.delete(key, false, dead);
         let old = self.place_delete(place, key, false, dead);
         self.garbage.add_entry(old);
+        if dead != 0 {
+            // A node that restarts may create the next collection before it has found the damage.
+            self.vacate_if_lost(place, key);
+        }
         Ok(true)
     }
 
@@ -303,6 +317,7 @@ impl Keyspace {
     ) -> Result<(), TableError> {
         self.load(from_place, from)?;
         self.delete(to_place, to)?;
+        self.vacate_if_lost(to_place, to);
         self.recorder.rename(from, to);
         self.place_rename((from_place, from), (to_place, to));
         self.note_new(to);

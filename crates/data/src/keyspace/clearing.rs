@@ -100,6 +100,7 @@ impl Keyspace {
         self.retire_index(contents.index);
         self.fetching.forget_all();
         self.listings = Default::default();
+        self.recount = super::recount::Recount::Exact;
         if let Some(tombs) = &mut self.flushing {
             tombs.clear();
         }

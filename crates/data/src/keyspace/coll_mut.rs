@@ -315,6 +315,9 @@ impl<'a> CollMut<'a> {
         if self.shadows_expired {
             self.keyspace.purge(self.place, &coll.key);
         }
+        if !existed {
+            self.keyspace.vacate_if_lost(self.place, &coll.key);
+        }
         self.keyspace.note(|| match existed {
             false => Note::Absent(coll.key.clone()),
             true => Note::Opened(Box::new(Opened {

@@ -7,6 +7,7 @@
 //! ```text
 //! format u8 = 1 │ time u64, ms │ operations …
 //! 1 SET     flags u8 (1 raw, 2 expires, 4 created, 8 dead) │ [expiry u64] │ [dead varint] │ key │ value
+//!           further flags: 16 unread, 32 vacates       see `keyspace/overwriting.rs`
 //! 2 PATCH   key │ offset varint │ bytes
 //! 3 DELETE  flags u8 (1 because expired, 8 dead) │ [dead varint] │ key
 //! 4 EXPIRE  key │ expiry u64, 0 for none
@@ -108,6 +109,8 @@ pub(crate) const FLAG_BECAUSE_EXPIRED: u8 = 1;
 pub(crate) const FLAG_EXPIRES: u8 = 2;
 pub(crate) const FLAG_CREATED: u8 = 4;
 pub(crate) const FLAG_DEAD: u8 = 8;
+pub(crate) const FLAG_UNREAD: u8 = 16;
+pub(crate) const FLAG_VACATES: u8 = 32;
 
 /// Why a log entry could not be replayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,7 +172,7 @@ pub(crate) fn has_flag(flags: u8, flag: u8) -> bool {
 }
 
 /// `flag` if `condition` holds, else no flag.
-fn when(condition: bool, flag: u8) -> u8 {
+pub(super) fn when(condition: bool, flag: u8) -> u8 {
     if condition { flag } else { 0 }
 }
 
@@ -308,15 +311,23 @@ impl Recorder {
         created: bool,
         dead: u64,
     ) {
+        self.set_with(key, value, expiry, when(raw, FLAG_RAW) | when(created, FLAG_CREATED), dead);
+    }
+
+    /// `flags` need not include those that follow from the other arguments.
+    #[inline]
+    pub(super) fn set_with(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expiry: Option<Millis>,
+        flags: u8,
+        dead: u64,
+    ) {
         let Some(out) = self.start(SET) else { return };
         // Reserve extra, so that the next operation does not reallocate a long value.
         out.reserve(key.len() + value.len() + FOLLOWS_BYTES);
-        out.push(
-            when(raw, FLAG_RAW)
-                | when(expiry.is_some(), FLAG_EXPIRES)
-                | when(created, FLAG_CREATED)
-                | when(dead != 0, FLAG_DEAD),
-        );
+        out.push(flags | when(expiry.is_some(), FLAG_EXPIRES) | when(dead != 0, FLAG_DEAD));
         if let Some(at) = expiry {
             out.extend_from_slice(&at.to_le_bytes());
         }
@@ -495,8 +506,8 @@ impl Recorder {
 }
 
 /// Encodes a SET that applies regardless of the key's state.
-pub(crate) fn set_effect(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
-    out.extend([SET, 0]);
+pub(crate) fn set_effect(out: &mut Vec<u8>, key: &[u8], value: &[u8], flags: u8) {
+    out.extend([SET, flags]);
     put_bytes(out, key);
     put_bytes(out, value);
 }
@@ -651,14 +662,19 @@ impl Keyspace {
 
     /// Applies the effects of a prepared transaction at the time of its preparation. Every replica
     /// does the same, so nothing is recorded.
-    pub(crate) fn apply_prepared(&mut self, effects: &[u8], at: Millis) -> Result<(), TableError> {
+    pub(super) fn apply_prepared(
+        &mut self,
+        effects: &[u8],
+        at: Millis,
+        mut apply: impl FnMut(&mut Self, &mut Reader<'_>) -> Option<Result<(), ApplyError>>,
+    ) -> Result<(), TableError> {
         let recorder = &mut self.recorder;
         let (now, replaying) = (recorder.now, recorder.replaying);
         (recorder.now, recorder.replaying, recorder.applying_prepared) = (at, true, true);
         let mut reader = Reader::new(effects);
         let mut result = Ok(());
         while result.is_ok() && !reader.is_empty() {
-            result = match self.replay_next(&mut reader) {
+            result = match apply(self, &mut reader) {
                 Some(Ok(())) => Ok(()),
                 Some(Err(ApplyError::Table(error))) => Err(error),
                 Some(Err(ApplyError::Unfit(_))) | None => Err(self.fail("a prepared transaction")),
@@ -684,7 +700,10 @@ impl Keyspace {
                 let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
                 let (key, value) = (reader.bytes()?, reader.bytes()?);
                 let (raw, created) = (flags & FLAG_RAW != 0, flags & FLAG_CREATED != 0);
-                if self.recorder.applying_prepared {
+                if has_flag(flags, FLAG_UNREAD) {
+                    self.set_unread(place(key), key, value, expiry, flags);
+                    return Some(Ok(()));
+                } else if self.recorder.applying_prepared {
                     let expiry = expiry.map_or(Expiry::Never, Expiry::At);
                     let set = self.set_string(place(key), key, value, expiry, raw);
                     return Some(set.map_err(ApplyError::Table));

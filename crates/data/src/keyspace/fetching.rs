@@ -12,6 +12,7 @@ use super::Keyspace;
 use super::index::bucket_hash;
 use super::listing::{Listing, Query};
 use super::lookup::{Depth, Found, Gap, Lookup};
+use super::recount::Census;
 use super::sweep::{Candidates, SweepRange};
 use crate::eventual::read_ahead::{ReadAhead, TimestampReads};
 use crate::place::place_hash;
@@ -98,6 +99,7 @@ pub(crate) enum Request {
     Listing(Query, u64),
     Sweep(SweepRange),
     Timestamps(Box<TimestampReads>),
+    Census(Box<Census>),
 }
 
 #[derive(Debug)]
@@ -106,6 +108,7 @@ enum Response {
     Listing(Query, Result<Listing, TableError>),
     Sweep(Result<Candidates, TableError>),
     Timestamps,
+    Census(Box<Census>, Result<(), TableError>),
 }
 
 /// Reads from a snapshot of one table.
@@ -149,6 +152,10 @@ impl Fetch {
             Request::Timestamps(reads) => {
                 reads.read(table);
                 Response::Timestamps
+            }
+            Request::Census(mut census) => {
+                let read = census.advance(self.pairs);
+                Response::Census(census, read)
             }
         });
         Fetched { shard: self.shard, ticket: self.ticket, responses: responses.collect() }
@@ -375,6 +382,7 @@ impl Keyspace {
                 Request::Listing(query, _) => self.listings.get_mut(query).map(|it| &mut it.state),
                 Request::Sweep(_) => Some(&mut self.sweep.state),
                 Request::Timestamps(_) => self.read_ahead().map(|it| &mut it.state),
+                Request::Census(_) => None,
             };
             state.into_iter().for_each(|state| *state = State::Reading(ticket));
         }
@@ -399,6 +407,7 @@ impl Keyspace {
                     self.sweep.on_read(found.map_err(|error| self.table.fail(error)).ok());
                 }
                 Response::Sweep(_) => {}
+                Response::Census(census, read) => self.apply_census(census, read),
                 Response::Timestamps => {
                     self.read_ahead()
                         .filter(|it| it.state == awaited)

@@ -13,6 +13,7 @@
 //! 0x83 to 0x88                                 CRDT state (`eventual.rs`)
 //! 0x90                                         node metadata (`keyspace/metadata.rs`)
 //! 0x91                                         lengths of big collections (`keyspace/summary.rs`)
+//! 0x92                                         empty: the key count may be too high (`keyspace/recount.rs`)
 //! ```
 //!
 //! Place hashes are below 2^63, so keys that start with 0x80 and more are free: 0xff is the table's
@@ -65,6 +66,9 @@ pub(crate) const RECOUNT_KEY: &[u8] = &[0x88];
 
 /// Table key of the node's metadata.
 pub(crate) const METADATA_KEY: &[u8] = &[0x90];
+
+/// Table key of the mark that lost keys were overwritten.
+pub(super) const OVERWRITTEN_KEY: &[u8] = &[0x92];
 
 /// Collections with more elements are flushed incrementally.
 const WHOLE_MAX: usize = 128;
@@ -366,6 +370,8 @@ impl Keyspace {
             ops.push(TableOp::Put(OWNERSHIP_KEY.to_vec(), self.ownership.encode()));
         }
         ops.extend(self.flush_metadata(lacks_records));
+        ops.extend(self.recount.begin_flush(lacks_records));
+        self.flush_vacated(&mut ops);
         self.flush_eventual(clear, lacks_records, &mut ops);
         self.flush_builder = Some(FlushBuilder {
             places,
@@ -446,6 +452,7 @@ impl Keyspace {
         self.drop_flushed_tombs(&mut { DROPPED_TOMBS_MAX });
         self.durable = mark;
         self.replay_lookups = 0;
+        self.recount.on_flushed();
         self.note_backlog_flushed();
     }
 

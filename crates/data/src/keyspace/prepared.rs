@@ -24,8 +24,9 @@
 //! recorded on.
 
 use crate::keyspace::Keyspace;
-use crate::keyspace::effects::{adopted, delete_effect, set_effect};
+use crate::keyspace::effects::{FLAG_UNREAD, adopted, delete_effect, set_effect, when};
 use crate::keyspace::events::Classes;
+use crate::keyspace::overwriting::DISCARDING;
 use crate::keyspace::requests::RequestId;
 use crate::place::{Part, place_hash};
 use crate::table::TableError;
@@ -195,7 +196,11 @@ impl Keyspace {
     pub(crate) fn foresee_deletion(&mut self, args: &[&[u8]]) -> Foresight {
         let (mut effects, mut count) = (Vec::new(), 0);
         for key in args[1..].iter().copied().collect::<BTreeSet<_>>() {
-            if self.is_there(key)? {
+            let is_lost = !self.load_unless_lost(self.place(key), key)?;
+            if is_lost {
+                set_effect(&mut effects, key, b"", DISCARDING);
+            }
+            if is_lost || self.is_there(key)? {
                 delete_effect(&mut effects, key);
                 self.foresee_event(Classes::GENERIC, "del", key, &mut effects);
                 count += 1;
@@ -208,8 +213,10 @@ impl Keyspace {
     pub(crate) fn foresee_sets(&mut self, args: &[&[u8]]) -> Foresight {
         let mut effects = Vec::new();
         for pair in args[1..].chunks_exact(2) {
-            let is_new = self.notes_new_keys() && !self.is_there(pair[0])?;
-            set_effect(&mut effects, pair[0], pair[1]);
+            // The commit needs the record, and must not fail.
+            let is_lost = !self.load_unless_lost(self.place(pair[0]), pair[0])?;
+            let is_new = !is_lost && self.notes_new_keys() && !self.is_there(pair[0])?;
+            set_effect(&mut effects, pair[0], pair[1], when(is_lost, FLAG_UNREAD));
             if is_new {
                 self.foresee_event(Classes::NEW, "new", pair[0], &mut effects);
             }
@@ -265,9 +272,14 @@ impl Keyspace {
         let Some(prepared) = self.transactions.release(id) else { return Ok(false) };
         self.recorder.settled(id, committed);
         if committed {
-            self.apply_prepared(&prepared.effects, prepared.at)?;
+            self.apply_prepared(&prepared.effects, prepared.at, Self::replay_next)?;
         }
         Ok(true)
+    }
+
+    /// Ends a prepared transaction without applying it. Returns its effects and their time.
+    pub(super) fn take_prepared(&mut self, id: TransactionId) -> Option<(Vec<u8>, Millis)> {
+        self.transactions.release(id).map(|prepared| (prepared.effects, prepared.at))
     }
 
     /// Whether a transaction over several shards holds any key.

@@ -4,11 +4,14 @@
 //! an absent key is left out, and one that replaces the key brings it back.
 
 use super::Keyspace;
-use super::effects::{ApplyError, CLEAR, EXPIRE, FORMAT, OPEN, PATCH, RENAME, ReplayError};
+use super::effects::{
+    ApplyError, CLEAR, EXPIRE, FORMAT, OPEN, PATCH, RENAME, ReplayError, SETTLED,
+};
 use super::flush::{
     ELEMENT, EVENTUAL_KEY, METADATA_KEY, RECORD, TIMESTAMPS_PREFIX, decode_record, element_key,
     split_key,
 };
+use super::prepared::read_transaction;
 use super::skipping::read_change;
 use crate::place::place_hash;
 use crate::table::{Flush, KeyRange, Table, TableError};
@@ -184,6 +187,14 @@ impl Keyspace {
             loss.keys.remove(target);
         } else if operation[0] == CLEAR {
             loss.clear_keys();
+        } else if operation[0] == SETTLED {
+            reader.u8()?;
+            let (id, is_committed) = (read_transaction(reader)?, reader.u8()? != 0);
+            // The transaction may have been lost with the table.
+            let prepared = self.take_prepared(id).filter(|_| is_committed);
+            let (effects, at) = prepared.unwrap_or_default();
+            let apply = |it: &mut Self, reader: &mut Reader<'_>| it.salvage_operation(reader, loss);
+            return Some(self.apply_prepared(&effects, at, apply).map_err(ApplyError::Table));
         }
         self.replay_operation(reader)
     }
@@ -193,5 +204,35 @@ impl Loss {
     /// The shard was emptied, so it lacks no key.
     pub(crate) fn clear_keys(&mut self) {
         (self.ranges, self.keys) = Default::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::{Checkpoint, Flush};
+    use crate::testing::{Harness, open};
+
+    #[test]
+    fn a_prepared_transaction_changes_only_the_keys_that_are_left() {
+        let mut h = Harness::new(1);
+        h.run("HSET lost a 1");
+        h.run("SET gone 1");
+        let ids = h.prepare(&[
+            &[b"HSET", b"lost", b"b", b"2"],
+            &[b"APPEND", b"gone", b"2"],
+            &[b"SET", b"new", b"3"],
+        ]);
+        let prepared = h.batches[0].clone();
+        h.settle(&ids, true);
+        let mark = Checkpoint { applied: 2, term: 1, keys: 100 };
+        h.tables[0].apply(&Flush { shard: 0, mark, clear: false, durable: true, ops: Vec::new() });
+        let (settled, mut loss) = (h.batches[0].clone(), Loss::default());
+        open(&h.tables).shard(0).salvage(4, &settled, &mut loss).unwrap();
+        h.db = open(&h.tables);
+        h.db.shard(0).salvage(3, &prepared, &mut loss).unwrap();
+        h.db.shard(0).salvage(4, &settled, &mut loss).unwrap();
+        assert_eq!(Vec::from_iter(loss.keys), [b"gone", b"lost"]);
+        h.check("KEYS *", "*1|$3|new|");
     }
 }

@@ -81,6 +81,8 @@ impl Keyspace {
                     let created = self.restore_absence(&key);
                     self.garbage.add_entry(created);
                 }
+                // A tombstone would pass a lost key off as absent.
+                Note::Unread(key) => drop(self.take_entry(self.place(&key), &key)),
                 Note::Whole(entry) => self.restore_entry(entry),
                 Note::Overwritten(patch) => self.restore_bytes(&patch),
                 Note::Expiry { key, expiry, version } => {

@@ -43,6 +43,8 @@ pub(crate) enum Note {
     Patched { key: Box<[u8]>, offset: usize, bytes: Vec<u8> },
     /// Logged: the key was moved.
     Renamed { from: Box<[u8]>, to: Box<[u8]> },
+    /// Exact: memory knew nothing of the key. The note of its creation follows.
+    Unread(Box<[u8]>),
     /// Exact: a string was patched, and may have grown.
     Overwritten(Box<Overwritten>),
     /// Exact: a collection was renamed.
@@ -196,6 +198,7 @@ impl Keyspace {
                     self.rename((self.place(&to), &to), (self.place(&from), &from))?;
                 }
                 Note::Overwritten(_)
+                | Note::Unread(_)
                 | Note::Moved(_)
                 | Note::Deletion { .. }
                 | Note::Cleared(_) => unreachable!("only a savepoint has these notes"),

@@ -1,7 +1,11 @@
 //! A hash of a table's keys and elements, which is equal on replicas with the same checkpoint.
+//!
+//! It leaves out elements without an owner, which each replica deletes in its own time
+//! (`keyspace/recount.rs`).
 
 use super::{Table, TableError};
 use crate::keyspace::flush::REQUESTS_KEY;
+use crate::keyspace::recount::Owners;
 use quorate_base::hash::hash64;
 
 /// A digest that is computed in steps, all on one snapshot of a table.
@@ -10,11 +14,12 @@ pub struct Digest {
     hash: u64,
     /// Where the next step begins; `None` at the end.
     next: Option<Vec<u8>>,
+    owners: Owners,
 }
 
 impl Default for Digest {
     fn default() -> Self {
-        Self { hash: 0, next: Some(Vec::new()) }
+        Self { hash: 0, next: Some(Vec::new()), owners: Owners::default() }
     }
 }
 
@@ -28,7 +33,7 @@ impl Digest {
                 return false;
             }
             bytes += key.len() + value.map_or(0, <[u8]>::len);
-            if let Some(value) = value {
+            if let Some(value) = value.filter(|value| self.owners.orphan(key, value).is_none()) {
                 self.hash = hash64(hash64(self.hash, key), value);
             }
             true

@@ -67,6 +67,11 @@ impl KeyRanges {
         self.last(Bound::Included(&range.from)).is_some_and(|(_, to)| range.to <= *to)
     }
 
+    /// Whether any key of `range` is in the set.
+    pub fn overlaps(&self, range: &KeyRange) -> bool {
+        self.last(Bound::Excluded(&range.to)).is_some_and(|(_, to)| range.from < *to)
+    }
+
     /// Adds the keys of `range`.
     pub fn add(&mut self, mut range: KeyRange) {
         if range.is_empty() {
@@ -140,6 +145,7 @@ mod tests {
                 (KeyRange { from: vec![from], to: vec![to] }, from.into()..to.into());
             if !range.is_empty() {
                 assert_eq!(set.covers(&range), model[keys.clone()].iter().all(|it| *it));
+                assert_eq!(set.overlaps(&range), model[keys.clone()].iter().any(|it| *it));
             }
             let adds = prng.below(2) == 0;
             if adds {

@@ -37,7 +37,7 @@ use raft::{Changer, ProgressTracker, StateRole};
 pub(super) const MEMBERS_FORMAT: u8 = 0xC0;
 
 /// Whether an entry is a membership change.
-pub(super) fn is_change(payload: &[u8]) -> bool {
+pub fn is_change(payload: &[u8]) -> bool {
     payload.first() == Some(&MEMBERS_FORMAT)
 }
 

@@ -1,6 +1,8 @@
 //! Propagates backup markers and serves archivers' requests.
 
-use super::{ARCHIVE, BUSY_TABLE_BYTES_MAX, LOG_BYTES_MAX, TABLE_BYTES_MAX, number};
+use super::{
+    ARCHIVE, BUSY_TABLE_BYTES_MAX, LOG_BYTES_MAX, PEER_REPAIR_MS, TABLE_BYTES_MAX, number,
+};
 use crate::clients::conn::Conn;
 use crate::clients::job::Work;
 use crate::cluster::SpaceKind;
@@ -14,10 +16,12 @@ use crate::protocol::peer::Address;
 use crate::protocol::peer::message::{Body, PeerMessage};
 use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin};
+use crate::shards::damage::REMEDY;
 use crate::shards::shard::log_kind;
 use crate::worker::Worker;
 use quorate_archive::{
-    About, Checkpoint, Entry, History, LogAnswer, SpaceAbout, TableAnswer, UnsharedAnswer,
+    About, Checkpoint, Entry, History, LogAnswer, STORE_FAILED, SpaceAbout, TableAnswer,
+    UnsharedAnswer,
 };
 use quorate_base::codec::Reader as Bytes;
 use quorate_base::ids::NodeId;
@@ -136,15 +140,23 @@ impl Worker {
             (b"log", &[_, archiver, after, term]) => {
                 (Ok(self.log_answer(shard, archiver, Some((after, term))).encode()), 0)
             }
+            (b"table", _) if is_beyond_repair(self, shard) => {
+                let reply = replies::error(&format!(
+                    "{STORE_FAILED}a part of shard {shard} at {} is damaged, and no other replica \
+                     has it. {REMEDY}",
+                    self.config.about.client_address
+                ));
+                return Done { reply, changed: false, observed: 0 };
+            }
             (b"table", &[_, archiver, since, ..]) => {
                 let from = args.get(5).copied().unwrap_or_default();
                 let answer = self.table_answer(shard, archiver, since, from);
-                (
-                    answer
-                        .map(|answer| answer.encode())
-                        .map_err(|it| self.fail_archiver(shard, &it)),
-                    0,
-                )
+                let answer = answer.map(|answer| answer.encode()).map_err(|error| {
+                    // A repair does not reach the snapshot.
+                    self.shards[shard].archived.drop_copy_of(archiver);
+                    self.fail_archiver(shard, &error)
+                });
+                (answer, 0)
             }
             (b"unshared", _) if args.len() == 4 => (self.unshared_answer(shard, args[3]), 0),
             _ => (Err("the shard's leader does not support this archive request".into()), 0),
@@ -338,6 +350,13 @@ impl Worker {
             slot.log.keep_for_archive(slot.archived.needed_after());
         }
     }
+}
+
+/// Whether a copy of the shard's table would fail, and waiting will hardly change that.
+fn is_beyond_repair(worker: &Worker, shard: ShardId) -> bool {
+    let has_peer = worker.topology.in_cluster() && worker.has_peer(shard);
+    let then = worker.turn.now.mono.saturating_sub(if has_peer { PEER_REPAIR_MS } else { 0 });
+    worker.shards[shard].damage.is_lasting(then)
 }
 
 impl Maintainer<'_> {

@@ -378,6 +378,8 @@ pub enum Effect {
     /// Mark a standalone node's directory before the first write to a database other than 0,
     /// because older releases would drop those keys.
     UsesDatabases,
+    /// Every node of this static cluster has announced this feature level.
+    StaticLevel(u32),
     /// Store this newer cluster map on disk, and maintain links to its nodes.
     Map(Arc<ClusterMap>),
     /// The answer to [`Event::Change`].

@@ -18,6 +18,10 @@ use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::{KeyRanges, Table, TableError};
 use std::collections::BTreeMap;
 
+/// What an operator can do about damage that no replica repairs.
+pub(crate) const REMEDY: &str =
+    "Stop the node and run `quorate check DIR --salvage NEW_DIR`, or restore a backup";
+
 /// The least interval between two log messages about a shard whose damage comes and goes.
 const TELL_MS: Millis = 60_000;
 
@@ -27,12 +31,20 @@ const OFFER_MS: Millis = 10_000;
 /// The interval at which a leader that cannot replay its log tries to transfer its leadership.
 const TRANSFER_MS: Millis = 500;
 
+/// How long corrupt data must stay unreadable to count as lasting damage.
+const CORRUPTION_MS: Millis = 1_000;
+
+/// Likewise for errors of the disk, which an outage of shared storage also causes.
+const OUTAGE_MS: Millis = 30_000;
+
 /// What is known of a shard's damage, and what it keeps for damaged peers.
 #[derive(Default)]
 pub(crate) struct Damage {
     /// Why its keys are not served.
     unserved: Option<String>,
     repair: Option<Box<Repair>>,
+    /// When the damage of that repair begins to count as lasting.
+    lasting_at: Millis,
     /// A record is malformed, and there is no other replica.
     is_corrupt: bool,
     /// When damage was last logged, and whether its end has yet to be.
@@ -70,6 +82,11 @@ impl Damage {
         self.repair.is_some() || self.is_corrupt
     }
 
+    /// Whether reading the table again has been in vain for so long that it will hardly help.
+    pub(crate) fn is_lasting(&self, now: Millis) -> bool {
+        self.repair.is_some() && self.lasting_at <= now
+    }
+
     pub(crate) fn repair(&self) -> Option<&Repair> {
         self.repair.as_deref()
     }
@@ -98,6 +115,8 @@ impl Damage {
     pub(crate) fn record(&mut self, error: &TableError, now: Millis) -> bool {
         let is_news = self.told.is_none_or(|(at, is_open)| !is_open && now >= at + TELL_MS);
         if error.is_unreadable() {
+            let at = now + if error.is_corruption() { CORRUPTION_MS } else { OUTAGE_MS };
+            self.lasting_at = if self.repair.is_some() { self.lasting_at.min(at) } else { at };
             self.repair.get_or_insert_with(|| Box::new(Repair::new(now))).add(error.range(), now);
         } else {
             self.is_corrupt = true;
@@ -180,8 +199,8 @@ pub(crate) fn at_start(shard: ShardId, error: &ReplayError, has_peers: bool) -> 
         "This node lost its replica and will rebuild it from the other nodes"
     } else {
         "There is no other replica: the shard is left untouched and commands on its keys are \
-         rejected, while other keys are served. Keep a copy of the data directory, and restore a \
-         backup"
+         rejected, while other keys are served. Stop the node and run `quorate check DIR \
+         --salvage NEW_DIR`, or restore a backup"
     };
     Effect::Damage(format!("shard {shard} is damaged: {error}. {then}. Check the disk"))
 }

@@ -143,6 +143,21 @@ fn the_only_replica_in_a_cluster_is_refused_at_once() {
 }
 
 #[test]
+fn the_only_replica_is_not_said_to_be_rebuilt_from_nodes_that_lack_it() {
+    let mut cluster = cluster(1);
+    let joined = cluster.join(0, 1);
+    cluster.crash(joined);
+    let (key, client) = (key_of(&cluster.nodes[0], 1), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, client, &format!("SET {key} 1"), 1_000), "+OK|");
+    cluster.crash(0);
+    spoil(&mut cluster.nodes[0], 1);
+    cluster.restart(0);
+    cluster.advance(100);
+    let logged = &cluster.nodes[0].logged;
+    assert!(logged.iter().any(|(_, text)| text.contains("no other replica")), "{logged:?}");
+}
+
+#[test]
 fn a_client_that_finds_that_a_table_cannot_be_read_is_answered_by_another_node() {
     for line in ["WATCH {a}", "MGET {a} {b}", "GET {a}", "EXISTS {a} {b}", "BLPOP {a} {b} 0"] {
         let mut cluster = cluster(3);

@@ -16,6 +16,7 @@
 //! command is forwarded.
 
 use crate::clients::conn::{Conn, Redirects};
+use crate::protocol::event::Effect;
 use crate::protocol::message::{Message, Route};
 use crate::status::PeerAbout;
 use crate::users::rights::is_local;
@@ -46,7 +47,12 @@ impl Worker {
     pub(crate) fn on_about(&mut self, from: NodeId, about: PeerAbout) {
         self.turn
             .broadcast(&self.topology, &|| Message::About { node: from, about: about.clone() });
+        let before = self.topology.static_level(&self.links);
         self.note_about(from, about);
+        let level = self.topology.static_level(&self.links);
+        if level > before && !self.topology.is_dynamic() {
+            self.turn.effects.push(Effect::StaticLevel(level));
+        }
     }
 
     pub(crate) fn note_about(&mut self, node: NodeId, about: PeerAbout) {

@@ -10,8 +10,10 @@ use crate::protocol::peer::repair::{RepairMessage, Repairing};
 use crate::protocol::replies;
 use crate::replication::replica::{Phase, Replica};
 use crate::shards::Shards;
+use crate::shards::damage::REMEDY;
 use crate::shards::repair::Source;
 use crate::worker::Worker;
+use quorate_archive::STORE_FAILED;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
@@ -94,7 +96,8 @@ impl Worker {
                 "This node will read it again, or fetch it from another replica. Check the disk"
             } else {
                 "It has no other replica. Readable keys are still served. Check the disk; if the \
-                 error stays, run `quorate check` or restore a backup"
+                 error stays, stop the node and run `quorate check DIR --salvage NEW_DIR`, or restore \
+                 a backup"
             };
             let text = format!("a part of shard {shard} is damaged: {error}. {then}");
             self.turn.effects.push(Effect::Damage(text));
@@ -294,8 +297,8 @@ impl Worker {
         };
         let (shard, why) = shards.iter().find_map(unserved)?;
         Some(replies::error(&format!(
-            "ERR the store failed: shard {shard} is damaged and not served: {why}. Other shards \
-             are unaffected. Restore a backup of the data directory"
+            "{STORE_FAILED}shard {shard} is damaged and not served: {why}. Other shards \
+             are unaffected. {REMEDY}"
         )))
     }
 }

@@ -1,7 +1,8 @@
 //! Damaged table files: `quorate check`, its `--salvage`, and the scrub.
 
-use crate::support::node::quorate;
-use crate::support::{Client, Node, Value as Reply, eventually};
+use crate::support::node::{quorate, run_to_end};
+use crate::support::nodes::ask;
+use crate::support::{Client, Node, Value as Reply, eventually, members};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -55,17 +56,7 @@ impl Place {
     }
 
     fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
-        let (mut files, mut dirs) = (BTreeMap::new(), vec![self.path("data")]);
-        while let Some(dir) = dirs.pop() {
-            for entry in fs::read_dir(dir).expect("a directory") {
-                let path = entry.expect("an entry").path();
-                match fs::read(&path) {
-                    Ok(bytes) => drop(files.insert(path, bytes)),
-                    Err(_) => dirs.push(path),
-                }
-            }
-        }
-        files
+        files_in(&self.path("data"))
     }
 
     /// Flips a bit of `text` in the first table file that has it.
@@ -79,6 +70,20 @@ impl Place {
         bytes[at] ^= 1;
         fs::write(path, bytes).expect("a file of ours");
     }
+}
+
+fn files_in(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let (mut files, mut dirs) = (BTreeMap::new(), vec![dir.to_owned()]);
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).expect("a directory") {
+            let path = entry.expect("an entry").path();
+            match fs::read(&path) {
+                Ok(bytes) => drop(files.insert(path, bytes)),
+                Err(_) => dirs.push(path),
+            }
+        }
+    }
+    files
 }
 
 fn run(client: &mut Client, line: &str) {
@@ -168,19 +173,125 @@ fn a_lost_table_leaves_the_other_shards() {
 }
 
 #[test]
-fn a_member_is_checked_but_not_salvaged() {
+fn a_member_salvages_the_shards_that_have_no_other_replica() {
     let place = Place::filled();
     let mut node = place.start("data");
-    let init = quorate().args(["cluster", "init", "--at", &node.address.to_string()]).output();
-    assert!(init.as_ref().is_ok_and(|init| init.status.success()), "{init:?}");
+    assert!(members::run(&node, &["cluster", "init"]).status.success());
+    let mut client = node.client();
+    ["SET journaled 1", "INCR like:count"].iter().for_each(|line| run(&mut client, line));
+    let expected = contents(&mut client);
     node.terminate();
-    let (code, text) = place.check(&[]);
-    assert_eq!(code, Some(0), "{text}");
+    assert_eq!(place.check(&[]).0, Some(0));
+    PREFIXES.iter().for_each(|prefix| place.damage(&format!("<{prefix}f30>")));
+    // The meta group's table.
+    let meta = fs::read_dir(place.path("data/store")).expect("a store").flatten();
+    let meta = meta.filter_map(|it| it.file_name().to_str()?.parse::<u32>().ok()).max();
+    fs::remove_dir_all(place.path(&format!("data/store/{}", meta.expect("tables")))).expect("ours");
+
+    let before = place.files();
     let (code, text) = place.check(&["--salvage", "new"]);
-    assert!(
-        code == Some(1) && text.contains("standalone") && !place.path("new").exists(),
-        "{text}"
-    );
+    assert!(code == Some(3) && text.contains("lost: \"like:big\""), "{text}");
+    assert!(place.files() == before, "the directory was changed");
+    let node = place.start("new");
+    members::wait_until_healthy(&node);
+    let mut client = node.client();
+    let found = contents(&mut client);
+    assert!(found.iter().all(|(key, value)| expected.get(key) == Some(value)));
+    assert!(!found.contains_key("big") && found.len() >= expected.len() - 2 * 14);
+    ["SET later 1", "SET like:later 1"].iter().for_each(|line| run(&mut client, line));
+    let node = node.restart();
+    assert_eq!(node.client().line("EXISTS later like:later").number(), Some(2));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_salvaged_member_rejoins_its_cluster_and_repairs_its_other_replicas() {
+    let place = members::Place::new();
+    let mut nodes = members::joined(&place, &["--workers", "1"]);
+    let created =
+        members::output(&nodes[0], "space create one --prefix one: --shards 1 --replicas 1");
+    members::wait_for(&nodes[0], "space show one", "settled");
+    let mut client = nodes[0].client();
+    ["SET one:key <single>", "SET key <triple>"].iter().for_each(|line| run(&mut client, line));
+    let table_with = |name: &str, text: &str| {
+        let mut tables = files_in(&place.data(name).join("store")).into_iter();
+        tables.find(|(_, bytes)| bytes.windows(text.len()).any(|it| it == text.as_bytes()))
+    };
+    let holder = ["a", "b", "c"].into_iter().enumerate().find(|(at, name)| {
+        members::wait_until_healthy(&nodes[*at]);
+        nodes[*at].terminate();
+        let holds = table_with(name, "<single>").is_some();
+        if !holds {
+            nodes[*at].start_again();
+        }
+        holds
+    });
+    let (at, name) = holder.unwrap_or_else(|| panic!("no node has the space: {created}"));
+    for text in ["<single>", "<triple>"] {
+        let (table, _) = table_with(name, text).expect("a stopped node has flushed");
+        let generation = table.ancestors().nth(2).expect("a table is in a generation");
+        fs::write(generation.join("current"), "").expect("a file of ours");
+    }
+    let (data, new) = (place.data(name), place.data("new"));
+    let exit = run_to_end(nodes[at].address, &data, &[]);
+    assert!(exit.stderr.contains("--salvage"), "{exit:?}");
+    let salvage = quorate().arg("check").arg(&data).arg("--salvage").arg(&new).output();
+    assert_eq!(salvage.as_ref().expect("the binary runs").status.code(), Some(3), "{salvage:?}");
+    fs::rename(&data, place.data("old")).and_then(|()| fs::rename(&new, &data)).expect("ours");
+    nodes[at].start_again();
+    members::wait_until_healthy(&nodes[at]);
+    let other = (at + 1) % 3;
+    run(&mut nodes[other].client(), "SET one:later 1");
+    nodes[other].terminate();
+    assert_eq!(ask(&mut nodes[at].client(), &["GET", "key"]).bytes(), b"<triple>");
+    assert_eq!(ask(&mut nodes[at].client(), &["GET", "one:later"]).bytes(), b"1");
+}
+
+#[test]
+fn unreadable_keys_are_overwritten_and_a_salvage_keeps_them() {
+    let place = Place::filled();
+    ["<k7>", "<k8>", "<f59>"].iter().for_each(|text| place.damage(text));
+    let mut node = place.start("data");
+    let mut client = node.client();
+    assert!(client.line("HGETALL big").is_error());
+    for line in ["SET k7 new", "DEL k8 big"] {
+        eventually("the damage lasts", || (!client.line(line).is_error()).then_some(()));
+    }
+    let unreadable = |client: &mut Client| {
+        let keys = (0..150).map(|n| format!("k{n}")).chain(["small".into()]);
+        Vec::from_iter(keys.filter(|key| client.call(&["DUMP", key]).is_error()))
+    };
+    let neighbours = unreadable(&mut client);
+    assert!(!neighbours.is_empty());
+    ["HSET k8 a 1", "HSET big b 2"].iter().for_each(|line| run(&mut client, line));
+    let check = |client: &mut Client| {
+        assert_eq!(client.line("GET k7").bytes(), b"new");
+        for key in ["k8", "big"] {
+            assert_eq!(client.call(&["HGETALL", key]).items().len(), 2, "{key}");
+        }
+    };
+    for end in [Node::kill, Node::terminate] {
+        end(&mut node);
+        node.start_again();
+        check(&mut node.client());
+        assert_eq!(unreadable(&mut node.client()), neighbours);
+    }
+    node.terminate();
+    let (code, text) = place.check(&["--salvage", "new"]);
+    assert_eq!(code, Some(3), "{text}");
+    let node = place.start("new");
+    check(&mut node.client());
+    assert_eq!(contents(&mut node.client()).len(), 2 * 152 - neighbours.len());
+}
+
+#[test]
+fn a_backup_of_lasting_damage_fails_and_names_the_remedy() {
+    let place = Place::filled();
+    place.damage("<k7>");
+    let node = place.start("data");
+    let backup = members::run(&node, &["backup", "create", &place.path("to").to_string_lossy()]);
+    let text = String::from_utf8_lossy(&backup.stderr);
+    assert!(backup.status.code() == Some(1) && text.contains("--salvage"), "{backup:?}");
 }
 
 #[test]

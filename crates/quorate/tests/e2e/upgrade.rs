@@ -6,6 +6,7 @@ use crate::support::free_ports;
 use crate::support::load::Load;
 use crate::support::members::{Place, token, wait_until_healthy};
 use crate::support::node::{Launch, run_to_end};
+use crate::support::nodes::{Cluster, ask};
 use crate::support::{Client, Node, Value, eventually, released, seed};
 use std::path::Path;
 
@@ -111,4 +112,28 @@ fn upgrade(release: Option<&Path>) {
         let exit = run_to_end(nodes[0].node.address, &place.data("a"), &args);
         assert!(exit.stderr.contains("The level cannot be lowered"), "{exit:?}");
     }
+}
+
+#[test]
+fn a_static_cluster_keeps_its_format_until_every_node_has_been_upgraded() {
+    let mut cluster = Cluster::start(&["--workers", "1", "--shards", "1", "--level", "16"]);
+    cluster.set_args(&["--workers", "1", "--shards", "1"]);
+    let format = |cluster: &Cluster, at: usize| {
+        let identity = std::fs::read(cluster.data(at).join("node.json")).expect("an identity");
+        serde_json::from_slice::<serde_json::Value>(&identity).expect("JSON")["format"].as_u64()
+    };
+    let upgrade = |cluster: &mut Cluster, at: usize| {
+        cluster.terminate(at);
+        cluster.restart(at);
+        assert_eq!(ask(&mut cluster.client(at), &["SET", "a", "1"]).bytes(), b"OK");
+    };
+    // A node that has not announced its level may be an old one.
+    cluster.terminate(2);
+    upgrade(&mut cluster, 0);
+    upgrade(&mut cluster, 1);
+    assert!((0..2).all(|at| format(&cluster, at) < Some(3)));
+    cluster.restart(2);
+    eventually("all have the format", || {
+        (0..3).all(|at| format(&cluster, at) == Some(3)).then_some(())
+    });
 }

@@ -52,6 +52,18 @@ impl Report {
         self.files.is_empty() && self.shards.is_empty()
     }
 
+    /// Records what a member's shard lacks after its salvage, and why its replica was incomplete.
+    pub(super) fn note_salvaged(&mut self, shard: ShardId, loss: Loss, defect: Option<String>) {
+        match self.shards.binary_search_by_key(&shard, |found| found.shard) {
+            Ok(at) => self.shards[at].loss = loss,
+            Err(at) => {
+                let found =
+                    ShardReport { shard, loss, shortfall: defect, ..ShardReport::default() };
+                self.shards.insert(at, found);
+            }
+        }
+    }
+
     pub(super) fn json(&self) -> Value {
         let salvaged = self
             .salvaged
@@ -81,7 +93,14 @@ impl Report {
     fn advice(&self, dir: &Path) -> Option<String> {
         let quoted = |dir: &Path| shell_quote(&dir.to_string_lossy());
         if let Some(Salvaged { dir, keys, omits_byzantine }) = &self.salvaged {
-            let note = if *omits_byzantine { " Byzantine spaces were not copied." } else { "" };
+            let note = match self.is_member {
+                Some(true) => {
+                    " They are in the damaged shards without another replica; the rest was copied. \
+                     Never start the old directory again."
+                }
+                _ if *omits_byzantine => " Byzantine spaces were not copied.",
+                _ => "",
+            };
             return Some(format!(
                 "Salvaged {}.{note} Start the node with its usual configuration:\n\n  quorate serve --data {}",
                 count(*keys as usize, "key"),
@@ -91,9 +110,11 @@ impl Report {
         Some(match self.is_member {
             _ if self.is_intact() => return None,
             None => "Restore a backup or, in a cluster, replace the node.".into(),
-            Some(true) => {
-                "Check the disk, then start the node. It repairs whatever a peer still has.".into()
-            }
+            Some(true) => format!(
+                "Check the disk, then start the node. It repairs whatever a peer still has. If a \
+                 damaged shard has no other replica, keep everything else:\n\n  quorate check {} --salvage NEW_DIR",
+                quoted(dir)
+            ),
             Some(false) if !self.shards.iter().any(ShardReport::has_loss) => {
                 "No key is lost. Check the disk, then start the node.".into()
             }
@@ -147,7 +168,7 @@ impl ShardReport {
             self.shortfall.iter().map(|why| format!("keys may be missing or outdated: {why}")),
         );
         if self.loss.has_metadata {
-            lines.push("lost: the function libraries, if this shard had any".into());
+            lines.push("lost: the function libraries and ACL users, if this shard had any".into());
         }
         let ranges = self.loss.ranges.iter().map(|LostRange { range, after, before }| {
             let after = after.as_deref().map_or("the start".into(), key_name);

@@ -22,39 +22,80 @@ const COPIED_BYTES_MAX: usize = 32 << 20;
 /// The key count until the keys are counted. Replay may delete keys that the copy lacks.
 const UNCOUNTED: u64 = 1 << 62;
 
-const NOT_STANDALONE: &str = "--salvage needs the directory of a standalone node, with an intact \
-    identity. A member's replica must not pass for complete after losing keys: start the member, \
-    which repairs itself from its peers, or replace it with an empty directory. If no peer has the \
-    data, restore a backup";
-
-/// The new directory.
+/// A standalone node's new directory.
 pub(super) struct Target {
     path: PathBuf,
     identity: Identity,
     restoring: Restoring,
+    tables: Tables,
+}
+
+/// The tables that a salvage writes.
+pub(super) struct Tables {
     store: Store,
+    seed: u64,
     marks: BTreeMap<ShardId, Checkpoint>,
 }
 
+/// Locks the directory `new`, for a salvage of `old`.
+pub(super) fn begin(old: &Path, new: &Path) -> Result<Restoring, Failure> {
+    let existing = std::path::absolute(new)?.ancestors().find_map(|it| it.canonicalize().ok());
+    if existing.is_some_and(|it| old.canonicalize().is_ok_and(|old| it.starts_with(old))) {
+        return Err(format!("--salvage needs a directory outside {}", old.display()).into());
+    }
+    Ok(Restoring::begin(new)?)
+}
+
 impl Target {
-    /// `identity` is that of the directory `old`, if it is a standalone node's.
-    pub(super) fn begin(
-        old: &Path,
-        new: &Path,
-        identity: Option<Identity>,
-    ) -> Result<Self, Failure> {
-        let identity = identity.ok_or(NOT_STANDALONE)?;
-        let existing = std::path::absolute(new)?.ancestors().find_map(|it| it.canonicalize().ok());
-        if existing.is_some_and(|it| old.canonicalize().is_ok_and(|old| it.starts_with(old))) {
-            return Err(format!("--salvage needs a directory outside {}", old.display()).into());
-        }
-        let restoring = Restoring::begin(new)?;
-        let store = restoring.store()?;
-        Ok(Self { path: new.to_owned(), identity, restoring, store, marks: BTreeMap::new() })
+    /// `identity` is that of the directory `old`.
+    pub(super) fn begin(old: &Path, new: &Path, identity: Identity) -> Result<Self, Failure> {
+        let restoring = begin(old, new)?;
+        let tables = Tables::new(restoring.store()?, identity.seed);
+        Ok(Self { path: new.to_owned(), identity, restoring, tables })
+    }
+
+    /// See [`Tables::add`].
+    pub(super) fn add(&mut self, source: Source<'_>) -> Result<Loss, Failure> {
+        let mut spaces = self.identity.spaces.iter();
+        let space =
+            spaces.find(|it| (it.first_shard..it.first_shard + it.shards).contains(&source.shard));
+        self.tables.add(source, space.map_or(SpaceKind::Strong, SpaceIdentity::kind))
+    }
+
+    /// Completes the directory.
+    pub(super) fn finish(self, omits_byzantine: bool) -> Result<Salvaged, Failure> {
+        let spaces = self.identity.spaces.iter().map(|space| SpaceAbout {
+            id: space.id,
+            name: space.name.clone(),
+            prefix: space.prefix.clone().into_bytes(),
+            first_shard: space.first_shard,
+            shards: space.shards,
+            eventual: space.eventual,
+        });
+        let (seed, databases) = (self.identity.seed, self.identity.databases);
+        let about = About { seed, databases, spaces: spaces.collect(), ..About::default() };
+        self.restoring.finish(&self.tables.store, &about, &self.tables.marks)?;
+        let keys = self.tables.keys();
+        Ok(Salvaged { dir: self.path, keys, omits_byzantine })
+    }
+}
+
+impl Tables {
+    pub(super) fn new(store: Store, seed: u64) -> Self {
+        Self { store, seed, marks: BTreeMap::new() }
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Returns the number of keys that were added.
+    pub(super) fn keys(&self) -> u64 {
+        self.marks.values().map(|mark| mark.keys).sum()
     }
 
     /// Copies a shard, and returns what it has lost.
-    pub(super) fn add(&mut self, source: Source<'_>) -> Result<Loss, Failure> {
+    pub(super) fn add(&mut self, source: Source<'_>, kind: SpaceKind) -> Result<Loss, Failure> {
         let (shard, stored) = (source.shard, source.store.table(source.shard).mark());
         let mut mark = Checkpoint { keys: UNCOUNTED, ..stored };
         let (mut ops, mut bytes, mut written) = (Vec::new(), 0, Ok(()));
@@ -75,9 +116,9 @@ impl Target {
         self.write(shard, mark, ops)?;
         if let Some(end) = source.entries.end() {
             (mark.applied, mark.term) = end;
-            let mut keyspace = Keyspace::new(shard, self.identity.seed, self.store.table(shard));
+            let mut keyspace = Keyspace::new(shard, self.seed, self.store.table(shard));
             keyspace.load_requests()?;
-            for entry in source.entries.committed(shard, self.kind_of(shard))? {
+            for entry in source.entries.committed(shard, kind)? {
                 let (index, replayed) =
                     (entry.index, keyspace.salvage(entry.index, &entry.payload, &mut loss));
                 replayed.map_err(|error| format!("entry {index} of shard {shard}: {error}"))?;
@@ -90,31 +131,14 @@ impl Target {
         Ok(loss)
     }
 
-    /// Completes the directory.
-    pub(super) fn finish(self, omits_byzantine: bool) -> Result<Salvaged, Failure> {
-        let spaces = self.identity.spaces.iter().map(|space| SpaceAbout {
-            id: space.id,
-            name: space.name.clone(),
-            prefix: space.prefix.clone().into_bytes(),
-            first_shard: space.first_shard,
-            shards: space.shards,
-            eventual: space.eventual,
-        });
-        let (seed, databases) = (self.identity.seed, self.identity.databases);
-        let about = About { seed, databases, spaces: spaces.collect(), ..About::default() };
-        self.restoring.finish(&self.store, &about, &self.marks)?;
-        let keys = self.marks.values().map(|mark| mark.keys).sum();
-        Ok(Salvaged { dir: self.path, keys, omits_byzantine })
-    }
-
-    fn write(&self, shard: ShardId, mark: Checkpoint, ops: Vec<TableOp>) -> Result<(), StoreError> {
+    /// Changes a table durably.
+    pub(super) fn write(
+        &self,
+        shard: ShardId,
+        mark: Checkpoint,
+        ops: Vec<TableOp>,
+    ) -> Result<(), StoreError> {
         self.store.write(Flush { shard, mark, clear: false, durable: true, ops })?;
         self.store.persist(shard).map(drop)
-    }
-
-    fn kind_of(&self, shard: ShardId) -> SpaceKind {
-        let mut spaces = self.identity.spaces.iter();
-        let space = spaces.find(|it| (it.first_shard..it.first_shard + it.shards).contains(&shard));
-        space.map_or(SpaceKind::Strong, SpaceIdentity::kind)
     }
 }

@@ -219,6 +219,7 @@ impl World {
             // Simulated nodes never convert from standalone to cluster.
             Effect::Quiet { .. }
             | Effect::UsesDatabases
+            | Effect::StaticLevel(_)
             | Effect::Cut(_)
             | Effect::NoCut(_)
             | Effect::CutByBackup

@@ -139,7 +139,10 @@ impl ReadError {
     /// Returns the error for the table's users; `None` if it costs no keys.
     pub fn for_table(&self) -> Option<TableError> {
         let text = format!("stored data is damaged or unreadable ({})", self.cause);
-        self.keys().map(|keys| TableError::in_range(text, keys))
+        self.keys().map(|keys| match self.cause {
+            Cause::System(_) => TableError::in_range(text, keys),
+            _ => TableError::corruption(text, keys),
+        })
     }
 
     pub(super) fn range(&self) -> &KeyRange {
