@@ -148,7 +148,7 @@ pub(crate) struct Machine {
     pub(crate) free_space: FreeSpace,
     /// Durable state was corrupted and is not yet known to be repaired.
     pub(crate) damaged: bool,
-    /// The tables whose read errors the node may yet report, although they have passed.
+    /// The repaired tables whose damage the node may yet report, from a read that began earlier.
     pub(crate) late_reports: usize,
     /// Since when the node can serve the eventual space locally (`world/promptness.rs`).
     pub(crate) able_since: Option<Micros>,

@@ -17,6 +17,7 @@ impl World {
             }
             sound &= process.store.tables().iter().all(|table| !table.is_damaged());
             if sound && self.machines[node].damaged {
+                self.machines[node].late_reports = process.store.tables().len();
                 self.machines[node].damaged = false;
                 self.reached.mark(RarePath::NodeRepaired);
             }

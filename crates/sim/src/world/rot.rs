@@ -63,7 +63,6 @@ impl World {
         for &node in nodes {
             outages.extend(self.tables_of(node).iter().map(SimTable::outage));
             self.machines[node].note_damage_in_place(true);
-            self.machines[node].late_reports = self.tables_of(node).len();
         }
         outages.iter().for_each(|outage| outage.set(true));
         self.queue.push(self.now + for_us, What::FaultEnds(Ending::ReadErrors(outages)));

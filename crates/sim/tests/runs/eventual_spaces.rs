@@ -41,6 +41,12 @@ fn eventual_replicas_that_are_all_damaged_repair_each_other() {
 
 #[test]
 #[ignore = "long"]
+fn a_read_may_report_damage_just_after_its_repair() {
+    run_sound(204, &Options { load: None, all_kinds: true, faults_us: 6 * SECOND, ..options() });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_restored_backup_hides_keys_that_had_expired() {
     run_sound(419_891_106_243, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }
