@@ -178,7 +178,10 @@ impl Worker {
             // Background reads may have found corruption.
             for shard in self.shards.ids() {
                 self.check_damage(shard);
-                self.maintainer().tend_sole_copy(shard, may_overwrite);
+                sole_copy::update_lost(&mut self.shards, shard, may_overwrite, self.turn.now.mono);
+                if sole_copy::recount(&mut self.shards, &mut self.maintenance.loading, shard) {
+                    self.maintainer().want_flush(shard);
+                }
                 self.forget_archivers(shard);
             }
         }

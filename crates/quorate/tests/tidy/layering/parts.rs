@@ -51,7 +51,6 @@ const KNOW_THE_WORKER: &[&str] = &[
     "maintenance",
     "maintenance::eviction",
     "maintenance::read_ahead",
-    "maintenance::sole_copy",
     "membership::founding",
     "membership::hosting::worker",
     "membership::members",
