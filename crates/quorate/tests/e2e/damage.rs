@@ -3,6 +3,7 @@
 //! A torn tail is truncated and logged. Corruption that a crash cannot explain fails the start with
 //! its location, and the file is left unchanged for repair.
 
+mod eventual;
 mod every_file;
 
 use crate::support::journal::{self, BLOCK_BYTES, BODY_AT, Frame, flip};

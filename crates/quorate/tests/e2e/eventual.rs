@@ -55,13 +55,13 @@ fn wait_for_status(node: &Node, part: &str) -> String {
     })
 }
 
-fn wait_for_value(node: &Node, key: &str, value: &str) {
+pub(crate) fn wait_for_value(node: &Node, key: &str, value: &str) {
     let mut client = node.client();
     eventually(key, || (client.call(&["GET", key]).text() == value).then_some(()));
 }
 
 /// Waits until each shard of `likes` has `copies` serving replicas and no keys are migrating.
-fn wait_for_replicas(node: &Node, copies: usize) {
+pub(crate) fn wait_for_replicas(node: &Node, copies: usize) {
     wait_for_status(node, &format!("\nlikes {copies} 0 0 "));
     wait_until_healthy(node);
 }

@@ -1,0 +1,104 @@
+//! Damaged files of eventual replicas cost no write that is readable somewhere.
+
+use crate::eventual::{wait_for_replicas, wait_for_value};
+use crate::support::journal::{self, BODY_AT};
+use crate::support::members::{Place, joined, output};
+use crate::support::nodes::ask;
+use crate::support::{Node, alone, eventually};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const KEYS: u64 = 600;
+
+fn create_space(nodes: &[Node]) {
+    output(&nodes[0], "space create likes --prefix like: --shards 1 --consistency eventual");
+    for node in nodes {
+        wait_for_replicas(node, 3);
+        eventually("a write", || {
+            (node.client().line("SET like:first 1").text() == "OK").then_some(())
+        });
+    }
+}
+
+/// About 500 bytes that compress badly.
+fn value(key: u64) -> String {
+    let mixed = (0..32).map(|part| (key * 32 + part).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    String::from_iter(mixed.map(|number| format!("{number:x}")))
+}
+
+fn largest_file(dir: &Path) -> (u64, PathBuf) {
+    let of = |path: PathBuf| match fs::metadata(&path).expect("a file of ours") {
+        it if it.is_dir() => largest_file(&path),
+        it => (it.len(), path),
+    };
+    let entries = fs::read_dir(dir).expect("a directory of ours");
+    entries.map(|it| of(it.expect("a readable directory").path())).max().unwrap_or_default()
+}
+
+#[test]
+#[ignore = "long"]
+fn replicas_that_each_have_a_bad_block_repair_each_other() {
+    let _turn = alone();
+    let place = Place::new();
+    let mut nodes = joined(&place, &["--workers", "1"]);
+    create_space(&nodes);
+    let mut client = nodes[0].client();
+    for key in 0..KEYS {
+        assert_eq!(ask(&mut client, &["SET", &format!("like:{key}"), &value(key)]).text(), "OK");
+    }
+    let last = (format!("like:{}", KEYS - 1), value(KEYS - 1));
+    nodes.iter().for_each(|node| wait_for_value(node, &last.0, &last.1));
+    nodes.iter_mut().for_each(|node| drop(node.terminate()));
+    for (eighth, name) in (1..).zip(NAMES) {
+        // Keys take at least the first half of the file, and a backlog the rest.
+        let (bytes, path) = largest_file(&place.data(name).join("store"));
+        let mut content = fs::read(&path).expect("a table file");
+        content[bytes as usize * eighth / 8] ^= 1;
+        fs::write(&path, content).expect("a file of ours");
+    }
+    nodes.iter_mut().for_each(Node::start_again);
+    for node in &nodes {
+        eventually("the repair", || node.stderr().contains("is readable again").then_some(()));
+    }
+    for node in &nodes {
+        let mut client = node.client();
+        for key in 0..KEYS {
+            assert_eq!(ask(&mut client, &["GET", &format!("like:{key}")]).text(), value(key));
+        }
+        assert_eq!(ask(&mut client, &["DBSIZE"]).number(), Some(KEYS as i64 + 1));
+        assert!(!node.stderr().contains("will restore it"), "{}", node.stderr());
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_truncated_journal_costs_only_the_unreplicated_writes_that_it_lacks() {
+    let _turn = alone();
+    let place = Place::new();
+    let mut nodes = joined(&place, &["--workers", "1"]);
+    create_space(&nodes);
+    nodes[..2].iter_mut().for_each(|node| drop(node.terminate()));
+    let set = |node: &Node, key| {
+        eventually(key, || (node.client().call(&["SET", key, "1"]).text() == "OK").then_some(()));
+    };
+    set(&nodes[2], "like:in-table");
+    nodes[2].terminate();
+    nodes[2].start_again();
+    set(&nodes[2], "like:in-journal");
+    let kept = journal::frames(&place.data("c")).len();
+    ["like:cut", "like:lost"].into_iter().for_each(|key| set(&nodes[2], key));
+    nodes[2].kill();
+    let frames = journal::frames(&place.data("c"));
+    let cut = frames[kept..].iter().find(|frame| frame.body_bytes > 0).expect("a later write");
+    let file = fs::File::options().write(true).open(&cut.path).expect("a segment");
+    file.set_len(cut.offset + BODY_AT as u64).expect("a file of ours");
+    nodes.iter_mut().for_each(Node::start_again);
+    assert!(nodes[2].stderr().contains("the segment is truncated"), "{}", nodes[2].stderr());
+    for node in &nodes {
+        ["like:in-table", "like:in-journal"]
+            .into_iter()
+            .for_each(|key| wait_for_value(node, key, "1"));
+    }
+    wait_for_replicas(&nodes[2], 3);
+}
