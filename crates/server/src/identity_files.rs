@@ -76,7 +76,7 @@ pub(crate) fn faulty(dir: &Path) -> Result<Vec<PathBuf>, ServeError> {
 }
 
 fn read_newest(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
-    if let Some((_, bytes)) = newest_copy(dir, name) {
+    if let Some((_, bytes)) = newest_copy(dir, name)? {
         return Ok(Some(bytes));
     }
     match std::fs::read(dir.join(name)) {
@@ -89,28 +89,39 @@ fn read_newest(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
 fn differing(dir: &Path, name: &str, bytes: &[u8]) -> Vec<PathBuf> {
     let plain =
         Some(dir.join(name)).filter(|path| !std::fs::read(path).is_ok_and(|it| it == bytes));
-    let is_faulty = |path: &PathBuf| read_copy(path, name).is_none_or(|(_, it)| it != bytes);
+    let is_faulty =
+        |path: &PathBuf| !matches!(read_copy(path, name), Ok(Some((_, it))) if it == bytes);
     plain.into_iter().chain(copy_paths(dir, name).filter(is_faulty)).collect()
 }
 
 fn write_copies(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let counter = newest_copy(dir, name).map_or(1, |(counter, _)| counter + 1);
+    let counter = newest_copy(dir, name)?.map_or(1, |(counter, _)| counter + 1);
     let body = [&counter.to_le_bytes(), bytes].concat();
     let copy = [&checksum(name, &body).to_le_bytes()[..], &body].concat();
     copy_paths(dir, name).try_for_each(|path| write_file(&path, &copy))
 }
 
-fn newest_copy(dir: &Path, name: &str) -> Option<(u64, Vec<u8>)> {
-    copy_paths(dir, name).filter_map(|path| read_copy(&path, name)).max()
+/// Fails if no copy is valid and one could not be read: that error may pass.
+fn newest_copy(dir: &Path, name: &str) -> io::Result<Option<(u64, Vec<u8>)>> {
+    let (mut newest, mut failure) = (None, None);
+    for path in copy_paths(dir, name) {
+        match read_copy(&path, name) {
+            Ok(copy) => newest = newest.max(copy),
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.filter(|_| newest.is_none()).map_or(Ok(newest), Err)
 }
 
-/// Returns the counter and content of a copy, if it is valid.
-fn read_copy(path: &Path, name: &str) -> Option<(u64, Vec<u8>)> {
-    let copy = std::fs::read(path).ok()?;
+/// Returns the counter and content of a copy, if it exists and is valid.
+fn read_copy(path: &Path, name: &str) -> io::Result<Option<(u64, Vec<u8>)>> {
+    let copy = match std::fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        copy => copy?,
+    };
     let mut reader = Reader::new(&copy);
-    let is_valid = reader.u64()? == checksum(name, reader.rest());
-    let counter = reader.u64().filter(|_| is_valid)?;
-    Some((counter, reader.rest().to_vec()))
+    let is_valid = reader.u64() == Some(checksum(name, copy.get(8..).unwrap_or_default()));
+    Ok(reader.u64().filter(|_| is_valid).map(|counter| (counter, reader.rest().to_vec())))
 }
 
 fn checksum(name: &str, body: &[u8]) -> u64 {

@@ -55,7 +55,7 @@ impl Contents {
     pub fn read<D: Disk>(disk: &mut D, expected: Expected) -> Result<Self, JournalError> {
         let (mut root, mut invalid_roots) = (None, Vec::new());
         if matches!(expected, Expected::AnyRoot | Expected::Root) {
-            let copies = Root::read_copies(disk);
+            let copies = Root::read_copies(disk)?;
             let invalid = (0..ROOT_COPIES).filter(|copy| copies[*copy].is_none());
             invalid_roots = invalid.map(|copy| disk.root_path(copy)).collect();
             root = Root::newest(copies);

@@ -20,6 +20,7 @@ use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::checksum;
 use quorate_base::{Index, ShardId, Term};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 
 /// The number of copies of the root.
 pub const ROOT_COPIES: usize = 2;
@@ -81,7 +82,7 @@ impl<D: Disk> Journal<D> {
     pub fn keep_root(&mut self, detail: RootDetail) -> Result<bool, JournalError> {
         self.sync()?;
         if self.root.is_none() {
-            let counters = Root::read_copies(&self.disk).map(|it| it.map(|root| root.counter));
+            let counters = Root::read_copies(&self.disk)?.map(|it| it.map(|root| root.counter));
             // Start with an invalid copy, or else with the later one, which may not be synced.
             let first = (0..ROOT_COPIES).max_by_key(|copy| counters[*copy].unwrap_or(u64::MAX));
             self.root = Some(RootWriter {
@@ -158,9 +159,21 @@ impl<D: Disk> Journal<D> {
 }
 
 impl Root {
-    /// Returns each copy that is valid.
-    pub(super) fn read_copies(disk: &impl Disk) -> [Option<Self>; ROOT_COPIES] {
-        std::array::from_fn(|copy| Self::decode(&disk.read_root(copy).ok()?))
+    /// Returns each copy that is valid. Fails if none is and one could not be read: that error may pass.
+    pub(super) fn read_copies(
+        disk: &impl Disk,
+    ) -> Result<[Option<Self>; ROOT_COPIES], JournalError> {
+        let mut failure = None;
+        let copies = std::array::from_fn(|copy| match disk.read_root(copy) {
+            Ok(bytes) => Self::decode(&bytes),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => {
+                let (path, source) = (disk.root_path(copy), error.into());
+                failure = Some(JournalError::Io { op: "reading", path, source });
+                None
+            }
+        });
+        failure.filter(|_| copies.iter().all(Option::is_none)).map_or(Ok(copies), Err)
     }
 
     pub(super) fn newest(copies: [Option<Self>; ROOT_COPIES]) -> Option<Self> {
