@@ -99,6 +99,7 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     if args.salvage.is_some() && identity.is_none() {
         return Err(NO_IDENTITY.into());
     }
+    let owner = identity.as_ref().map_or(0, |identity| identity.journal);
     let identity = identity.filter(|_| is_standalone);
     let target = args.salvage.as_ref().zip(identity.clone());
     let mut target =
@@ -108,8 +109,11 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let is_hosted =
         |journal: &Contents, shard| is_standalone || journal.has_state(shard) != Some(false);
     let is_needed = |shard| journal.needs_table(shard) && is_hosted(&journal, shard);
-    let (store, unopened) =
-        Store::open_read_only(&dir.join("store"), StoreOptions::default(), &is_needed)?;
+    let (store, unopened) = Store::open_read_only(
+        &dir.join("store"),
+        StoreOptions { owner, ..StoreOptions::default() },
+        &is_needed,
+    )?;
     let mut shards = BTreeSet::from_iter(store.shards().into_iter().chain(journal.shards()));
     shards.extend(unopened.keys().copied().chain(0..identity.map_or(0, |it| it.map().shards())));
     for shard in shards {

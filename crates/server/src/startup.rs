@@ -39,7 +39,8 @@ impl Found {
         let mut start = Start::new(config, random().map_err(ServeError::Thread)?);
         damage::finish(dir)?;
         let mut contents = read_journal(dir, start.has_peers())?;
-        let options = StoreOptions { cache_bytes, ..StoreOptions::default() };
+        let options =
+            StoreOptions { cache_bytes, owner: dir.identity.journal, ..StoreOptions::default() };
         let is_needed = |shard| {
             contents.needs_table(shard)
                 && config.starts_with(contents.has_state(shard).unwrap_or(true))

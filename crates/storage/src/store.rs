@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! <dir>/<shard id>/pointer           the current generation: magic u64 │ number u64 │ checksum u64
-//! <dir>/<shard id>/<generation>/     one tree: current, v<n> (manifest), tables/<n>, sums/<n>
+//! <dir>/<shard id>/<generation>/     one tree: current, v<n> (manifest), spare, tables/<n>, sums/<n>
 //! ```
 //!
 //! Invariants:
@@ -69,7 +69,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
-/// A store's resource limits.
+/// A store's resource limits and identity.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
     /// The size of the block cache, shared by all shards. All filters, and the indexes of the
@@ -77,11 +77,13 @@ pub struct StoreOptions {
     pub cache_bytes: u64,
     /// Table files kept open, all shards together.
     pub open_files_max: usize,
+    /// Identifies the data directory. A tree of another is damaged; 0 matches any.
+    pub owner: u64,
 }
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        Self { cache_bytes: 64 << 20, open_files_max: 512 }
+        Self { cache_bytes: 64 << 20, open_files_max: 512, owner: 0 }
     }
 }
 
@@ -115,6 +117,7 @@ struct Shared {
     /// The next tree's id in the caches.
     next_tree: AtomicU64,
     is_read_only: bool,
+    owner: u64,
     on_read_error: OnceLock<Box<OnReadError>>,
 }
 
@@ -130,6 +133,7 @@ impl Shared {
             written_bytes: AtomicU64::new(0),
             next_tree: AtomicU64::new(0),
             is_read_only,
+            owner: options.owner,
             on_read_error: OnceLock::new(),
         })
     }

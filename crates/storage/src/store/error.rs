@@ -74,6 +74,8 @@ pub(super) enum Cause {
     Checksum,
     #[error("a record is malformed or incomplete")]
     Malformed,
+    #[error("its manifest is damaged")]
+    Manifest,
     #[error("the file is truncated")]
     Truncated,
     #[error("the file is missing")]

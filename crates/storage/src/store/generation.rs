@@ -9,7 +9,7 @@ mod planning;
 use super::chunks::Reachable;
 use super::cursor::{Merger, Order, Query};
 use super::layout::Layout;
-use super::manifest::{self, Listed, State};
+use super::manifest::{self, Copies, Identity, Listed, State};
 use super::policy::{Merge, Plan};
 use super::recent::Recent;
 use super::runs::{BASE, Part, Run, Runs};
@@ -40,8 +40,8 @@ pub(super) struct Generation {
     next_file: AtomicU64,
     /// Held during a compaction.
     compacting: Mutex<()>,
-    /// An older release wrote the current manifest.
-    is_manifest_old: AtomicBool,
+    /// The current manifest is incomplete, or one of its copies is damaged.
+    needs_manifest: AtomicBool,
     /// A compaction ran out of space, so size estimates no longer subtract deleted pairs.
     was_misjudged: AtomicBool,
     /// The next compaction merges all levels.
@@ -60,8 +60,7 @@ impl Generation {
     ) -> Result<Arc<Self>, StoreError> {
         files::create_tree(&path)?;
         let runs = Runs::default();
-        manifest::prepare(&path, &runs, None)?;
-        manifest::switch(&path, runs.version)?;
+        manifest::switch(&path, manifest::prepare(&path, &runs, None)?)?;
         Ok(Self::new(number, tree_dir(shard, path, shared), runs, None))
     }
 
@@ -73,13 +72,31 @@ impl Generation {
         shared: &Arc<Shared>,
     ) -> Result<Arc<Self>, StoreError> {
         let manifest = manifest::read(&path)?;
+        let identity = Identity { shard, owner: shared.owner };
+        match manifest.identity {
+            Some(found) if found.shard != shard => {
+                return Err(StoreError::damaged(
+                    &path,
+                    format!("it belongs to shard {}", found.shard),
+                ));
+            }
+            Some(found) if found != identity && found.owner != 0 && identity.owner != 0 => {
+                return Err(StoreError::damaged(&path, "it belongs to another data directory"));
+            }
+            _ => {}
+        }
+        let lacks_owner = identity.owner != 0 && manifest.identity != Some(identity);
+        let needs_manifest =
+            lacks_owner || manifest.state.is_none() || manifest.copies != Copies::Both;
         let dir = tree_dir(shard, path, shared);
         let mut runs = Vec::new();
         for (level, files) in manifest.runs {
             let parts = files.into_iter().map(|listed| open_part(&dir, listed));
             runs.push(Run { level, parts: parts.collect::<Result<_, _>>()? });
         }
-        Ok(Self::new(number, dir, Runs::new(manifest.version, runs), manifest.state))
+        let generation = Self::new(number, dir, Runs::new(manifest.version, runs), manifest.state);
+        generation.needs_manifest.store(needs_manifest, Relaxed);
+        Ok(generation)
     }
 
     fn new(number: u64, dir: Arc<TreeDir>, runs: Runs, state: Option<State>) -> Arc<Self> {
@@ -94,7 +111,7 @@ impl Generation {
             runs: Mutex::new(Arc::new(runs)),
             state: Mutex::new(state),
             compacting: Mutex::new(()),
-            is_manifest_old: AtomicBool::new(false),
+            needs_manifest: AtomicBool::new(false),
             was_misjudged: AtomicBool::new(false),
             must_rewrite: AtomicBool::new(false),
             is_settling: AtomicBool::new(false),
@@ -108,11 +125,19 @@ impl Generation {
         read: impl FnOnce() -> Result<State, StoreError>,
     ) -> Result<State, StoreError> {
         let mut held = self.state.lock().expect(UNPOISONED);
-        self.is_manifest_old.store(held.is_none(), Relaxed);
         let state = held.take().map_or_else(read, Ok)?;
         // New writes must be newer than every range tombstone.
         self.next_seqno.fetch_max(state.gone.newest() + 1, Relaxed);
         Ok(held.insert(state).clone())
+    }
+
+    /// Reads the manifest again, and returns whether it is intact. If not, the next compaction replaces it.
+    pub(super) fn verify_manifest(&self) -> bool {
+        let _unchanged = self.state.lock().expect(UNPOISONED);
+        let found = manifest::read(self.path()).ok().filter(|it| it.version == self.runs().version);
+        let copies = found.map(|manifest| manifest.copies);
+        self.needs_manifest.fetch_or(copies != Some(Copies::Both), Relaxed);
+        matches!(copies, Some(Copies::Both | Copies::Primary))
     }
 
     /// Whether a persist has completed.
@@ -164,11 +189,11 @@ impl Generation {
     /// Runs one compaction, unless another thread is compacting. Returns whether it did.
     pub(super) fn compact(&self) -> Result<bool, StoreError> {
         let Ok(_compacting) = self.compacting.try_lock() else { return Ok(false) };
+        if self.needs_manifest.load(Relaxed) {
+            return self.commit(None, |_| {}).map(|()| true);
+        }
         let runs = self.runs();
-        let Some(plan) = self.plan_for(&runs) else {
-            let is_old = self.is_manifest_old.load(Relaxed);
-            return if is_old { self.commit(None, |_| {}).map(|()| true) } else { Ok(false) };
-        };
+        let Some(plan) = self.plan_for(&runs) else { return Ok(false) };
         match self.run(plan, &runs) {
             Err(StoreError::Full { path, .. }) => {
                 self.was_misjudged.store(true, Relaxed);
@@ -231,8 +256,9 @@ impl Generation {
         let mut runs = old.runs.clone();
         change(&mut runs);
         let new = Runs::new(old.version + 1, runs);
-        manifest::prepare(self.path(), &new, state.as_ref().or(held.as_ref()))?;
-        let switched = manifest::switch(self.path(), new.version);
+        let identity = Identity { shard: self.dir.shard, owner: self.dir.shared.owner };
+        let own = state.as_ref().or(held.as_ref()).map(|state| (state, identity));
+        let switched = manifest::switch(self.path(), manifest::prepare(self.path(), &new, own)?);
         // After any other failure, either manifest may be current.
         if !matches!(switched, Err(StoreError::Full { .. })) {
             new.parts().for_each(|part| part.file.set_obsolete(false));
@@ -242,7 +268,7 @@ impl Generation {
         old.parts().for_each(|part| part.file.set_obsolete(!ids.contains(&part.file.id)));
         *self.runs.lock().expect(UNPOISONED) = Arc::new(new);
         *held = state.or(held.take());
-        self.is_manifest_old.store(false, Relaxed);
+        self.needs_manifest.store(false, Relaxed);
         Ok(())
     }
 }

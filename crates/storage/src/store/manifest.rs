@@ -8,15 +8,20 @@
 //! current    version u64 │ xxh3-128 of the file v<version> │ kind 0
 //! v<n>       an `sfa` archive, whose sections include
 //!   tables   levels u8 × (runs u8 × (files u32 × (id u64 │ kind 0 │ xxh3-128 │ 0 u64)))
-//!   quorate  format 1 │ checkpoint │ count × (deleted prefix │ sequence number)
+//!   quorate  format 1 │ shard │ owner u64 │ checkpoint │ count × (deleted prefix │ sequence number)
 //!            │ for each file: layout │ count × (hole's from │ to)
+//! spare      the bytes of `current` │ those of the manifest
 //! ```
+//!
+//! The spare is written after the switch and never synced. It is used only if `current` or the manifest
+//! is damaged, and the other shows that the spare is not older.
 
 use super::gone::RangeTombstones;
 use super::holes::Holes;
 use super::layout::Layout;
 use super::runs::{BASE, Runs};
 use super::{StoreError, files, keys};
+use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_data::table::{Checkpoint, KeyRange};
 use std::fs;
@@ -26,6 +31,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 const CURRENT: &str = "current";
 const CURRENT_NEW: &str = "current.new";
+const CURRENT_BYTES: usize = 25;
+const SPARE: &str = "spare";
 const OWN_SECTION: &str = "quorate";
 const OWN_FORMAT: u8 = 1;
 /// The format version of `lsm-tree`, and the one that it rejects.
@@ -38,6 +45,26 @@ pub(super) struct Manifest {
     pub(super) runs: Vec<(usize, Vec<Listed>)>,
     /// Absent if an older release wrote the manifest, and before the first persist.
     pub(super) state: Option<State>,
+    /// Absent if the state is.
+    pub(super) identity: Option<Identity>,
+    pub(super) copies: Copies,
+}
+
+/// Whose tree it is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Identity {
+    pub(super) shard: ShardId,
+    /// See [`super::StoreOptions::owner`].
+    pub(super) owner: u64,
+}
+
+/// Which copies of a manifest are intact.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Copies {
+    Both,
+    /// A power failure can tear the spare, so this is no fault.
+    Primary,
+    Spare,
 }
 
 /// A file in the manifest.
@@ -58,6 +85,27 @@ pub(super) struct State {
 
 /// Reads and verifies the current manifest of the tree in `dir`.
 pub(super) fn read(dir: &Path) -> Result<Manifest, StoreError> {
+    let spare = fs::read(dir.join(SPARE));
+    match (read_primary(dir), spare) {
+        (Ok(bytes), spare) => {
+            let is_copied = spare.is_ok_and(|spare| spare == bytes);
+            verify(dir, &bytes, if is_copied { Copies::Both } else { Copies::Primary })
+        }
+        (Err(StoreError::Damaged { .. }), Err(error)) if error.kind() != ErrorKind::NotFound => {
+            Err(StoreError::io("read", &dir.join(SPARE), error))
+        }
+        (Err(error @ StoreError::Damaged { .. }), Ok(spare)) => {
+            match verify(dir, &spare, Copies::Spare) {
+                Ok(manifest) if is_newest(dir, manifest.version, &spare)? => Ok(manifest),
+                _ => Err(error),
+            }
+        }
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// Returns the bytes of `current` and of the manifest that it names, if they match.
+fn read_primary(dir: &Path) -> Result<Vec<u8>, StoreError> {
     let read = |name: &str| {
         fs::read(dir.join(name)).map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
@@ -66,34 +114,69 @@ pub(super) fn read(dir: &Path) -> Result<Manifest, StoreError> {
             _ => StoreError::io("read", &dir.join(name), error),
         })
     };
-    let current = read(CURRENT)?;
-    let Some((version, sum)) = current.split_first_chunk().filter(|_| current.len() == 25) else {
+    let mut bytes = read(CURRENT)?;
+    let Some(version) = Reader::new(&bytes).u64().filter(|_| bytes.len() == CURRENT_BYTES) else {
         return Err(StoreError::damaged(dir, "its file `current` has the wrong length"));
     };
-    let version = u64::from_le_bytes(*version);
-    let bytes = read(&name(version))?;
-    let damaged = |what| StoreError::damaged(dir, format!("its manifest v{version} {what}"));
-    if sum[16] != 0 || xxh3_128(&bytes).to_le_bytes() != sum[..16] {
-        return Err(damaged("fails its checksum"));
+    bytes.extend(read(&name(version))?);
+    if !has_valid_sum(&bytes) {
+        return Err(StoreError::damaged(
+            dir,
+            format!("its manifest v{version} fails its checksum"),
+        ));
     }
-    decode(version, &bytes).ok_or_else(|| damaged("is malformed"))
+    Ok(bytes)
+}
+
+fn has_valid_sum(bytes: &[u8]) -> bool {
+    bytes.split_at_checked(CURRENT_BYTES).is_some_and(|(current, manifest)| {
+        current[8..24] == xxh3_128(manifest).to_le_bytes() && current[24] == 0
+    })
+}
+
+fn verify(dir: &Path, bytes: &[u8], copies: Copies) -> Result<Manifest, StoreError> {
+    let version = Reader::new(bytes).u64().filter(|_| has_valid_sum(bytes));
+    let manifest = version.and_then(|version| decode(version, &bytes[CURRENT_BYTES..], copies));
+    manifest.ok_or_else(|| StoreError::damaged(dir, "its manifest is malformed"))
+}
+
+/// Whether no manifest is newer than the spare, and `current` or a file name confirms its version.
+fn is_newest(dir: &Path, version: u64, spare: &[u8]) -> Result<bool, StoreError> {
+    let names = files::list(dir)?.into_iter();
+    let newest = names.filter_map(|(_, name)| name.strip_prefix('v')?.parse::<u64>().ok()).max();
+    let is_named = || fs::read(dir.join(CURRENT)).is_ok_and(|it| it == spare[..CURRENT_BYTES]);
+    Ok(newest == Some(version) || newest < Some(version) && is_named())
+}
+
+/// A manifest that is durable and not current yet.
+pub(super) struct Prepared {
+    version: u64,
+    spare: Vec<u8>,
 }
 
 /// Writes a manifest durably, without making it current. After an error nothing has changed.
-pub(super) fn prepare(dir: &Path, runs: &Runs, state: Option<&State>) -> Result<(), StoreError> {
+pub(super) fn prepare(
+    dir: &Path,
+    runs: &Runs,
+    state: Option<(&State, Identity)>,
+) -> Result<Prepared, StoreError> {
     let bytes = encode(runs, state).expect("an archive in memory can be written");
     files::write_synced(&dir.join(name(runs.version)), &bytes)?;
     let sum = xxh3_128(&bytes).to_le_bytes();
     let current = [&runs.version.to_le_bytes()[..], &sum, &[0]].concat();
     files::write_synced(&dir.join(CURRENT_NEW), &current)?;
-    files::sync_dir(dir)
+    files::sync_dir(dir)?;
+    Ok(Prepared { version: runs.version, spare: [current, bytes].concat() })
 }
 
 /// Makes the prepared manifest current. After [`StoreError::Full`] nothing has changed.
-pub(super) fn switch(dir: &Path, version: u64) -> Result<(), StoreError> {
+pub(super) fn switch(dir: &Path, Prepared { version, spare }: Prepared) -> Result<(), StoreError> {
     let path = dir.join(CURRENT);
     fs::rename(dir.join(CURRENT_NEW), &path).map_err(|e| StoreError::io("replace", &path, e))?;
     files::sync_dir(dir)?;
+    // Truncating a file would make ext4 write it out at once. The tree is valid without a spare.
+    let _ = fs::remove_file(dir.join(SPARE));
+    let _ = fs::write(dir.join(SPARE), spare);
     match version.checked_sub(1).map(|older| dir.join(name(older))) {
         Some(older) => match fs::remove_file(&older) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
@@ -109,7 +192,7 @@ pub(super) fn name(version: u64) -> String {
     format!("v{version}")
 }
 
-fn encode(runs: &Runs, state: Option<&State>) -> Result<Vec<u8>, sfa::Error> {
+fn encode(runs: &Runs, state: Option<(&State, Identity)>) -> Result<Vec<u8>, sfa::Error> {
     let mut tables = vec![BASE as u8 + 1];
     for level in 0..=BASE {
         let runs = runs.runs.iter().filter(|run| run.level == level);
@@ -142,8 +225,10 @@ fn encode(runs: &Runs, state: Option<&State>) -> Result<Vec<u8>, sfa::Error> {
     Ok(archive.into_inner()?.into_inner())
 }
 
-fn encode_own(runs: &Runs, state: &State) -> Vec<u8> {
+fn encode_own(runs: &Runs, (state, identity): (&State, Identity)) -> Vec<u8> {
     let mut out = vec![OWN_FORMAT];
+    put_varint(&mut out, identity.shard.into());
+    out.extend(identity.owner.to_le_bytes());
     out.extend(keys::encode_checkpoint(state.checkpoint));
     put_varint(&mut out, state.gone.iter().count() as u64);
     for (prefix, seqno) in state.gone.iter() {
@@ -161,7 +246,7 @@ fn encode_own(runs: &Runs, state: &State) -> Vec<u8> {
     out
 }
 
-fn decode(version: u64, bytes: &[u8]) -> Option<Manifest> {
+fn decode(version: u64, bytes: &[u8], copies: Copies) -> Option<Manifest> {
     let archive = sfa::Reader::from_reader(&mut Cursor::new(bytes)).ok()?;
     let section = |name: &str| {
         let start = archive.toc().section(name.as_bytes())?.pos();
@@ -181,18 +266,20 @@ fn decode(version: u64, bytes: &[u8]) -> Option<Manifest> {
             runs.push((level, files.collect::<Option<Vec<_>>>().filter(|_| level <= BASE)?));
         }
     }
-    let state = match section(OWN_SECTION) {
+    let own = match section(OWN_SECTION) {
         Some(own) => Some(decode_own(own, runs.iter_mut().flat_map(|(_, files)| files))?),
         None => None,
     };
-    Some(Manifest { version, runs, state })
+    let (state, identity) = own.unzip();
+    Some(Manifest { version, runs, state, identity, copies })
 }
 
 fn decode_own<'a>(
     mut own: Reader<'_>,
     files: impl Iterator<Item = &'a mut Listed>,
-) -> Option<State> {
+) -> Option<(State, Identity)> {
     own.u8().filter(|format| *format == OWN_FORMAT)?;
+    let identity = Identity { shard: own.varint()?.try_into().ok()?, owner: own.u64()? };
     let checkpoint = keys::decode_checkpoint(own.take(24)?)?;
     let mut gone = RangeTombstones::default();
     for _ in 0..own.varint()? {
@@ -204,5 +291,5 @@ fn decode_own<'a>(
             file.holes.add(KeyRange { from: own.bytes()?.to_vec(), to: own.bytes()?.to_vec() });
         }
     }
-    Some(State { checkpoint, gone })
+    Some((State { checkpoint, gone }, identity))
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn small() -> StoreOptions {
-    StoreOptions { cache_bytes: 256 << 10, open_files_max: 8 }
+    StoreOptions { cache_bytes: 256 << 10, open_files_max: 8, owner: 0 }
 }
 
 fn open(dir: &Path) -> Store {
@@ -537,7 +537,7 @@ fn a_truncated_or_missing_file_is_an_error() {
     for path in files_of(dir.path()) {
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, &whole[..whole.len().min(40) / 2]).unwrap();
-        if path.ends_with("pointer") || path.ends_with("sums/0") {
+        if !path.ends_with("tables/0") {
             assert_eq!(read_all(dir.path()).unwrap().1.len(), 1, "it is rebuilt");
         } else {
             assert!(read_all(dir.path()).is_err(), "{} was truncated", path.display());

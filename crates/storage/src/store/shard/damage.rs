@@ -7,6 +7,7 @@
 
 use super::Shard;
 use crate::store::cursor::{Order, Query};
+use crate::store::error::Cause;
 use crate::store::holes::{Holes, overlap};
 use crate::store::recent::Batch;
 use crate::store::runs::Part;
@@ -45,6 +46,11 @@ impl Shard {
 
     /// See [`crate::store::Store::scrub`].
     pub(in crate::store) fn scrub(&self, pace: &mut Pace<'_>, report: &mut dyn FnMut(ReadError)) {
+        if let Some(view) = self.view().filter(|view| !view.generation().verify_manifest())
+            && self.view().is_some_and(|now| Arc::ptr_eq(now.generation(), view.generation()))
+        {
+            report(ReadError::without_keys(view.generation().path().to_owned(), Cause::Manifest));
+        }
         let ids =
             self.view().map(|view| view.files().parts().map(|it| it.file.id).collect::<Vec<_>>());
         for id in ids.unwrap_or_default() {

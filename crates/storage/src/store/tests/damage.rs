@@ -345,3 +345,45 @@ fn the_old_table_gives_way_to_a_snapshot_when_space_is_short() {
     assert!(store.maintain(0).unwrap() && !dir.join("0/1").exists());
     assert_eq!(store.persist(0).unwrap().applied, 0);
 }
+
+#[test]
+fn a_damaged_manifest_costs_nothing_whether_the_scrub_or_a_start_finds_it() {
+    for (name, is_running) in [("current", true), ("v1", true), ("current", false), ("v1", false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path());
+        let model = fill(&store, 1);
+        change(&dir.path().join("0/1").join(name), |bytes| bytes[3] ^= 1);
+        if !is_running {
+            drop(store);
+            store = open(dir.path());
+        }
+        assert_eq!(scrub(&store), [None]);
+        check_whole(store, dir.path(), &model);
+    }
+}
+
+#[test]
+fn an_older_spare_does_not_replace_a_manifest() {
+    for lost in ["current", "v2"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, tree) = (open(dir.path()), dir.path().join("0/1"));
+        fill(&store, 1);
+        let older = fs::read(tree.join("spare")).unwrap();
+        fill(&store, 2);
+        drop(store);
+        fs::write(tree.join("spare"), older).unwrap();
+        fs::remove_file(tree.join(lost)).unwrap();
+        assert!(matches!(Store::open(dir.path(), small()), Err(StoreError::Damaged { .. })));
+    }
+}
+
+#[test]
+fn a_tree_of_another_shard_or_directory_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let open_as = |owner| Store::open(dir.path(), StoreOptions { owner, ..small() });
+    fill(&open_as(0).unwrap(), 1);
+    assert_eq!(maintain(&open_as(7).unwrap()), Ok(()));
+    assert!(open_as(8).err().unwrap().to_string().contains("another data directory"));
+    fs::rename(dir.path().join("0"), dir.path().join("1")).unwrap();
+    assert!(open_as(7).err().unwrap().to_string().contains("belongs to shard 0"));
+}
