@@ -3,23 +3,34 @@
 //! An operation whose key cannot be read is skipped, and so is every later one on that key. Memory and
 //! table are then wrong in the *skipped ranges* and right everywhere else, so only a flush with a
 //! [`Patch`] of those ranges may follow, after which the keyspace must be reopened.
+//!
+//! Changes within a collection skip only its record and the elements that they name. The peer then
+//! supplies little, and need not be able to read the rest.
 
 use super::Keyspace;
 use super::effects::{
     ApplyError, CLOSE, DELETE, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, OPEN, PATCH, PUT, REMOVE, RENAME,
     ReplayError, SET, has_flag,
 };
+use super::flush::{ELEMENT, element_key, record_key, split_key};
 use super::summary::SUMMARY_PREFIX;
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, Patch, TableError, TableOp};
 use quorate_base::Index;
 use quorate_base::codec::Reader;
+use std::collections::BTreeMap;
+
+/// Skipped ranges, each of which becomes a hole in the table's files.
+/// At the bound: further collections are skipped as a whole.
+const RANGES_MAX: usize = 10_000;
 
 /// What a replay has left out.
 #[derive(Debug, Default)]
 pub(crate) struct Skipping {
     is_on: bool,
     ranges: KeyRanges,
+    /// The key and generation of the collections that are skipped in part, by place.
+    in_part: BTreeMap<u64, (Vec<u8>, u64)>,
     /// The versions of the current entry's further changes are unknown, so those are skipped too.
     has_lost_count: bool,
 }
@@ -117,7 +128,9 @@ impl Keyspace {
             return self.replay_operation(reader);
         };
         let places = keys.map(|key| place_hash(self.index.seed(), key));
-        let is_skipped = |place: &u64| self.skipping.ranges.contains(&place.to_be_bytes());
+        let (operation, Skipping { ranges, in_part, .. }) = (reader.clone(), &self.skipping);
+        let is_skipped =
+            |place: &u64| ranges.contains(&place.to_be_bytes()) || in_part.contains_key(place);
         if !self.skipping.has_lost_count && !places.iter().any(is_skipped) {
             match self.replay_operation(reader) {
                 Some(Err(ApplyError::Table(error))) if error.is_unreadable() => {}
@@ -125,11 +138,75 @@ impl Keyspace {
             }
         }
         *reader = after;
-        self.skipping.ranges.extend(places.into_iter().flat_map(ranges_of));
+        if self.skip_in_part(places[0], keys[0], operation).is_none() {
+            self.skipping.ranges.extend(places.into_iter().flat_map(ranges_of));
+        }
         (0..versions).for_each(|_| _ = self.recorder.bump());
         // How many versions a prepared effect takes depends on whether its key has expired.
         self.skipping.has_lost_count |= self.recorder.is_applying_prepared();
         Some(Ok(()))
+    }
+
+    /// Skips what `operation` changes in an existing collection. Returns `None` if it may change more.
+    fn skip_in_part(&mut self, place: u64, key: &[u8], operation: Reader<'_>) -> Option<()> {
+        // A prepared effect may find its key expired, and replace it.
+        let may_narrow = !self.recorder.is_applying_prepared()
+            && !self.skipping.ranges.contains(&place.to_be_bytes());
+        let subs = read_changed_elements(operation).filter(|_| may_narrow)?;
+        let generation = match self.skipping.in_part.get(&place) {
+            _ if self.skipping.ranges.len() + subs.len() > RANGES_MAX => return None,
+            Some((known, generation)) => Some(*generation).filter(|_| known == key)?,
+            None => match self.index.get(place, key) {
+                Some(entry) => entry.coll()?.generation,
+                None => self.stored_generation(place)?,
+            },
+        };
+        self.skipping.in_part.insert(place, (key.to_vec(), generation));
+        let elements = subs.into_iter().map(|sub| element_key(place, generation, sub));
+        let [_, summaries] = ranges_of(place);
+        self.skipping
+            .ranges
+            .extend(elements.chain([record_key(place, key)]).map(|it| KeyRange::of(&it)));
+        self.skipping.ranges.add(summaries);
+        Some(())
+    }
+
+    /// Returns the generation of a place's readable elements, if they all have the same.
+    fn stored_generation(&self, place: u64) -> Option<u64> {
+        let end = (place + 1).to_be_bytes();
+        let first_from = |from: &[u8]| {
+            let mut found = None;
+            let scanned = self.table.read(|table| {
+                table.scan_heads(from.min(&end), Some(&end), &mut |key, value| {
+                    let element = split_key(key).filter(|it| it.1 == ELEMENT && value.is_some());
+                    found =
+                        element.and_then(|it| it.2.first_chunk().copied()).map(u64::from_be_bytes);
+                    found.is_none()
+                })
+            });
+            scanned.map(|()| found)
+        };
+        // The first elements share a block with the record.
+        let first = first_from(&element_key(place, 0, b""));
+        let generation = first.or_else(|error| first_from(&error.range().to)).ok()??;
+        first_from(&element_key(place, generation + 1, b"")).ok()?.is_none().then_some(generation)
+    }
+}
+
+/// Reads an operation that keeps a collection's generation, and returns the elements that it changes.
+fn read_changed_elements(mut reader: Reader<'_>) -> Option<Vec<&[u8]>> {
+    let mut subs = Vec::new();
+    match reader.u8()? {
+        EXPIRE => return Some(subs),
+        OPEN if reader.take(2)?[1] == 0 => reader.bytes()?,
+        _ => return None,
+    };
+    loop {
+        match reader.u8()? {
+            PUT => subs.push((reader.bytes()?, reader.bytes()?).0),
+            REMOVE => subs.push(reader.bytes()?),
+            _ => return (reader.u8()? == 0).then_some(subs),
+        }
     }
 }
 

@@ -39,6 +39,10 @@ const PAUSE_MS_MAX: Millis = 60_000;
 /// At the bound: it stops doubling.
 const REREAD_MS_MAX: Millis = 2_000;
 
+/// The cycles that may end with a peer that has not answered, before it counts as lacking the data.
+/// At the bound: commands that need the data fail, or a snapshot is requested.
+const DOUBTFUL_CYCLES_MAX: u32 = 3;
+
 /// What an attempt waits for.
 #[derive(Debug)]
 pub(crate) enum Step {
@@ -110,6 +114,12 @@ pub(crate) struct Repair {
     pause_ms: Millis,
     /// The peers are left alone until then.
     peers_at: Millis,
+    /// The peers of this cycle that have sent no patch.
+    unanswered: usize,
+    /// The last cycle had such peers, so it proves nothing.
+    is_doubtful: bool,
+    /// A peer has the data, but too much of it for a patch.
+    needs_snapshot: bool,
     /// What eventual replicas have supplied so far.
     excerpts: Vec<Excerpt>,
 }
@@ -126,6 +136,9 @@ impl Repair {
             tried: Vec::new(),
             pause_ms: PAUSE_MS,
             peers_at: now,
+            unanswered: 0,
+            is_doubtful: false,
+            needs_snapshot: false,
             excerpts: Vec::new(),
         }
     }
@@ -153,6 +166,22 @@ impl Repair {
     /// Whether the peers may have what is unreadable: the last cycle that asked them did not just fail.
     pub(crate) fn has_hope(&self, now: Millis) -> bool {
         self.peers_at <= now
+    }
+
+    /// Whether the last cycle failed only because a peer was busy, or the leader changed.
+    pub(crate) fn is_doubtful(&self) -> bool {
+        self.is_doubtful
+    }
+
+    /// Records a peer's patch that has not helped.
+    pub(crate) fn note_answer(&mut self, is_too_long: bool) {
+        self.unanswered = self.unanswered.saturating_sub(1);
+        self.needs_snapshot |= is_too_long;
+    }
+
+    /// Whether a cycle has shown that only a snapshot can help.
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        self.needs_snapshot && !self.is_doubtful
     }
 
     pub(crate) fn blocked_after(&self) -> Option<Index> {
@@ -230,6 +259,7 @@ impl Repair {
         let mut due = sources.iter().copied().filter(|it| has_hope || *it == Source::OwnDisk);
         if let Some(source) = due.find(|it| !self.tried.contains(it)) {
             self.tried.push(source);
+            self.unanswered += usize::from(matches!(source, Source::Peer(_)));
             self.attempt = attempt;
             return Some(source);
         }
@@ -237,6 +267,8 @@ impl Repair {
         self.excerpts.clear();
         (self.step, self.until) = (Step::Pausing, now + self.pause_ms.min(REREAD_MS_MAX));
         if has_hope {
+            let is_early = self.pause_ms < PAUSE_MS << DOUBTFUL_CYCLES_MAX;
+            self.is_doubtful = std::mem::take(&mut self.unanswered) > 0 && is_early;
             self.peers_at = now + self.pause_ms;
             self.pause_ms = (2 * self.pause_ms).min(PAUSE_MS_MAX);
         }
@@ -255,6 +287,7 @@ impl Repair {
         if !repaired.is_empty() {
             repaired.iter().for_each(|range| self.unreadable.remove(&range));
             self.tried.clear();
+            (self.unanswered, self.needs_snapshot) = (0, false);
             (self.pause_ms, self.peers_at) = (PAUSE_MS, now);
         }
     }

@@ -25,7 +25,10 @@ fn flush(cluster: &mut Cluster) {
 /// Creates three replicas of the strings `k0` to `k29` and the hashes `h0` to `h2`.
 fn stored(memory_bytes_max: u64) -> Cluster {
     let config = Config { memory_bytes_max, ..Node::config(1, 1, Durability::Sync) };
-    let mut cluster = Cluster::with(3, &config);
+    filled(Cluster::with(3, &config))
+}
+
+fn filled(mut cluster: Cluster) -> Cluster {
     cluster.elect();
     let pairs = String::from_iter((0..30).map(|n| format!(" k{n} v{n}")));
     assert_eq!(ask(&mut cluster, &format!("MSET{pairs}")), "+OK|");
@@ -134,6 +137,46 @@ fn replicas_that_cannot_replay_their_logs_skip_the_damage_to_reach_each_other() 
     assert_repaired(&mut cluster);
     assert!(reached(&cluster, RarePath::ReplaySkipped) > 0);
     assert_eq!(ask(&mut cluster, "DBSIZE"), ":42|");
+}
+
+#[test]
+fn followers_that_cannot_replay_need_only_the_changed_elements_of_a_collection() {
+    let mut cluster = cold();
+    let leader = cluster.leader(0).unwrap();
+    let [bad, ..] =
+        NODES.map(|at| damage(&cluster, (leader + at) % 3, "h0", (at == 0).then_some("k9")));
+    for (line, reply) in
+        [("HSET h0 k1 new", ":0|"), ("HDEL h0 k2", ":1|"), ("EXPIRE h0 999", ":1|")]
+    {
+        assert_eq!(ask(&mut cluster, line), reply);
+    }
+    scrub(&mut cluster, leader, bad);
+    assert_repaired(&mut cluster);
+    assert!(reached(&cluster, RarePath::ReplaySkipped) > 0);
+    assert_eq!(ask(&mut cluster, "HMGET h0 k1 k2 k9"), "*3|$3|new|$-1|$2|v9|");
+}
+
+#[test]
+fn replicas_keep_their_tables_while_older_peers_cannot_send_ranges() {
+    let config = Config { memory_bytes_max: 1, level: 16, ..Node::config(1, 1, Durability::Sync) };
+    let mut cluster = filled(Cluster::with(3, &config));
+    cluster.nodes.iter_mut().for_each(|node| node.workers[0].shards.db.shard(0).unload());
+    for at in NODES {
+        let range = damage(&cluster, at, &format!("k{at}"), None);
+        scrub(&mut cluster, at, range);
+    }
+    cluster.advance(5_000);
+    assert!(cluster.nodes.iter().all(is_degraded));
+    assert_eq!(reached(&cluster, RarePath::TableGivenUp), 0);
+    for at in NODES {
+        std::sync::Arc::make_mut(&mut cluster.nodes[at].config).level = crate::cluster::LEVEL;
+        cluster.crash(at);
+        cluster.restart(at);
+        cluster.advance(2_000);
+    }
+    for at in NODES {
+        assert_eq!(ask(&mut cluster, &format!("GET k{at}")), format!("$2|v{at}|"));
+    }
 }
 
 #[test]

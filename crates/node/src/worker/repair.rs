@@ -4,7 +4,7 @@ mod attempts;
 mod merging;
 mod source;
 
-use crate::cluster::SpaceKind;
+use crate::cluster::{REPAIR_LEVEL, SpaceKind};
 use crate::protocol::event::{Effect, PatchRead};
 use crate::protocol::peer::repair::{RepairMessage, Repairing};
 use crate::protocol::replies;
@@ -66,9 +66,15 @@ impl Worker {
         }
         let (now, slot) = (self.turn.now.mono, &self.shards[shard]);
         let has_hope = slot.damage.repair().is_some_and(|repair| repair.has_hope(now));
+        // Older peers are not asked at all.
+        let is_doubtful = slot.damage.repair().is_some_and(|repair| {
+            repair.is_doubtful() || self.topology.has_older(&self.links, REPAIR_LEVEL)
+        });
         match self.shards.kind(shard) {
             SpaceKind::Strong if !slot.log.is_leader() => return true,
-            _ if !has_hope || !self.has_peer(shard) => return false,
+            _ if !self.has_peer(shard) => return false,
+            SpaceKind::Strong if !has_hope && !is_doubtful => return false,
+            SpaceKind::Eventual if !has_hope => return false,
             SpaceKind::Strong => {
                 self.suspend(shard, Phase::Resigning { until: now + RESIGN_MS });
                 hand_over(self, shard);

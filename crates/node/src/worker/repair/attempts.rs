@@ -10,9 +10,13 @@ use crate::replication::replica::Phase;
 use crate::shards::repair::{Repair, Source, Step};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, ShardId};
+use quorate_base::{Index, Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::table::{KeyRanges, Patch};
+
+/// How long a replica that can still replay waits for its peers to be upgraded, so that they can send ranges.
+/// At the bound: it is given up, and waits for a snapshot.
+const UPGRADE_WAIT_MS: Millis = 600_000;
 
 /// The log entries that pile up behind one that cannot be replayed.
 /// At the bound: the replica is given up, and waits for a snapshot.
@@ -86,6 +90,8 @@ pub(super) fn ask_again(worker: &mut Worker, shard: ShardId) {
 fn begin(worker: &mut Worker, shard: ShardId) {
     let mut peers = worker.shards.keepers(shard);
     peers.retain(|node| *node != worker.links.node && worker.links.is_up(*node));
+    // The leader is furthest ahead, so reaching its index skips the most.
+    peers.sort_by_key(|node| worker.shards[shard].log.leader() == Some(*node));
     let mut sources =
         Vec::from_iter((!rewritable(worker, shard).is_empty()).then_some(Source::Memory));
     sources.extend(peers.into_iter().map(Source::Peer));
@@ -107,6 +113,10 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             advance(worker, shard);
         }
         Some(Source::Peer(_)) if worker.topology.has_older(&worker.links, REPAIR_LEVEL) => {
+            let repair = repair(worker, shard);
+            if repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS {
+                return fail(worker, shard);
+            }
             worker.abandon_table(shard, "its table stays unreadable");
         }
         Some(Source::Peer(_)) if !worker.topology.all_know(&worker.links, REPAIR_LEVEL) => {
@@ -124,6 +134,9 @@ fn begin(worker: &mut Worker, shard: ShardId) {
         }
         // No source has helped, so an eventual replica serves what it can read.
         None if worker.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
+        None if repair(worker, shard).needs_snapshot() => {
+            worker.abandon_table(shard, "too much of its table is unreadable");
+        }
         None => {}
     }
 }
@@ -191,9 +204,10 @@ pub(super) fn on_patch(worker: &mut Worker, shard: ShardId, from: Source, patch:
             if is_whole && !patch.ranges.is_empty() && patch.mark.applied == index {
                 enter(worker, shard, Step::Patching(index, patch));
                 advance(worker, shard);
-            } else if patch.is_cut && patch.ranges.iter().all(|range| skipped.covers(&range)) {
-                worker.abandon_table(shard, "too much of its table is unreadable");
             } else {
+                let is_too_long =
+                    patch.is_cut && patch.ranges.iter().all(|range| skipped.covers(&range));
+                repair(worker, shard).note_answer(is_too_long);
                 fail(worker, shard);
             }
         }
