@@ -6,9 +6,9 @@
 //! nothing.
 //!
 //! An incomplete replica starts as *lost* if its shard has others: it keeps what is usable, and
-//! neither votes nor leads until it has caught up (`quorate_log`). If it is the only one, the node
-//! refuses to start. [`Start::salvaging`] plans a copy of the node instead, and leaves such replicas to
-//! its caller.
+//! does not lead until it has caught up, nor vote unless its journal is intact (`quorate_log`). If it is
+//! the only one, the node refuses to start. [`Start::salvaging`] plans a copy of the node instead, and
+//! leaves such replicas to its caller.
 //!
 //! If a table opens but a later read fails, the worker handles it (`quorate_node`).
 //!
@@ -23,6 +23,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Index, Prng, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::table::Checkpoint;
+use quorate_log::raft::state_without_table;
 use quorate_log::{
     Body, ElectionRule, Engine, Entry, LocalLog, Log, Opening, Outputs, Record, RestoreError,
     Restored,
@@ -248,7 +249,16 @@ impl<'a> Start<'a> {
                     plan.mismatched.insert(shard);
                     mark = Checkpoint::default();
                 }
-                let state = self.lost_state(shard, &records, is_rewritten);
+                let released = match shortfall {
+                    _ if is_rewritten || LocalLog::has_written(&records.state) => None,
+                    Some(Shortfall::Table(index)) => Some(index),
+                    _ => matches!(defect, Defect::Table).then_some(0),
+                };
+                let with_votes = released
+                    .and_then(|it| state_without_table(&records.state, &records.entries, it));
+                let state = self
+                    .lost_state(shard, &records, is_rewritten)
+                    .map(|it| with_votes.unwrap_or(it));
                 let log = state.and_then(|state| {
                     records.state = state;
                     self.open_log(shard, mark, &records, false).ok()

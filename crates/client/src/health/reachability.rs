@@ -99,6 +99,15 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
         let advice =
             "a node came back without its data; if this persists with all nodes running, recover";
         Problem::new(Down, &[], what, advice).run("quorate recover")
+    } else if away.is_empty() && survey.shards().iter().any(|led| survey.is_stranded(led)) {
+        let cause =
+            "most replicas have lost data; if this persists, acknowledged writes may be gone";
+        if may_recover {
+            Problem::new(Down, &[], what, format!("{cause}: continue from the best replica"))
+                .run("quorate recover")
+        } else {
+            Problem::new(Down, &[], what, format!("{cause}: restore all nodes from a backup"))
+        }
     } else if !away.is_empty() && (away.len() > 1 || !cut_off.is_empty()) {
         if may_recover {
             let advice =

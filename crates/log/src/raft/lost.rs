@@ -25,7 +25,7 @@
 //!
 //! # Why this is safe
 //!
-//! *If term and vote are intact* (a snapshot was being installed), the barrier is the leader's
+//! *If term and vote are intact* (a snapshot was being installed, or only the table is lost), the barrier is the leader's
 //! commit index when it replies. Committed entries that the replica acknowledged in earlier terms
 //! are in the leader's log, before its committed entry of term t. Those acknowledged in term t lie
 //! at or before the barrier, because earlier incarnations stop counting when `Lost` arrives. The

@@ -127,6 +127,16 @@ pub(super) fn restore(
     Ok(Start { store, hard, state, conf })
 }
 
+/// Returns the state of a replica that has lost its table, which had the entries up to `released`, but
+/// nothing of its journal. It keeps its votes, and knows where its log has ended at the latest.
+pub fn state_without_table(state: &[u8], entries: &[Entry], released: Index) -> Option<Vec<u8>> {
+    let mut state = decode_state(state)?;
+    let conf = state.conf.take()?;
+    let ends = entries.iter().map(|entry| entry.index).chain([released, state.commit, state.void]);
+    (state.lost, state.bound) = (true, state.bound.max((state.term, ends.max()?)));
+    Some(encode_state(&state, &conf))
+}
+
 /// Builds the log of a replica that is not lost.
 fn history(
     mut entries: Vec<Entry>,

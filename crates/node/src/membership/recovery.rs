@@ -20,6 +20,7 @@ use crate::membership::Membership;
 use crate::membership::hosting::Locations;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
+use crate::worker::status::lacks_leader;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 
@@ -36,7 +37,7 @@ impl Worker {
                 replica.locations.all().map(|node| node.to_string()).collect();
             let text = format!(
                 "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
-                 restricted={} allowed={} founded={}{}",
+                 restricted={} allowed={} founded={}{}{}",
                 u8::from(self.shards.db.map().meta() == Some(shard)),
                 u8::from(replica.is_here()),
                 u8::from(whole),
@@ -47,6 +48,7 @@ impl Worker {
                 u8::from(map.region_allows(shard, self.links.node)),
                 u8::from(map.is_founded(shard)),
                 map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
+                if lacks_leader(self, slot) { " leaderless=1" } else { "" },
             );
             Some((u64::from(shard), text))
         };
@@ -82,7 +84,9 @@ impl Worker {
             }
         }
         let members: Vec<NodeId> = self.shards.replica(shard).locations.all().collect();
-        if !members.is_empty() && self.reaches_quorum(shard) {
+        // Reachable replicas elect no leader if most of them have lost their votes.
+        let is_stranded = self.shards.hosts(shard) && lacks_leader(self, &self.shards[shard]);
+        if !members.is_empty() && self.reaches_quorum(shard) && !is_stranded {
             return Err(format!("a majority of the replicas of shard {shard} is reachable"));
         }
         if self.shards.hosts(shard) {

@@ -165,7 +165,7 @@ fn shards_that(worker: &Worker, test: fn(&Worker, &Shard) -> bool) -> Vec<ShardI
 }
 
 /// Whether the node has reached no leader of a shard for longer than an election takes.
-fn lacks_leader(worker: &Worker, shard: &Shard) -> bool {
+pub(crate) fn lacks_leader(worker: &Worker, shard: &Shard) -> bool {
     let since = shard.replica.as_ref().and_then(|replica| replica.locations.leaderless_since);
     since.is_some_and(|since| worker.turn.now.mono >= since + REQUEST_MS)
 }

@@ -46,6 +46,8 @@ struct Stuck {
     meta: bool,
     /// The index of the survivor with the newest replica, if any.
     from: Option<usize>,
+    /// That replica has lost data.
+    is_incomplete: bool,
     /// The shard would restart outside its regions.
     is_outside: bool,
     /// Its space is strict, so that cannot be forced.
@@ -55,6 +57,8 @@ struct Stuck {
     founder: Option<usize>,
     /// An earlier recovery removed the shard's nodes but left it down.
     was_left_down: bool,
+    /// Its replicas reach each other, but too many of them are incomplete to elect a leader.
+    is_stranded: bool,
 }
 
 /// The eventual shards with replicas on lost nodes. They need no recovery, but may lose writes.
@@ -72,6 +76,9 @@ struct Copy {
     meta: bool,
     holds: bool,
     quorum: bool,
+    /// It has had no leader for longer than an election takes.
+    is_leaderless: bool,
+    members: usize,
     /// Ranks replicas by completeness, last term and last index.
     worth: (bool, u64, u64),
     /// The shard exists and is restricted to some regions.
@@ -139,13 +146,18 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     }
     let mut stuck = find_stuck(&left, &copies);
     // While all nodes answer, a shard without a majority is only waiting for a link or an election.
-    stuck.retain(|stuck| !gone.is_empty() || stuck.was_left_down);
+    stuck.retain(|stuck| !gone.is_empty() || stuck.was_left_down || stuck.is_stranded);
     let (down, stuck): (Vec<_>, Vec<_>) =
         stuck.into_iter().partition(|stuck| stuck.is_outside && (stuck.is_strict || !args.force));
     let mut still_down: Vec<String> = staying_down(&down);
     still_down.extend(eventual_spaces_down(at, &survey, &left)?);
     let still_down = (!still_down.is_empty()).then(|| still_down.join(". "));
     if gone.is_empty() && stuck.is_empty() {
+        if survey.shards().iter().any(|led| survey.is_stranded(led)) {
+            return Err(
+                "some shards have only just lost their leader; try again in a few seconds".into()
+            );
+        }
         let nothing = "All nodes answer: there is nothing to recover.";
         return still_down.map_or(Ok(nothing.into()), Err);
     }
@@ -277,6 +289,8 @@ fn read_copies(
             meta: is("meta")?,
             holds: is("holds")?,
             quorum: is("quorum")?,
+            is_leaderless: is("leaderless") == Some(true),
+            members: known.len() + forgotten.len(),
             worth: (is("whole")?, number("term")?, number("last")?),
             is_restricted: is("restricted") == Some(true) && is("founded") == Some(true),
             is_strict: is("strict") == Some(true),
@@ -297,7 +311,7 @@ fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
             shards.entry(*shard).or_default().push((at, *copy));
         }
     }
-    shards.retain(|_, said| !said.iter().any(|(_, copy)| copy.holds && copy.quorum));
+    shards.retain(|_, said| is_stranded(said) || !said.iter().any(|(_, it)| it.holds && it.quorum));
     let stuck = shards.into_iter().map(|(shard, said)| {
         // Recency outranks region: an older replica would lose writes that still exist.
         let holders = said.iter().rev().filter(|(_, copy)| copy.holds);
@@ -308,9 +322,11 @@ fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
             shard,
             meta: said.iter().any(|(_, copy)| copy.meta),
             from: best.map(|(at, _)| *at),
+            is_incomplete: best.is_some_and(|(_, copy)| !copy.worth.0),
             is_outside: best.or(founder).is_some_and(|(_, copy)| copy.is_outside),
             is_strict: said.iter().any(|(_, copy)| copy.is_strict),
             founder: founder.map(|(at, _)| *at),
+            is_stranded: is_stranded(&said),
             was_left_down: said.iter().all(|(_, copy)| copy.is_restricted)
                 && best.is_none_or(|(_, copy)| copy.has_lost_members),
         }
@@ -318,6 +334,13 @@ fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     let mut stuck: Vec<Stuck> = stuck.collect();
     stuck.sort_by_key(|stuck| !stuck.meta);
     stuck
+}
+
+fn is_stranded(said: &[(usize, Copy)]) -> bool {
+    let holders = || said.iter().map(|(_, copy)| copy).filter(|copy| copy.holds);
+    let complete = holders().filter(|copy| copy.worth.0).count();
+    holders().all(|copy| copy.quorum && copy.is_leaderless && 2 * complete <= copy.members)
+        && complete < holders().count()
 }
 
 fn find_eventual_loss(survey: &Survey) -> EventualLoss {
@@ -393,6 +416,11 @@ fn forecast(
     if without_majority > 0 {
         text += "  recent acknowledged writes that only the lost nodes had\n";
     }
+    if stuck.iter().any(|stuck| stuck.is_incomplete) {
+        let shards = shard_list(stuck.iter().filter(|stuck| stuck.is_incomplete));
+        text +=
+            &format!("  possibly EVERYTHING in {shards}, of which no complete replica is left\n");
+    }
     if loss.surviving > 0 {
         text += &format!(
             "  in {}, the writes that these nodes had not replicated, including all accepted \
@@ -407,7 +435,11 @@ fn forecast(
             empty.join(", ")
         );
     }
-    text + "Never restart the removed nodes with their old data.\n"
+    text + if gone.is_empty() {
+        ""
+    } else {
+        "Never restart the removed nodes with their old data.\n"
+    }
 }
 
 fn consents() -> bool {

@@ -4,7 +4,7 @@ use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::{Node, alone, eventually};
 
 /// Whether a command succeeded, and all that it printed.
-fn said(node: &Node, line: &str) -> (bool, String) {
+pub(crate) fn said(node: &Node, line: &str) -> (bool, String) {
     let output = run(node, &line.split(' ').collect::<Vec<_>>());
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     (output.status.success(), text)

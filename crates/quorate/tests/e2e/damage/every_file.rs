@@ -1,6 +1,7 @@
 //! Damages each kind of file in a data directory in each way. A standalone node serves the right
 //! data or refuses to start, names the file and changes nothing. A member heals.
 
+use crate::recover_regions::said;
 use crate::support::journal::{self, BLOCK_BYTES, BODY_AT};
 use crate::support::members::{Place, joined, output, wait_for, wait_until_healthy};
 use crate::support::node::{Launch, run_to_end};
@@ -65,8 +66,9 @@ fn a_standalone_node_heals_or_refuses() {
         (Kind::Pointer, Way::Delete),
         (Kind::Segment, Way::Truncate),
         (Kind::Current, Way::Flip),
+        (Kind::Directory("journal"), Way::Delete),
     ];
-    assert_eq!(refused_by_one_node(&cases, false), cases[3..]);
+    assert_eq!(refused_by_one_node(&cases, false), cases[4..]);
 }
 
 #[test]
@@ -76,9 +78,9 @@ fn every_file_of_a_standalone_node() {
         let refused = refused_by_one_node(&all_cases(&OF_EVERY_NODE), is_killed);
         // A clean stop leaves nothing that only the journal has.
         let has_copy = |kind| match kind {
-            Kind::File(_) | Kind::Pointer => true,
+            Kind::File(_) | Kind::Pointer | Kind::Current | Kind::Manifest => true,
             Kind::Segment => !is_killed,
-            Kind::Current | Kind::Manifest | Kind::Directory(_) => false,
+            Kind::Directory(_) => false,
         };
         let is_excused = |case: &(Kind, Way)| *case == (Kind::Segment, Way::Delete);
         assert!(refused.iter().all(|it| !has_copy(it.0) || is_excused(it)), "{refused:?}");
@@ -153,6 +155,75 @@ fn a_member_without_any_cluster_map_does_not_serve_alone() {
     }
     let exit = run_to_end(free_address(), &place.data("a"), &ARGS);
     assert!(exit.stderr.contains("cluster.map: it is missing"), "{exit:?}");
+}
+
+#[test]
+fn a_read_error_on_the_root_stops_the_start_and_changes_nothing() {
+    let place = Place::new();
+    let (mut node, data) = (place.start("a", &ARGS), place.data("a"));
+    assert_eq!(node.client().line("QUORATE CLUSTER INIT").text(), "OK");
+    write(&node, 1);
+    node.terminate();
+    for name in ["journal", "node.json"] {
+        let before = files(&data);
+        let copies = [1, 2].map(|copy| PathBuf::from(format!("root/{name}.{copy}")));
+        for path in copies.iter().map(|copy| data.join(copy)) {
+            fs::remove_file(&path).expect("a file of ours");
+            std::os::unix::fs::symlink(&path, &path).expect("a link to itself");
+        }
+        let exit = run_to_end(free_address(), &data, &ARGS);
+        assert!(exit.stderr.contains("symbolic links"), "{exit:?}");
+        for copy in copies {
+            fs::remove_file(data.join(&copy)).expect("the link");
+            fs::write(data.join(&copy), &before[&copy]).expect("a file of ours");
+        }
+        assert!(files(&data) == before, "the directory was changed: {exit:?}");
+    }
+    node.start_again();
+    assert_has(&node, 1);
+}
+
+/// Starts three members, and removes a directory from two of them while all are stopped.
+fn without_majority_of(place: &Place, directory: &str) -> Vec<Node> {
+    let mut nodes = joined(place, &ARGS[..2]);
+    wait_until_healthy(&nodes[0]);
+    write(&nodes[0], 1);
+    // After a clean stop, the root would have all that the journal adds to the tables.
+    let stop = if directory == "journal" { Node::kill } else { Node::terminate };
+    nodes.iter_mut().rev().for_each(|node| drop(stop(node)));
+    for name in ["b", "c"] {
+        fs::remove_dir_all(place.data(name).join(directory)).expect("a directory");
+    }
+    nodes.iter_mut().for_each(Node::start_again);
+    nodes
+}
+
+#[test]
+#[ignore = "long"]
+fn members_that_lose_only_their_tables_still_elect_the_intact_one() {
+    let (_turn, place) = (alone(), Place::new());
+    let nodes = without_majority_of(&place, "store");
+    wait_until_healthy(&nodes[1]);
+    assert_has(&nodes[1], 1);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_shard_whose_majority_has_lost_its_votes_stays_down_until_it_is_recovered() {
+    let (_turn, place) = (alone(), Place::new());
+    let nodes = without_majority_of(&place, "journal");
+    let said = |line| said(&nodes[0], line);
+    eventually("status names the remedy", || {
+        said("status").1.contains("quorate recover").then_some(())
+    });
+    let text = eventually("the shards have waited long enough", || {
+        let (is_done, text) = said("recover --yes");
+        assert!(!is_done || text.contains("now served again"), "{text}");
+        is_done.then_some(text)
+    });
+    assert!(text.contains("will continue from the data on a"), "{text}");
+    wait_until_healthy(&nodes[1]);
+    assert_has(&nodes[1], 1);
 }
 
 fn all_cases(kinds: &[Kind]) -> Vec<(Kind, Way)> {
