@@ -17,7 +17,7 @@
 //! | `adopt.rs`, `rebase.rs`, `timestamps.rs`, `read_ahead.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that lost a last-writer-wins conflict |
 //! | `digest.rs`, `element_digest.rs` | detecting divergence between replicas |
-//! | `repair.rs`, `supply.rs`, `places.rs`, `recount.rs` | repairing unreadable keys from other replicas |
+//! | `repair.rs`, `supply.rs`, `places.rs` | repairing unreadable keys from other replicas |
 //! | `backup.rs`, `salvage.rs` | restoring batches that only other replicas had; replaying batches over a damaged table |
 //!
 //! # Why replicas converge
@@ -79,7 +79,6 @@
 //!      │ number u32  a delta of that history
 //! 0x86               the conflicts
 //! 0x87 │ …           timestamps
-//! 0x88               1: the number of keys may be too high
 //! ```
 //!
 //! Nothing identifies the replica that wrote the table, so a new replica can start from it.
@@ -105,7 +104,6 @@ mod places;
 pub(crate) mod read_ahead;
 pub mod reads;
 mod rebase;
-mod recount;
 mod repair;
 mod roster;
 mod salvage;
@@ -136,7 +134,6 @@ use histories::Histories;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis};
-use recount::KeyCount;
 use timestamps::Timestamps;
 
 const RECORD_FORMAT: u8 = 2;
@@ -167,7 +164,6 @@ pub struct Eventual {
     conflicts: Conflicts,
     timestamps: Timestamps,
     compaction: Compaction,
-    count: KeyCount,
     /// A repair has skipped a change, so it is unknown how many keys the skipped places had.
     has_skipped: bool,
     /// The last expired key that was left in place for a retired replica: its expiry and place.
@@ -285,9 +281,6 @@ impl Eventual {
         });
         if had_retired && (clears || self.roster.last_retirement().is_none()) {
             self.timestamps.clear();
-        }
-        if clears {
-            self.count.on_clear();
         }
         self.roster.hear(batch, epoch);
         self.duty =
@@ -503,7 +496,7 @@ impl Keyspace {
         let all = |prefix| [places::section(prefix)].into_iter().collect();
         eventual.histories = self.load_histories(&all(HISTORY_PREFIX))?;
         eventual.backlog = self.load_backlog(&all(BACKLOG_PREFIX))?;
-        (eventual.conflicts, eventual.count) = (self.load_conflicts()?, self.load_count()?);
+        eventual.conflicts = self.load_conflicts()?;
         self.eventual = Some(Box::new(eventual));
         Ok(())
     }
@@ -533,7 +526,6 @@ impl Keyspace {
         if rewrites && !clear {
             ops.push(TableOp::DeleteRange(Eventual::rewritten_keys()));
         }
-        eventual.count.flush(ops);
         eventual.histories.flush(rewrites, eventual.format, &eventual.seen, ops);
         eventual.timestamps.flush(clear, ops);
         eventual.backlog.flush(clear, &self.table, ops);

@@ -10,13 +10,12 @@
 //! 3. One flush writes the scratch keyspace over those places, and the replica restarts from its table.
 //!
 //! Step 2 does what the source will do when it receives those batches, so nothing that it has compacted
-//! matters. Whether a skipped key existed before is unknown, so the keys are counted again (`recount.rs`).
+//! matters. Whether a skipped key existed before is unknown, so the keys are counted again (`keyspace/recount.rs`).
 
 use super::backlog::Backlog;
 use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
 use super::places::{places_in, prefixed, section, table_keys};
-use super::recount::KeyCount;
 use super::supply::{Excerpt, readable, reduced};
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::flush::{
@@ -63,7 +62,6 @@ impl Keyspace {
             eventual.backlog.lost =
                 KeyRanges::from_iter([section(BACKLOG_PREFIX)]).without(&backlog);
             eventual.conflicts = self.load_conflicts().unwrap_or_default();
-            eventual.count = self.load_count().unwrap_or(KeyCount::TooHigh(None));
             eventual.last_index = self.durable.applied;
             self.eventual = Some(Box::new(eventual));
         }
@@ -147,7 +145,7 @@ impl Keyspace {
         let eventual = self.eventual.as_mut().expect(IS_EVENTUAL);
         if eventual.has_skipped {
             self.keys += all.mark.keys;
-            eventual.count = KeyCount::TooHigh(None);
+            self.recount.require();
         }
         all.mark.keys = self.keys;
         let mut dropped = eventual.rewritable(unreadable, false);

@@ -10,7 +10,7 @@
 //! 0x80                                         the requests executed (`keyspace/requests.rs`)
 //! 0x81                                         transactions over several shards (`keyspace/prepared.rs`)
 //! 0x82                                         migration state (`keyspace/slot_ownership.rs`)
-//! 0x83 to 0x88                                 CRDT state (`eventual.rs`)
+//! 0x83 to 0x87                                 CRDT state (`eventual.rs`)
 //! 0x90                                         node metadata (`keyspace/metadata.rs`)
 //! 0x91                                         lengths of big collections (`keyspace/summary.rs`)
 //! 0x92                                         empty: the key count may be too high (`keyspace/recount.rs`)
@@ -61,14 +61,11 @@ pub(crate) const CONFLICTS_KEY: &[u8] = &[0x86];
 /// The prefix of the timestamps that it keeps while another replica is retired.
 pub(crate) const TIMESTAMPS_PREFIX: &[u8] = &[0x87];
 
-/// Table key of the mark that its number of keys may be too high.
-pub(crate) const RECOUNT_KEY: &[u8] = &[0x88];
-
 /// Table key of the node's metadata.
 pub(crate) const METADATA_KEY: &[u8] = &[0x90];
 
-/// Table key of the mark that lost keys were overwritten.
-pub(super) const OVERWRITTEN_KEY: &[u8] = &[0x92];
+/// Table key of the mark that the number of keys may be too high.
+pub(super) const RECOUNT_KEY: &[u8] = &[0x92];
 
 /// Collections with more elements are flushed incrementally.
 const WHOLE_MAX: usize = 128;

@@ -1,4 +1,5 @@
-//! Corrects the key count after writes to lost keys (`overwriting.rs`), once the table is readable.
+//! Corrects the key count after writes to lost keys (`overwriting.rs`) or a repair that has skipped changes
+//! (`eventual/repair.rs`), once the table is readable.
 //!
 //! A table with the record `0x92` may count too many keys, and have elements without an owner. Another
 //! thread scans a snapshot of it. Later writes leave the excess as it is, so the result applies to the
@@ -6,7 +7,7 @@
 
 use super::Keyspace;
 use super::fetching::Request;
-use super::flush::{ELEMENT, OVERWRITTEN_KEY, RECORD, REQUESTS_KEY, decode_record, split_key};
+use super::flush::{ELEMENT, RECORD, RECOUNT_KEY, REQUESTS_KEY, decode_record, split_key};
 use crate::table::{Checkpoint, Table, TableError, TableOp};
 use crate::value::entry::Kind;
 
@@ -16,7 +17,7 @@ const ORPHANS_MAX: usize = 1 << 20;
 
 /// How far the key count can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Recount {
+pub(crate) enum Recount {
     Exact,
     /// A key may have been counted twice since the last flush began.
     Unflushed,
@@ -62,19 +63,19 @@ impl Owners {
 impl Recount {
     pub(super) fn of(table: &dyn Table) -> Self {
         let is_exact = table.mark().keys == 0
-            || !table.may_contain(OVERWRITTEN_KEY)
-            || table.get(OVERWRITTEN_KEY) == Ok(None);
+            || !table.may_contain(RECOUNT_KEY)
+            || table.get(RECOUNT_KEY) == Ok(None);
         if is_exact { Self::Exact } else { Self::Stored }
     }
 
-    pub(super) fn require(&mut self) {
+    pub(crate) fn require(&mut self) {
         *self = Self::Unflushed;
     }
 
     /// Returns the change of the record for a flush that begins. With `is_deleted`, the flush may
     /// delete the stored one.
     pub(super) fn begin_flush(&mut self, is_deleted: bool) -> Option<TableOp> {
-        let put = || TableOp::Put(OVERWRITTEN_KEY.to_vec(), Vec::new());
+        let put = || TableOp::Put(RECOUNT_KEY.to_vec(), Vec::new());
         match self {
             Self::Exact => None,
             Self::Unflushed => {
@@ -84,7 +85,7 @@ impl Recount {
             Self::Flushing | Self::Stored | Self::Scanning(_) => is_deleted.then(put),
             Self::Corrected => {
                 *self = Self::Exact;
-                Some(TableOp::Delete(OVERWRITTEN_KEY.to_vec()))
+                Some(TableOp::Delete(RECOUNT_KEY.to_vec()))
             }
         }
     }
@@ -135,10 +136,7 @@ impl Keyspace {
     /// Queues the first read of a recount, unless one is running. Returns false if it needs a flush
     /// first.
     pub fn begin_recount(&mut self) -> bool {
-        if self.eventual.is_some() {
-            // It has a recount of its own, and both would subtract the same excess.
-            self.recount = Recount::Exact;
-        } else if self.recount == Recount::Stored {
+        if self.recount == Recount::Stored {
             let (table, from) = (self.table.snapshot(), Some(Vec::new()));
             self.recount = Recount::Scanning(table.mark());
             let census =

@@ -69,7 +69,6 @@ impl Worker {
             self.merge_waiting(shard);
             self.replicator().make_statement(shard, true);
             self.compact_changes(shard);
-            self.recount(shard);
             self.watch_peers(shard);
             self.scrub(shard);
             self.compare(shard);

@@ -53,8 +53,6 @@ pub(crate) enum Reader {
     Backlog(NodeId),
     /// Gives an archiver the flushed batches that only this replica has.
     Unshared,
-    /// Counts the keys of a repaired eventual replica.
-    Recount,
 }
 
 /// The key range that is prefetched for a reader and not yet scanned.
@@ -155,9 +153,7 @@ impl Worker {
             Reader::Load => self.maintenance.hurry(),
             // An archiver polls.
             Reader::Archive(_) | Reader::Unshared => {}
-            Reader::Migration | Reader::Backlog(_) | Reader::Recount => {
-                self.migrator().hurry(shard)
-            }
+            Reader::Migration | Reader::Backlog(_) => self.migrator().hurry(shard),
             Reader::Snapshot(peer) => {
                 let now = self.turn.now.mono;
                 let sending = self.shards.replica(shard).sending.get_mut(&peer);
@@ -210,11 +206,9 @@ impl Maintainer<'_> {
                 }
 
                 Reader::Sample => (None, LOAD_PAIRS),
-                Reader::Load
-                | Reader::Migration
-                | Reader::Backlog(_)
-                | Reader::Recount
-                | Reader::Unshared => (None, self.config.load_pairs),
+                Reader::Load | Reader::Migration | Reader::Backlog(_) | Reader::Unshared => {
+                    (None, self.config.load_pairs)
+                }
             };
             let table = table.unwrap_or_else(|| self.shards.db.shard(shard).table_snapshot());
             self.turn.effects.push(Effect::ReadAhead(ReadAhead {

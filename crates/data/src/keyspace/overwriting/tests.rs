@@ -1,4 +1,4 @@
-use crate::keyspace::flush::{ELEMENT, OVERWRITTEN_KEY, split_key};
+use crate::keyspace::flush::{ELEMENT, RECOUNT_KEY, split_key};
 use crate::table::{Digest, KeyRange, KeyRanges};
 use crate::testing::{Harness, fetch, open};
 
@@ -188,7 +188,7 @@ fn the_count_is_corrected_and_old_elements_are_deleted_once_the_table_is_readabl
     let pairs = it.h.tables[0].pairs();
     let is_element = |key: &[u8]| split_key(key).is_some_and(|(_, tag, _)| tag == ELEMENT);
     assert_eq!(pairs.iter().filter(|(key, _)| is_element(key)).count(), 2);
-    assert!(pairs.iter().all(|(key, _)| key != OVERWRITTEN_KEY));
+    assert!(pairs.iter().all(|(key, _)| key != RECOUNT_KEY));
     it.check("SCARD set", ":2|");
 }
 

@@ -3,7 +3,6 @@
 use crate::cluster::ELEMENT_DIGESTS_LEVEL;
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::scrub::{CHECK_KEYS, Question, Sequel};
-use crate::maintenance::read_ahead::Reader;
 use crate::protocol::peer::eventual::EventualMessage;
 use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
@@ -99,20 +98,6 @@ impl Worker {
         if let Some(own) = self.shards.local_replica_mut(shard) {
             own.scrub.asked = Some(asked);
             self.compare(shard);
-        }
-    }
-
-    /// Counts some more keys, if a repair has left their number too high.
-    pub(super) fn recount(&mut self, shard: ShardId) {
-        if self.shards.is_serving(shard)
-            && !self.shards[shard].damage.is_known()
-            && let Some(from) = self.shards.db.shard(shard).recounts_from()
-            && let Some(until) = self.maintainer().read_until(shard, Reader::Recount, &from)
-        {
-            match self.shards.db.shard(shard).recount_some(until.as_deref()) {
-                Ok(()) => self.migrator().hurry(shard),
-                Err(error) => self.report_damage(shard, &error),
-            }
         }
     }
 
