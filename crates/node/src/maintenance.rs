@@ -628,6 +628,8 @@ impl Maintainer<'_> {
             let shard = (self.maintenance.warming + step) % count;
             if !self.shards.is_at_home(shard as ShardId)
                 || !self.shards.is_serving(shard as ShardId)
+                // Each failed read would cost a leader its leadership.
+                || self.shards[shard as ShardId].damage.is_known()
             {
                 continue;
             }

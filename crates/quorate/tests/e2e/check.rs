@@ -165,7 +165,9 @@ fn a_salvage_keeps_all_but_the_keys_with_an_unreadable_part() {
 #[test]
 fn a_lost_table_leaves_the_other_shards() {
     let place = Place::filled();
-    fs::write(place.path("data/store/0/1/current"), "").expect("a file of ours");
+    for name in ["current", "spare"] {
+        fs::write(place.path("data/store/0/1").join(name), "").expect("a file of ours");
+    }
     let (code, text) = place.check(&["--salvage", "new"]);
     assert!(code == Some(3) && text.contains("lost: its whole table"), "{text}");
     let found = contents(&mut place.start("new").client());
