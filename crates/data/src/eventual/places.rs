@@ -1,7 +1,7 @@
 //! Sets of whole places, the unit in which an eventual table is repaired. A set has the table keys of
 //! their records and elements.
 
-use crate::keyspace::flush::{HISTORY_PREFIX, REQUESTS_KEY};
+use crate::keyspace::flush::{HISTORY_PREFIX, REQUESTS_KEY, place_of};
 use crate::keyspace::summary::SUMMARY_PREFIX;
 use crate::place::PLACES;
 use crate::table::{KeyRange, KeyRanges};
@@ -9,13 +9,13 @@ use crate::table::{KeyRange, KeyRanges};
 /// Returns the places that have any data or history in `ranges`.
 pub fn places_in(ranges: &KeyRanges) -> KeyRanges {
     let parts = ranges.iter().flat_map(|it| [below(&[], &it), below(HISTORY_PREFIX, &it)]);
-    parts.flatten().map(|it| between(floor(&it.from), ceiling(&it.to))).collect()
+    parts.flatten().map(|it| between(place_of(&it.from), ceiling(&it.to))).collect()
 }
 
 /// Returns the places whose keys with this prefix are all in `ranges`.
 pub(super) fn whole_places(prefix: &[u8], ranges: &KeyRanges) -> KeyRanges {
     let parts = ranges.iter().filter_map(|it| below(prefix, &it));
-    parts.map(|it| between(ceiling(&it.from), floor(&it.to))).collect()
+    parts.map(|it| between(ceiling(&it.from), place_of(&it.to))).collect()
 }
 
 /// Returns the keys of `places` with this prefix.
@@ -53,14 +53,8 @@ fn first_key(place: u64) -> Vec<u8> {
     if place < PLACES { place.to_be_bytes().into() } else { REQUESTS_KEY.into() }
 }
 
-fn floor(key: &[u8]) -> u64 {
-    let mut bytes = [0; 8];
-    bytes.iter_mut().zip(key).for_each(|(to, from)| *to = *from);
-    u64::from_be_bytes(bytes)
-}
-
 fn ceiling(key: &[u8]) -> u64 {
-    floor(key) + u64::from(key.len() > 8)
+    place_of(key) + u64::from(key.len() > 8)
 }
 
 #[cfg(test)]

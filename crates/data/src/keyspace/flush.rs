@@ -515,6 +515,13 @@ pub(crate) fn element_key(place: u64, generation: u64, sub: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Returns the place of a table key, or of the bound of a range.
+pub(crate) fn place_of(key: &[u8]) -> u64 {
+    let mut bytes = [0; 8];
+    bytes.iter_mut().zip(key).for_each(|(to, from)| *to = *from);
+    u64::from_be_bytes(bytes)
+}
+
 pub(crate) fn split_key(key: &[u8]) -> Option<(u64, u8, &[u8])> {
     let (place, rest) = key.split_first_chunk::<8>()?;
     let (tag, name) = rest.split_first()?;

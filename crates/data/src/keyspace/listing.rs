@@ -279,7 +279,7 @@ impl Keyspace {
 fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing, TableError> {
     let (mut keys, mut removed, mut last, mut next, mut corrupt) =
         (Vec::new(), 0, None, None, None);
-    each_record(table, from, &mut |place, name, record| {
+    each_record(table, (from, None), &mut |place, name, record| {
         let is_new_group = last.replace(place).is_some_and(|last| group(last) != group(place));
         if is_new_group && (keys.len() >= limit || removed >= REMOVED_MAX) {
             next = Some(place);
@@ -300,16 +300,18 @@ fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing, TableErro
     }
 }
 
-/// Visits the records from a place on, until `visit` returns false.
+/// Visits the records from a place on and below `end`, until `visit` returns false.
 pub(super) fn each_record(
     table: &dyn Table,
-    from: u64,
+    (from, end): (u64, Option<&[u8]>),
     visit: &mut VisitRecord<'_>,
 ) -> Result<(), TableError> {
     let mut next = Some(from);
-    while let Some(from) = next.take() {
+    while let Some(from) = next.take().map(u64::to_be_bytes)
+        && end.is_none_or(|end| from[..] < *end)
+    {
         let mut passed = 0;
-        table.scan_heads(&from.to_be_bytes(), None, &mut |key, head| match split_key(key) {
+        table.scan_heads(&from, end, &mut |key, head| match split_key(key) {
             Some((place, RECORD, name)) => {
                 passed = 0;
                 visit(place, name, head.map(|it| it.0))

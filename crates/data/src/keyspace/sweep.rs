@@ -6,12 +6,13 @@
 use super::eviction::Eviction;
 use super::fetching::{Request, State};
 use super::field_expiry::first_field_expiry;
-use super::flush::{decode_expiry, decode_record};
+use super::flush::{decode_expiry, decode_record, place_of};
 use super::listing::each_record;
 use super::loading::take_from;
 use super::lookup::{Found, head_of};
 use super::{EXPIRE_BYTES_MAX, Keyspace};
 use crate::eventual::read_ahead::TimestampReads;
+use crate::place::PLACES;
 use crate::table::{Table, TableError};
 use crate::value::entry::Entry;
 use crate::value::entry::Kind;
@@ -79,6 +80,8 @@ pub(super) struct Candidates {
     /// The earliest expiry of the other keys.
     earliest: Millis,
     next: Option<u64>,
+    /// The step has passed over unreadable keys.
+    damage: Option<TableError>,
 }
 
 impl Sweep {
@@ -114,15 +117,39 @@ impl Sweep {
 }
 
 impl SweepRange {
-    pub(super) fn read(mut self, table: &dyn Table) -> Result<Candidates, TableError> {
-        let (mut found, mut last) =
-            (Candidates { earliest: Millis::MAX, ..Candidates::default() }, None);
-        each_record(table, self.from, &mut |place, name, head| {
-            if last.replace(place).is_some_and(|last| last != place) && self.limit == 0 {
+    /// Reads up to the next unreadable range, or passes over one that the step begins with.
+    pub(super) fn read(self, table: &dyn Table) -> Result<Candidates, TableError> {
+        let mut end = PLACES;
+        let found = loop {
+            let error = match self.scan(table, end) {
+                Err(error) if error.is_unreadable() => error,
+                found => break found?,
+            };
+            let [first, last] = [&error.range().from, &error.range().to].map(|it| place_of(it));
+            if (self.from + 1..end).contains(&first) {
+                end = first;
+            } else {
+                let next = Some(last.max(self.from + 1)).filter(|next| *next < PLACES);
+                // Later passes try these keys again.
+                return Ok(Candidates { next, damage: Some(error), ..Candidates::default() });
+            }
+        };
+        if let Some(mut reads) = self.timestamps {
+            reads.keys.extend(found.heads.iter().map(|(_, head)| head.key().to_vec()));
+            reads.read(table);
+        }
+        Ok(found)
+    }
+
+    fn scan(&self, table: &dyn Table, end: u64) -> Result<Candidates, TableError> {
+        let (next, mut limit, mut last) = (Some(end).filter(|end| *end < PLACES), self.limit, None);
+        let mut found = Candidates { earliest: Millis::MAX, next, ..Candidates::default() };
+        each_record(table, (self.from, Some(&end.to_be_bytes())), &mut |place, name, head| {
+            if last.replace(place).is_some_and(|last| last != place) && limit == 0 {
                 found.next = Some(place);
                 return false;
             }
-            take_from(&mut self.limit, head);
+            take_from(&mut limit, head);
             let Some(head) = head else { return true };
             let expiry = decode_expiry(head);
             let hash =
@@ -145,10 +172,6 @@ impl SweepRange {
             }
             true
         })?;
-        if let Some(mut reads) = self.timestamps {
-            reads.keys.extend(found.heads.iter().map(|(_, head)| head.key().to_vec()));
-            reads.read(table);
-        }
         Ok(found)
     }
 }
@@ -198,6 +221,7 @@ impl Keyspace {
         }
         let now = self.removable_until();
         self.sweep.note_expiry(found.earliest);
+        let is_damaged = found.damage.map(|error| self.table.fail(error)).is_some();
         let mut hashes = 0;
         for (place, head) in found.heads {
             let (key, expiry) = (head.key().to_vec(), head.expiry());
@@ -236,7 +260,7 @@ impl Keyspace {
         if found.next.is_none() {
             sweep.earliest = std::mem::replace(&mut sweep.earliest_passed, Millis::MAX);
         }
-        let has_passed_tombstones = found.keys == 0 && found.next.is_some();
+        let has_passed_tombstones = found.keys == 0 && found.next.is_some() && !is_damaged;
         sweep.is_productive = swept.evicted > 0
             || (swept.expired + hashes) * PRODUCTIVE_ONE_IN > found.keys
             || has_passed_tombstones;

@@ -95,7 +95,7 @@ fn a_standalone_node_overwrites_lost_keys_and_recounts_when_they_return() {
             node.check(client, "LRANGE d 0 -1", "*1|$1|x|");
             assert!(node.run(client, "EXISTS e").starts_with(FAILED));
         }
-        node.tables.iter().for_each(|table| table.heal());
+        node.tables.iter().for_each(quorate_data::testing::MemoryTable::heal);
         advance(&mut node, 3_000);
         let client = node.client();
         node.check(client, "DBSIZE", ":7|");
@@ -149,4 +149,18 @@ fn a_cluster_overwrites_lost_keys_only_in_a_sole_replica() {
         assert_eq!(ask(&mut cluster, "MGET a c d g"), "*4|$1|x|$1|x|$-1|$-1|");
         assert!(ask(&mut cluster, "GET h").starts_with(FAILED));
     }
+}
+
+#[test]
+fn keys_on_disk_expire_around_an_unreadable_one() {
+    let mut node = Node::with_config(config(1, 2));
+    let client = node.client();
+    (0..40).for_each(|n| node.check(client, &format!("SET {{a}}{n} v PX 1000"), "+OK|"));
+    flush(&mut node);
+    let shard = node.config.map.place(b"{a}").shard;
+    node.workers[0].shards.db.shard(shard).unload();
+    let table = &node.tables[shard as usize];
+    table.damage_range(KeyRange::of(&table.pairs()[20].0));
+    advance(&mut node, 5_000);
+    node.check(client, "DBSIZE", ":1|");
 }

@@ -221,7 +221,7 @@ fn on_verdict(worker: &mut Worker, shard: ShardId, of: (NodeId, u64), verdict: V
     worker.turn.mark(RarePath::ReplicasCompared);
     match verdict {
         Verdict::Outvoted => {
-            worker.abandon_table(shard, "its content differs from that of most replicas")
+            worker.abandon_table(shard, "its content differs from that of most replicas");
         }
         Verdict::Undecided if !was_undecided => worker.turn.effects.push(Effect::Damage(format!(
             "the replicas of shard {shard} differ, and no content has a majority. Start any \
