@@ -122,8 +122,8 @@ fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mu
             .iter()
             .any(|it| it.name() == state)
         {
-            "it repairs itself if another replica has the right data; if none has, stop it and \
-             run `quorate check DIR --salvage NEW_DIR`. Check its disk and its log"
+            "it repairs itself if another replica has the right data; if none has, restore a backup, \
+             or salvage an only replica with `quorate check DIR --salvage NEW_DIR`. Check its disk and its log"
         } else {
             "it catches up automatically; if this persists, check its log"
         };

@@ -31,13 +31,14 @@ impl Worker {
         let line = |slot: &crate::shards::shard::Shard| {
             let replica = slot.replica.as_ref()?;
             let shard = slot.id;
-            let whole = matches!(replica.phase, Phase::Serving) && !slot.log.is_lost();
+            let is_usable = matches!(replica.phase, Phase::Serving);
+            let whole = is_usable && !slot.log.is_lost();
             let last = slot.log.last_index();
             let members: Vec<String> =
                 replica.locations.all().map(|node| node.to_string()).collect();
             let text = format!(
                 "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
-                 restricted={} allowed={} founded={}{}{}",
+                 restricted={} allowed={} founded={}{}{}{}",
                 u8::from(self.shards.db.map().meta() == Some(shard)),
                 u8::from(replica.is_here()),
                 u8::from(whole),
@@ -49,6 +50,7 @@ impl Worker {
                 u8::from(map.is_founded(shard)),
                 map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
                 if lacks_leader(self, slot) { " leaderless=1" } else { "" },
+                if is_usable && !whole { " usable=1" } else { "" },
             );
             Some((u64::from(shard), text))
         };

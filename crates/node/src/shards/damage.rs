@@ -19,8 +19,7 @@ use quorate_data::table::{KeyRanges, Table, TableError};
 use std::collections::BTreeMap;
 
 /// What an operator can do about damage that no replica repairs.
-pub(crate) const REMEDY: &str =
-    "Stop the node and run `quorate check DIR --salvage NEW_DIR`, or restore a backup";
+pub(crate) const REMEDY: &str = "Restore a backup or, if the shard has no other replica, stop the node and run `quorate check DIR --salvage NEW_DIR`";
 
 /// The least interval between two log messages about a shard whose damage comes and goes.
 const TELL_MS: Millis = 60_000;

@@ -46,7 +46,7 @@ struct Stuck {
     meta: bool,
     /// The index of the survivor with the newest replica, if any.
     from: Option<usize>,
-    /// That replica has lost data.
+    /// Every surviving replica has lost data.
     is_incomplete: bool,
     /// The shard would restart outside its regions.
     is_outside: bool,
@@ -79,8 +79,10 @@ struct Copy {
     /// It has had no leader for longer than an election takes.
     is_leaderless: bool,
     members: usize,
-    /// Ranks replicas by completeness, last term and last index.
+    /// Ranks replicas by usability, last term and last index. One that has lost the end of its log may
+    /// still be ahead of a complete one.
     worth: (bool, u64, u64),
+    is_complete: bool,
     /// The shard exists and is restricted to some regions.
     is_restricted: bool,
     is_strict: bool,
@@ -291,7 +293,8 @@ fn read_copies(
             quorum: is("quorum")?,
             is_leaderless: is("leaderless") == Some(true),
             members: known.len() + forgotten.len(),
-            worth: (is("whole")?, number("term")?, number("last")?),
+            worth: (is("whole")? || is("usable") == Some(true), number("term")?, number("last")?),
+            is_complete: is("whole")?,
             is_restricted: is("restricted") == Some(true) && is("founded") == Some(true),
             is_strict: is("strict") == Some(true),
             is_outside: is("allowed") == Some(false),
@@ -315,14 +318,14 @@ fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     let stuck = shards.into_iter().map(|(shard, said)| {
         // Recency outranks region: an older replica would lose writes that still exist.
         let holders = said.iter().rev().filter(|(_, copy)| copy.holds);
-        let best = holders.max_by_key(|(_, copy)| (copy.worth, !copy.is_outside));
+        let best = holders.max_by_key(|(_, copy)| (copy.worth, !copy.is_outside, copy.is_complete));
         let with_data = said.iter().filter(|(at, _)| !left[*at].gateway);
         let founder = with_data.max_by_key(|(at, copy)| (!copy.is_outside, left[*at].map));
         Stuck {
             shard,
             meta: said.iter().any(|(_, copy)| copy.meta),
             from: best.map(|(at, _)| *at),
-            is_incomplete: best.is_some_and(|(_, copy)| !copy.worth.0),
+            is_incomplete: best.is_some() && !said.iter().any(|(_, it)| it.holds && it.is_complete),
             is_outside: best.or(founder).is_some_and(|(_, copy)| copy.is_outside),
             is_strict: said.iter().any(|(_, copy)| copy.is_strict),
             founder: founder.map(|(at, _)| *at),
@@ -338,7 +341,7 @@ fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
 
 fn is_stranded(said: &[(usize, Copy)]) -> bool {
     let holders = || said.iter().map(|(_, copy)| copy).filter(|copy| copy.holds);
-    let complete = holders().filter(|copy| copy.worth.0).count();
+    let complete = holders().filter(|copy| copy.is_complete).count();
     holders().all(|copy| copy.quorum && copy.is_leaderless && 2 * complete <= copy.members)
         && complete < holders().count()
 }
@@ -413,7 +416,10 @@ fn forecast(
     let empty = empty.into_iter().map(|stuck| &stuck.shard).chain(&loss.empty);
     let empty: Vec<String> = empty.map(u64::to_string).collect();
     text += "\nWhat will be lost:\n";
-    if without_majority > 0 {
+    if stuck.iter().any(|stuck| stuck.is_stranded) {
+        text += "  the acknowledged writes that only the damaged replicas had, and have lost\n";
+    }
+    if down.len() + stuck.iter().filter(|it| !it.is_stranded || !gone.is_empty()).count() > 0 {
         text += "  recent acknowledged writes that only the lost nodes had\n";
     }
     if stuck.iter().any(|stuck| stuck.is_incomplete) {

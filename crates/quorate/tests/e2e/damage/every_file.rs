@@ -226,6 +226,31 @@ fn a_shard_whose_majority_has_lost_its_votes_stays_down_until_it_is_recovered() 
     assert_has(&nodes[1], 1);
 }
 
+#[test]
+#[ignore = "long"]
+fn recovery_prefers_a_newer_table_to_a_complete_replica_that_lags() {
+    let (_turn, place) = (alone(), Place::new());
+    let mut nodes = joined(&place, &ARGS[..2]);
+    wait_until_healthy(&nodes[0]);
+    write(&nodes[0], 1);
+    nodes[0].terminate();
+    write(&nodes[1], 2);
+    // The stop flushes the tables.
+    nodes[1..].iter_mut().for_each(|node| drop(node.terminate()));
+    nodes[1..].iter_mut().for_each(Node::start_again);
+    write(&nodes[1], 2);
+    nodes[1..].iter_mut().for_each(|node| drop(node.kill()));
+    for name in ["b", "c"] {
+        fs::remove_dir_all(place.data(name).join("journal")).expect("a directory");
+    }
+    nodes.iter_mut().for_each(Node::start_again);
+    eventually("the shards are recovered", || {
+        said(&nodes[0], "recover --yes").1.contains("now served again").then_some(())
+    });
+    wait_until_healthy(&nodes[0]);
+    assert_has(&nodes[0], 2);
+}
+
 fn all_cases(kinds: &[Kind]) -> Vec<(Kind, Way)> {
     let cases = kinds.iter().flat_map(|kind| WAYS.map(|way| (*kind, way)));
     let applies = |(kind, way): &(Kind, Way)| {
