@@ -43,7 +43,7 @@
 //! larger value is sent in several pieces, and concurrent changes to it follow element by element
 //! (`data/src/keyspace/change_tracker.rs`). Only the latest changes remain to be sent after the
 //! seal. A value that is repeatedly overwritten is sent once, after the seal. Pieces grow only if a
-//! migration would otherwise never finish (`source/pace.rs`).
+//! migration would otherwise take long (`source/pace.rs`).
 
 mod lock_drain;
 mod pace;

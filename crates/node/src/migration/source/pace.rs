@@ -12,6 +12,10 @@ const WINDOW_PIECES: u32 = 32;
 /// of the best window, which means that the data is outgrowing the migration.
 const SLOW_PARTS: u64 = 100;
 
+/// It also doubles if a window covers less than the range divided by this, as long as larger pieces take
+/// hardly longer. Round trips then limit the migration, not the link or the disk.
+const BRISK_PARTS: u64 = 5;
+
 /// The factor by which migration pieces may grow.
 /// At the bound: the migration keeps that pace, and finishes when clients write less.
 const FACTOR_MAX: usize = 32;
@@ -25,11 +29,13 @@ pub(super) struct Pace {
     pieces: u32,
     /// The most places that one window has covered with this factor.
     best: u64,
+    /// The time per piece before the size last doubled.
+    smaller_ms: Option<Millis>,
 }
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { factor: 1, begun: None, pieces: 0, best: 0 }
+        Self { factor: 1, begun: None, pieces: 0, best: 0, smaller_ms: None }
     }
 
     /// Returns the size factor of the next piece, which starts at `from` within `places`.
@@ -40,7 +46,12 @@ impl Pace {
         if now >= since + WINDOW_MS && self.pieces >= WINDOW_PIECES {
             let covered = from.saturating_sub(place);
             self.best = self.best.max(covered);
-            if covered < ((places.end - places.start) / SLOW_PARTS).max(self.best / 2) {
+            let (all, piece_ms) =
+                (places.end - places.start, (now - since) / u64::from(self.pieces));
+            let waits_for_replies = self.smaller_ms.is_none_or(|ms| 3 * piece_ms <= 4 * ms);
+            let parts = if waits_for_replies { BRISK_PARTS } else { SLOW_PARTS };
+            if covered < (all / parts).max(self.best / 2) {
+                self.smaller_ms = Some(piece_ms);
                 (self.factor, self.best) = ((2 * self.factor).min(FACTOR_MAX), 0);
             }
             (self.begun, self.pieces) = (Some((now, from)), 0);
@@ -62,10 +73,23 @@ mod tests {
 
     #[test]
     fn pieces_grow_only_while_many_of_them_get_nowhere() {
-        assert_eq!(after(1_000, 100, 200), 1);
+        assert_eq!(after(400, 100, 2_500), 1);
         assert_eq!(after(20, 60_000, 0), 1, "it waits for something else");
         assert_eq!(after(150, 100, 0), 2);
         assert_eq!(after(5_000, 100, 0), FACTOR_MAX);
+    }
+
+    #[test]
+    fn pieces_grow_while_round_trips_limit_them_but_not_on_a_narrow_link() {
+        for (is_narrow, expected) in [(false, 16), (true, 2)] {
+            let (mut pace, mut now, mut from, mut factor) = (Pace::new(), 0, 0, 1);
+            while from < 1_000_000 {
+                factor = pace.next(now, Some(from), &(0..1_000_000)) as u64;
+                now += if is_narrow { 100 * factor } else { 100 };
+                from += 200 * factor;
+            }
+            assert_eq!(factor, expected);
+        }
     }
 
     #[test]
