@@ -29,7 +29,7 @@ use quorate_data::keyspace::fetching::Wait;
 use quorate_data::prepared::TransactionId;
 use quorate_resp::Proto;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long a request waits for a value to load. Shorter than the gateway's timeout.
 const LOADING_MS: Millis = 3_000;
@@ -182,6 +182,11 @@ impl Waiting {
     #[inline]
     pub(crate) fn has_sender(&self, sender: Sender) -> bool {
         self.senders.contains_key(&sender)
+    }
+
+    /// Returns the transactions that have a waiting request.
+    pub(crate) fn transactions(&self) -> BTreeSet<TransactionId> {
+        self.requests.iter().filter_map(|waiter| waiter.reach.of).collect()
     }
 
     /// Has the waiters retried at the end of the turn.

@@ -40,7 +40,7 @@ pub(crate) struct Duties {
     /// Decisions that all have settled.
     settled: Vec<RequestId>,
     forget_at: Option<Millis>,
-    /// When to query the coordinator of each transaction that is prepared or has a hold.
+    /// When to query the coordinator of each transaction that is prepared, has a hold or waits.
     ask: VecDeque<(Millis, TransactionId, Option<Grace>)>,
     /// The `NOLOOP` clients that made prepared changes.
     pub(crate) authors: BTreeMap<TransactionId, Author>,
@@ -65,7 +65,8 @@ impl Grace {
 }
 
 impl Duties {
-    /// Schedules a query about a new hold, whose release may get lost.
+    /// Schedules a query about a batch's new hold or waiting request, whose release may get lost. Requests
+    /// of aborted batches would otherwise take their locks in turn, each until it is queried.
     pub(crate) fn expect_release(&mut self, now: Millis, id: TransactionId) {
         self.ask.push_back((now + PATIENCE_MS, id, None));
     }

@@ -49,9 +49,12 @@ impl Worker {
             coordinator::on_committed(self, shard, id);
         }
         again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
+        let waiting =
+            (!asked.is_empty()).then(|| self.shards.replica(shard).waiting.transactions());
         for (id, grace) in asked {
             let is_prepared = self.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
-            if !is_prepared && !self.shards.replica(shard).holds.has(id) {
+            let waits = waiting.as_ref().is_some_and(|waiting| waiting.contains(&id));
+            if !is_prepared && !waits && !self.shards.replica(shard).holds.has(id) {
                 continue;
             }
             self.shards.replica(shard).duties.ask.push_back((now + PATIENCE_MS, id, grace));
@@ -126,7 +129,9 @@ impl Participant<'_> {
         let at = self.turn.now.mono + PATIENCE_MS;
         let author = self.shards.db.author();
         let duties = &mut self.shards.replica(shard).duties;
-        duties.ask.push_back((at, id, Some(Grace { gateway, until })));
+        // A query does not abort a running batch.
+        let grace = asked.on_behalf_of.is_none().then_some(Grace { gateway, until });
+        duties.ask.push_back((at, id, grace));
         duties.authors.extend(author.map(|author| (id, author)));
     }
 
