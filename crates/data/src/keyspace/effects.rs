@@ -794,6 +794,7 @@ impl Keyspace {
                 let (id, committed) = (prepared::read_transaction(reader)?, reader.u8()? != 0);
                 match self.settle_transaction(id, committed) {
                     Ok(true) => Some(Ok(())),
+                    Ok(false) if self.skip_unknown_transaction(committed) => Some(Ok(())),
                     Ok(false) => Some(Err(ApplyError::Unfit(
                         "commits or aborts a transaction that is not prepared",
                     ))),

@@ -12,7 +12,7 @@ use super::effects::{
     ApplyError, CLOSE, DELETE, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, OPEN, PATCH, PUT, REMOVE, RENAME,
     ReplayError, SET, has_flag,
 };
-use super::flush::{ELEMENT, element_key, record_key, split_key};
+use super::flush::{ELEMENT, TRANSACTIONS_KEY, element_key, record_key, split_key};
 use super::summary::SUMMARY_PREFIX;
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, Patch, TableError, TableOp};
@@ -106,6 +106,16 @@ impl Keyspace {
         load: impl FnOnce(&mut Self) -> Result<(), TableError>,
     ) -> Result<(), TableError> {
         load(self).inspect_err(|_| self.skipping.ranges.add(KeyRange::of(key)))
+    }
+
+    /// Skips the end of a transaction if the record of prepared ones was skipped. Its keys are unknown, so
+    /// a commit skips them all.
+    pub(super) fn skip_unknown_transaction(&mut self, is_committed: bool) -> bool {
+        let may_skip = self.skipping.is_on && self.skipping.ranges.contains(TRANSACTIONS_KEY);
+        if may_skip && is_committed {
+            self.skipping.ranges.add(KeyRange::all());
+        }
+        may_skip
     }
 
     /// Replays or skips one operation.

@@ -4,7 +4,9 @@ use crate::config::{Config, Durability};
 use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use crate::testing::distributed_txn::key_in;
 use quorate_base::rare::RarePath;
+use quorate_data::keyspace::flush::TRANSACTIONS_KEY;
 use quorate_data::table::{KeyRange, Pair, TableError};
 
 const NODES: [usize; 3] = [0, 1, 2];
@@ -174,6 +176,31 @@ fn replicas_keep_their_tables_while_older_peers_cannot_send_ranges() {
     }
     assert!(cluster.nodes.iter().all(is_degraded));
     assert_eq!(reached(&cluster, RarePath::TableGivenUp), 0);
+}
+
+#[test]
+fn a_replica_that_cannot_read_what_it_has_prepared_is_not_given_up() {
+    let config = Node::config(1, 2, Durability::Sync);
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    let keys = [0, 1].map(|shard| key_in(&cluster, "k", shard));
+    let at = NODES.into_iter().find(|at| (0..2).all(|it| cluster.leader(it) != Some(*at))).unwrap();
+    let client = cluster.nodes[at].client();
+    cluster.nodes[at].feed(client, format!("MSET {} 1 {} 1\r\n", keys[0], keys[1]).as_bytes());
+    while !cluster.nodes[at].workers[0].shards.db.shard(0).has_locks() {
+        if !cluster.deliver_one() {
+            cluster.advance(1);
+        }
+    }
+    cluster.nodes[at].turn(0, vec![Event::FlushWanted { shard: 0 }]);
+    cluster.nodes[at].settle();
+    cluster.crash(at);
+    cluster.advance(3_000);
+    cluster.nodes[at].tables[0].damage_range(KeyRange::of(TRANSACTIONS_KEY));
+    cluster.restart(at);
+    assert_repaired(&mut cluster);
+    assert!(reached(&cluster, RarePath::ReplaySkipped) > 0);
+    assert_eq!(ask(&mut cluster, &format!("GET {}", keys[0])), "$1|1|");
 }
 
 #[test]

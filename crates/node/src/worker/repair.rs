@@ -195,15 +195,19 @@ impl Worker {
                 self.restart_eventual(shard);
             }
             (_, SpaceKind::Strong) if slot.log.is_leader() && slot.damage.must_transfer(now) => {
-                // At random, because the best successor may be blocked too.
-                let mut peers = slot.log.members().voters;
-                peers.retain(|node| *node != self.links.node && self.links.is_up(*node));
-                if !peers.is_empty() {
-                    let to = peers[self.turn.prng.below(peers.len() as u64) as usize];
-                    transfer(self, shard, to);
-                }
+                self.hand_over_at_random(shard);
             }
             _ => {}
+        }
+    }
+
+    /// Transfers the leadership of a replica that cannot serve. The best successor may be damaged too.
+    pub(crate) fn hand_over_at_random(&mut self, shard: ShardId) {
+        let mut peers = self.shards[shard].log.members().voters;
+        peers.retain(|node| *node != self.links.node && self.links.is_up(*node));
+        if !peers.is_empty() {
+            let to = peers[self.turn.prng.below(peers.len() as u64) as usize];
+            transfer(self, shard, to);
         }
     }
 

@@ -814,3 +814,39 @@ fn a_far_follower_catches_up_at_once_after_a_snapshot() {
         &Options { kinds, faults_us: 8 * SECOND, ..Options::default() },
     ));
 }
+
+#[test]
+#[ignore = "long"]
+fn the_requests_of_aborted_batches_do_not_take_their_locks_in_turn() {
+    let options = Options { faults_us: 10 * SECOND, ..Options::default() };
+    let scans = Options { copies: true, load: Some("scans"), ..options.clone() };
+    assert_sound(&run_seed(774_683_857_313, &scans));
+    let queues = Options { grows: true, reshapes: true, load: Some("queues"), ..options };
+    assert_sound(&run_seed(774_794_857_314, &queues));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_migration_between_far_regions_outpaces_growing_streams() {
+    let (load, faults_us) = (Some("groups"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(774_830_857_316, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn replicas_without_their_records_of_transactions_are_repaired() {
+    let (load, faults_us) = (Some("sets"), 10 * SECOND);
+    let options = Options { copies: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(774_698_857_318, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn an_aborted_batch_keeps_no_lock_for_long_between_far_regions() {
+    let (load, faults_us) = (Some("lists"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(774_822_857_318, &options));
+}

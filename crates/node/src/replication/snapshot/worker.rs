@@ -339,11 +339,7 @@ impl Worker {
         }
         *ask_at = now + ASK_MS;
         if leads {
-            if let Some(to) = slot.log.successor() {
-                slot.log.transfer(to);
-                self.turn.mark(RarePath::TransferAfterCorruption);
-            }
-            return self.shards.mark_ready(shard);
+            return self.hand_over_at_random(shard);
         }
         self.ask_for_state(shard);
     }
