@@ -150,7 +150,7 @@ impl Worker {
     /// Runs the maintenance tasks that are due.
     pub(crate) fn tick_maintenance(&mut self) {
         if self.flush_view().is_impatient() {
-            self.maintainer().give_up_flushes();
+            self.maintainer().flush_more();
         }
         if self.turn.now.mono < self.maintenance.next && !self.maintenance.hurry {
             return;
@@ -481,7 +481,10 @@ impl Maintainer<'_> {
 
     /// Whether another flush may begin.
     fn may_flush(&self) -> bool {
-        self.maintenance.flushes < FLUSHES_MAX
+        // A node that stops does not wait for flushes of entries that may never commit.
+        let uncommitted = || self.shards.iter().filter(|slot| slot.flush.is_some()).count();
+        let ignored = if self.flush_view().is_impatient() { uncommitted() } else { 0 };
+        self.maintenance.flushes < FLUSHES_MAX + ignored
             && (!self.redis_sync.holds_flushes() || self.stopping)
     }
 
@@ -528,19 +531,7 @@ impl Maintainer<'_> {
         }
     }
 
-    /// Abandons flushes of uncommitted entries, so that other flushes can run.
-    fn give_up_flushes(&mut self) {
-        for shard in self.shards.ids() {
-            let commit = self.shards.commits[shard as usize];
-            let flush = self.shards.get(shard).and_then(|slot| slot.flush.as_ref());
-            if flush.is_some_and(|flush| flush.mark.applied > commit) {
-                self.abort_flush(shard);
-            }
-        }
-        self.flush_more();
-    }
-
-    /// Abandons a shard's flush if it has not been submitted yet.
+    /// Abandons a shard's flush if it has not been submitted yet. Its keyspace must be reopened.
     pub(crate) fn abort_flush(&mut self, shard: ShardId) {
         let slot = &mut self.shards[shard];
         let cut = slot.flush.take().is_some();

@@ -1,6 +1,7 @@
 //! Unreadable key ranges are read again or fetched from a peer, and the rest of the table stays.
 
 use crate::config::{Config, Durability};
+use crate::maintenance::STOP_PATIENCE;
 use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
@@ -201,6 +202,22 @@ fn a_replica_that_cannot_read_what_it_has_prepared_is_not_given_up() {
     assert_repaired(&mut cluster);
     assert!(reached(&cluster, RarePath::ReplaySkipped) > 0);
     assert_eq!(ask(&mut cluster, &format!("GET {}", keys[0])), "$1|1|");
+}
+
+#[test]
+fn a_leader_that_has_stopped_waiting_keeps_a_flush_whose_last_entry_commits_late() {
+    let mut cluster = stored(1 << 30);
+    cluster.advance(STOP_PATIENCE);
+    assert_eq!(ask(&mut cluster, "SET early 1"), "+OK|");
+    let leader = cluster.leader(0).unwrap();
+    let node = &mut cluster.nodes[leader];
+    let client = node.client();
+    node.feed(client, b"SET late 1\r\n");
+    node.turn(0, vec![Event::FlushWanted { shard: 0 }]);
+    assert!(node.workers[0].shards[0].flush.is_some());
+    node.workers[0].maintenance.stopping_since = Some(0);
+    node.turn(0, Vec::new());
+    assert_repaired(&mut cluster);
 }
 
 #[test]

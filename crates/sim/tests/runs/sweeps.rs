@@ -850,3 +850,12 @@ fn an_aborted_batch_keeps_no_lock_for_long_between_far_regions() {
         Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(774_822_857_318, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_stopping_leader_flushes_everything_if_its_last_entry_commits_late() {
+    let (load, faults_us) = (Some("cache"), 10 * SECOND);
+    let options =
+        Options { grows: true, eventual: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(774_781_857_319, &options));
+}
