@@ -232,7 +232,9 @@ fn a_salvaged_member_rejoins_its_cluster_and_repairs_its_other_replicas() {
     for text in ["<single>", "<triple>"] {
         let (table, _) = table_with(name, text).expect("a stopped node has flushed");
         let generation = table.ancestors().nth(2).expect("a table is in a generation");
-        fs::write(generation.join("current"), "").expect("a file of ours");
+        for name in ["current", "spare"] {
+            fs::write(generation.join(name), "").expect("a file of ours");
+        }
     }
     let (data, new) = (place.data(name), place.data("new"));
     let exit = run_to_end(nodes[at].address, &data, &[]);

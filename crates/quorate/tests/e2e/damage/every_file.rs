@@ -188,9 +188,12 @@ fn without_majority_of(place: &Place, directory: &str) -> Vec<Node> {
     let mut nodes = joined(place, &ARGS[..2]);
     wait_until_healthy(&nodes[0]);
     write(&nodes[0], 1);
-    // After a clean stop, the root would have all that the journal adds to the tables.
-    let stop = if directory == "journal" { Node::kill } else { Node::terminate };
-    nodes.iter_mut().rev().for_each(|node| drop(stop(node)));
+    // A clean stop flushes the tables, but may interrupt elections and leaves the votes in the root.
+    nodes.iter_mut().for_each(|node| drop(node.terminate()));
+    nodes.iter_mut().for_each(Node::start_again);
+    wait_until_healthy(&nodes[0]);
+    assert_has(&nodes[0], 1);
+    nodes.iter_mut().rev().for_each(|node| drop(node.kill()));
     for name in ["b", "c"] {
         fs::remove_dir_all(place.data(name).join(directory)).expect("a directory");
     }
