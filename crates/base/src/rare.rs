@@ -254,6 +254,8 @@ rare_paths! {
         "A new leader inherited an undelivered transaction decision.";
     FateAsked, "fate of a transaction asked for",
         "A participant queried the coordinator about a long-prepared transaction.";
+    TransactionTimedOut, "undecided transaction aborted",
+        "A participant's query aborted a transaction that could still have committed.";
     TransactionVoid, "transaction given up by a question",
         "A query aborted an undecided transaction.";
 

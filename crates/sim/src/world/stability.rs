@@ -19,7 +19,7 @@ impl World {
         let symptoms = [
             ("links timed out", reached.count(RarePath::LinkSilent)),
             ("leaders were deposed", self.deposed_leaders().saturating_sub(deposed_at_first)),
-            ("prepared transactions timed out", reached.count(RarePath::TransactionVoid)),
+            ("prepared transactions timed out", reached.count(RarePath::TransactionTimedOut)),
         ];
         if let Some((what, count)) = symptoms.into_iter().find(|(_, count)| *count > 0) {
             self.violate(format!("stability: {count} {what} although there was no fault"));

@@ -859,3 +859,13 @@ fn a_stopping_leader_flushes_everything_if_its_last_entry_commits_late() {
         Options { grows: true, eventual: true, far: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(774_781_857_319, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_query_about_a_former_leader_s_batch_is_no_timeout() {
+    let (load, faults_us) = (Some("mixed"), 10 * SECOND);
+    assert_sound(&run_seed(
+        853_206_157_687,
+        &Options { far: true, load, faults_us, ..Options::default() },
+    ));
+}

@@ -210,6 +210,7 @@ impl Participant<'_> {
         }
         if keyspace.fate(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
             keyspace.void_request(id);
+            self.turn.mark(RarePath::TransactionTimedOut);
             self.turn.mark(RarePath::TransactionVoid);
         } else if keyspace.fate(id) == RequestState::NoSession && !is_own {
             // It is a batch of an earlier leader.
