@@ -142,8 +142,10 @@ impl World {
     /// Whether every shard can spare a replica.
     pub(super) fn is_replicated(&self) -> bool {
         let Some(map) = self.newest_map() else { return false };
+        // The map lists a destroyed node until the operator has it forgotten.
+        let exists = |node: &NodeId| !self.machines[*node as usize - 1].removed;
         let has_spare = |shard: ShardId| match map.copies.get(&shard) {
-            Some(copies) => copies.nodes(EventualState::Serving).count() > 1,
+            Some(copies) => copies.nodes(EventualState::Serving).filter(exists).count() > 1,
             None => {
                 let processes = self.machines.iter().filter_map(|it| it.process.as_ref());
                 let views = processes.flat_map(|it| &it.slots).flat_map(|it| it.worker.replicas());

@@ -166,3 +166,10 @@ fn a_node_that_restarts_in_a_minority_serves_after_its_wait_for_the_users() {
     let options = Options { grows: true, ..options };
     run_sound(709378889325, &options);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_replica_whose_only_peer_was_destroyed_is_not_damaged() {
+    let kinds = vec![Kind::Rot, Kind::Crash, Kind::Partition];
+    run_sound(831_009, &Options { load: None, kinds, faults_us: 5 * SECOND, ..options() });
+}
