@@ -81,7 +81,7 @@ impl Damage {
         self.repair.is_some() || self.is_corrupt
     }
 
-    /// Whether reading the table again has been in vain for so long that it will hardly help.
+    /// Whether rereads of the table have failed for so long that the damage counts as permanent.
     pub(crate) fn is_lasting(&self, now: Millis) -> bool {
         self.repair.is_some() && self.lasting_at <= now
     }
