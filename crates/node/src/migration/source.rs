@@ -93,6 +93,7 @@ pub(crate) struct OutgoingMigration {
     /// The place from which keys are still to be sent.
     from: Option<u64>,
     pace: Pace,
+    draft: Option<Draft>,
     /// The fewest pending changes after any round since all keys were sent and the target was
     /// ready. `rounds` counts the rounds that did not lower it.
     least: usize,
@@ -106,6 +107,26 @@ pub(crate) struct OutgoingMigration {
     /// The index of the seal, which was proposed at `sealed_at`.
     sealed: Option<Index>,
     sealed_at: Millis,
+}
+
+/// A piece that is being gathered. A step scans or reads a bounded amount, so a piece of `factor`
+/// times the size takes up to that many steps, each in a turn of its own.
+struct Draft {
+    factor: usize,
+    steps: usize,
+    items: Vec<u8>,
+}
+
+impl Draft {
+    fn new(factor: usize) -> Self {
+        Self { factor, steps: 0, items: Vec::new() }
+    }
+}
+
+impl std::fmt::Debug for Draft {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes after {} of {} steps", self.items.len(), self.steps, self.factor)
+    }
 }
 
 /// A request that waits for sealed keys.

@@ -1,6 +1,6 @@
 //! The worker's side of `source.rs` and `cancel.rs`.
 
-use super::{AGAIN, Blocker, LockDrain, OPENED, Pace, ParkedRequest, READY, TAKEN};
+use super::{AGAIN, Blocker, Draft, LockDrain, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
 use crate::cluster::undo::{CancelStage, UndoChange};
 use crate::cluster::{Change, EVENTUAL_PIECES_LEVEL, PIECES_LEVEL, SpaceKind};
@@ -125,6 +125,7 @@ impl Worker {
                 begun: false,
                 from: None,
                 pace: Pace::new(),
+                draft: None,
                 least: usize::MAX,
                 rounds: 0,
                 waits: false,
@@ -204,24 +205,39 @@ impl Worker {
         let part = &outgoing.migration.part;
         // Big values can outgrow the migration after it has passed their places.
         let position = outgoing.from.or(has_big_values.then_some(part.places().end));
-        let factor = outgoing.pace.next(self.turn.now.mono, position, &part.places());
+        let mut draft = outgoing.draft.take().unwrap_or_else(|| {
+            Draft::new(outgoing.pace.next(self.turn.now.mono, position, &part.places()))
+        });
         let limits =
-            Limits { bytes: factor * self.config.piece_bytes, loads: self.config.load_pairs };
-        let mut items = Vec::new();
-        let is_last =
-            self.shards.db.migrate_piece(shard, part, &mut outgoing.from, limits, &mut items)?;
+            Limits { bytes: draft.factor * self.config.piece_bytes, loads: self.config.load_pairs };
+        let (from, items) = (&mut outgoing.from, &mut draft.items);
+        let before = (*from, items.len());
+        let is_last = self.shards.db.migrate_piece(shard, part, from, limits, items)?;
+        let has_advanced = before != (*from, items.len());
+        draft.steps += usize::from(has_advanced);
         if self.topology.cluster_map().is_some_and(|map| map.discards(shard)) {
             // Written by replicas that had not heard of the drop.
             items.clear();
         }
-        if self.shards.db.shard(shard).has_wanted() {
+        let keyspace = self.shards.db.shard(shard);
+        let is_reading = keyspace.has_wanted();
+        let is_unfinished = keyspace.interest().tracker().is_some_and(|it| it.is_unfinished());
+        let has_room = (from.is_some() || is_unfinished)
+            && draft.steps < draft.factor
+            && items.len() < limits.bytes;
+        if is_reading {
             self.maintenance.loading.expect(shard);
         }
-        if items.is_empty() && !is_last && self.shards.db.shard(shard).has_wanted() {
-            // Resume once the next keys are loaded.
+        if !is_last && (is_reading && items.is_empty() || has_room && (has_advanced || is_reading))
+        {
+            outgoing.draft = Some(draft);
             self.shards.replica(shard).moves.outgoing = Some(outgoing);
+            if !is_reading {
+                self.migrator().hurry(shard);
+            }
             return Ok(None);
         }
+        let items = draft.items;
         let Some(tracker) = self.shards.db.shard(shard).interest().tracker() else {
             return Ok(None);
         };
