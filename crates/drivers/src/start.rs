@@ -70,6 +70,9 @@ pub enum Defect {
     /// Its table has entries that the journal never had.
     #[error("its table is newer than the journal, so they do not belong together")]
     TableAhead,
+    /// Peers have seen a later state of the whole directory.
+    #[error("the data directory was rolled back")]
+    RolledBack,
     /// Its log is malformed or does not match its table.
     #[error("{0}, so the journal and the table do not belong together")]
     Log(RestoreError),
@@ -81,6 +84,7 @@ pub struct Start<'a> {
     prng: Prng,
     /// In a salvage: the shards with damaged tables.
     damaged: Option<BTreeSet<ShardId>>,
+    is_rolled_back: bool,
 }
 
 /// How a node will start.
@@ -147,7 +151,12 @@ pub fn only_replica(
 impl<'a> Start<'a> {
     /// Prepares a node's startup; `seed` is random.
     pub fn new(config: &'a Config, seed: u64) -> Self {
-        Self { config, prng: Prng::new(seed), damaged: None }
+        Self { config, prng: Prng::new(seed), damaged: None, is_rolled_back: false }
+    }
+
+    /// Sets whether the directory is known to be older than what the node has acknowledged.
+    pub fn rolled_back(self, is_rolled_back: bool) -> Self {
+        Self { is_rolled_back, ..self }
     }
 
     /// Like [`Start::new`], but the plan fills a new journal, for a copy of the node. `damaged` are the
@@ -225,6 +234,7 @@ impl<'a> Start<'a> {
             self.config.cluster.is_none() && journal.is_behind_table(shard, mark.applied);
         let (mut records, shortfall) = journal.take(shard, mark.applied);
         let is_rewritten = journal.damage().is_some();
+        let may_be_stale = is_rewritten || self.is_rolled_back;
         let checked = match (self.open_log(shard, mark, &records, false), shortfall) {
             _ if !is_readable => Err(Defect::Table),
             _ if is_ahead => Err(Defect::TableAhead),
@@ -233,10 +243,12 @@ impl<'a> Start<'a> {
             (_, Some(shortfall)) => Err(Defect::Shortfall(shortfall)),
             (log, None) => log.map_err(Defect::Log),
         };
+        let checked =
+            if self.is_rolled_back { checked.and(Err(Defect::RolledBack)) } else { checked };
         let is_lost = checked.is_err();
         if self.damaged.as_ref().is_some_and(|damaged| is_lost || damaged.contains(&shard))
             && (checked.as_ref().is_ok_and(|log| self.is_only_voter(&**log))
-                || self.lost_state(shard, &records, is_rewritten).is_none())
+                || self.lost_state(shard, &records, may_be_stale).is_none())
         {
             plan.sole.push(SoleReplica { shard, entries: records.entries, defect: checked.err() });
             return Ok(());
@@ -250,14 +262,14 @@ impl<'a> Start<'a> {
                     mark = Checkpoint::default();
                 }
                 let released = match shortfall {
-                    _ if is_rewritten || LocalLog::has_written(&records.state) => None,
+                    _ if may_be_stale || LocalLog::has_written(&records.state) => None,
                     Some(Shortfall::Table(index)) => Some(index),
                     _ => matches!(defect, Defect::Table).then_some(0),
                 };
                 let with_votes = released
                     .and_then(|it| state_without_table(&records.state, &records.entries, it));
                 let state = self
-                    .lost_state(shard, &records, is_rewritten)
+                    .lost_state(shard, &records, may_be_stale)
                     .map(|it| with_votes.unwrap_or(it));
                 let log = state.and_then(|state| {
                     records.state = state;

@@ -32,6 +32,17 @@
 //! *Company* keeps out a clone of a running node while only this end is partitioned from the
 //! original. If the two sides of a partition each meet a different clone first, this module cannot
 //! detect it.
+//!
+//! # Rolled-back directories
+//!
+//! A rejected process may be the node itself, on a volume that was rolled back. It concludes so if
+//!
+//! - half of the nodes have met a later process, so that it cannot belong to a majority that was restored together;
+//! - none of them is linked with another process of this node; and
+//! - the node's address leads to it, which the caller checks.
+//!
+//! It then restarts with all replicas lost (`quorate_log`). That makes up for whatever it has forgotten, so it takes the
+//! start that each peer names at their next meeting for one of its own.
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +50,7 @@ mod tests;
 use crate::protocol::peer::{Address, next, put};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Process starts that a data directory records.
 /// At the bound: a node that has missed more restarts than this rejects the directory.
@@ -66,6 +77,10 @@ pub struct Starts {
     linked: BTreeMap<NodeId, Process>,
     /// For each linked peer, the processes that it is linked with.
     company: BTreeMap<NodeId, BTreeMap<NodeId, Process>>,
+    /// The peers that reject this process only because they have met a later one.
+    witnesses: BTreeSet<NodeId>,
+    /// The peers not met since the directory made up for a rollback, and the start that each has named.
+    unmet: BTreeMap<NodeId, Option<u64>>,
 }
 
 /// The reason for rejecting a link.
@@ -107,17 +122,16 @@ impl std::fmt::Display for TurnedAway {
             Self::Us(node) => write!(
                 f,
                 "this process is turned away: node {node} has since met another process of this \
-                 node. Its data directory is a copy, or was restored alone from a backup, and \
-                 lacks writes and votes that the node acknowledged. Stop this process. To test a \
-                 backup, run `quorate drill` on the copied directories first; to replace a lost \
-                 node, start with an empty directory"
+                 node. Its data directory is a copy, or was rolled back, and lacks writes and \
+                 votes that the node acknowledged. At the node's own address it catches up once \
+                 half of the nodes say so. Otherwise stop this process; to test a backup, run \
+                 `quorate drill` on the copied directories first"
             ),
             Self::Them(node) => write!(
                 f,
                 "node {node} is turned away: this node has since met another process with that \
-                 id. Its data directory is a copy, or was restored alone from a backup, and \
-                 lacks writes and votes that the node acknowledged. Stop that process; if it is \
-                 the right one, give it an empty directory"
+                 id. Its data directory is a copy, or was rolled back, and lacks writes and votes \
+                 that the node acknowledged. Unless it catches up by itself, see its log"
             ),
             Self::Apart(node) => write!(
                 f,
@@ -151,6 +165,22 @@ impl Starts {
         Self { own: earlier, met, ..Self::default() }
     }
 
+    /// Declares that the directory has made up for a rollback, and has not met `peers` since. The loss of
+    /// its replicas must be durable.
+    pub fn with_unmet(self, peers: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { unmet: peers.into_iter().map(|peer| (peer, None)).collect(), ..self }
+    }
+
+    /// Returns the peers of [`Starts::with_unmet`] that are still to be met.
+    pub fn unmet(&self) -> impl Iterator<Item = NodeId> {
+        self.unmet.keys().copied()
+    }
+
+    /// Whether the peers' verdicts say that this directory was rolled back. The cluster has `nodes`.
+    pub fn seems_rolled_back(&self, nodes: usize) -> bool {
+        !self.witnesses.is_empty() && 2 * self.witnesses.len() >= nodes
+    }
+
     /// Returns this directory's recorded starts, the current one last.
     pub fn own(&self) -> &[u64] {
         &self.own
@@ -164,12 +194,17 @@ impl Starts {
     /// Records a peer's process, and returns whether it has changed. The record must be durable
     /// before the link is used.
     pub fn meet(&mut self, node: NodeId, process: Process) -> bool {
-        self.met.insert(node, process) != Some(process)
+        let unmet = self.unmet.remove(&node);
+        if let Some(start) = unmet.flatten().filter(|start| !self.own.contains(start)) {
+            self.own.insert(self.own.len() - 1, start);
+        }
+        self.met.insert(node, process) != Some(process) || unmet.is_some()
     }
 
     /// Records a new link. `process` is `None` for a peer that does not introduce itself.
     pub fn on_up(&mut self, node: NodeId, process: Option<Process>) {
         self.on_down(node);
+        self.witnesses.remove(&node);
         self.linked.extend(process.map(|process| (node, process)));
     }
 
@@ -259,10 +294,14 @@ impl Greeting {
     }
 
     /// Handles the peer's next message batch. If the link is rejected, both ends fail.
-    pub fn take(&mut self, starts: &Starts, message_batch: &[u8]) -> Result<Greeted, TurnedAway> {
+    pub fn take(
+        &mut self,
+        starts: &mut Starts,
+        message_batch: &[u8],
+    ) -> Result<Greeted, TurnedAway> {
         match (read(message_batch), self.theirs) {
             (Some((INTRODUCTION, reader)), None) => Ok(Greeted::Answer(self.judge(starts, reader))),
-            (Some((ANSWER, reader)), Some(theirs)) => self.agree(theirs, reader),
+            (Some((ANSWER, reader)), Some(theirs)) => self.agree(starts, theirs, reader),
             // A node whose newer process is still linked cannot have been rolled back.
             _ => match starts.linked.get(&self.node) {
                 Some(_) => Err(TurnedAway::ThemTwice { node: self.node, at: self.me }),
@@ -271,12 +310,13 @@ impl Greeting {
         }
     }
 
-    fn judge(&mut self, starts: &Starts, mut reader: Reader<'_>) -> Vec<u8> {
+    fn judge(&mut self, starts: &mut Starts, mut reader: Reader<'_>) -> Vec<u8> {
         let start = reader.u64().unwrap_or_default();
         let met = reader.u8().filter(|count| *count == 1).and_then(|_| reader.u64());
         let theirs = Process { directory: self.directory, start };
         self.theirs = Some(theirs);
-        let is_ours = met.is_none_or(|met| starts.own.contains(&met));
+        let is_forgiven = starts.unmet.get_mut(&self.node).map(|start| *start = met).is_some();
+        let is_ours = is_forgiven || met.is_none_or(|met| starts.own.contains(&met));
         let at = starts.answers(self.node, theirs).map(|at| if at == 0 { self.me } else { at });
         let node = self.node;
         self.found = match at {
@@ -289,9 +329,20 @@ impl Greeting {
         self::message_batch(&body)
     }
 
-    fn agree(&self, theirs: Process, mut reader: Reader<'_>) -> Result<Greeted, TurnedAway> {
+    fn agree(
+        &self,
+        starts: &mut Starts,
+        theirs: Process,
+        mut reader: Reader<'_>,
+    ) -> Result<Greeted, TurnedAway> {
         let is_theirs = reader.u8() == Some(1);
         let at = reader.varint().filter(|at| *at != 0);
+        let is_alone = at.is_none() && starts.answers(self.node, theirs).is_none();
+        if matches!(self.found, Some(TurnedAway::Us(_))) && is_theirs && is_alone {
+            starts.witnesses.insert(self.node);
+        } else {
+            starts.witnesses.remove(&self.node);
+        }
         match (self.found, at) {
             (Some(TurnedAway::Us(node)), _) if !is_theirs => Err(TurnedAway::Apart(node)),
             (Some(TurnedAway::Us(node)), _) => Err(TurnedAway::Us(node)),

@@ -25,7 +25,7 @@ use quorate_node::peer_session::Incarnation;
 use quorate_node::process_identity::{Process, Starts};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::cell::{Ref, RefCell};
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -35,6 +35,8 @@ pub(crate) struct Known {
     dir: PathBuf,
     nodes: RefCell<BTreeMap<NodeId, Incarnation>>,
     starts: RefCell<Starts>,
+    /// The directory was rolled back, and this start could not make up for it.
+    is_stuck: bool,
 }
 
 /// The contents of `starts.json`.
@@ -43,6 +45,12 @@ struct StartsFile {
     /// This directory's starts, oldest first.
     own: Vec<u64>,
     met: Vec<Met>,
+    /// The directory was rolled back, and its replicas are not yet recorded as lost.
+    #[serde(default)]
+    rolled_back: bool,
+    /// The peers that it has not met since.
+    #[serde(default)]
+    unmet: Vec<NodeId>,
 }
 
 /// A peer in `starts.json`.
@@ -83,8 +91,9 @@ impl Known {
         let met = |met: Met| (met.node, Process { directory: met.directory, start: met.start });
         let met = file.met.into_iter().map(met).collect();
         let start = random().map_err(ServeError::Thread)?;
-        let mut starts = Starts::begin(start, file.own, met);
-        if let Err(source) = write_starts(dir, &starts) {
+        let unmet = if file.rolled_back { Vec::new() } else { file.unmet };
+        let mut starts = Starts::begin(start, file.own, met).with_unmet(unmet.clone());
+        if let Err(source) = StartsFile::of(&starts).write(dir) {
             if !is_full(&source) {
                 let path = dir.to_owned();
                 return Err(ServeError::DataDir { doing: "write to", path, source });
@@ -93,21 +102,32 @@ impl Known {
             let mut own = starts.own().to_vec();
             own.pop();
             let last = own.pop().expect("a directory has a first start");
-            starts = Starts::begin(last, own, starts.met().clone());
+            starts = Starts::begin(last, own, starts.met().clone()).with_unmet(unmet);
         }
         let (nodes, starts) = (RefCell::new(nodes.collect()), RefCell::new(starts));
-        Ok(Self { dir: dir.to_owned(), nodes, starts })
+        Ok(Self { dir: dir.to_owned(), nodes, starts, is_stuck: file.rolled_back })
     }
 
-    pub(crate) fn starts(&self) -> Ref<'_, Starts> {
-        self.starts.borrow()
+    pub(crate) fn starts(&self) -> RefMut<'_, Starts> {
+        self.starts.borrow_mut()
+    }
+
+    /// Whether the peers say that the directory was rolled back, and a restart may make up for it.
+    pub(crate) fn should_catch_up(&self, nodes: usize) -> bool {
+        !self.is_stuck && self.starts.borrow().seems_rolled_back(nodes)
+    }
+
+    /// Durably records a rollback for the next start, which must follow at once.
+    pub(crate) fn begin_rollback(&self, peers: Vec<NodeId>) -> std::io::Result<()> {
+        let file = StartsFile::of(&self.starts.borrow());
+        StartsFile { rolled_back: true, unmet: peers, ..file }.write(&self.dir)
     }
 
     /// Durably records a peer's process before its link comes up.
     pub(crate) fn meet(&self, node: NodeId, process: Process) -> std::io::Result<()> {
         let mut starts = self.starts.borrow().clone();
         if starts.meet(node, process) {
-            match write_starts(&self.dir, &starts) {
+            match StartsFile::of(&starts).write(&self.dir) {
                 // A full disk is tolerable: the stored start is an earlier one of the same
                 // directory.
                 Err(error) if !is_full(&error) => return Err(error),
@@ -161,6 +181,18 @@ impl Known {
     }
 }
 
+/// Whether the directory's replicas must start as lost ([`Known::begin_rollback`]).
+pub(crate) fn is_rolled_back(dir: &Path) -> Result<bool, ServeError> {
+    Ok(read::<StartsFile>(dir, STARTS)?.rolled_back)
+}
+
+/// Records that the loss of a rolled-back directory's replicas is durable.
+pub(crate) fn end_rollback(dir: &Path) -> Result<(), ServeError> {
+    let file = StartsFile { rolled_back: false, ..read(dir, STARTS)? };
+    let failed = |source| ServeError::DataDir { doing: "write to", path: dir.to_owned(), source };
+    file.write(dir).map_err(failed)
+}
+
 /// Reads a JSON file, or returns the default if it is missing.
 fn read<T: Default + DeserializeOwned>(dir: &Path, name: &str) -> Result<T, ServeError> {
     let Some(bytes) = identity_files::read(dir, name)? else { return Ok(T::default()) };
@@ -172,19 +204,21 @@ fn is_full(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-fn write_starts(dir: &Path, starts: &Starts) -> std::io::Result<()> {
-    let met = |(&node, process): (&NodeId, &Process)| Met {
-        node,
-        directory: process.directory,
-        start: process.start,
-    };
-    let met = starts.met().iter().map(met).collect();
-    let file = StartsFile { own: starts.own().to_vec(), met };
-    identity_files::write(
-        dir,
-        STARTS,
-        &serde_json::to_vec(&file).expect("plain values become JSON"),
-    )
+impl StartsFile {
+    fn of(starts: &Starts) -> Self {
+        let met = |(&node, process): (&NodeId, &Process)| Met {
+            node,
+            directory: process.directory,
+            start: process.start,
+        };
+        let (met, unmet) = (starts.met().iter().map(met).collect(), starts.unmet().collect());
+        Self { own: starts.own().to_vec(), met, rolled_back: false, unmet }
+    }
+
+    fn write(&self, dir: &Path) -> std::io::Result<()> {
+        let text = serde_json::to_vec(self).expect("plain values become JSON");
+        identity_files::write(dir, STARTS, &text)
+    }
 }
 
 #[cfg(test)]

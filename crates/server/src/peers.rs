@@ -12,6 +12,7 @@
 //! its link: the peer is persistently slow, and the logs recover from broken links.
 
 mod line;
+mod rollback;
 mod session;
 
 pub(crate) use line::flush_here;
@@ -217,7 +218,10 @@ impl Links {
             dialled: RefCell::default(),
             strangers: Cell::new(0),
             complaints: RefCell::default(),
+            echo: rollback::Echo::default(),
+            rejected: Notify::new(),
         });
+        tokio::task::spawn_local(rollback::watch(Rc::clone(&shared)));
         tokio::task::spawn_local(Rc::clone(&shared).follow_roster());
         shared.accept(self.listener).await;
     }
@@ -241,6 +245,9 @@ struct Shared {
     strangers: Cell<usize>,
     /// The last error per address, to avoid repeated log lines.
     complaints: RefCell<HashMap<String, Complaint>>,
+    echo: rollback::Echo,
+    /// A peer has rejected this process.
+    rejected: Notify,
 }
 
 struct Complaint {
@@ -359,6 +366,7 @@ impl Shared {
     async fn serve(self: Rc<Self>, stream: TcpStream, name: String) {
         let stranger = Stranger::new(&self.strangers);
         let accepting = async {
+            let stream = self.echo.intercept(stream).await?;
             let stream = match &self.own.calls {
                 Some(member) => crate::membership::probe::intercept(stream, member).await?,
                 None => stream,
@@ -406,6 +414,7 @@ impl Shared {
             && let Some(by) = why.rejecting_node()
         {
             self.inboxes.send_all(|| Input::TurnedAway(by));
+            self.rejected.notify_one();
         }
         if is_due && !std::mem::replace(&mut known.is_said, true) {
             tracing::warn!("no link with {name}: {}", known.text);

@@ -1,8 +1,8 @@
 //! Opens and recovers the journal and the store at startup. Both are checked before either changes.
 
-use crate::damage;
 use crate::datadir::DataDir;
 use crate::error::ServeError;
+use crate::{damage, known};
 use quorate_base::ShardId;
 use quorate_client::os::random;
 use quorate_drivers::start::{Defect, Opened, Start, StartError};
@@ -36,7 +36,27 @@ impl Found {
         config: &quorate_node::Config,
         cache_bytes: u64,
     ) -> Result<Self, ServeError> {
-        let mut start = Start::new(config, random().map_err(ServeError::Thread)?);
+        if known::is_rolled_back(&dir.path)? {
+            match Self::recover(dir, config, cache_bytes, true) {
+                Ok(found) => return known::end_rollback(&dir.path).map(|()| found),
+                Err(ServeError::Damaged { why, .. }) => tracing::error!(
+                    "this node cannot catch up by itself: {why}. Start it with its newest \
+                     directory, or with an empty one"
+                ),
+                Err(error) => return Err(error),
+            }
+        }
+        Self::recover(dir, config, cache_bytes, false)
+    }
+
+    fn recover(
+        dir: &DataDir,
+        config: &quorate_node::Config,
+        cache_bytes: u64,
+        is_rolled_back: bool,
+    ) -> Result<Self, ServeError> {
+        let seed = random().map_err(ServeError::Thread)?;
+        let mut start = Start::new(config, seed).rolled_back(is_rolled_back);
         damage::finish(dir)?;
         let mut contents = read_journal(dir, start.has_peers())?;
         let options =
@@ -67,7 +87,7 @@ impl Found {
         }
         if is_intact {
             plan.write(&mut journal)?;
-            for (shard, defect) in &plan.lost {
+            for (shard, defect) in plan.lost.iter().filter(|it| it.1 != Defect::RolledBack) {
                 tracing::error!(
                     "shard {shard} is damaged: {defect}. This node lost its replica and will \
                      rebuild it from the other nodes. Check the disk"

@@ -131,6 +131,13 @@ pub(crate) struct DiskFault {
     pub(crate) busy_until: Micros,
 }
 
+/// The state of a node whose disks were rolled back, until it starts with its replicas lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rollback {
+    Unnoticed,
+    Noticed,
+}
+
 /// A simulated machine.
 pub(crate) struct Machine {
     pub(crate) index: usize,
@@ -148,6 +155,7 @@ pub(crate) struct Machine {
     pub(crate) free_space: FreeSpace,
     /// Durable state was corrupted and is not yet known to be repaired.
     pub(crate) damaged: bool,
+    pub(crate) rollback: Option<Rollback>,
     /// The repaired tables whose damage the node may yet report, from a read that began earlier.
     pub(crate) late_reports: usize,
     /// Since when the node can serve the eventual space locally (`world/promptness.rs`).
@@ -191,6 +199,7 @@ impl Machine {
             disk_fault: DiskFault::default(),
             free_space: FreeSpace::default(),
             damaged: false,
+            rollback: None,
             late_reports: 0,
             able_since: None,
             held_until: 0,
@@ -224,6 +233,7 @@ impl Machine {
             disk_fault: DiskFault::default(),
             free_space: FreeSpace::default(),
             damaged: false,
+            rollback: None,
             late_reports: 0,
             able_since: None,
             held_until: 0,
@@ -239,6 +249,13 @@ impl Machine {
             disk: self.disk.clone(),
             tables: self.tables.clone(),
         }
+    }
+
+    /// Gives a stopped machine the disks of an earlier clone.
+    pub(crate) fn roll_back(&mut self, earlier: Self) {
+        assert!(self.process.is_none(), "only a stopped node can be rolled back");
+        (self.disk, self.tables, self.starts) = (earlier.disk, earlier.tables, earlier.starts);
+        (self.damaged, self.rollback) = (true, Some(Rollback::Unnoticed));
     }
 
     /// Whether this node has met the current process of `other`.
@@ -368,7 +385,8 @@ impl Machine {
         assert!(self.process.is_none(), "node {} is already running", self.id());
         self.clock.restart(now);
         let config = Arc::new(shape.config(self.id(), self.map.as_ref()));
-        let mut start = Start::new(&config, self.prng.next_u64());
+        let is_rolled_back = self.rollback.take_if(|it| *it == Rollback::Noticed).is_some();
+        let mut start = Start::new(&config, self.prng.next_u64()).rolled_back(is_rolled_back);
         let mut unreadable = BTreeSet::new();
         let mut contents = std::mem::take(&mut self.tables);
         contents.resize_with(config.map.shards() as usize, Content::default);

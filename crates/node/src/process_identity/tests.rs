@@ -15,8 +15,8 @@ impl Directory {
 
     /// Starts a process on it, after the one before has ended.
     fn start(&mut self, random: &mut Prng) -> &mut Self {
-        let Starts { own, met, .. } = std::mem::take(&mut self.starts);
-        self.starts = Starts::begin(random.next_u64(), own, met);
+        let Starts { own, met, unmet, .. } = std::mem::take(&mut self.starts);
+        self.starts = Starts::begin(random.next_u64(), own, met).with_unmet(unmet.into_keys());
         self
     }
 
@@ -38,9 +38,9 @@ fn link(a: &mut Directory, b: &mut Directory) -> Result<(), [TurnedAway; 2]> {
         Ok(Greeted::Answer(answer)) => answer,
         other => panic!("an introduction is answered: {other:?}"),
     };
-    let from_a = answer(at_a.take(&a.starts, &to_a));
-    let from_b = answer(at_b.take(&b.starts, &to_b));
-    match (at_a.take(&a.starts, &from_b), at_b.take(&b.starts, &from_a)) {
+    let from_a = answer(at_a.take(&mut a.starts, &to_a));
+    let from_b = answer(at_b.take(&mut b.starts, &to_b));
+    match (at_a.take(&mut a.starts, &from_b), at_b.take(&mut b.starts, &from_a)) {
         (Ok(Greeted::Welcome(of_b)), Ok(Greeted::Welcome(of_a))) => {
             assert_eq!((of_a, of_b), (a.process(), b.process()));
             a.starts.meet(b.node, of_b);
@@ -161,7 +161,7 @@ fn a_node_of_an_older_release_is_met_as_before() {
     let ping = crate::protocol::peer::ping(1);
     let greet = |a: &Directory| {
         let (mut greeting, _) = Greeting::begin(&a.starts, 1, 2, b.identity());
-        greeting.take(&a.starts, &ping)
+        greeting.take(&mut a.starts.clone(), &ping)
     };
     // A rolled-back node is rejected until its newer process is gone.
     assert_eq!(greet(&a), Err(TurnedAway::ThemTwice { node: 2, at: 1 }));
@@ -176,4 +176,36 @@ fn what_a_directory_remembers_is_bounded() {
     let starts = Starts::begin(7, earlier, BTreeMap::new());
     assert_eq!(starts.own.len(), STARTS_MAX);
     assert_eq!(starts.own.last_chunk(), Some(&[2 * STARTS_MAX as u64 - 1, 7]));
+}
+
+#[test]
+fn a_rolled_back_directory_is_welcome_once_it_has_made_up_for_it() {
+    let mut random = Prng::new(1);
+    let mut nodes = cluster(&mut random);
+    let mut old = nodes[2].clone();
+    start_all(&mut nodes, &mut random);
+    let [mut a, mut b, mut original] = nodes;
+    old.start(&mut random);
+    assert!(link(&mut a, &mut old).is_err() && link(&mut b, &mut old).is_err());
+    assert!(!old.starts.seems_rolled_back(3), "the original is running");
+
+    // The peers know different starts of the original.
+    a.starts.on_down(3);
+    b.starts.on_down(3);
+    assert_eq!(link(&mut a, original.start(&mut random)), Ok(()));
+    a.starts.on_down(3);
+    assert!(link(&mut a, &mut old).is_err());
+    assert!(!old.starts.seems_rolled_back(3), "it may have been restored together with node 2");
+    assert!(link(&mut b, &mut old).is_err());
+    assert!(old.starts.seems_rolled_back(3));
+
+    old.starts = old.starts.with_unmet([1, 2]);
+    assert_eq!(link(&mut a, old.start(&mut random)), Ok(()));
+    // Node 2 fails before it has recorded the meeting.
+    assert_eq!(link(&mut b.clone(), &mut old), Ok(()));
+    assert_eq!(link(&mut b, &mut old), Ok(()));
+    assert_eq!(old.starts.unmet().count(), 0);
+    a.starts.on_down(3);
+    let verdicts = [TurnedAway::Them(3), TurnedAway::Us(1)];
+    assert_eq!(link(&mut a, original.start(&mut random)), Err(verdicts));
 }

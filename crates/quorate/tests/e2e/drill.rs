@@ -71,19 +71,21 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     check_agreement(&live, "after");
     assert!(run(&live[0], &["status"]).status.success());
 
-    // A node restored alone has forgotten its later votes and writes.
+    // A copy at another address stays rejected, also while the original is down.
     assert!(live[2].terminate().status.success());
-    copy(&place, "backup-c", "c");
-    live[2].start_again();
+    let mut clone = place.start("backup-c", &["--workers", "1"]);
     eventually("it is told", || {
-        live[2].stderr().contains("this process is turned away").then_some(())
+        clone.stderr().contains("this process is turned away").then_some(())
     });
     eventually("its workers know", || {
-        let status = run(&live[2], &["status"]).stdout;
+        let status = run(&clone, &["status"]).stdout;
         let is_its_row = |line: &str| line.contains("  turned away");
         String::from_utf8_lossy(&status).lines().any(is_its_row).then_some(())
     });
     assert_eq!(live[0].client().line("GET k").text(), "after-2");
+    assert!(!clone.kill().stderr.contains("This node restarts"));
+    live[2].start_again();
+    wait_until_healthy(&live[0]);
 
     // Restoring all nodes together is allowed.
     live.iter_mut().for_each(|node| drop(node.kill()));
@@ -92,6 +94,38 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     }
     start_again(&mut live);
     assert_eq!(live[1].client().line("GET k").text(), "first");
+}
+
+#[test]
+fn a_node_whose_volume_is_rolled_back_catches_up_before_it_votes() {
+    let place = Place::new();
+    let mut live = backed_up(&place);
+    start_again(&mut live);
+    for (round, rolled_back) in [2, 0].into_iter().enumerate() {
+        // Only two nodes have the write, and one of them forgets it.
+        let (behind, witness) = (1, 2 - rolled_back);
+        live[behind].kill();
+        let set = format!("SET k {round}");
+        eventually("it is written", || {
+            (live[witness].client().line(&set).bytes() == b"OK").then_some(())
+        });
+        live[rolled_back].kill();
+        copy(&place, &format!("backup-{}", NAMES[rolled_back]), NAMES[rolled_back]);
+        live[rolled_back].start_again();
+        live[behind].start_again();
+        eventually("it notices", || {
+            live[rolled_back].stderr().contains("This node restarts").then_some(())
+        });
+        wait_until_healthy(&live[witness]);
+        live[witness].kill();
+        eventually("the other two serve it", || {
+            let reply = live[rolled_back].client().line("GET k").text();
+            assert!(reply != "first" && (round == 0 || reply != "0"), "an old value: {reply}");
+            (reply == round.to_string()).then_some(())
+        });
+        live[witness].start_again();
+        wait_until_healthy(&live[witness]);
+    }
 }
 
 #[test]

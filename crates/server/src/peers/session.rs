@@ -301,7 +301,7 @@ impl<'a> Session<'a> {
 
     fn on_greeting(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
         let (greeting, _) = self.greeting.as_mut().expect("a link greets before it is up");
-        let greeted = greeting.take(&self.shared.own.known.starts(), message_batch);
+        let greeted = greeting.take(&mut self.shared.own.known.starts(), message_batch);
         match greeted {
             Ok(Greeted::Answer(answer)) => {
                 let now = self.now();

@@ -2,11 +2,12 @@
 //! backup might. The cluster must be unaffected.
 //!
 //! The disks are cloned after a process has ended. The clone starts once the original has restarted
-//! and met all its peers; before that the two would be indistinguishable.
+//! and met all its peers; before that the two would be indistinguishable. Sometimes the cloned disks
+//! replace the original's instead, and the node must catch up by itself.
 
 use super::{What, World};
 use crate::chance::{between, part, ppm};
-use crate::machine::{End, Machine};
+use crate::machine::{End, Machine, Rollback};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::NoteKind;
 use quorate_base::Prng;
@@ -59,7 +60,8 @@ impl World {
     pub(crate) fn back_up(&mut self, node: usize) {
         let is_clone = self.is_clone(node);
         let Some(clones) = self.clones.as_mut().filter(|_| !is_clone) else { return };
-        if clones.backup.is_none() && ppm(&mut clones.prng, 700_000) {
+        let is_current = self.machines[node].rollback.is_none();
+        if clones.backup.is_none() && is_current && ppm(&mut clones.prng, 700_000) {
             clones.backup = Some(self.machines[node].clone_disks());
         }
     }
@@ -82,9 +84,13 @@ impl World {
             }
         } else if is_met && !self.healed {
             let backup = clones.backup.take().expect("`is_met` implies a backup");
+            let node = backup.index;
             clones.ends_at = now + between(&mut clones.prng, SECOND, 5 * SECOND);
+            if ppm(&mut clones.prng, 400_000) && self.may_damage(node) {
+                return self.roll_back(node, backup);
+            }
             *self.happened.entry("cloned nodes started").or_default() += 1;
-            let what = format!("a clone of node {} starts", backup.index + 1);
+            let what = format!("a clone of node {} starts", node + 1);
             self.trace.record(now, || NoteKind::Fault { node: None, what });
             // Ignore events scheduled for the previous clone.
             let life = self.machines[at].life + 1;
@@ -92,6 +98,31 @@ impl World {
             self.machines[at].life = life;
             self.plan_start(at, MILLISECOND);
         }
+    }
+
+    fn roll_back(&mut self, node: usize, backup: Machine) {
+        *self.happened.entry("rolled-back volume").or_default() += 1;
+        let what = format!("the volume of node {} is rolled back", node + 1);
+        self.trace.record(self.now, || NoteKind::Fault { node: Some(node), what });
+        self.note_views();
+        self.witness.on_lost(node);
+        self.stop(node, End::PowerLoss, EVERY);
+        self.machines[node].roll_back(backup);
+    }
+
+    /// Restarts a rejected process as the server does. A clone is not at the node's address.
+    pub(super) fn catch_up_if_rolled_back(&mut self, node: usize) {
+        if self.is_clone(node) || !self.machines[node].starts.seems_rolled_back(self.shape.nodes) {
+            return;
+        }
+        let peers = (0..self.shape.nodes).filter(|peer| *peer != node).map(|peer| self.id(peer));
+        let starts = self.machines[node].starts.clone().with_unmet(peers);
+        let machine = &mut self.machines[node];
+        if machine.rollback.replace(Rollback::Noticed).is_none() {
+            return self.violate(format!("node {} takes itself for rolled back", node + 1));
+        }
+        machine.starts = starts;
+        self.stop(node, End::Killed, 0);
     }
 
     /// Stops the clone permanently.

@@ -82,10 +82,6 @@ impl World {
     /// Whether a fault has a target and stays within the fault model.
     fn allows(&self, fault: &Fault) -> bool {
         let runs = |node: usize| self.machines[node].process.is_some();
-        let may_damage = |node: usize| {
-            let damaged = self.machines.iter().filter(|m| m.damaged && m.index != node).count();
-            damaged < self.shape.damaged_max() && (self.operator.is_none() || self.may_lose_disk())
-        };
         match fault {
             Fault::Kill { node, .. }
             | Fault::Pause { node, .. }
@@ -100,8 +96,8 @@ impl World {
             // Strong shards and lone replicas expire keys by one clock.
             Fault::ClockStep { .. } => self.is_space_replicated(),
             Fault::PowerLoss { nodes, .. } => nodes.iter().any(|node| runs(*node)),
-            Fault::RotJournal { node, .. } => runs(*node) && may_damage(*node),
-            Fault::RotStore { node, .. } => runs(*node) && may_damage(*node),
+            Fault::RotJournal { node, .. } => runs(*node) && self.may_damage(*node),
+            Fault::RotStore { node, .. } => runs(*node) && self.may_damage(*node),
             Fault::RotEverywhere { .. } | Fault::ReadErrors { .. } => {
                 self.machines.iter().all(|machine| !machine.damaged)
                     && self.shape.level == LEVEL
@@ -109,6 +105,12 @@ impl World {
             }
             _ => true,
         }
+    }
+
+    /// Whether the cluster survives damage to a node's disks.
+    pub(super) fn may_damage(&self, node: usize) -> bool {
+        let damaged = self.machines.iter().filter(|m| m.damaged && m.index != node).count();
+        damaged < self.shape.damaged_max() && (self.operator.is_none() || self.may_lose_disk())
     }
 
     fn inflict(&mut self, fault: Fault) {

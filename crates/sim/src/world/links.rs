@@ -277,7 +277,8 @@ impl World {
         if self.clones.is_some() {
             let start = self.net.nonce();
             let starts = &mut self.machines[node].starts;
-            *starts = Starts::begin(start, starts.own().to_vec(), starts.met().clone());
+            *starts = Starts::begin(start, starts.own().to_vec(), starts.met().clone())
+                .with_unmet(starts.unmet());
         }
     }
 
@@ -295,7 +296,7 @@ impl World {
         let Some(end) = self.net.end(node, peer) else { return };
         let session = end.session;
         let greeting = end.greeting.as_mut().expect("a link greets before it is up");
-        match greeting.take(&self.machines[node].starts, message_batch) {
+        match greeting.take(&mut self.machines[node].starts, message_batch) {
             Ok(Greeted::Answer(answer)) => self.send_message_batch(node, peer, session, &answer),
             Ok(Greeted::Welcome(process)) => {
                 let id = self.id(peer);
@@ -304,12 +305,14 @@ impl World {
             }
             Ok(Greeted::Older) => self.violate(format!("node {} sent no greeting", peer + 1)),
             Err(turned_away) => {
-                use TurnedAway::{ThemTwice, UsTwice};
-                let passes = matches!(turned_away, ThemTwice { .. } | UsTwice { .. });
-                if !passes && !self.is_clone(node) && !self.is_clone(peer) {
+                // The other end's verdict may be about a process that has ended meanwhile.
+                let is_at_fault = matches!(turned_away, TurnedAway::Us(_) | TurnedAway::Apart(_));
+                let is_copy = self.is_clone(node) || self.machines[node].rollback.is_some();
+                if is_at_fault && !is_copy && !self.is_clone(peer) {
                     self.violate(format!("node {}: {turned_away}", node + 1));
                 }
                 self.end_session(node, peer, true);
+                self.catch_up_if_rolled_back(node);
             }
         }
     }

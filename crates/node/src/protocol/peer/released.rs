@@ -149,7 +149,7 @@ fn batches() -> Vec<Vec<u8>> {
     let process = Process { directory: 3, start: 4 };
     let mut starts = Starts::begin(5, Vec::new(), [(2, process)].into());
     let (mut greeting, introduction) = Greeting::begin(&starts, 1, 2, 3);
-    let Ok(Greeted::Answer(answer)) = greeting.take(&starts, &introduction) else {
+    let Ok(Greeted::Answer(answer)) = greeting.take(&mut starts.clone(), &introduction) else {
         panic!("an introduction is answered");
     };
     [2, 6].into_iter().for_each(|node| starts.on_up(node, Some(process)));

@@ -1,0 +1,80 @@
+//! Restarts a node whose volume was rolled back, so that it catches up (`quorate_node::process_identity`).
+//!
+//! The peers cannot tell such a node from a clone that runs while the original is down. So the process
+//! sends a random token to the address that the cluster has for the node. A clone never receives it.
+
+use super::{CONNECT_PATIENCE, HANDSHAKE_PATIENCE, Shared};
+use crate::serve::Fatal;
+use quorate_client::dial::{self, Name};
+use std::cell::Cell;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+/// The pause after a token that did not arrive. A name may not resolve to a new pod yet.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// Recognises a connection from this process to itself.
+#[derive(Default)]
+pub(super) struct Echo {
+    awaited: Cell<Option<[u8; 8]>>,
+    arrived: Notify,
+}
+
+impl Echo {
+    /// Returns an accepted connection, unless it brings the awaited token.
+    pub(super) async fn intercept(&self, stream: TcpStream) -> Option<TcpStream> {
+        let (Some(token), mut first) = (self.awaited.get(), [0; 8]) else { return Some(stream) };
+        if stream.peek(&mut first).await.is_err() || first != token {
+            return Some(stream);
+        }
+        self.arrived.notify_waiters();
+        None
+    }
+
+    /// Succeeds if `address` leads to this process.
+    async fn check(&self, address: String, token: [u8; 8]) -> io::Result<()> {
+        let (mut name, arrived) = (Name::new(address), self.arrived.notified());
+        self.awaited.set(Some(token));
+        let mut stream = dial::connect(name.addresses().await?, CONNECT_PATIENCE).await?;
+        stream.write_all(&token).await?;
+        Ok(tokio::time::timeout(HANDSHAKE_PATIENCE, arrived).await?)
+    }
+}
+
+/// Runs until the process ends, or replaces it.
+pub(super) async fn watch(shared: Rc<Shared>) {
+    let (me, known) = (shared.own.node, &shared.own.known);
+    let is_due = || known.should_catch_up(shared.roster.borrow().len());
+    loop {
+        shared.rejected.notified().await;
+        let address = shared.roster.borrow().get(&me).and_then(|it| it.first().cloned());
+        let Some(address) = address.filter(|_| is_due()) else { continue };
+        let token = shared.prng.borrow_mut().next_u64().to_le_bytes();
+        if shared.echo.check(address, token).await.is_ok() && is_due() {
+            let peers = shared.roster.borrow().keys().copied().filter(|it| *it != me).collect();
+            let error = known.begin_rollback(peers).map_or_else(|error| error, |()| restart());
+            Fatal.stop(&format!(
+                "the data directory was rolled back, and a restart failed: {error}"
+            ));
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Replaces this process with a new one, which recovers as after a crash.
+fn restart() -> io::Error {
+    tracing::warn!(
+        "the data directory was rolled back. This node restarts, and its replicas do not vote until \
+         they have caught up"
+    );
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_default();
+    std::env::current_exe()
+        .map_or_else(|error| error, |program| Command::new(program).arg0(name).args(args).exec())
+}
