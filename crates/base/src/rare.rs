@@ -203,6 +203,8 @@ rare_paths! {
         "A replica replaced an unreadable key range with another's.";
     RangeMerged, "eventual keys repaired from a peer",
         "An eventual replica replaced unreadable keys with another's, merged with its own batches.";
+    ElementsRepaired, "eventual elements repaired from a peer",
+        "An eventual replica replaced a range of a collection that no replica could send whole.";
     RangeRewritten, "key range repaired from memory",
         "A replica rewrote an unreadable key range.";
     ReplayBlocked, "replay stopped by damage",

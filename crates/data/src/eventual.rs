@@ -95,6 +95,7 @@ mod demand;
 mod digest;
 mod dot;
 mod element_digest;
+mod element_repair;
 mod expiry;
 mod histories;
 mod history;
@@ -107,6 +108,7 @@ mod rebase;
 mod repair;
 mod roster;
 mod salvage;
+mod stored_collection;
 mod supply;
 mod timestamps;
 
@@ -120,7 +122,8 @@ pub use dot::{CLOCK_AHEAD_MS_MAX, Dot, REPLICA_ID_MAX, ReplicaId, VersionVector}
 pub use element_digest::{ElementDigest, Window};
 pub use places::places_in;
 pub use roster::Roster;
-pub use supply::{Excerpt, Request, Supply};
+pub use stored_collection::wanted_elements;
+pub use supply::{Elements, Excerpt, Request, Supply, SupplyLimits};
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{ApplyError, ReplayError};

@@ -242,14 +242,17 @@ impl SimTable {
         state.damage(range.as_slice())
     }
 
-    /// Corrupts the pairs of each place, and each record of the shard, that `is_hit` accepts. Returns
-    /// false if there are none.
-    pub(crate) fn damage_some(&self, is_hit: impl Fn(&[u8]) -> bool) -> bool {
+    /// Corrupts the pairs of each place, and each record of the shard, that `is_hit` accepts. With
+    /// `by_element`, the elements of a collection are chosen one by one instead. Returns false if there
+    /// are none.
+    pub(crate) fn damage_some(&self, by_element: bool, is_hit: impl Fn(&[u8]) -> bool) -> bool {
         let mut state = self.state();
-        // A summary or a history belongs to the place that follows its prefix.
-        let is_hit = |key: &&Vec<u8>| {
-            let key = key.strip_prefix(&[0x91]).or(key.strip_prefix(&[0x85])).unwrap_or(key);
-            is_hit(&key[..key.len().min(8)])
+        let is_hit = |key: &&Vec<u8>| match key[..] {
+            // A summary or a history belongs to the place that follows its prefix.
+            [0x85 | 0x91, ..] => !by_element && is_hit(&key[1..9]),
+            // Replicas differ in the generation that precedes an element's name.
+            [..0x80, ..] if by_element && key[8] == 1 => is_hit(&[&key[..9], &key[17..]].concat()),
+            _ => is_hit(&key[..key.len().min(8)]),
         };
         let hit = state.live.pairs.keys().filter(is_hit);
         let ranges = Vec::from_iter(hit.map(|key| KeyRange::of(key)));

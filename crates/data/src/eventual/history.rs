@@ -141,6 +141,11 @@ impl History {
         }
     }
 
+    /// Returns the cell of an element.
+    pub(super) fn cell(&self, kind: Kind, sub: &[u8]) -> &Cell {
+        self.elements.get(&(kind, Sub::from_slice(sub))).unwrap_or(&Cell::Plain)
+    }
+
     /// Returns all cells with their type and name.
     pub(super) fn values(&self) -> impl Iterator<Item = (Kind, &[u8], &Cell)> {
         let string = (!self.string.is_plain()).then_some((Kind::String, &[][..], &self.string));

@@ -45,7 +45,8 @@ fn below(prefix: &[u8], range: &KeyRange) -> Option<KeyRange> {
         .then(|| KeyRange { from: from[prefix.len()..].into(), to: to[prefix.len()..].into() })
 }
 
-fn between(from: u64, to: u64) -> KeyRange {
+/// Returns the table keys of the data of the places from `from` up to `to`.
+pub(super) fn between(from: u64, to: u64) -> KeyRange {
     KeyRange { from: first_key(from), to: first_key(to) }
 }
 

@@ -11,6 +11,8 @@
 //!
 //! Step 2 does what the source will do when it receives those batches, so nothing that it has compacted
 //! matters. Whether a skipped key existed before is unknown, so the keys are counted again (`keyspace/recount.rs`).
+//!
+//! If no replica can send a collection whole, `element_repair.rs` repairs just its unreadable range.
 
 use super::backlog::Backlog;
 use super::batch::{Batch, Operation};
@@ -24,7 +26,9 @@ use crate::keyspace::flush::{
 };
 use crate::keyspace::{Keyspace, version};
 use crate::place::place_hash;
-use crate::table::{Checkpoint, KeyRange, KeyRanges, Patch, Table, TableError, TableOp, Visit};
+use crate::table::{
+    Checkpoint, KeyRange, KeyRanges, Pair, Patch, Table, TableError, TableOp, Visit,
+};
 use crate::value::entry::Entry;
 use crate::value::sorted::Sub;
 use quorate_base::{Index, Term};
@@ -73,7 +77,7 @@ impl Keyspace {
     /// if either side lacks a batch for that.
     pub fn merge_excerpt(&self, excerpt: &Excerpt, index: Index) -> Option<Patch> {
         let (seed, own) = (self.index.seed(), self.eventual().expect(IS_EVENTUAL));
-        let table = PairTable(Arc::new(excerpt.pairs.iter().cloned().collect()));
+        let table = PairTable::new(&excerpt.pairs);
         let mut scratch = Self::new(self.shard, seed, Box::new(table));
         scratch.load_requests().ok()?;
         while !scratch.load_some(usize::MAX).ok()? {}
@@ -196,7 +200,13 @@ impl Eventual {
 
 /// The table of a scratch keyspace.
 #[derive(Clone)]
-struct PairTable(Arc<BTreeMap<Vec<u8>, Vec<u8>>>);
+pub(super) struct PairTable(Arc<BTreeMap<Vec<u8>, Vec<u8>>>);
+
+impl PairTable {
+    pub(super) fn new(pairs: &[Pair]) -> Self {
+        Self(Arc::new(pairs.iter().cloned().collect()))
+    }
+}
 
 impl Table for PairTable {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {

@@ -4,8 +4,14 @@
 use super::Eventual;
 use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
-use super::places::{prefixed, section, whole_places};
-use crate::keyspace::flush::{BACKLOG_PREFIX, EVENTUAL_KEY, HISTORY_PREFIX, OWNERSHIP_KEY};
+use super::places::{between, prefixed, section, whole_places};
+use super::stored_collection::{
+    SHARED, element_name, first_places, moved, read_record, records_at,
+};
+use crate::keyspace::flush::{
+    BACKLOG_PREFIX, EVENTUAL_KEY, HISTORY_PREFIX, OWNERSHIP_KEY, element_key, encode_collection,
+    place_of, record_key,
+};
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, Pair, Patch, Table};
 use std::sync::Arc;
@@ -19,6 +25,8 @@ pub struct Request {
     pub seen: VersionVector,
     /// Ranges of whole places, the most needed first.
     pub places: Vec<KeyRange>,
+    /// Ranges within collections among those places, in case the source cannot send them whole.
+    pub elements: Vec<KeyRange>,
 }
 
 /// The answer to a [`Request`].
@@ -28,6 +36,8 @@ pub struct Supply {
     pub lacking: Vec<Arc<Vec<u8>>>,
     /// `None` if the source refuses, or has more batches than fit in one answer.
     pub excerpt: Option<Excerpt>,
+    /// What it can read of the wanted elements that the excerpt lacks.
+    pub elements: Option<Elements>,
     /// The source knows of no damage of its own.
     pub is_intact: bool,
 }
@@ -43,15 +53,35 @@ pub struct Excerpt {
     pub tail: Vec<Arc<Vec<u8>>>,
 }
 
+/// Ranges of collections in a replica's table (`stored_collection.rs`), and its log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Elements {
+    /// The ranges that could be read.
+    pub ranges: KeyRanges,
+    /// Their elements, the records and histories of their keys, and the shard's version vector.
+    pub pairs: Vec<Pair>,
+    /// The batches after that version vector, without their operations on other keys.
+    pub tail: Vec<Arc<Vec<u8>>>,
+}
+
+/// The size limits of a [`Supply`].
+#[derive(Clone, Copy, Debug)]
+pub struct SupplyLimits {
+    /// Of its batches, data and histories each.
+    pub bytes: usize,
+    /// Of a larger key of which the damaged replica has nothing.
+    pub key_bytes: usize,
+}
+
 impl Supply {
-    /// Reads an answer with up to about `bytes_max` each of batches, data and histories. `log` has the
-    /// durable entries that follow `table`, and `seed` is that of places.
+    /// Reads an answer. `log` has the durable entries that follow `table`, and `seed` is that of places.
     pub fn read(
         (table, log): (&dyn Table, &[Arc<Vec<u8>>]),
         seed: u64,
         request: &Request,
-        bytes_max: usize,
+        limits: SupplyLimits,
     ) -> Self {
+        let bytes_max = limits.bytes;
         let log = Vec::from_iter(log.iter().filter_map(|payload| Batch::parse(payload).ok()));
         let Some((records, knows_peer)) = records(table, &log, request.replica) else {
             return Self::default();
@@ -79,27 +109,85 @@ impl Supply {
         });
         let has_backlog = is_read && readable.covers(&backlog);
         if !log.iter().all(&mut add) || bytes >= bytes_max {
-            return Self { lacking, excerpt: None, is_intact: has_backlog };
+            return Self { lacking, is_intact: has_backlog, ..Self::default() };
         }
+        let tail =
+            |places| Vec::from_iter(log.iter().map(|it| Arc::new(reduced(it, seed, places))));
+        let mut partial = first_places(&request.elements);
         let (mut excerpt, is_whole) = excerpt(table, &request.places, bytes_max);
-        excerpt.pairs.extend(records);
-        excerpt.tail.extend(log.iter().map(|it| Arc::new(reduced(it, seed, &excerpt.places))));
-        Self { lacking, excerpt: Some(excerpt), is_intact: is_whole && has_backlog }
+        let first = request.places.first().map(|range| place_of(&range.from));
+        if let Some(place) = first.filter(|it| excerpt.places.is_empty() && !partial.contains(it))
+            && limits.key_bytes > bytes_max
+        {
+            excerpt = self::excerpt(table, &[between(place, place + 1)], limits.key_bytes).0;
+        }
+        excerpt.pairs.extend(records.clone());
+        excerpt.tail = tail(&excerpt.places);
+        partial.retain(|place| !excerpt.places.contains(&place.to_be_bytes()));
+        let places = partial.iter().map(|place| between(*place, place + 1)).collect();
+        let elements = (!partial.is_empty()).then(|| {
+            let wanted = request.elements.iter().cloned().collect();
+            let mut elements =
+                Elements { ranges: KeyRanges::default(), pairs: records, tail: tail(&places) };
+            let mut room = bytes_max;
+            partial.iter().for_each(|place| _ = elements.read(table, *place, &wanted, &mut room));
+            elements
+        });
+        Self { lacking, excerpt: Some(excerpt), elements, is_intact: is_whole && has_backlog }
     }
 
     /// Returns the approximate size.
     pub fn bytes(&self) -> usize {
         let batches = self.lacking.iter().map(|it| it.len()).sum::<usize>();
-        batches + self.excerpt.as_ref().map_or(0, Excerpt::bytes)
+        let elements = self.elements.as_ref().map_or(0, |it| bytes_of(&it.pairs, &it.tail));
+        batches + elements + self.excerpt.as_ref().map_or(0, Excerpt::bytes)
     }
 }
 
 impl Excerpt {
     /// Returns the approximate size.
     pub fn bytes(&self) -> usize {
-        let pairs = self.pairs.iter().map(|(key, value)| key.len() + value.len());
-        pairs.chain(self.tail.iter().map(|it| it.len())).sum()
+        bytes_of(&self.pairs, &self.tail)
     }
+}
+
+impl Elements {
+    /// Adds what is readable of the `wanted` ranges at a place, and subtracts its size from `room`.
+    fn read(
+        &mut self,
+        table: &dyn Table,
+        place: u64,
+        wanted: &KeyRanges,
+        room: &mut usize,
+    ) -> Option<()> {
+        let record = read_record(table, place).ok().filter(|_| *room > 0)?;
+        let history = prefixed(HISTORY_PREFIX, &[between(place, place + 1)].into_iter().collect());
+        let mut found = Patch::read(table, history.iter().collect(), usize::MAX);
+        (found.ranges == history).then_some(())?;
+        if let Some((record, coll)) = record.as_ref().and_then(|it| Some((it, it.coll()?))) {
+            let own = moved(wanted, place, SHARED, coll.generation);
+            let Patch { ranges, pairs, .. } = Patch::read(table, own.iter().collect(), *room);
+            found.ranges = moved(&ranges, place, coll.generation, SHARED);
+            let shared =
+                |(key, value): Pair| (element_key(place, SHARED, element_name(&key)), value);
+            found.pairs.extend(pairs.into_iter().map(shared));
+            found.pairs.push((record_key(place, record.key()), encode_collection(record)));
+        } else {
+            // A string is of no use, and only its head was read.
+            record.is_none().then_some(())?;
+            found.ranges = moved(wanted, place, SHARED, SHARED);
+        }
+        found.ranges.extend(Some(records_at(place)).filter(|it| wanted.covers(it)));
+        *room = room.saturating_sub(bytes_of(&found.pairs, &[]));
+        self.ranges.extend(found.ranges.iter());
+        self.pairs.append(&mut found.pairs);
+        Some(())
+    }
+}
+
+fn bytes_of(pairs: &[Pair], batches: &[Arc<Vec<u8>>]) -> usize {
+    let pairs = pairs.iter().map(|(key, value)| key.len() + value.len());
+    pairs.chain(batches.iter().map(|it| it.len())).sum()
 }
 
 /// Returns the records that a merge needs, and whether `peer` is a member after `log`.

@@ -114,6 +114,25 @@ pub(crate) struct FlushBuilder {
 }
 
 impl FlushBuilder {
+    fn new(places: LazySort, ops: Vec<TableOp>, mark: Checkpoint) -> Self {
+        Self {
+            places,
+            detached: None,
+            begun: Vec::new(),
+            removed: Vec::new(),
+            ops,
+            packed: Run::new(Vec::new()),
+            packed_until: None,
+            record: Vec::new(),
+            tombs: Vec::new(),
+            mark,
+            clear: false,
+            durable: false,
+            has_summaries: false,
+            patch: None,
+        }
+    }
+
     pub(super) fn add_patch(&mut self, patch: Patch) {
         self.patch = Some(Box::new(patch));
     }
@@ -167,9 +186,7 @@ impl FlushBuilder {
         match entry {
             Entry::Flat(_) => value.extend_from_slice(entry.value().expect("no tombstone here")),
             Entry::Coll(coll) => {
-                value.push(coll.encoding);
-                value.extend_from_slice(&coll.generation.to_le_bytes());
-                value.extend_from_slice(coll.aux());
+                put_collection(&mut value, coll);
                 let removed = coll.take_removed();
                 if self.has_summaries {
                     self.ops.extend(summary::write(place, coll, removed.len()));
@@ -371,22 +388,19 @@ impl Keyspace {
         ops.extend(self.recount.begin_flush(lacks_records));
         self.flush_vacated(&mut ops);
         self.flush_eventual(clear, lacks_records, &mut ops);
-        self.flush_builder = Some(FlushBuilder {
-            places,
-            detached: None,
-            begun: Vec::new(),
-            removed: Vec::new(),
-            ops,
-            packed: Run::new(Vec::new()),
-            packed_until: None,
-            record: Vec::new(),
-            tombs: Vec::new(),
-            mark,
-            clear,
-            durable,
-            has_summaries: self.has_summaries,
-            patch: None,
-        });
+        let builder = FlushBuilder::new(places, ops, mark);
+        let has_summaries = self.has_summaries;
+        self.flush_builder = Some(FlushBuilder { clear, durable, has_summaries, ..builder });
+    }
+
+    /// Begins a flush that writes `patch` and nothing from memory. The keyspace must be reopened afterwards.
+    pub fn begin_flush_of(&mut self, patch: Patch) {
+        assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
+        assert_eq!(patch.mark.applied, self.durable.applied, "the patch is of another checkpoint");
+        let mut builder = FlushBuilder::new(LazySort::new(Vec::new()), Vec::new(), patch.mark);
+        builder.add_patch(patch);
+        (self.flush_builder, self.flushing) = (Some(builder), Some(Vec::new()));
+        self.has_lost_flush = true;
     }
 
     /// Adds about `limit` entries and elements to the flush being built. Returns it once complete:
@@ -505,6 +519,20 @@ fn put_head(out: &mut Vec<u8>, entry: &Entry) {
     if let Some(at) = entry.expiry() {
         out.extend_from_slice(&at.to_le_bytes());
     }
+}
+
+fn put_collection(out: &mut Vec<u8>, coll: &Coll) {
+    out.push(coll.encoding);
+    out.extend_from_slice(&coll.generation.to_le_bytes());
+    out.extend_from_slice(coll.aux());
+}
+
+/// Returns the record of a collection.
+pub(crate) fn encode_collection(entry: &Entry) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_head(&mut out, entry);
+    put_collection(&mut out, entry.coll().expect("it is a collection"));
+    out
 }
 
 pub(crate) fn element_key(place: u64, generation: u64, sub: &[u8]) -> Vec<u8> {

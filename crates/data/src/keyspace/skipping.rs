@@ -29,6 +29,8 @@ const RANGES_MAX: usize = 10_000;
 pub(crate) struct Skipping {
     is_on: bool,
     ranges: KeyRanges,
+    /// The unreadable ranges for which an eventual replica has skipped places.
+    causes: KeyRanges,
     /// The key and generation of the collections that are skipped in part, by place.
     in_part: BTreeMap<u64, (Vec<u8>, u64)>,
     /// The versions of the current entry's further changes are unknown, so those are skipped too.
@@ -47,6 +49,11 @@ impl Keyspace {
     /// The ranges in which this keyspace is wrong.
     pub fn skipped(&self) -> &KeyRanges {
         &self.skipping.ranges
+    }
+
+    /// The ranges whose repair makes an eventual replica skip less.
+    pub fn causes_of_skipping(&self) -> &KeyRanges {
+        &self.skipping.causes
     }
 
     /// Like [`Keyspace::begin_flush`], with a patch that covers what was skipped. Memory must be at its
@@ -76,6 +83,7 @@ impl Keyspace {
     /// Skips all further operations on `places`.
     pub(crate) fn skip(&mut self, places: &KeyRanges) {
         self.skipping.ranges.extend(places.iter());
+        self.skipping.causes.extend(places.iter());
     }
 
     /// Runs `merge`, which changes only `place`. Returns false if the place is skipped instead.
@@ -93,7 +101,13 @@ impl Keyspace {
         self.take_damage();
         // Some reads fail without failing the merge.
         match merge(self).err().or_else(|| self.take_damage()) {
-            Some(error) if error.is_unreadable() => self.skipping.ranges.extend(ranges_of(place)),
+            Some(error) if error.is_unreadable() => {
+                let own = KeyRanges::from_iter(ranges_of(place));
+                self.skipping
+                    .causes
+                    .extend(own.within(&KeyRanges::from_iter([error.range().clone()])).iter());
+                self.skipping.ranges.extend(own.iter());
+            }
             error => return error.map_or(Ok(true), Err),
         }
         Ok(false)

@@ -101,6 +101,12 @@ impl KeyRanges {
         rest
     }
 
+    /// Returns the keys that are also in `other`.
+    #[must_use]
+    pub fn within(&self, other: &Self) -> Self {
+        self.without(&self.without(other))
+    }
+
     /// Returns the last range that starts within `bound`.
     fn last(&self, bound: Bound<&[u8]>) -> Option<(&Vec<u8>, &Vec<u8>)> {
         self.ends.range::<[u8], _>((Bound::Unbounded, bound)).next_back()

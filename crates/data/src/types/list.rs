@@ -27,7 +27,8 @@ pub(crate) fn own(elements: &Sorted, replica: ReplicaId) -> Sorted {
 pub(crate) fn place(list: &mut CollMut<'_>, sub: &[u8], val: Option<&[u8]>) {
     let old = list.replace_named(sub, val);
     let [added, removed] = [val, old.as_deref()].map(|element| element.map_or(0, packed_len));
-    let bytes = packed_bytes(list) + added - removed;
+    // The total is approximate after a repair, and only selects the encoding.
+    let bytes = (packed_bytes(list) + added).saturating_sub(removed);
     set_packed_bytes(list, bytes);
 }
 

@@ -95,6 +95,18 @@ fn ordered<'a>((sub, val): (&'a [u8], &[u8])) -> (&'a [u8], f64) {
     (&sub[ORDER_BYTES..], score)
 }
 
+/// Returns the 's' element that belongs to an 'm' element.
+pub(crate) fn order_element(member_sub: &[u8], val: &[u8]) -> (Sub, Val) {
+    let score = score_of(val);
+    (order_sub(sortable(score), &member_sub[1..]), Val::from_slice(order_val(score)))
+}
+
+/// Returns the 'm' element that belongs to an 's' element.
+pub(crate) fn member_element(order_sub: &[u8], val: &[u8]) -> (Sub, Val) {
+    let (member, score) = ordered((order_sub, val));
+    (member_sub(member), Val::from_slice(&score.to_le_bytes()))
+}
+
 /// The members of a sorted set.
 #[derive(Clone, Copy)]
 pub(crate) struct Members<'a>(&'a Coll);

@@ -12,7 +12,7 @@ use crate::status::RuntimeFacts;
 use crate::{ConnId, WorkerId};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
-use quorate_data::eventual::{Request, Supply};
+use quorate_data::eventual::{Request, Supply, SupplyLimits};
 use quorate_data::keyspace::fetching::{Fetch, Fetched};
 use quorate_data::table::{
     Checkpoint, Digest, Flush, KeyRange, Patch, Stretch, Table, TableError, read_stretch,
@@ -462,6 +462,7 @@ pub(crate) enum ReadTask {
         log: Vec<Arc<Vec<u8>>>,
         seed: u64,
         request: Request,
+        is_damaged: bool,
     },
 }
 
@@ -477,6 +478,10 @@ pub(crate) struct PatchRead {
 /// The pairs of one repair attempt.
 /// At the bound: the next attempt continues; if skipped keys alone exceed it, a snapshot follows.
 const PATCH_BYTES_MAX: usize = 16 << 20;
+
+/// A collection that one damaged eventual replica sends whole to another, which can read none of it.
+/// At the bound: the receiver is replaced once a replica is intact.
+const KEY_BYTES_MAX: usize = 96 << 20;
 
 impl ReadAhead {
     /// Whether it only fills the block cache for a scan.
@@ -508,8 +513,11 @@ impl ReadAhead {
             ReadTask::Digest { of, table, digest, bytes } => {
                 done.digest = Some(Box::new((of, digest.advance(&*table, bytes))));
             }
-            ReadTask::Supply { read, table, log, seed, request } => {
-                let supply = Supply::read((&*table, &log), seed, &request, PATCH_BYTES_MAX);
+            ReadTask::Supply { read, table, log, seed, request, is_damaged } => {
+                // An intact replica replaces the other one instead, which needs less memory.
+                let key_bytes = if is_damaged { KEY_BYTES_MAX } else { 0 };
+                let limits = SupplyLimits { bytes: PATCH_BYTES_MAX, key_bytes };
+                let supply = Supply::read((&*table, &log), seed, &request, limits);
                 done.supply = Some(Box::new((read, supply)));
             }
         }

@@ -143,6 +143,85 @@ fn a_write_to_a_key_that_another_replica_cannot_read_does_not_stop_replication()
     everywhere(&mut cluster, "DBSIZE", ":9|");
 }
 
+/// Damages the stored elements whose names end with `name`, or with `None` all records of collections.
+fn damage_elements(cluster: &mut Cluster, at: usize, name: Option<&str>) {
+    let pairs = cluster.nodes[at].tables[SHARD as usize].pairs();
+    let is_hit = |key: &Vec<u8>| match name {
+        Some(name) => key[0] < 0x80 && key[8] == 1 && key.ends_with(name.as_bytes()),
+        None => key.ends_with(b"e:hash") || key.ends_with(b"e:zset"),
+    };
+    let keys = Vec::from_iter(pairs.into_iter().map(|(key, _)| key).filter(is_hit));
+    assert!(!keys.is_empty());
+    for key in keys {
+        let range = damage_range(cluster, at, KeyRange::of(&key));
+        scrub(cluster, at, range);
+    }
+}
+
+/// Creates a hash and a sorted set of the elements `a0` to `c2`, each 10, only on disk.
+fn cold_collections() -> Cluster {
+    let mut cluster = cold();
+    for name in NODES.iter().flat_map(|at| ["a", "b", "c"].map(|it| format!("{it}{at}"))) {
+        at_once(&mut cluster, 0, &format!("HSET e:hash {name} 10"), ":1|");
+        at_once(&mut cluster, 0, &format!("ZADD e:zset 10 {name}"), ":1|");
+    }
+    at_once(&mut cluster, 0, "EXPIREAT e:hash 9000000000", ":1|");
+    settle(&mut cluster);
+    for at in NODES {
+        flush(&mut cluster, at);
+        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+    }
+    cluster
+}
+
+#[test]
+fn a_collection_that_no_replica_can_read_whole_is_repaired_by_ranges() {
+    let mut cluster = cold_collections();
+    isolate_all(&mut cluster, true);
+    for at in NODES {
+        damage_elements(&mut cluster, at, Some(&at.to_string()));
+    }
+    damage_elements(&mut cluster, 1, None);
+    isolate_all(&mut cluster, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "HVALS e:hash", &format!("*9|{}", "$2|10|".repeat(9)));
+    everywhere(&mut cluster, "EXPIRETIME e:hash", ":9000000000|");
+    everywhere(&mut cluster, "ZCOUNT e:zset 10 10", ":9|");
+    everywhere(&mut cluster, "DBSIZE", ":8|");
+}
+
+#[test]
+fn elements_are_repaired_although_the_other_replicas_have_overwritten_them() {
+    let mut cluster = cold_collections();
+    isolate_all(&mut cluster, true);
+    for at in NODES {
+        let next = (at + 1) % 3;
+        let writes = [
+            format!("HSET e:hash a{next} 1"),
+            format!("HINCRBY e:hash b{next} 2"),
+            format!("HDEL e:hash c{next}"),
+            format!("ZADD e:zset 1 a{next}"),
+            format!("ZINCRBY e:zset 2 b{next}"),
+            format!("ZREM e:zset c{next}"),
+            // The damaged replica's own write is in its table, and concurrent with the other one.
+            format!("HINCRBY e:hash b{at} 4"),
+        ];
+        for write in writes {
+            assert!(!super::eventual::ask(&mut cluster, at, &write).starts_with('-'));
+        }
+        flush(&mut cluster, at);
+        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+        damage_elements(&mut cluster, at, Some(&at.to_string()));
+    }
+    isolate_all(&mut cluster, false);
+    assert_repaired(&mut cluster, 0);
+    let values = format!("*6|{}{}", "$1|1|".repeat(3), "$2|16|".repeat(3));
+    everywhere(&mut cluster, "HMGET e:hash a0 a1 a2 b0 b1 b2", &values);
+    everywhere(&mut cluster, "HLEN e:hash", ":6|");
+    everywhere(&mut cluster, "ZRANGE e:zset 0 -1", "*6|$2|a0|$2|a1|$2|a2|$2|b0|$2|b1|$2|b2|");
+    everywhere(&mut cluster, "ZCOUNT e:zset 12 12", ":3|");
+}
+
 #[test]
 fn a_history_and_a_backlog_that_a_peer_has_too_are_repaired() {
     let mut cluster = cold();

@@ -267,6 +267,10 @@ impl World {
     fn held(&self, shard: u32, node: usize, table: &SimTable) -> Held {
         let mut keyspace = Keyspace::new(shard, self.shape.place_seed(), Box::new(table.clone()));
         keyspace.load_requests().expect("damaged tables are left out");
+        // A node finishes this in the background after its next start.
+        while keyspace.needs_recount() && keyspace.begin_recount() && keyspace.queued_reads() > 0 {
+            quorate_data::testing::fetch(&mut keyspace, usize::MAX);
+        }
         Held {
             prepared: keyspace.prepared().count(),
             node: node + 1,

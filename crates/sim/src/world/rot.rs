@@ -33,6 +33,7 @@ impl World {
     /// stays intact on all replicas but one.
     pub(super) fn rot_everywhere(&mut self, seed: u64, down_us: Micros) {
         let (nodes, share) = (self.shape.nodes as u64, 1 + seed % 4);
+        let by_element = (seed / 4).is_multiple_of(2);
         for node in 0..self.shape.nodes {
             let is_hit = |group: &[u8]| {
                 let hash = quorate_base::hash::hash64(seed, group);
@@ -41,13 +42,15 @@ impl World {
             let mut is_damaged = false;
             for (shard, table) in (0..).zip(self.tables_of(node)) {
                 let serving = self.serving_replicas(shard);
-                is_damaged |= table.damage_some(|group| match (serving, group[0]) {
-                    (None, _) | (Some(2..), ..RECORDS) => is_hit(group),
-                    // Each may be the only copy of an unsent batch, or of what adoption needs.
-                    (_, BACKLOG | TIMESTAMPS) => false,
-                    // A replica without its own records is no source, so two others must be.
-                    (Some(3..), _) => is_hit(&[RECORDS]),
-                    _ => false,
+                is_damaged |= table.damage_some(by_element && serving.is_some(), |group| {
+                    match (serving, group[0]) {
+                        (None, _) | (Some(2..), ..RECORDS) => is_hit(group),
+                        // Each may be the only copy of an unsent batch, or of what adoption needs.
+                        (_, BACKLOG | TIMESTAMPS) => false,
+                        // A replica without its own records is no source, so two others must be.
+                        (Some(3..), _) => is_hit(&[RECORDS]),
+                        _ => false,
+                    }
                 });
             }
             self.machines[node].note_damage_in_place(is_damaged);

@@ -113,18 +113,20 @@ fn clusters_keep_their_promises() {
 
 #[test]
 #[ignore = "long"]
-fn cloned_nodes_do_not_affect_the_cluster() {
+fn clones_do_not_affect_the_cluster_and_rolled_back_nodes_catch_up() {
     let kinds = vec![Kind::Crash, Kind::Pause, Kind::Partition];
     let (nodes, faults_us) = (Some(3), 15 * SECOND);
     let options =
         Options { copies: true, nodes, kinds, all_kinds: true, faults_us, ..Options::default() };
-    let mut started = 0;
-    for seed in 0..2 {
+    let (mut started, mut rolled_back) = (0, 0);
+    for seed in 0..3 {
         let outcome = run_seed(seed, &options);
         assert_sound(&outcome);
+        rolled_back += outcome.stats.faults.get("rolled-back volume").unwrap_or(&0);
         started += outcome.stats.faults.get("cloned nodes started").unwrap_or(&0);
     }
     assert!(started > 0, "no clone was started");
+    assert!(rolled_back > 0, "no volume was rolled back");
 }
 
 /// Rare paths of membership changes.
@@ -868,4 +870,27 @@ fn a_query_about_a_former_leader_s_batch_is_no_timeout() {
         853_206_157_687,
         &Options { far: true, load, faults_us, ..Options::default() },
     ));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_migration_outpaces_growing_streams_that_it_reads_from_disk() {
+    let (load, faults_us) = (Some("feeds"), 10 * SECOND);
+    let options = Options { grows: true, reshapes: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(853_360_157_688, &options));
+}
+
+#[test]
+fn a_byzantine_replica_fetches_a_large_block_that_no_snapshot_has() {
+    let (load, faults_us) = (Some("sets"), 10 * SECOND);
+    let options = Options { byzantine: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(941_787_079_392, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn the_keys_of_a_replica_that_was_repaired_just_before_it_stopped_are_recounted() {
+    let (load, faults_us) = (Some("merges"), 10 * SECOND);
+    let options = Options { grows: true, eventual: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(941_864_079_390, &options));
 }

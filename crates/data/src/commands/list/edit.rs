@@ -106,7 +106,7 @@ impl<'a> ListMut<'a> {
     /// Sets the element at position `sub`, a new one or not.
     pub(super) fn put(&mut self, sub: &[u8], element: &[u8]) {
         if let Some(old) = self.coll.put(sub, element) {
-            self.packed_bytes -= packed_len(&old);
+            self.packed_bytes = self.packed_bytes.saturating_sub(packed_len(&old));
         }
         self.packed_bytes += packed_len(element);
     }
@@ -114,7 +114,7 @@ impl<'a> ListMut<'a> {
     /// Removes the element at position `sub`.
     pub(super) fn remove(&mut self, sub: &[u8]) -> Option<Val> {
         let old = self.coll.remove(sub)?;
-        self.packed_bytes -= packed_len(&old);
+        self.packed_bytes = self.packed_bytes.saturating_sub(packed_len(&old));
         Some(old)
     }
 

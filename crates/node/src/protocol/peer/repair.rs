@@ -5,8 +5,8 @@
 //! 2 OFFER  attempt u64 │ index, or 0 for none
 //! 3 FETCH  attempt u64 │ ranges
 //! 4 PATCH  attempt u64 │ index │ term │ keys │ is cut u8 │ ranges │ count × ( key │ value )
-//! 5 REQUEST attempt u64 │ replica │ version vector │ ranges
-//! 6 SUPPLY  attempt u64 │ is intact u8 │ batches │ has excerpt u8 │ [excerpt]
+//! 5 REQUEST attempt u64 │ replica │ version vector │ ranges of places │ ranges of elements
+//! 6 SUPPLY  attempt u64 │ is intact u8 │ batches │ has places u8 │ [excerpt] │ has elements u8 │ [excerpt]
 //!
 //! ranges   count × ( from │ to )
 //! batches  count × batch
@@ -17,7 +17,7 @@ use super::eventual::Batch;
 use super::message::flag;
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
-use quorate_data::eventual::{Excerpt, Request, Supply, VersionVector};
+use quorate_data::eventual::{Elements, Excerpt, Request, Supply, VersionVector};
 use quorate_data::table::{Checkpoint, KeyRange, KeyRanges, Pair, Patch};
 
 #[derive(Debug, PartialEq)]
@@ -63,19 +63,22 @@ impl RepairMessage {
                 put_ranges(out, &Vec::from_iter(patch.ranges.iter()));
                 put_pairs(out, patch.pairs.iter().map(|(key, value)| [key, value]));
             }
-            Repairing::Request(Request { replica, seen, places }) => {
+            Repairing::Request(Request { replica, seen, places, elements }) => {
                 put_varint(out, (*replica).into());
                 seen.encode(out);
                 put_ranges(out, places);
+                put_ranges(out, elements);
             }
             Repairing::Supply(supply) => {
                 out.push(supply.is_intact.into());
                 put_batches(out, &supply.lacking);
                 out.push(supply.excerpt.is_some().into());
                 if let Some(Excerpt { places, pairs, tail }) = &supply.excerpt {
-                    put_ranges(out, &Vec::from_iter(places.iter()));
-                    put_pairs(out, pairs.iter().map(|(key, value)| [key, value]));
-                    put_batches(out, tail);
+                    put_excerpt(out, places, pairs, tail);
+                }
+                out.push(supply.elements.is_some().into());
+                if let Some(Elements { ranges, pairs, tail }) = &supply.elements {
+                    put_excerpt(out, ranges, pairs, tail);
                 }
             }
         }
@@ -98,11 +101,19 @@ impl RepairMessage {
                 replica: reader.varint()?.try_into().ok()?,
                 seen: VersionVector::decode(reader)?,
                 places: ranges(reader)?,
+                elements: ranges(reader)?,
             }),
             6 => {
                 let (is_intact, lacking) = (flag(reader)?, batches(reader)?);
-                let excerpt = if flag(reader)? { Some(excerpt(reader)?) } else { None };
-                Repairing::Supply(Box::new(Supply { lacking, excerpt, is_intact }))
+                let mut optional =
+                    || if flag(reader)? { excerpt(reader).map(Some) } else { Some(None) };
+                let (excerpt, elements) = (optional()?, optional()?);
+                let elements = elements.map(|it| Elements {
+                    ranges: it.places,
+                    pairs: it.pairs,
+                    tail: it.tail,
+                });
+                Repairing::Supply(Box::new(Supply { lacking, excerpt, elements, is_intact }))
             }
             _ => return None,
         };
@@ -133,6 +144,12 @@ fn put_ranges(out: &mut Vec<u8>, ranges: &[KeyRange]) {
 fn put_batches(out: &mut Vec<u8>, batches: &[Batch]) {
     put_varint(out, batches.len() as u64);
     batches.iter().for_each(|batch| put_bytes(out, batch));
+}
+
+fn put_excerpt(out: &mut Vec<u8>, ranges: &KeyRanges, pairs: &[Pair], tail: &[Batch]) {
+    put_ranges(out, &Vec::from_iter(ranges.iter()));
+    put_pairs(out, pairs.iter().map(|(key, value)| [key, value]));
+    put_batches(out, tail);
 }
 
 fn batches(reader: &mut Reader<'_>) -> Option<Vec<Batch>> {

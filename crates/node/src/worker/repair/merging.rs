@@ -7,7 +7,8 @@
 //!  merges, flushes, restarts
 //! ```
 //!
-//! The excerpts of several peers add up until they cover every place that the log needs.
+//! The excerpts of several peers add up until they cover every place that the log needs. A collection that
+//! a peer cannot send whole is repaired by ranges, each in a flush of its own (`element_repair.rs`).
 
 use super::Worker;
 use super::attempts::{advance, enter, fail, post, repair};
@@ -21,7 +22,9 @@ use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, Excerpt, Request, Supply, places_in};
+use quorate_data::eventual::{
+    Arrival, Elements, Excerpt, Request, Supply, places_in, wanted_elements,
+};
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::keyspace::flush::EVENTUAL_KEY;
 use quorate_data::table::KeyRanges;
@@ -42,11 +45,14 @@ pub(super) fn request(worker: &mut Worker, shard: ShardId, peer: NodeId) {
     let needed = places_in(keyspace.skipped()).without(&repair.supplied());
     let others = places_in(repair.unreadable()).without(&repair.supplied()).without(&needed);
     let mut places = Vec::from_iter(needed.iter().chain(others.iter()));
+    let unsupplied = repair.unreadable().without(&repair.supplied());
+    let mut elements = wanted_elements(&*keyspace.table_snapshot(), &unsupplied);
     if is_unmergeable(worker, shard) {
-        places.clear();
+        (places, elements) = Default::default();
     }
     enter(worker, shard, Step::Requesting(peer));
-    post(worker, shard, peer, Repairing::Request(Request { replica: name.id, seen, places }));
+    let request = Request { replica: name.id, seen, places, elements };
+    post(worker, shard, peer, Repairing::Request(request));
 }
 
 /// Without its version vector a table cannot be merged, so only the peer's health matters.
@@ -73,7 +79,8 @@ pub(super) fn on_request(
     let entries = worker.shards[shard].entries_after(table.mark().applied);
     let log = entries.into_iter().map(|entry| entry.payload).collect();
     let (read, seed) = (PatchRead { shard, peer: Some(peer), attempt }, worker.config.map.seed());
-    let task = ReadTask::Supply { read, table, log, seed, request };
+    let is_damaged = worker.shards[shard].damage.is_known();
+    let task = ReadTask::Supply { read, table, log, seed, request, is_damaged };
     worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
 }
 
@@ -91,7 +98,10 @@ pub(super) fn on_supply(worker: &mut Worker, shard: ShardId, from: NodeId, suppl
     }
     let unreadable = repair(worker, shard).unreadable();
     let needs_no_place = !unreadable.without(&places_in(unreadable)).is_empty();
+    // A replica that cannot replay may need nothing but its own log.
+    let has_elements = |it: &Elements| !it.ranges.is_empty() || !worker.shards.is_serving(shard);
     let helps = match &supply.excerpt {
+        Some(_) if supply.elements.as_ref().is_some_and(has_elements) => true,
         Some(excerpt) => needs_no_place || !excerpt.places.is_empty(),
         None => !supply.lacking.is_empty(),
     };
@@ -118,7 +128,7 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     let Step::Merging(peer, supply) = enter(worker, shard, Step::Pausing) else {
         unreachable!("the caller has seen the step")
     };
-    let Supply { lacking, excerpt, is_intact } = *supply;
+    let Supply { lacking, excerpt, elements, is_intact } = *supply;
     let before = progress(worker, shard);
     if let Err(error) = replay(worker, shard, peer, &lacking) {
         match error.unreadable() {
@@ -132,12 +142,35 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
         return;
     }
     let after = progress(worker, shard);
-    if after.0 == before.0 && (after.1 == before.1 || !is_cut) {
+    if elements.is_some() && after.1 != before.1 {
+        // The patch depends on the batches that were just logged.
+        let rest = Supply { elements, is_intact, ..Supply::default() };
+        enter(worker, shard, Step::Merging(peer, Box::new(rest)));
+        return;
+    } else if elements.is_some_and(|elements| flush_elements(worker, shard, &elements)) {
+        return;
+    } else if after.0 == before.0 && (after.1 == before.1 || !is_cut) {
         return give_up(worker, shard, is_intact);
     }
     let now = worker.turn.now.mono;
     repair(worker, shard).start_over(now);
     advance(worker, shard);
+}
+
+/// Installs the ranges of collections that `elements` repair, if there are any.
+fn flush_elements(worker: &mut Worker, shard: ShardId, elements: &Elements) -> bool {
+    let (slot, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let me = slot.log.copy().expect("the shard is eventual").id;
+    let unreadable = slot.damage.repair().expect("the table is being repaired").unreadable();
+    let entries = slot.entries_after(keyspace.durable().applied);
+    let log = entries.iter().map(|entry| &entry.payload[..]);
+    let Some(patch) = keyspace.patch_elements(me, log, elements, unreadable) else { return false };
+    let step = Step::Flushing(patch.mark.applied, patch.ranges.clone());
+    keyspace.begin_flush_of(patch);
+    enter(worker, shard, step);
+    worker.turn.mark(RarePath::ElementsRepaired);
+    worker.maintainer().resume_flush(shard);
+    true
 }
 
 /// Returns what an attempt that flushes nothing may still have added to.
@@ -171,12 +204,12 @@ fn replay(
             slot.log.propose(batch.to_vec()).expect("a replica under repair is not lost");
         }
     }
-    let (last, skipped) = (slot.log.last_index(), places_in(keyspace.skipped()));
+    let (last, causes) = (slot.log.last_index(), keyspace.causes_of_skipping().clone());
     keyspace.take_damage();
     worker.shards.replica(shard).memory = last;
     worker.shards.mark_ready(shard);
     let now = worker.turn.now.mono;
-    skipped.iter().for_each(|range| repair(worker, shard).add(&range, now));
+    causes.iter().for_each(|range| repair(worker, shard).add(&range, now));
     Ok(())
 }
 

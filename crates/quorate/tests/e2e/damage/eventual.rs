@@ -36,6 +36,49 @@ fn largest_file(dir: &Path) -> (u64, PathBuf) {
     entries.map(|it| of(it.expect("a readable directory").path())).max().unwrap_or_default()
 }
 
+/// Flips a bit at another offset of each node's largest table file.
+fn damage_each_and_await_repair(place: &Place, nodes: &mut [Node]) {
+    nodes.iter_mut().for_each(|node| drop(node.terminate()));
+    for (eighth, name) in (1..).zip(NAMES) {
+        // Keys take at least the first half of the file, and a backlog the rest.
+        let (bytes, path) = largest_file(&place.data(name).join("store"));
+        let mut content = fs::read(&path).expect("a table file");
+        content[bytes as usize * eighth / 8] ^= 1;
+        fs::write(&path, content).expect("a file of ours");
+    }
+    nodes.iter_mut().for_each(Node::start_again);
+    for node in nodes {
+        eventually("the repair", || node.stderr().contains("is readable again").then_some(()));
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn replicas_repair_a_large_hash_that_is_damaged_on_all_of_them() {
+    const FIELDS: u64 = 60 * KEYS;
+    let _turn = alone();
+    let place = Place::new();
+    let mut nodes = joined(&place, &["--workers", "1"]);
+    create_space(&nodes);
+    let mut client = nodes[0].client();
+    for chunk in (0..FIELDS).step_by(KEYS as usize).map(|first| first..first + KEYS) {
+        let pairs = String::from_iter(chunk.map(|field| format!(" {field} {}", value(field))));
+        let line = format!("HSET like:hash{pairs}");
+        assert_eq!(ask(&mut client, &Vec::from_iter(line.split(' '))).number(), Some(KEYS as i64));
+    }
+    assert_eq!(ask(&mut client, &["SET", "like:last", "1"]).text(), "OK");
+    nodes.iter().for_each(|node| wait_for_value(node, "like:last", "1"));
+    damage_each_and_await_repair(&place, &mut nodes);
+    for node in &nodes {
+        let mut client = node.client();
+        for field in 0..FIELDS {
+            let found = ask(&mut client, &["HGET", "like:hash", &field.to_string()]);
+            assert_eq!(found.text(), value(field));
+        }
+        assert!(!node.stderr().contains("will restore it"), "{}", node.stderr());
+    }
+}
+
 #[test]
 #[ignore = "long"]
 fn replicas_that_each_have_a_bad_block_repair_each_other() {
@@ -49,18 +92,7 @@ fn replicas_that_each_have_a_bad_block_repair_each_other() {
     }
     let last = (format!("like:{}", KEYS - 1), value(KEYS - 1));
     nodes.iter().for_each(|node| wait_for_value(node, &last.0, &last.1));
-    nodes.iter_mut().for_each(|node| drop(node.terminate()));
-    for (eighth, name) in (1..).zip(NAMES) {
-        // Keys take at least the first half of the file, and a backlog the rest.
-        let (bytes, path) = largest_file(&place.data(name).join("store"));
-        let mut content = fs::read(&path).expect("a table file");
-        content[bytes as usize * eighth / 8] ^= 1;
-        fs::write(&path, content).expect("a file of ours");
-    }
-    nodes.iter_mut().for_each(Node::start_again);
-    for node in &nodes {
-        eventually("the repair", || node.stderr().contains("is readable again").then_some(()));
-    }
+    damage_each_and_await_repair(&place, &mut nodes);
     for node in &nodes {
         let mut client = node.client();
         for key in 0..KEYS {

@@ -225,16 +225,26 @@ fn the_requests_of_coordinators_round_trip() {
         })
     });
     let shown = crate::protocol::peer::stale::Shown { shard: 300, index: 400, time: 500 };
-    use quorate_data::eventual::{self, Excerpt, Supply};
+    use quorate_data::eventual::{self, Elements, Excerpt, Supply};
     let (range, mark) = (KeyRange::of(b"k"), Checkpoint { applied: 300, term: 4, keys: 5 });
     let (ranges, pairs) = ([range.clone()].into_iter().collect(), vec![(b"k".into(), b"v".into())]);
     let (batches, places) = (vec![vec![3, 1].into()], vec![range.clone()]);
     let excerpt =
         Excerpt { places: Clone::clone(&ranges), pairs: pairs.clone(), tail: batches.clone() };
     let repairs = [
-        Repairing::Request(eventual::Request { replica: 2, seen: Default::default(), places }),
+        Repairing::Request(eventual::Request {
+            replica: 2,
+            seen: Default::default(),
+            elements: places.clone(),
+            places,
+        }),
         Repairing::Supply(Box::default()),
         Repairing::Supply(Box::new(Supply {
+            elements: Some(Elements {
+                ranges: ranges.clone(),
+                pairs: pairs.clone(),
+                tail: batches.clone(),
+            }),
             lacking: batches,
             excerpt: Some(excerpt),
             is_intact: true,

@@ -1,0 +1,126 @@
+//! Locates a collection in a table that is readable only in part.
+//!
+//! Each replica stores a collection under a generation of its own. Between replicas, the table keys of
+//! elements have [`SHARED`] in its place.
+
+use super::places::between;
+use crate::keyspace::flush::{
+    ELEMENT, RECORD, decode_record, element_key, place_of, record_key, split_key,
+};
+use crate::place::PLACES;
+use crate::table::{KeyRange, KeyRanges, Table, TableError};
+use crate::value::entry::Entry;
+use std::collections::BTreeSet;
+
+/// The generation in the table keys that replicas exchange.
+pub(super) const SHARED: u64 = 0;
+
+/// The bytes of an element's table key before its name.
+const ELEMENT_PREFIX_BYTES: usize = 17;
+
+/// A collection of which some elements or the record are unreadable.
+pub(super) struct DamagedCollection {
+    pub(super) place: u64,
+    pub(super) generation: u64,
+    /// `None` if it is unreadable.
+    pub(super) record: Option<Entry>,
+}
+
+impl DamagedCollection {
+    /// Finds the collections that reach into `unreadable` and beyond it.
+    pub(super) fn all(table: &dyn Table, unreadable: &KeyRanges) -> Vec<Self> {
+        let ends = unreadable.iter().flat_map(|it| [place_of(&it.from), place_of(&it.to)]);
+        let hit = BTreeSet::from_iter(ends).into_iter().filter(|place| {
+            let keys = || between(*place, place + 1);
+            *place < PLACES && unreadable.overlaps(&keys()) && !unreadable.covers(&keys())
+        });
+        hit.filter_map(|place| Self::at(table, place, unreadable)).collect()
+    }
+
+    fn at(table: &dyn Table, place: u64, unreadable: &KeyRanges) -> Option<Self> {
+        if let Ok(record) = read_record(table, place) {
+            let generation = record.as_ref()?.coll()?.generation;
+            return Some(Self { place, generation, record });
+        }
+        // A flush deletes the elements of a generation together with its record.
+        let mut generation = None;
+        let readable = KeyRanges::from_iter([between(place, place + 1)]).without(unreadable);
+        for range in readable.iter() {
+            let scanned = table.scan(&range.from, Some(&range.to), &mut |key, value| {
+                if let (Some((_, ELEMENT, name)), Some(_)) = (split_key(key), value) {
+                    generation = name.first_chunk().copied().map(u64::from_be_bytes);
+                }
+                generation.is_none()
+            });
+            if let (Ok(()), Some(generation)) = (scanned, generation) {
+                return Some(Self { place, generation, record: None });
+            }
+        }
+        None
+    }
+
+    /// Returns the table keys of its elements.
+    pub(super) fn elements(&self) -> KeyRange {
+        elements_of(self.place, self.generation)
+    }
+}
+
+/// Returns what a replica asks its peers for, of the collections that it can read in part.
+pub fn wanted_elements(table: &dyn Table, unreadable: &KeyRanges) -> Vec<KeyRange> {
+    let mut wanted = Vec::new();
+    for damaged in DamagedCollection::all(table, unreadable) {
+        wanted.extend(damaged.record.is_none().then(|| records_at(damaged.place)));
+        wanted.extend(moved(unreadable, damaged.place, damaged.generation, SHARED).iter());
+    }
+    wanted
+}
+
+/// Returns the places in which `ranges` begin.
+pub(super) fn first_places(ranges: &[KeyRange]) -> BTreeSet<u64> {
+    let places = ranges.iter().filter_map(|range| split_key(&range.from));
+    places.map(|(place, ..)| place).collect()
+}
+
+/// Reads the record at a place, without a string's value. Several keys at one place count as an error.
+pub(super) fn read_record(table: &dyn Table, place: u64) -> Result<Option<Entry>, TableError> {
+    let (range, mut found) = (records_at(place), Vec::new());
+    table.scan_heads(&range.from, Some(&range.to), &mut |key, head| {
+        if let (Some((_, RECORD, name)), Some((head, _))) = (split_key(key), head) {
+            found.push(decode_record(name, head));
+        }
+        true
+    })?;
+    match (found.pop(), found.is_empty()) {
+        (None, _) => Ok(None),
+        (Some(Some(entry)), true) => Ok(Some(entry)),
+        _ => Err(TableError::in_range("the place has no single valid record", range)),
+    }
+}
+
+/// Returns the table keys of the records at a place.
+pub(super) fn records_at(place: u64) -> KeyRange {
+    KeyRange { from: record_key(place, b""), to: [&place.to_be_bytes()[..], &[ELEMENT]].concat() }
+}
+
+pub(super) fn elements_of(place: u64, generation: u64) -> KeyRange {
+    KeyRange {
+        from: element_key(place, generation, b""),
+        to: element_key(place, generation + 1, b""),
+    }
+}
+
+/// Returns the name in an element's table key.
+pub(super) fn element_name(key: &[u8]) -> &[u8] {
+    &key[ELEMENT_PREFIX_BYTES..]
+}
+
+/// Returns the elements of generation `from` in `ranges`, as they are named in generation `to`.
+pub(super) fn moved(ranges: &KeyRanges, place: u64, from: u64, to: u64) -> KeyRanges {
+    let all = elements_of(place, from);
+    let renamed = |key: Vec<u8>| match key.strip_prefix(&all.from[..]) {
+        Some(name) => element_key(place, to, name),
+        None => element_key(place, to + u64::from(key > all.from), b""),
+    };
+    let inside = ranges.iter().filter(|it| it.from < all.to && all.from < it.to);
+    inside.map(|it| KeyRange { from: renamed(it.from), to: renamed(it.to) }).collect()
+}
