@@ -22,7 +22,7 @@ use crate::store::Tables;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Prng, ShardId};
 use quorate_data::Keyspace;
-use quorate_data::table::Checkpoint;
+use quorate_data::table::{Checkpoint, Table, read_pairs};
 use quorate_log::raft::state_without_table;
 use quorate_log::{
     Body, ElectionRule, Engine, Entry, LocalLog, Log, Opening, Outputs, Record, RestoreError,
@@ -203,7 +203,9 @@ impl<'a> Start<'a> {
         let mut opened = Opened { replayed: plan.replayed, ..Opened::default() };
         opened.starts.resize_with(self.config.workers.into(), Vec::new);
         for (shard, log) in plan.logs {
-            if plan.mismatched.contains(&shard) {
+            if plan.mismatched.contains(&shard)
+                || log.is_lost() && has_partial_snapshot(&*tables.table(shard))
+            {
                 tables.drop_shard(shard)?;
             }
             let table = tables.table(shard);
@@ -363,6 +365,12 @@ impl<'a> Start<'a> {
         };
         self.config.open_log(shard, restored, self.prng.next_u64())
     }
+}
+
+/// Whether a table has content before its first checkpoint. A log must not be replayed on that.
+fn has_partial_snapshot(table: &dyn Table) -> bool {
+    table.mark() == Checkpoint::default()
+        && !read_pairs(table, &[], None, 1).is_ok_and(|(pairs, _)| pairs.is_empty())
 }
 
 impl Plan {
