@@ -129,7 +129,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{ApplyError, ReplayError};
 use crate::keyspace::flush::{BACKLOG_PREFIX, CONFLICTS_KEY, EVENTUAL_KEY, HISTORY_PREFIX};
 use crate::place::place_hash;
-use crate::table::{TableError, TableOp};
+use crate::table::{KeyRange, TableError, TableOp};
 use crate::value::entry::Entry;
 use batch::{Batch, Header, Operation};
 use compaction::Compaction;
@@ -522,19 +522,25 @@ impl Keyspace {
     }
 
     /// Appends the changed CRDT state to a flush, or all of it if the flush clears the table. With
-    /// `rewrites`, it replaces all that memory holds.
-    pub(crate) fn flush_eventual(&mut self, clear: bool, rewrites: bool, ops: &mut Vec<TableOp>) {
-        let Some(eventual) = &mut self.eventual else { return };
+    /// `rewrites`, it replaces all that memory holds. Returns the unreadable keys that a clear must leave.
+    pub(crate) fn flush_eventual(
+        &mut self,
+        clear: bool,
+        rewrites: bool,
+        ops: &mut Vec<TableOp>,
+    ) -> Option<KeyRange> {
+        let eventual = self.eventual.as_mut()?;
         ops.push(TableOp::Put(EVENTUAL_KEY.to_vec(), eventual.encode()));
         if rewrites && !clear {
             ops.push(TableOp::DeleteRange(Eventual::rewritten_keys()));
         }
         eventual.histories.flush(rewrites, eventual.format, &eventual.seen, ops);
         eventual.timestamps.flush(clear, ops);
-        eventual.backlog.flush(clear, &self.table, ops);
+        let unread = eventual.backlog.flush(clear, &self.table, ops);
         if let Some(record) = eventual.conflicts.record(rewrites) {
             ops.push(TableOp::Put(CONFLICTS_KEY.to_vec(), record));
         }
+        unread
     }
 }
 

@@ -209,22 +209,32 @@ impl Backlog {
         true
     }
 
-    /// Appends the backlog's changes to a flush.
-    pub(super) fn flush(&mut self, clear: bool, table: &CheckedTable, ops: &mut Vec<TableOp>) {
+    /// Appends the backlog's changes to a flush, or with `clear` all of it. Returns the keys of the batches
+    /// that could not be read for that, which must stay in the table.
+    pub(super) fn flush(
+        &mut self,
+        clear: bool,
+        table: &CheckedTable,
+        ops: &mut Vec<TableOp>,
+    ) -> Option<KeyRange> {
         let removed = self.removed.drain(..).filter(|_| !clear);
         ops.extend(removed.map(|index| TableOp::Delete(key_of(index))));
         let first = if clear { 0 } else { self.position_after(self.stored) };
         if active(Mutation::Eventual(EventualBug::FlushWithoutBacklog)) {
-            return;
+            return None;
         }
+        let mut unread = None;
         for entry in self.batches.range(first..) {
-            // The shard's owner learns of a read error from `take_damage` and discards the replica.
-            if let Ok(payload) = entry.read(table) {
-                ops.push(TableOp::Put(key_of(entry.index), Arc::unwrap_or_clone(payload)));
+            if unread.is_none() || entry.payload.is_some() {
+                match entry.read(table) {
+                    Ok(it) => ops.push(TableOp::Put(key_of(entry.index), Arc::unwrap_or_clone(it))),
+                    Err(_) => unread = Some(key_of(entry.index)),
+                }
             }
         }
         self.stored = self.batches.back().map_or(self.stored, |last| last.index);
         self.unstored_bytes = 0;
+        unread.zip(self.stored_range()).map(|(from, stored)| KeyRange { from, ..stored })
     }
 
     /// Frees the payloads that the last flush wrote.

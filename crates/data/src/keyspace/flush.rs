@@ -29,7 +29,7 @@ use crate::types::unmergeable::Unmergeable;
 use crate::keyspace::Keyspace;
 use crate::keyspace::slot_ownership::SlotOwnership;
 
-use crate::table::{Checkpoint, Flush, Patch, Run, TableError, TableOp};
+use crate::table::{Checkpoint, Flush, KeyRange, KeyRanges, Patch, Run, TableError, TableOp};
 use crate::value::WARM_MAX;
 use crate::value::entry::{Coll, Cycle, EXPIRES, Entry, Kind, RAW, STORED, TOMB};
 use crate::value::sorted::{Sorted, Sub};
@@ -360,7 +360,7 @@ impl Keyspace {
         assert!(!self.has_lost_flush, "shard {} has abandoned a flush", self.shard);
         assert!(self.skipped().is_empty(), "shard {} has skipped a part of its log", self.shard);
         let places = LazySort::new(std::mem::take(&mut self.dirty));
-        let clear = self.is_emptied() | std::mem::take(&mut self.cleared);
+        let mut clear = self.is_emptied() | std::mem::take(&mut self.cleared);
         let (durable, lacks_records) = (!ops.is_empty(), clear || !ops.is_empty());
         for (place, generation) in self.dead.drain(..).filter(|_| !clear) {
             ops.push(TableOp::DeletePrefix(element_key(place, generation, b"")));
@@ -387,7 +387,12 @@ impl Keyspace {
         ops.extend(self.flush_metadata(lacks_records));
         ops.extend(self.recount.begin_flush(lacks_records));
         self.flush_vacated(&mut ops);
-        self.flush_eventual(clear, lacks_records, &mut ops);
+        if let Some(unread) = self.flush_eventual(clear, lacks_records, &mut ops) {
+            let mut others = KeyRanges::from_iter([KeyRange::all()]);
+            others.remove(&unread);
+            ops.splice(..0, others.iter().map(TableOp::DeleteRange));
+            clear = false;
+        }
         let builder = FlushBuilder::new(places, ops, mark);
         let has_summaries = self.has_summaries;
         self.flush_builder = Some(FlushBuilder { clear, durable, has_summaries, ..builder });

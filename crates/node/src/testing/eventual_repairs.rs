@@ -240,6 +240,26 @@ fn a_history_and_a_backlog_that_a_peer_has_too_are_repaired() {
 }
 
 #[test]
+fn an_emptied_replica_keeps_the_backlog_that_it_cannot_read_at_the_moment() {
+    let mut cluster = cold();
+    cluster.isolate(2, true);
+    at_once(&mut cluster, 0, "DEL e:n0 e:n1 e:n2", ":3|");
+    flush(&mut cluster, 0);
+    cluster.isolate(1, true);
+    at_once(&mut cluster, 0, "DEL e:h0 e:h1 e:h2", ":3|");
+    let table = cluster.nodes[0].tables[SHARD as usize].clone();
+    damage_section(&cluster, 0, 0x84);
+    flush(&mut cluster, 0);
+    cluster.crash(0);
+    table.heal();
+    cluster.restart(0);
+    cluster.isolate(2, false);
+    until(&mut cluster, "all is deleted", |it| {
+        it.nodes[2].workers[0].shards.db.get(SHARD).unwrap().keys_held() == 0
+    });
+}
+
+#[test]
 fn a_running_replica_rewrites_its_own_records_without_a_peer() {
     let mut cluster = cold();
     cluster.isolate(0, true);
