@@ -109,23 +109,23 @@ pub(crate) struct OutgoingMigration {
     sealed_at: Millis,
 }
 
-/// A piece that is being gathered. A step scans or reads a bounded amount, so a piece of `factor`
-/// times the size takes up to that many steps, each in a turn of its own.
+/// A piece that is being gathered. One turn scans a bounded number of keys, or reads one page of a big
+/// value. A piece of `factor` times the size takes that many scans, and all pages that fit.
 struct Draft {
     factor: usize,
-    steps: usize,
+    scans: usize,
     items: Vec<u8>,
 }
 
 impl Draft {
     fn new(factor: usize) -> Self {
-        Self { factor, steps: 0, items: Vec::new() }
+        Self { factor, scans: 0, items: Vec::new() }
     }
 }
 
 impl std::fmt::Debug for Draft {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} bytes after {} of {} steps", self.items.len(), self.steps, self.factor)
+        write!(f, "{} bytes after {} of {} scans", self.items.len(), self.scans, self.factor)
     }
 }
 

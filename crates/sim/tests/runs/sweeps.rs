@@ -894,3 +894,29 @@ fn the_keys_of_a_replica_that_was_repaired_just_before_it_stopped_are_recounted(
     let options = Options { grows: true, eventual: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(941_864_079_390, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_migration_fills_its_pieces_from_lists_on_disk_between_far_regions() {
+    let (load, faults_us) = (Some("queues"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(941_948_079_395, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_log_is_not_replayed_on_a_part_of_a_snapshot() {
+    let (load, faults_us) = (Some("groups"), 10 * SECOND);
+    let options = Options { grows: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(941_848_079_396, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_migration_outpaces_a_growing_value_that_it_reads_from_disk() {
+    let (load, faults_us) = (Some("outcomes"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(941_953_079_396, &options));
+}

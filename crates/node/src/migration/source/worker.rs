@@ -214,7 +214,7 @@ impl Worker {
         let before = (*from, items.len());
         let is_last = self.shards.db.migrate_piece(shard, part, from, limits, items)?;
         let has_advanced = before != (*from, items.len());
-        draft.steps += usize::from(has_advanced);
+        draft.scans += usize::from(before.0 != *from);
         if self.topology.cluster_map().is_some_and(|map| map.discards(shard)) {
             // Written by replicas that had not heard of the drop.
             items.clear();
@@ -223,7 +223,7 @@ impl Worker {
         let is_reading = keyspace.has_wanted();
         let is_unfinished = keyspace.interest().tracker().is_some_and(|it| it.is_unfinished());
         let has_room = (from.is_some() || is_unfinished)
-            && draft.steps < draft.factor
+            && draft.scans < draft.factor
             && items.len() < limits.bytes;
         if is_reading {
             self.maintenance.loading.expect(shard);

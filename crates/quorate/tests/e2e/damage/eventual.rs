@@ -2,7 +2,7 @@
 
 use crate::eventual::{wait_for_replicas, wait_for_value};
 use crate::support::journal::{self, BODY_AT};
-use crate::support::members::{Place, joined, output};
+use crate::support::members::{Place, joined, output, wait_until_healthy};
 use crate::support::nodes::ask;
 use crate::support::{Node, alone, eventually};
 use std::fs;
@@ -60,6 +60,8 @@ fn replicas_repair_a_large_hash_that_is_damaged_on_all_of_them() {
     let place = Place::new();
     let mut nodes = joined(&place, &["--workers", "1"]);
     create_space(&nodes);
+    // Otherwise the largest file may be that of a shard from which the hash has migrated.
+    wait_until_healthy(&nodes[0]);
     let mut client = nodes[0].client();
     for chunk in (0..FIELDS).step_by(KEYS as usize).map(|first| first..first + KEYS) {
         let pairs = String::from_iter(chunk.map(|field| format!(" {field} {}", value(field))));
