@@ -152,9 +152,12 @@ impl<'a> Events<'a> {
         events
     }
 
-    /// Returns the changes of one element, in order, and then those of the whole key.
-    fn of(&self, name: &[u8]) -> impl Iterator<Item = &(usize, Event<'a>)> {
-        self.by_name.get(name).into_iter().flatten().chain(&self.whole)
+    /// Returns the changes of one element and of the whole key, in order.
+    fn of(&self, name: &[u8]) -> impl Iterator<Item = &Event<'a>> {
+        let mut all =
+            Vec::from_iter(self.by_name.get(name).into_iter().flatten().chain(&self.whole));
+        all.sort_by_key(|(position, _)| *position);
+        all.into_iter().map(|(_, event)| event)
     }
 }
 
@@ -193,7 +196,6 @@ impl Inputs<'_> {
         let lost = moved(unreadable, place, generation, generation);
         let mut ranges = lost.clone();
         if values.log.whole.is_empty() {
-            values.source_has_same_kind.then_some(())?;
             ranges = lost.within(&moved(supplied, place, SHARED, generation));
         }
         let rest = KeyRanges::from_iter([all.clone()]).without(&ranges);
@@ -272,8 +274,8 @@ struct Values<'a> {
     source: &'a dyn Table,
     own_history: Option<&'a History>,
     source_history: Option<&'a History>,
-    /// The source's elements and `ahead` tell the values.
-    source_has_same_kind: bool,
+    /// The source shows no other type, whose elements would be of no use.
+    has_same_kind: bool,
     log: Events<'a>,
     backlog: Events<'a>,
     ahead: Events<'a>,
@@ -287,9 +289,11 @@ impl<'a> Values<'a> {
         let [log, backlog, ahead] =
             [&inputs.log, &inputs.backlog, &inputs.ahead].map(|it| Events::new(it, kind));
         let theirs = read_record(inputs.source.table, place).ok()?;
-        let source_has_same_kind = ahead.whole.is_empty()
-            && theirs.is_none_or(|it| it.kind() == kind && it.key() == record.key())
-            && source_history.is_none_or(|it| !it.has_other_than(kind));
+        let has_same_kind = match theirs {
+            Some(theirs) => theirs.kind() == kind && theirs.key() == record.key(),
+            // A key with several types has every value in its cell.
+            None => source_history.is_none_or(|it| !it.has_other_than(kind)),
+        };
         let (own, source) = (inputs.own, inputs.source.table);
         Some(Self {
             place,
@@ -298,7 +302,7 @@ impl<'a> Values<'a> {
             source,
             own_history,
             source_history,
-            source_has_same_kind,
+            has_same_kind,
             log,
             backlog,
             ahead,
@@ -323,6 +327,9 @@ impl<'a> Values<'a> {
             substituted.extend(matches!(found, Value::Substitute(_)).then_some(name));
             let (Value::Exact(value) | Value::Substitute(value)) = found;
             values.insert(name, value);
+        }
+        if !self.ahead.whole.is_empty() {
+            elements.clear();
         }
         if self.kind == Kind::Zset {
             let member_of = |name: &[u8], value: &[u8]| zset::member_element(name, value);
@@ -367,7 +374,7 @@ impl<'a> Values<'a> {
             elements.extend(value.map(element));
             true
         };
-        if self.log.whole.is_empty() {
+        if self.has_same_kind && self.log.whole.is_empty() {
             self.source.scan(&range.from, Some(&range.to), &mut visit).expect("it is in memory");
         }
         elements
@@ -389,20 +396,19 @@ impl<'a> Values<'a> {
             let wrap = if cell.is_unordered() { Value::Substitute } else { Value::Exact };
             return Some(wrap(Some(value)));
         }
-        let Some((_, (first, change))) = self.log.of(name).min_by_key(|it| it.0) else {
+        let Some((first, change)) = self.log.of(name).next() else {
             let value = self.merge_ahead(name, supplied)?;
             return (cell.is_plain() || value.is_some()).then_some(Value::Exact(value));
         };
         let sum = if let Some(Change::Put { sum, .. }) = change { sum.as_ref() } else { None };
-        let mut backlog = self.backlog.of(name).map(|(_, event)| event);
-        let saw_all = backlog.all(|(batch, _)| first.saw(batch.dot));
+        let saw_all = self.backlog.of(name).all(|(batch, _)| first.saw(batch.dot));
         match (cell, sum) {
             (_, Some(_)) if !self.own.eventual.backlog.lost.is_empty() => None,
             (_, Some(sum)) if saw_all && cell.dots().all(|dot| first.saw(dot)) => {
                 Some(Value::Exact(sum.before()))
             }
             (Cell::Shown(dot), _) if sum.is_some() || !first.saw(*dot) => {
-                let written = self.backlog.of(name).filter_map(|(_, event)| match event {
+                let written = self.backlog.of(name).filter_map(|event| match event {
                     (batch, Some(Change::Put { val, .. })) if batch.dot == *dot => Some(val),
                     _ => None,
                 });
@@ -418,20 +424,18 @@ impl<'a> Values<'a> {
     fn merge_ahead(&self, name: &[u8], mut value: Option<Val>) -> Option<Option<Val>> {
         let mut cell =
             self.source_history.map_or(&Cell::Plain, |it| it.cell(self.kind, name)).clone();
-        for (_, (batch, change)) in self.ahead.of(name) {
-            value = match change.as_ref()? {
-                Change::Put { val, sum, .. } => {
-                    // The source may itself have left the element out.
-                    if let (Cell::Shown(dot), None) = (&cell, &value) {
-                        (sum.is_none() && batch.saw(*dot)).then_some(())?;
-                    }
-                    let shows = cell.put(batch, val, sum.as_ref(), || value.clone());
-                    cell.seen(shows, || value).or_else(|| Some(Val::from_slice(val)))
-                }
-                Change::Remove { .. } => {
-                    cell.forget(|dot| batch.saw(dot));
-                    cell.value().or(value).filter(|_| !cell.is_plain())
-                }
+        for (batch, change) in self.ahead.of(name) {
+            let is_sum = matches!(change, Some(Change::Put { sum: Some(_), .. }));
+            // The source may itself have left the element out.
+            if let (Cell::Shown(dot), None) = (&cell, &value) {
+                (!is_sum && batch.saw(*dot)).then_some(())?;
+            }
+            value = if let Some(Change::Put { val, sum, .. }) = change {
+                let shows = cell.put(batch, val, sum.as_ref(), || value.clone());
+                cell.seen(shows, || value).or_else(|| Some(Val::from_slice(val)))
+            } else {
+                cell.forget(|dot| batch.saw(dot));
+                cell.value().or(value).filter(|_| !cell.is_plain())
             };
         }
         cell.reorder();

@@ -34,34 +34,63 @@ impl DamagedCollection {
             let keys = || between(*place, place + 1);
             *place < PLACES && unreadable.overlaps(&keys()) && !unreadable.covers(&keys())
         });
-        hit.filter_map(|place| Self::at(table, place, unreadable)).collect()
+        hit.filter_map(|place| Self::at(table, place)).collect()
     }
 
-    fn at(table: &dyn Table, place: u64, unreadable: &KeyRanges) -> Option<Self> {
-        if let Ok(record) = read_record(table, place) {
-            let generation = record.as_ref()?.coll()?.generation;
-            return Some(Self { place, generation, record });
-        }
-        // A flush deletes the elements of a generation together with its record.
-        let mut generation = None;
-        let readable = KeyRanges::from_iter([between(place, place + 1)]).without(unreadable);
-        for range in readable.iter() {
-            let scanned = table.scan(&range.from, Some(&range.to), &mut |key, value| {
-                if let (Some((_, ELEMENT, name)), Some(_)) = (split_key(key), value) {
-                    generation = name.first_chunk().copied().map(u64::from_be_bytes);
-                }
-                generation.is_none()
-            });
-            if let (Ok(()), Some(generation)) = (scanned, generation) {
-                return Some(Self { place, generation, record: None });
+    fn at(table: &dyn Table, place: u64) -> Option<Self> {
+        match read_record(table, place) {
+            Ok(record) => {
+                let generation = record.as_ref()?.coll()?.generation;
+                return Some(Self { place, generation, record });
             }
+            Err(error) => error.is_unreadable().then_some(())?,
         }
-        None
+        match find_generation(table, place)? {
+            Generation::InUse(generation) => Some(Self { place, generation, record: None }),
+            Generation::Last(_) => None,
+        }
     }
 
     /// Returns the table keys of its elements.
     pub(super) fn elements(&self) -> KeyRange {
         elements_of(self.place, self.generation)
+    }
+}
+
+/// What the elements at a place tell of a collection without a readable record.
+pub(super) enum Generation {
+    /// It has a readable element. A flush deletes the elements of a generation together with its record.
+    InUse(u64),
+    /// No element is readable. If the key exists, it has this generation, since those only grow.
+    Last(u64),
+}
+
+pub(super) fn find_generation(table: &dyn Table, place: u64) -> Option<Generation> {
+    let generation_of = |key: &[u8]| match split_key(key)? {
+        (at, ELEMENT, name) if at == place => name.first_chunk().copied().map(u64::from_be_bytes),
+        _ => None,
+    };
+    let elements = KeyRange { from: records_at(place).to, ..between(place, place + 1) };
+    let (mut unknown, mut lost_until) = (KeyRanges::from_iter([elements]), Vec::new());
+    loop {
+        let Some(range) = unknown.iter().next() else {
+            return if lost_until.is_empty() { Some(SHARED) } else { generation_of(&lost_until) }
+                .map(Generation::Last);
+        };
+        let mut found = None;
+        let scanned = table.scan(&range.from, Some(&range.to), &mut |key, value| {
+            found = value.and(generation_of(key));
+            found.is_none()
+        });
+        match (found, scanned) {
+            (Some(generation), _) => return Some(Generation::InUse(generation)),
+            (None, Ok(())) => unknown.remove(&range),
+            (None, Err(error)) => {
+                unknown.overlaps(error.range()).then_some(())?;
+                unknown.remove(error.range());
+                lost_until = lost_until.max(error.range().to.clone());
+            }
+        }
     }
 }
 
@@ -81,7 +110,7 @@ pub(super) fn first_places(ranges: &[KeyRange]) -> BTreeSet<u64> {
     places.map(|(place, ..)| place).collect()
 }
 
-/// Reads the record at a place, without a string's value. Several keys at one place count as an error.
+/// Reads the record at a place, without a string's value. Several keys at one place are malformed.
 pub(super) fn read_record(table: &dyn Table, place: u64) -> Result<Option<Entry>, TableError> {
     let (range, mut found) = (records_at(place), Vec::new());
     table.scan_heads(&range.from, Some(&range.to), &mut |key, head| {
@@ -93,7 +122,7 @@ pub(super) fn read_record(table: &dyn Table, place: u64) -> Result<Option<Entry>
     match (found.pop(), found.is_empty()) {
         (None, _) => Ok(None),
         (Some(Some(entry)), true) => Ok(Some(entry)),
-        _ => Err(TableError::in_range("the place has no single valid record", range)),
+        _ => Err(TableError::malformed("the place has no single valid record")),
     }
 }
 

@@ -6,7 +6,7 @@ use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
 use super::places::{between, prefixed, section, whole_places};
 use super::stored_collection::{
-    SHARED, element_name, first_places, moved, read_record, records_at,
+    Generation, SHARED, element_name, find_generation, first_places, moved, read_record, records_at,
 };
 use crate::keyspace::flush::{
     BACKLOG_PREFIX, EVENTUAL_KEY, HISTORY_PREFIX, OWNERSHIP_KEY, element_key, encode_collection,
@@ -14,6 +14,7 @@ use crate::keyspace::flush::{
 };
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, Pair, Patch, Table};
+use crate::value::entry::Entry;
 use std::sync::Arc;
 
 /// What a damaged replica asks for.
@@ -160,24 +161,27 @@ impl Elements {
         wanted: &KeyRanges,
         room: &mut usize,
     ) -> Option<()> {
-        let record = read_record(table, place).ok().filter(|_| *room > 0)?;
         let history = prefixed(HISTORY_PREFIX, &[between(place, place + 1)].into_iter().collect());
         let mut found = Patch::read(table, history.iter().collect(), usize::MAX);
-        (found.ranges == history).then_some(())?;
-        if let Some((record, coll)) = record.as_ref().and_then(|it| Some((it, it.coll()?))) {
-            let own = moved(wanted, place, SHARED, coll.generation);
-            let Patch { ranges, pairs, .. } = Patch::read(table, own.iter().collect(), *room);
-            found.ranges = moved(&ranges, place, coll.generation, SHARED);
-            let shared =
-                |(key, value): Pair| (element_key(place, SHARED, element_name(&key)), value);
-            found.pairs.extend(pairs.into_iter().map(shared));
-            found.pairs.push((record_key(place, record.key()), encode_collection(record)));
-        } else {
-            // A string is of no use, and only its head was read.
-            record.is_none().then_some(())?;
-            found.ranges = moved(wanted, place, SHARED, SHARED);
-        }
-        found.ranges.extend(Some(records_at(place)).filter(|it| wanted.covers(it)));
+        (found.ranges == history && *room > 0).then_some(())?;
+        found.ranges = KeyRanges::default();
+        let generation = match read_record(table, place) {
+            Ok(record) => {
+                found.ranges.extend(Some(records_at(place)).filter(|it| wanted.covers(it)));
+                let record = record.filter(|it| it.coll().is_some());
+                let pair = |it| (record_key(place, Entry::key(it)), encode_collection(it));
+                found.pairs.extend(record.as_ref().map(pair));
+                record.as_ref().and_then(Entry::coll).map_or(SHARED, |coll| coll.generation)
+            }
+            Err(error) => match find_generation(table, place).filter(|_| error.is_unreadable())? {
+                Generation::InUse(generation) | Generation::Last(generation) => generation,
+            },
+        };
+        let own = moved(wanted, place, SHARED, generation);
+        let Patch { ranges, pairs, .. } = Patch::read(table, own.iter().collect(), *room);
+        found.ranges.extend(moved(&ranges, place, generation, SHARED).iter());
+        let shared = |(key, value): Pair| (element_key(place, SHARED, element_name(&key)), value);
+        found.pairs.extend(pairs.into_iter().map(shared));
         *room = room.saturating_sub(bytes_of(&found.pairs, &[]));
         self.ranges.extend(found.ranges.iter());
         self.pairs.append(&mut found.pairs);
