@@ -18,6 +18,7 @@
 //! | `conflicts.rs` | values that lost a last-writer-wins conflict |
 //! | `digest.rs`, `element_digest.rs` | detecting divergence between replicas |
 //! | `repair.rs`, `supply.rs`, `places.rs` | repairing unreadable keys from other replicas |
+//! | `element_repair.rs`, `element_values.rs`, `stored_collection.rs` | the same for a range of a collection |
 //! | `backup.rs`, `salvage.rs` | restoring batches that only other replicas had; replaying batches over a damaged table |
 //!
 //! # Why replicas converge
@@ -96,6 +97,7 @@ mod digest;
 mod dot;
 mod element_digest;
 mod element_repair;
+mod element_values;
 mod expiry;
 mod histories;
 mod history;

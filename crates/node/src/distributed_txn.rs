@@ -39,7 +39,8 @@
 //!   written key is locked from then until it shows the effects. Every key that was only read has the
 //!   same version before that moment, at the fetch, and after it, at the release. So the members can be
 //!   taken to execute at that moment, in their order in the batch, and it lies between the arrival and
-//!   the reply of each. A hold can vanish with its leader; the batch then fails this validation.
+//!   the reply of each. A hold can vanish with its leader; the batch then fails this validation. So a fetch
+//!   that takes a hold needs no read barrier.
 //! - *In order*: a connection's undecided requests are all at one coordinator (`worker/ordered.rs`),
 //!   which never starts one before an earlier one is decided, except later in the same batch.
 //! - *At most once*: a batch commits only if the ids of all its members are still new, and its decision

@@ -14,9 +14,9 @@ use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::gateway;
 use crate::protocol::peer::Address;
-use crate::protocol::peer::answer::{BUSY, MOVED, TOKENS, is_returned};
+use crate::protocol::peer::answer::{BUSY, LOOKED, MOVED, TOKENS, is_returned};
 use crate::protocol::peer::message::{
-    Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence,
+    Body, Cancel, Hold, PeerMessage, Place, Refusal, Request, Sequence,
 };
 use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
@@ -358,7 +358,15 @@ impl Worker {
             }
             Body::Fetch { id, hold, part } => {
                 let done = self.fetch(asked, proto, (id, hold), &part);
-                self.finish(asked, done);
+                // The release or the prepare that ends a hold proves that this replica still leads,
+                // so a script's many rounds need no barrier each. A broken `WATCH` has no such proof.
+                let is_confirmed_later = hold > Hold::Nothing && !part.commands.is_empty();
+                if is_confirmed_later && !done.changed && done.reply.first() == Some(&LOOKED) {
+                    let seen = done.observed.min(self.shards.latest_index(shard));
+                    self.hold_answer(asked, seen, 0, done.reply);
+                } else {
+                    self.finish(asked, done);
+                }
             }
             Body::Release { id, keys } => {
                 let done = self.release_hold(shard, id, &keys);

@@ -920,3 +920,12 @@ fn a_migration_outpaces_a_growing_value_that_it_reads_from_disk() {
         Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(941_953_079_396, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn the_rounds_of_a_batch_wait_for_no_far_majority() {
+    let (load, faults_us) = (Some("pipelines"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(780_865_420_798, &options));
+}
