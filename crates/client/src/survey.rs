@@ -220,12 +220,14 @@ impl Survey {
         shards.into_values().collect()
     }
 
-    /// Returns whether a strong shard has no leader, and at least half of its voters are lost.
+    /// Returns whether a strong shard has no leader, and at least half of its voters are lost or missing.
     pub fn is_stranded(&self, led: &Led<'_>) -> bool {
         let replicas = self.answers().flat_map(|facts| &facts.shards);
-        let lost =
-            replicas.filter(|it| it.shard == led.shard.shard && it.state == ReplicaState::Lost);
-        !led.is_eventual() && led.leader.is_none() && 2 * lost.count() >= led.shard.voters.max(1)
+        let (lost, others): (Vec<_>, Vec<_>) = replicas
+            .filter(|it| it.shard == led.shard.shard)
+            .partition(|it| it.state == ReplicaState::Lost);
+        let unfit = lost.len().max(led.shard.voters.saturating_sub(others.len()));
+        !led.is_eventual() && led.leader.is_none() && 2 * unfit >= led.shard.voters.max(1)
     }
 
     /// Returns a shard's leader if it answered or the reporting node has a link to it.

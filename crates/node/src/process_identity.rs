@@ -35,13 +35,16 @@
 //!
 //! # Rolled-back directories
 //!
-//! A rejected process may be the node itself, on a volume that was rolled back. It concludes so if
+//! A rejected process may be the node itself, on a volume that was rolled back. A *witness* is a peer that has
+//! met a later process of it, and is linked with none. After one witness the process accepts no link, so that
+//! it cannot vote with the peers that missed the later process.
 //!
-//! - half of the nodes have met a later process, so that it cannot belong to a majority that was restored together;
-//! - none of them is linked with another process of this node; and
-//! - the node's address leads to it, which the caller checks.
+//! A directory that has already worked in a majority without the witness is another matter: an operator has
+//! restored that majority, and a node that returns with newer data must not stop it. There it takes half of
+//! the nodes.
 //!
-//! It then restarts with all replicas lost (`quorate_log`). That makes up for whatever it has forgotten, so it takes the
+//! The caller also checks that the node's address leads to this process.
+//! That then restarts with all replicas lost (`quorate_log`). That makes up for whatever it has forgotten, so it takes the
 //! start that each peer names at their next meeting for one of its own.
 
 #[cfg(test)]
@@ -79,6 +82,10 @@ pub struct Starts {
     company: BTreeMap<NodeId, BTreeMap<NodeId, Process>>,
     /// The peers that reject this process only because they have met a later one.
     witnesses: BTreeSet<NodeId>,
+    /// This process has worked in a majority.
+    is_settled: bool,
+    /// The peers that have not been met since a process worked in a majority without them.
+    missed: BTreeSet<NodeId>,
     /// The peers not met since the directory made up for a rollback, and the start that each has named.
     unmet: BTreeMap<NodeId, Option<u64>>,
 }
@@ -123,9 +130,9 @@ impl std::fmt::Display for TurnedAway {
                 f,
                 "this process is turned away: node {node} has since met another process of this \
                  node. Its data directory is a copy, or was rolled back, and lacks writes and \
-                 votes that the node acknowledged. At the node's own address it catches up once \
-                 half of the nodes say so. Otherwise stop this process; to test a backup, run \
-                 `quorate drill` on the copied directories first"
+                 votes that the node acknowledged. At the node's own address it catches up by \
+                 itself. Otherwise stop this process; to test a backup, run `quorate drill` on \
+                 the copied directories first"
             ),
             Self::Them(node) => write!(
                 f,
@@ -176,9 +183,33 @@ impl Starts {
         self.unmet.keys().copied()
     }
 
+    /// Sets the peers that earlier processes have missed ([`Starts::settle`]).
+    pub fn with_missed(self, peers: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { missed: peers.into_iter().collect(), ..self }
+    }
+
+    /// Returns the peers that have not been met since a majority worked without them.
+    pub fn missed(&self) -> impl Iterator<Item = NodeId> {
+        self.missed.iter().copied()
+    }
+
+    /// Records that this process has been linked with a majority for a while. Returns whether that adds any of
+    /// `peers` to the missed ones.
+    pub fn settle(&mut self, peers: impl Iterator<Item = NodeId>) -> bool {
+        let before = self.missed.len();
+        self.missed.extend(peers.filter(|peer| !self.linked.contains_key(peer)));
+        self.is_settled = true;
+        self.missed.len() > before
+    }
+
+    /// Returns the witnesses of a rollback, each of which forbids all links.
+    pub fn objections(&self) -> impl Iterator<Item = NodeId> {
+        self.witnesses.difference(&self.missed).copied().filter(|_| !self.is_settled)
+    }
+
     /// Whether the peers' verdicts say that this directory was rolled back. The cluster has `nodes`.
     pub fn seems_rolled_back(&self, nodes: usize) -> bool {
-        !self.witnesses.is_empty() && 2 * self.witnesses.len() >= nodes
+        self.objections().next().is_some() || 2 * self.witnesses.len() >= nodes.max(1)
     }
 
     /// Returns this directory's recorded starts, the current one last.
@@ -194,11 +225,11 @@ impl Starts {
     /// Records a peer's process, and returns whether it has changed. The record must be durable
     /// before the link is used.
     pub fn meet(&mut self, node: NodeId, process: Process) -> bool {
-        let unmet = self.unmet.remove(&node);
+        let (unmet, was_missed) = (self.unmet.remove(&node), self.missed.remove(&node));
         if let Some(start) = unmet.flatten().filter(|start| !self.own.contains(start)) {
             self.own.insert(self.own.len() - 1, start);
         }
-        self.met.insert(node, process) != Some(process) || unmet.is_some()
+        self.met.insert(node, process) != Some(process) || unmet.is_some() || was_missed
     }
 
     /// Records a new link. `process` is `None` for a peer that does not introduce itself.
@@ -319,12 +350,10 @@ impl Greeting {
         let is_ours = is_forgiven || met.is_none_or(|met| starts.own.contains(&met));
         let at = starts.answers(self.node, theirs).map(|at| if at == 0 { self.me } else { at });
         let node = self.node;
-        self.found = match at {
-            _ if !is_ours => Some(TurnedAway::Us(node)),
-            Some(at) => Some(TurnedAway::ThemTwice { node, at }),
-            None => None,
-        };
-        let mut body = vec![ANSWER, u8::from(is_ours)];
+        let witness = if is_ours { starts.objections().find(|it| *it != node) } else { Some(node) };
+        self.found =
+            witness.map(TurnedAway::Us).or(at.map(|at| TurnedAway::ThemTwice { node, at }));
+        let mut body = vec![ANSWER, u8::from(witness.is_none())];
         put_varint(&mut body, at.unwrap_or(0));
         self::message_batch(&body)
     }
@@ -338,7 +367,7 @@ impl Greeting {
         let is_theirs = reader.u8() == Some(1);
         let at = reader.varint().filter(|at| *at != 0);
         let is_alone = at.is_none() && starts.answers(self.node, theirs).is_none();
-        if matches!(self.found, Some(TurnedAway::Us(_))) && is_theirs && is_alone {
+        if self.found == Some(TurnedAway::Us(self.node)) && is_theirs && is_alone {
             starts.witnesses.insert(self.node);
         } else {
             starts.witnesses.remove(&self.node);

@@ -51,6 +51,9 @@ struct StartsFile {
     /// The peers that it has not met since.
     #[serde(default)]
     unmet: Vec<NodeId>,
+    /// The peers that it has not met since it worked in a majority without them.
+    #[serde(default)]
+    missed: Vec<NodeId>,
 }
 
 /// A peer in `starts.json`.
@@ -92,7 +95,8 @@ impl Known {
         let met = file.met.into_iter().map(met).collect();
         let start = random().map_err(ServeError::Thread)?;
         let unmet = if file.rolled_back { Vec::new() } else { file.unmet };
-        let mut starts = Starts::begin(start, file.own, met).with_unmet(unmet.clone());
+        let with_peers = |it: Starts| it.with_unmet(unmet.clone()).with_missed(file.missed.clone());
+        let mut starts = with_peers(Starts::begin(start, file.own, met));
         if let Err(source) = StartsFile::of(&starts).write(dir) {
             if !is_full(&source) {
                 let path = dir.to_owned();
@@ -102,7 +106,7 @@ impl Known {
             let mut own = starts.own().to_vec();
             own.pop();
             let last = own.pop().expect("a directory has a first start");
-            starts = Starts::begin(last, own, starts.met().clone()).with_unmet(unmet);
+            starts = with_peers(Starts::begin(last, own, starts.met().clone()));
         }
         let (nodes, starts) = (RefCell::new(nodes.collect()), RefCell::new(starts));
         Ok(Self { dir: dir.to_owned(), nodes, starts, is_stuck: file.rolled_back })
@@ -115,6 +119,16 @@ impl Known {
     /// Whether the peers say that the directory was rolled back, and a restart may make up for it.
     pub(crate) fn should_catch_up(&self, nodes: usize) -> bool {
         !self.is_stuck && self.starts.borrow().seems_rolled_back(nodes)
+    }
+
+    /// Records that this process has worked in a majority.
+    pub(crate) fn settle(&self, peers: Vec<NodeId>) -> std::io::Result<()> {
+        let mut starts = self.starts.borrow_mut();
+        if starts.settle(peers.into_iter()) {
+            StartsFile::of(&starts).write(&self.dir)
+        } else {
+            Ok(())
+        }
     }
 
     /// Durably records a rollback for the next start, which must follow at once.
@@ -212,7 +226,13 @@ impl StartsFile {
             start: process.start,
         };
         let (met, unmet) = (starts.met().iter().map(met).collect(), starts.unmet().collect());
-        Self { own: starts.own().to_vec(), met, rolled_back: false, unmet }
+        Self {
+            own: starts.own().to_vec(),
+            met,
+            rolled_back: false,
+            unmet,
+            missed: starts.missed().collect(),
+        }
     }
 
     fn write(&self, dir: &Path) -> std::io::Result<()> {

@@ -221,6 +221,7 @@ impl Links {
             echo: rollback::Echo::default(),
             rejected: Notify::new(),
         });
+        tokio::task::spawn_local(rollback::settle(Rc::clone(&shared)));
         tokio::task::spawn_local(rollback::watch(Rc::clone(&shared)));
         tokio::task::spawn_local(Rc::clone(&shared).follow_roster());
         shared.accept(self.listener).await;

@@ -40,8 +40,8 @@ impl Found {
             match Self::recover(dir, config, cache_bytes, true) {
                 Ok(found) => return known::end_rollback(&dir.path).map(|()| found),
                 Err(ServeError::Damaged { why, .. }) => tracing::error!(
-                    "this node cannot catch up by itself: {why}. Start it with its newest \
-                     directory, or with an empty one"
+                    "this node cannot catch up by itself: as of this directory, {why}. Start it \
+                     with its newest directory, or with an empty one"
                 ),
                 Err(error) => return Err(error),
             }

@@ -15,8 +15,10 @@ impl Directory {
 
     /// Starts a process on it, after the one before has ended.
     fn start(&mut self, random: &mut Prng) -> &mut Self {
-        let Starts { own, met, unmet, .. } = std::mem::take(&mut self.starts);
-        self.starts = Starts::begin(random.next_u64(), own, met).with_unmet(unmet.into_keys());
+        let Starts { own, met, unmet, missed, .. } = std::mem::take(&mut self.starts);
+        self.starts = Starts::begin(random.next_u64(), own, met)
+            .with_unmet(unmet.into_keys())
+            .with_missed(missed);
         self
     }
 
@@ -131,11 +133,11 @@ fn a_directory_that_went_back_to_an_older_copy_is_told() {
     assert_eq!(link(&mut a, &mut backup), Err(told));
     // A node keeps to the clone that it met first.
     b.starts.on_down(3);
-    assert_eq!(link(&mut b, &mut backup), Ok(()));
+    assert_eq!(link(&mut b, backup.start(&mut random)), Ok(()));
     assert_eq!(link(&mut b, &mut c), Err([TurnedAway::Them(3), TurnedAway::Us(2)]));
     // The replacement of a lost directory has a new identity.
     a.starts.met.insert(3, Process { directory: 7, start: 7 });
-    assert_eq!(link(&mut a, &mut c), Ok(()));
+    assert_eq!(link(&mut a, c.start(&mut random)), Ok(()));
 }
 
 #[test]
@@ -195,8 +197,6 @@ fn a_rolled_back_directory_is_welcome_once_it_has_made_up_for_it() {
     assert_eq!(link(&mut a, original.start(&mut random)), Ok(()));
     a.starts.on_down(3);
     assert!(link(&mut a, &mut old).is_err());
-    assert!(!old.starts.seems_rolled_back(3), "it may have been restored together with node 2");
-    assert!(link(&mut b, &mut old).is_err());
     assert!(old.starts.seems_rolled_back(3));
 
     old.starts = old.starts.with_unmet([1, 2]);
@@ -208,4 +208,27 @@ fn a_rolled_back_directory_is_welcome_once_it_has_made_up_for_it() {
     a.starts.on_down(3);
     let verdicts = [TurnedAway::Them(3), TurnedAway::Us(1)];
     assert_eq!(link(&mut a, original.start(&mut random)), Err(verdicts));
+}
+
+#[test]
+fn one_witness_stops_a_directory_unless_it_has_worked_in_a_majority() {
+    let mut random = Prng::new(1);
+    let [mut witness, mut absent, mut original] = cluster(&mut random);
+    let mut old = original.clone();
+    [&mut witness, &mut absent].into_iter().for_each(|it| it.starts.on_down(3));
+    assert_eq!(link(&mut witness, original.start(&mut random)), Ok(()));
+    witness.starts.on_down(3);
+
+    let mut noticed = old.clone();
+    assert!(link(&mut witness, noticed.start(&mut random)).is_err());
+    assert_eq!(link(&mut absent, &mut noticed), Err([TurnedAway::Them(3), TurnedAway::Us(1)]));
+
+    assert_eq!(link(&mut absent, old.start(&mut random)), Ok(()));
+    assert!(old.starts.settle([1, 2].into_iter()));
+    for _ in 0..2 {
+        assert!(link(&mut witness, &mut old).is_err());
+        assert!(!old.starts.seems_rolled_back(3));
+        absent.starts.on_down(3);
+        assert_eq!(link(&mut absent, old.start(&mut random)), Ok(()));
+    }
 }

@@ -37,6 +37,19 @@ fn a_refusal_by_the_clone_of_a_peer_stops_no_writes() {
 const FLUSHES: [&str; 3] = ["FLUSHDB", "FLUSHALL", "QUORATE SPACE DROP e DELETE"];
 
 #[test]
+fn a_node_that_is_turned_away_does_not_serve_a_shard_s_only_replica() {
+    let mut cluster = cluster_with(3, config(1), "SHARDS 1");
+    assert_eq!(ask(&mut cluster, 0, "QUORATE SPACE CREATE s PREFIX s: SHARDS 1 REPLICAS 1"), ":2|");
+    cluster.advance(10_000);
+    assert_eq!(ask(&mut cluster, 0, "SET s:k v"), "+OK|");
+    (0..3).for_each(|at| cluster.isolate(at, true));
+    cluster.advance(3_000);
+    let at = (0..3).find(|at| ask(&mut cluster, *at, "GET s:k") == "$1|v|").unwrap();
+    cluster.nodes[at].turn(0, vec![Event::TurnedAway { by: (at as u64 + 1) % 3 + 1 }]);
+    assert!(ask(&mut cluster, at, "GET s:k").starts_with("-NOQUORUM"));
+}
+
+#[test]
 fn a_flush_without_a_majority_deletes_nothing() {
     let mut cluster = three();
     check(&mut cluster, 0, "MSET e:k v strong v", "+OK|");

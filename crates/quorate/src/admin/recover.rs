@@ -57,7 +57,7 @@ struct Stuck {
     founder: Option<usize>,
     /// An earlier recovery removed the shard's nodes but left it down.
     was_left_down: bool,
-    /// Its replicas reach each other, but too many of them are incomplete to elect a leader.
+    /// Its replicas reach each other, but too many of them are incomplete or missing to elect a leader.
     is_stranded: bool,
 }
 
@@ -83,6 +83,7 @@ struct Copy {
     /// still be ahead of a complete one.
     worth: (bool, u64, u64),
     is_complete: bool,
+    is_founded: bool,
     /// The shard exists and is restricted to some regions.
     is_restricted: bool,
     is_strict: bool,
@@ -147,11 +148,23 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
         copies.push(read_copies(&lines, |node| survey.member(node).is_some())?);
     }
     let mut stuck = find_stuck(&left, &copies);
+    let is_nowhere = |it: &&Stuck| {
+        let is_founded = copies.iter().filter_map(|all| all.get(&it.shard)).all(|it| it.is_founded);
+        gone.is_empty() && it.from.is_none() && !it.was_left_down && is_founded
+    };
+    let nowhere = stuck.iter().any(|it| is_nowhere(&it)).then(|| {
+        format!(
+            "No node has a replica of {}. If this persists, stop the node that had it and run this \
+             again, which gives up its data",
+            shard_list(stuck.iter().filter(is_nowhere))
+        )
+    });
     // While all nodes answer, a shard without a majority is only waiting for a link or an election.
     stuck.retain(|stuck| !gone.is_empty() || stuck.was_left_down || stuck.is_stranded);
     let (down, stuck): (Vec<_>, Vec<_>) =
         stuck.into_iter().partition(|stuck| stuck.is_outside && (stuck.is_strict || !args.force));
     let mut still_down: Vec<String> = staying_down(&down);
+    still_down.extend(nowhere);
     still_down.extend(eventual_spaces_down(at, &survey, &left)?);
     let still_down = (!still_down.is_empty()).then(|| still_down.join(". "));
     if gone.is_empty() && stuck.is_empty() {
@@ -295,6 +308,7 @@ fn read_copies(
             members: known.len() + forgotten.len(),
             worth: (is("whole")? || is("usable") == Some(true), number("term")?, number("last")?),
             is_complete: is("whole")?,
+            is_founded: is("founded") == Some(true),
             is_restricted: is("restricted") == Some(true) && is("founded") == Some(true),
             is_strict: is("strict") == Some(true),
             is_outside: is("allowed") == Some(false),
@@ -343,7 +357,7 @@ fn is_stranded(said: &[(usize, Copy)]) -> bool {
     let holders = || said.iter().map(|(_, copy)| copy).filter(|copy| copy.holds);
     let complete = holders().filter(|copy| copy.is_complete).count();
     holders().all(|copy| copy.quorum && copy.is_leaderless && 2 * complete <= copy.members)
-        && complete < holders().count()
+        && holders().count() > 0
 }
 
 fn find_eventual_loss(survey: &Survey) -> EventualLoss {
@@ -596,6 +610,19 @@ mod tests {
             "{text}"
         );
         assert!(read_copies(&json!(["shard=1"]), |_| true).is_err());
+    }
+
+    #[test]
+    fn a_shard_is_stranded_if_most_members_answer_but_have_no_replica() {
+        let said = |holds: u8| {
+            copies(&[&format!(
+                "shard=0 meta=0 holds={holds} whole={holds} quorum=1 term=1 last=5 members=1,2,3 \
+                 leaderless=1"
+            )])
+        };
+        let stuck = find_stuck(&two_nodes(), &[said(0), said(1)]).remove(0);
+        assert_eq!((stuck.from, stuck.is_stranded), (Some(1), true));
+        assert_eq!(find_stuck(&two_nodes(), &[said(1), said(1)]), []);
     }
 
     #[test]

@@ -5,10 +5,12 @@
 
 use super::{CONNECT_PATIENCE, HANDSHAKE_PATIENCE, Shared};
 use crate::serve::Fatal;
+use quorate_base::ids::NodeId;
 use quorate_client::dial::{self, Name};
 use std::cell::Cell;
 use std::io;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,6 +20,10 @@ use tokio::sync::Notify;
 
 /// The pause after a token that did not arrive. A name may not resolve to a new pod yet.
 const RETRY: Duration = Duration::from_secs(2);
+
+/// How long a process is linked with a majority before a single peer can no longer stop it. Running peers
+/// make contact much sooner.
+const SETTLING_SECONDS: u32 = 10;
 
 /// Recognises a connection from this process to itself.
 #[derive(Default)]
@@ -47,6 +53,24 @@ impl Echo {
     }
 }
 
+/// Returns the other nodes.
+fn peers(shared: &Shared) -> Vec<NodeId> {
+    shared.roster.borrow().keys().copied().filter(|node| *node != shared.own.node).collect()
+}
+
+/// Records when this process has worked in a majority.
+pub(super) async fn settle(shared: Rc<Shared>) {
+    let mut seconds = 0;
+    while seconds < SETTLING_SECONDS {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let has_majority = 2 * (shared.up.borrow().len() + 1) > shared.roster.borrow().len();
+        seconds = if has_majority { seconds + 1 } else { 0 };
+    }
+    if let Err(error) = shared.own.known.settle(peers(&shared)) {
+        tracing::warn!(%error, "cannot record which nodes are away");
+    }
+}
+
 /// Runs until the process ends, or replaces it.
 pub(super) async fn watch(shared: Rc<Shared>) {
     let (me, known) = (shared.own.node, &shared.own.known);
@@ -57,8 +81,8 @@ pub(super) async fn watch(shared: Rc<Shared>) {
         let Some(address) = address.filter(|_| is_due()) else { continue };
         let token = shared.prng.borrow_mut().next_u64().to_le_bytes();
         if shared.echo.check(address, token).await.is_ok() && is_due() {
-            let peers = shared.roster.borrow().keys().copied().filter(|it| *it != me).collect();
-            let error = known.begin_rollback(peers).map_or_else(|error| error, |()| restart());
+            let error =
+                known.begin_rollback(peers(&shared)).map_or_else(|error| error, |()| restart());
             Fatal.stop(&format!(
                 "the data directory was rolled back, and a restart failed: {error}"
             ));
@@ -75,6 +99,11 @@ fn restart() -> io::Error {
     );
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
-    std::env::current_exe()
-        .map_or_else(|error| error, |program| Command::new(program).arg0(name).args(args).exec())
+    let program = match std::env::current_exe() {
+        Ok(program) => program,
+        Err(error) => return error,
+    };
+    // Linux marks the path of a program that an upgrade has replaced.
+    let path = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
+    Command::new(path.map_or(&*program, Path::new)).arg0(name).args(args).exec()
 }

@@ -208,6 +208,9 @@ impl<'a> Session<'a> {
     /// trusted member.
     fn ping_and_verify(&mut self, now: Millis) -> Result<(), Broken> {
         let Some(up) = self.up.as_mut().filter(|_| now >= self.ping_at) else { return Ok(()) };
+        if let Some(witness) = self.shared.own.known.starts().objections().next() {
+            return Err(TurnedAway::Us(witness).into());
+        }
         self.ping_at = now + PING_MS;
         let message_batch = ping(self.shared.clock.now().mono_us);
         self.line.borrow_mut().send(now, &message_batch);

@@ -30,6 +30,8 @@ impl Worker {
     pub(crate) fn reaches_quorum(&self, shard: ShardId) -> bool {
         match self.shards.kind(shard) {
             SpaceKind::Strong if !self.topology.is_dynamic() => self.links.has_quorum(),
+            // Another process may have the shard's only replica.
+            SpaceKind::Strong if self.links.is_turned_away() => false,
             SpaceKind::Strong => {
                 let replica = self.shards.get(shard).and_then(|slot| slot.replica.as_ref());
                 replica.is_none_or(|replica| replica.locations.reaches)
