@@ -43,9 +43,9 @@
 //! restored that majority, and a node that returns with newer data must not stop it. There it takes half of
 //! the nodes.
 //!
-//! The caller also checks that the node's address leads to this process.
-//! That then restarts with all replicas lost (`quorate_log`). That makes up for whatever it has forgotten, so it takes the
-//! start that each peer names at their next meeting for one of its own.
+//! If the node's address leads to this process, which the caller checks, it restarts with all replicas lost
+//! (`quorate_log`). That makes up for whatever it has forgotten. So it takes the start that each peer names
+//! at their next meeting for one of its own.
 
 #[cfg(test)]
 mod tests;

@@ -343,6 +343,20 @@ impl RaftLog {
         self.unsent = true;
     }
 
+    /// Keeps the voters that wait for their barrier out of the quorum check. If the others cannot commit it,
+    /// this leader is of no use, and would keep an operator from recovering the group.
+    pub(super) fn discount_lost_peers(&mut self) {
+        let commit = self.raft.raft_log.committed;
+        for (peer, lost) in &self.lost_peers {
+            if lost.marker.is_some_and(|marker| commit < marker)
+                && self.raft.prs().conf().voters().contains(*peer)
+                && let Some(progress) = self.raft.mut_prs().get_mut(*peer)
+            {
+                progress.recent_active = false;
+            }
+        }
+    }
+
     /// Appends the barrier entry for lost peers that forgot their votes.
     pub(super) fn append_markers(&mut self) {
         let wanted = |lost_peer: &LostPeer| lost_peer.wants_marker && lost_peer.marker.is_none();

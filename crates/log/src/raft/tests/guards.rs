@@ -8,7 +8,7 @@ use crate::raft::wire::{Own, encode_own};
 use ElectionRule::Paxos;
 use quorate_base::mutation::{ElectionGuard, set};
 
-const NOW: Millis = ELECTION_MS;
+pub(super) const NOW: Millis = ELECTION_MS;
 
 /// Asserts that `scenario` passes normally and fails with `bug`.
 pub(super) fn needs(bug: Mutation, scenario: fn()) {
