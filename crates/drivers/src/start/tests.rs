@@ -1,5 +1,6 @@
 use super::*;
-use quorate_data::table::{NoTable, Table};
+use quorate_data::table::{Flush, Table, TableOp};
+use quorate_data::testing::MemoryTable;
 use quorate_log::Entry;
 use quorate_node::cluster::Space;
 use quorate_node::cluster::replica_sets::ReplicaSet;
@@ -10,9 +11,9 @@ use std::cell::RefCell;
 
 type Defects = Vec<(ShardId, Defect)>;
 
-/// Empty tables, and which of them were dropped.
+/// Tables without a checkpoint: which of them were dropped, and the content of each.
 #[derive(Default)]
-struct Empty(RefCell<Vec<ShardId>>);
+struct Empty(RefCell<Vec<ShardId>>, MemoryTable);
 
 impl Tables for Empty {
     fn free_bytes(&self) -> Result<u64, StoreError> {
@@ -24,7 +25,7 @@ impl Tables for Empty {
     }
 
     fn table(&self, _: ShardId) -> Box<dyn Table> {
-        Box::new(NoTable)
+        Box::new(self.1.clone())
     }
 
     fn unpersisted_bytes(&self, _: ShardId) -> u64 {
@@ -140,6 +141,18 @@ fn a_missing_table_is_not_taken_for_an_empty_one() {
     let (config, tables) = (config(Some(of_three())), Empty::default());
     assert_eq!(start(&config, &mut disk, &tables, &[]).unwrap().0, [missing]);
     assert_eq!(start(&config, &mut disk, &tables, &[]).unwrap().0, []);
+}
+
+#[test]
+fn a_lost_replica_does_not_start_on_a_part_of_a_snapshot() {
+    let mut disk = written(|journal| journal.require_tables([(1, 9)]).unwrap());
+    let (config, tables) = (config(Some(of_three())), Empty::default());
+    start(&config, &mut disk, &tables, &[]).unwrap();
+    assert!(tables.0.borrow().is_empty());
+    let (mark, ops) = (Checkpoint::default(), vec![TableOp::Put(b"key".into(), Vec::new())]);
+    tables.1.apply(&Flush { shard: 1, mark, clear: true, durable: false, ops });
+    start(&config, &mut disk, &tables, &[]).unwrap();
+    assert_eq!(*tables.0.borrow(), [1]);
 }
 
 #[test]
