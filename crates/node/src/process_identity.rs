@@ -1,7 +1,7 @@
 //! Ensures that only one process at a time acts as a given node.
 //!
 //! A data directory can be copied and started twice. If both processes reached the same peers, one
-//! could replace the other without knowing what it had acknowledged. So each process draws a random
+//! could replace the other without knowing what it had acknowledged. So each process draws an
 //! id, its *start*. A directory records all its earlier starts, and each node records the start
 //! with which it last met each peer.
 //!
@@ -51,6 +51,7 @@
 mod tests;
 
 use crate::protocol::peer::{Address, next, put};
+use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,12 +64,25 @@ const INTRODUCTION: u8 = 30;
 const ANSWER: u8 = 31;
 const COMPANY: u8 = 32;
 
+/// The random bits of a start. Above them is its time in seconds, and the top byte is zero.
+const START_RANDOM_BITS: u32 = 24;
+
+/// Returns the id of a process that starts at this wall-clock time.
+pub fn new_start(now: Millis, random: u64) -> u64 {
+    u64::from((now / 1_000) as u32) << START_RANDOM_BITS | random >> (64 - START_RANDOM_BITS)
+}
+
+/// Whether `start` is known to follow `other`. The starts of earlier releases are wholly random.
+fn is_later(start: u64, other: u64) -> bool {
+    start > other && start >> (32 + START_RANDOM_BITS) == 0
+}
+
 /// A process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
     /// The identity of its data directory, as its hello says.
     pub directory: u64,
-    /// Random.
+    /// See [`new_start`].
     pub start: u64,
 }
 
@@ -80,12 +94,14 @@ pub struct Starts {
     linked: BTreeMap<NodeId, Process>,
     /// For each linked peer, the processes that it is linked with.
     company: BTreeMap<NodeId, BTreeMap<NodeId, Process>>,
-    /// The peers that reject this process only because they have met a later one.
-    witnesses: BTreeSet<NodeId>,
+    /// The peers that reject this process only because they have met another one, and that one's start.
+    witnesses: BTreeMap<NodeId, u64>,
     /// This process has worked in a majority.
     is_settled: bool,
-    /// The peers that have not been met since a process worked in a majority without them.
-    missed: BTreeSet<NodeId>,
+    /// The peers that have not been met since a process worked in a majority without them, and its start.
+    missed: BTreeMap<NodeId, u64>,
+    /// The peers whose directories have gone back behind the process last met.
+    forked: BTreeSet<NodeId>,
     /// The peers not met since the directory made up for a rollback, and the start that each has named.
     unmet: BTreeMap<NodeId, Option<u64>>,
 }
@@ -184,27 +200,48 @@ impl Starts {
     }
 
     /// Sets the peers that earlier processes have missed ([`Starts::settle`]).
-    pub fn with_missed(self, peers: impl IntoIterator<Item = NodeId>) -> Self {
+    pub fn with_missed(self, peers: impl IntoIterator<Item = (NodeId, u64)>) -> Self {
         Self { missed: peers.into_iter().collect(), ..self }
     }
 
     /// Returns the peers that have not been met since a majority worked without them.
-    pub fn missed(&self) -> impl Iterator<Item = NodeId> {
-        self.missed.iter().copied()
+    pub fn missed(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.missed.iter().map(|(peer, start)| (*peer, *start))
     }
 
-    /// Records that this process has been linked with a majority for a while. Returns whether that adds any of
-    /// `peers` to the missed ones.
+    /// Sets the peers that earlier processes have found rolled back.
+    pub fn with_forked(self, peers: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { forked: peers.into_iter().collect(), ..self }
+    }
+
+    /// Returns the peers that were rolled back and have not been met since.
+    pub fn forked(&self) -> impl Iterator<Item = NodeId> {
+        self.forked.iter().copied()
+    }
+
+    /// Whether a majority may have been restored without this node. A new node would accept both
+    /// histories, and connect them.
+    fn is_abandoned(&self) -> bool {
+        2 * self.forked.len() > self.met.len() + 1
+    }
+
+    /// Records that this process has been linked with a majority for a while. Returns whether it
+    /// misses any of `peers`.
     pub fn settle(&mut self, peers: impl Iterator<Item = NodeId>) -> bool {
-        let before = self.missed.len();
-        self.missed.extend(peers.filter(|peer| !self.linked.contains_key(peer)));
+        let start = *self.own.last().expect("a process that runs has a start");
+        let away = Vec::from_iter(peers.filter(|peer| !self.linked.contains_key(peer)));
+        self.missed.extend(away.iter().map(|peer| (*peer, start)));
         self.is_settled = true;
-        self.missed.len() > before
+        !away.is_empty()
     }
 
     /// Returns the witnesses of a rollback, each of which forbids all links.
     pub fn objections(&self) -> impl Iterator<Item = NodeId> {
-        self.witnesses.difference(&self.missed).copied().filter(|_| !self.is_settled)
+        // The record of a missed peer may itself have been rolled back. It excuses only an earlier start.
+        let is_excused = |(peer, start): &(&NodeId, &u64)| {
+            self.is_settled || self.missed.get(peer).is_some_and(|own| !is_later(**start, *own))
+        };
+        self.witnesses.iter().filter(move |it| !is_excused(it)).map(|(peer, _)| *peer)
     }
 
     /// Whether the peers' verdicts say that this directory was rolled back. The cluster has `nodes`.
@@ -225,11 +262,15 @@ impl Starts {
     /// Records a peer's process, and returns whether it has changed. The record must be durable
     /// before the link is used.
     pub fn meet(&mut self, node: NodeId, process: Process) -> bool {
-        let (unmet, was_missed) = (self.unmet.remove(&node), self.missed.remove(&node));
+        let (unmet, was_missed) = (self.unmet.remove(&node), self.missed.remove(&node).is_some());
+        let was_forked = self.forked.remove(&node);
         if let Some(start) = unmet.flatten().filter(|start| !self.own.contains(start)) {
             self.own.insert(self.own.len() - 1, start);
         }
-        self.met.insert(node, process) != Some(process) || unmet.is_some() || was_missed
+        self.met.insert(node, process) != Some(process)
+            || unmet.is_some()
+            || was_missed
+            || was_forked
     }
 
     /// Records a new link. `process` is `None` for a peer that does not introduce itself.
@@ -296,6 +337,8 @@ pub struct Greeting {
     node: NodeId,
     directory: u64,
     theirs: Option<Process>,
+    /// This node's start that the peer met last.
+    named: u64,
     /// This end's reason for rejecting the link, if any.
     found: Option<TurnedAway>,
 }
@@ -321,7 +364,7 @@ impl Greeting {
         body.extend(start.to_le_bytes());
         body.push(u8::from(met.is_some()));
         body.extend(met.iter().flat_map(|process| process.start.to_le_bytes()));
-        (Self { me, node, directory, theirs: None, found: None }, message_batch(&body))
+        (Self { me, node, directory, theirs: None, named: 0, found: None }, message_batch(&body))
     }
 
     /// Handles the peer's next message batch. If the link is rejected, both ends fail.
@@ -345,12 +388,14 @@ impl Greeting {
         let start = reader.u64().unwrap_or_default();
         let met = reader.u8().filter(|count| *count == 1).and_then(|_| reader.u64());
         let theirs = Process { directory: self.directory, start };
-        self.theirs = Some(theirs);
+        (self.theirs, self.named) = (Some(theirs), met.unwrap_or(0));
         let is_forgiven = starts.unmet.get_mut(&self.node).map(|start| *start = met).is_some();
         let is_ours = is_forgiven || met.is_none_or(|met| starts.own.contains(&met));
         let at = starts.answers(self.node, theirs).map(|at| if at == 0 { self.me } else { at });
         let node = self.node;
         let witness = if is_ours { starts.objections().find(|it| *it != node) } else { Some(node) };
+        let is_stranger = starts.is_abandoned() && !starts.met.contains_key(&node);
+        let witness = witness.or(starts.forked().next().filter(|_| is_stranger));
         self.found =
             witness.map(TurnedAway::Us).or(at.map(|at| TurnedAway::ThemTwice { node, at }));
         let mut body = vec![ANSWER, u8::from(witness.is_none())];
@@ -368,9 +413,12 @@ impl Greeting {
         let at = reader.varint().filter(|at| *at != 0);
         let is_alone = at.is_none() && starts.answers(self.node, theirs).is_none();
         if self.found == Some(TurnedAway::Us(self.node)) && is_theirs && is_alone {
-            starts.witnesses.insert(self.node);
+            starts.witnesses.insert(self.node, self.named);
         } else {
             starts.witnesses.remove(&self.node);
+        }
+        if self.found.is_none() && !is_theirs && is_alone {
+            starts.forked.insert(self.node);
         }
         match (self.found, at) {
             (Some(TurnedAway::Us(node)), _) if !is_theirs => Err(TurnedAway::Apart(node)),

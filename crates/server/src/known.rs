@@ -17,15 +17,16 @@
 //! Invariant: a peer's identity and this node's start are durable before any message from that peer
 //! is handled.
 
+use crate::datadir::milliseconds_since_1970;
 use crate::error::ServeError;
 use crate::identity_files::{self, PEERS, STARTS};
 use quorate_base::ids::NodeId;
 use quorate_client::os::random;
 use quorate_node::peer_session::Incarnation;
-use quorate_node::process_identity::{Process, Starts};
+use quorate_node::process_identity::{Greeted, Greeting, Process, Starts, TurnedAway, new_start};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::cell::{RefCell, RefMut};
+use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -53,7 +54,10 @@ struct StartsFile {
     unmet: Vec<NodeId>,
     /// The peers that it has not met since it worked in a majority without them.
     #[serde(default)]
-    missed: Vec<NodeId>,
+    missed: Vec<(NodeId, u64)>,
+    /// The peers that it has found rolled back.
+    #[serde(default)]
+    forked: Vec<NodeId>,
 }
 
 /// A peer in `starts.json`.
@@ -93,9 +97,13 @@ impl Known {
         }
         let met = |met: Met| (met.node, Process { directory: met.directory, start: met.start });
         let met = file.met.into_iter().map(met).collect();
-        let start = random().map_err(ServeError::Thread)?;
+        let start = new_start(milliseconds_since_1970(), random().map_err(ServeError::Thread)?);
         let unmet = if file.rolled_back { Vec::new() } else { file.unmet };
-        let with_peers = |it: Starts| it.with_unmet(unmet.clone()).with_missed(file.missed.clone());
+        let with_peers = |it: Starts| {
+            it.with_unmet(unmet.clone())
+                .with_missed(file.missed.clone())
+                .with_forked(file.forked.clone())
+        };
         let mut starts = with_peers(Starts::begin(start, file.own, met));
         if let Err(source) = StartsFile::of(&starts).write(dir) {
             if !is_full(&source) {
@@ -112,13 +120,30 @@ impl Known {
         Ok(Self { dir: dir.to_owned(), nodes, starts, is_stuck: file.rolled_back })
     }
 
-    pub(crate) fn starts(&self) -> RefMut<'_, Starts> {
-        self.starts.borrow_mut()
+    pub(crate) fn starts(&self) -> Ref<'_, Starts> {
+        self.starts.borrow()
     }
 
     /// Whether the peers say that the directory was rolled back, and a restart may make up for it.
     pub(crate) fn should_catch_up(&self, nodes: usize) -> bool {
         !self.is_stuck && self.starts.borrow().seems_rolled_back(nodes)
+    }
+
+    /// Passes a message batch to a handshake, and stores what that finds out about a rejected peer.
+    pub(crate) fn greet(
+        &self,
+        greeting: &mut Greeting,
+        message_batch: &[u8],
+    ) -> Result<Greeted, TurnedAway> {
+        let mut starts = self.starts.borrow_mut();
+        let before = starts.forked().count();
+        let greeted = greeting.take(&mut starts, message_batch);
+        if starts.forked().count() > before
+            && let Err(error) = StartsFile::of(&starts).write(&self.dir)
+        {
+            tracing::warn!(%error, "cannot record that a node was rolled back");
+        }
+        greeted
     }
 
     /// Records that this process has worked in a majority.
@@ -232,6 +257,7 @@ impl StartsFile {
             rolled_back: false,
             unmet,
             missed: starts.missed().collect(),
+            forked: starts.forked().collect(),
         }
     }
 

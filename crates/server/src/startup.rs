@@ -41,7 +41,8 @@ impl Found {
                 Ok(found) => return known::end_rollback(&dir.path).map(|()| found),
                 Err(ServeError::Damaged { why, .. }) => tracing::error!(
                     "this node cannot catch up by itself: as of this directory, {why}. Start it \
-                     with its newest directory, or with an empty one"
+                     with its newest directory. If this is that, first stop the nodes that reject \
+                     it, and replace them afterwards. An empty directory gives the shard up"
                 ),
                 Err(error) => return Err(error),
             }

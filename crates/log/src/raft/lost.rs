@@ -126,6 +126,21 @@ impl RaftLog {
         self.loss.as_mut().expect("it has just been lost").forgot_votes = true;
     }
 
+    /// Handles an append that contradicts a committed entry. Its leader was elected by a replica whose rollback
+    /// nobody noticed in time. This replica cannot follow it, and must not pass for one that can.
+    pub(super) fn check_divergence(&mut self, message: &Message) {
+        let own = self.raft.raft_log.term(message.index).unwrap_or(0);
+        if message.get_msg_type() == MessageType::MsgAppend
+            && message.term >= self.raft.term
+            && message.index <= self.raft.raft_log.committed
+            && own != 0
+            && message.log_term != 0
+            && own != message.log_term
+        {
+            self.check_rollback(message.index);
+        }
+    }
+
     /// Marks this replica as lost and starts a new incarnation.
     pub(super) fn lose(&mut self) {
         self.reached.mark(RarePath::ReplicaLost);

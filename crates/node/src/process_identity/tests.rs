@@ -15,10 +15,11 @@ impl Directory {
 
     /// Starts a process on it, after the one before has ended.
     fn start(&mut self, random: &mut Prng) -> &mut Self {
-        let Starts { own, met, unmet, missed, .. } = std::mem::take(&mut self.starts);
+        let Starts { own, met, unmet, missed, forked, .. } = std::mem::take(&mut self.starts);
         self.starts = Starts::begin(random.next_u64(), own, met)
             .with_unmet(unmet.into_keys())
-            .with_missed(missed);
+            .with_missed(missed)
+            .with_forked(forked);
         self
     }
 
@@ -231,4 +232,36 @@ fn one_witness_stops_a_directory_unless_it_has_worked_in_a_majority() {
         absent.starts.on_down(3);
         assert_eq!(link(&mut absent, old.start(&mut random)), Ok(()));
     }
+}
+
+#[test]
+fn a_peer_that_was_away_when_the_copy_was_made_is_a_witness_of_later_starts() {
+    let mut random = Prng::new(1);
+    let [mut witness, _, mut original] = cluster(&mut random);
+    let start_at = |it: &mut Directory, now| {
+        *it.start(&mut Prng::new(0)).starts.own.last_mut().unwrap() = new_start(now, 7);
+    };
+    start_at(&mut original, 1_000);
+    assert!(original.starts.settle([1].into_iter()));
+    let mut old = original.clone();
+    start_at(&mut original, 2_000);
+    witness.starts.on_down(3);
+    assert_eq!(link(&mut witness, &mut original), Ok(()));
+    witness.starts.on_down(3);
+    start_at(&mut old, 3_000);
+    assert!(link(&mut witness, &mut old).is_err() && old.starts.seems_rolled_back(3));
+}
+
+#[test]
+fn a_node_without_which_a_majority_was_restored_accepts_no_new_node() {
+    let mut random = Prng::new(1);
+    let mut nodes = cluster(&mut random);
+    let [mut a, mut b, _] = nodes.clone();
+    start_all(&mut nodes, &mut random);
+    let (left, mut new) = (nodes[2].start(&mut random), Directory::new(4));
+    new.start(&mut random);
+    assert!(link(a.start(&mut random), left).is_err());
+    assert_eq!(link(&mut left.clone(), &mut new.clone()), Ok(()));
+    assert!(link(b.start(&mut random), left).is_err());
+    assert!(link(left.start(&mut random), &mut new).is_err());
 }

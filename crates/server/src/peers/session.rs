@@ -304,7 +304,7 @@ impl<'a> Session<'a> {
 
     fn on_greeting(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
         let (greeting, _) = self.greeting.as_mut().expect("a link greets before it is up");
-        let greeted = greeting.take(&mut self.shared.own.known.starts(), message_batch);
+        let greeted = self.shared.own.known.greet(greeting, message_batch);
         match greeted {
             Ok(Greeted::Answer(answer)) => {
                 let now = self.now();

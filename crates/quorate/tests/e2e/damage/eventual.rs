@@ -2,11 +2,11 @@
 
 use crate::eventual::{wait_for_replicas, wait_for_value};
 use crate::support::journal::{self, BODY_AT};
-use crate::support::members::{Place, joined, output, wait_until_healthy};
+use crate::support::members::{Place, joined, output};
 use crate::support::nodes::ask;
 use crate::support::{Node, alone, eventually};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const KEYS: u64 = 600;
@@ -27,24 +27,25 @@ fn value(key: u64) -> String {
     String::from_iter(mixed.map(|number| format!("{number:x}")))
 }
 
-fn largest_file(dir: &Path) -> (u64, PathBuf) {
-    let of = |path: PathBuf| match fs::metadata(&path).expect("a file of ours") {
-        it if it.is_dir() => largest_file(&path),
-        it => (it.len(), path),
-    };
-    let entries = fs::read_dir(dir).expect("a directory of ours");
-    entries.map(|it| of(it.expect("a readable directory").path())).max().unwrap_or_default()
+/// Flips a bit wherever a file below `path` has `text`, and returns how many it flipped.
+fn damage(path: &Path, text: &[u8]) -> usize {
+    if path.is_dir() {
+        let entries = fs::read_dir(path).expect("a directory of ours");
+        return entries.map(|it| damage(&it.expect("a readable directory").path(), text)).sum();
+    }
+    let mut content = fs::read(path).expect("a file of ours");
+    let found = content.windows(text.len()).enumerate().filter(|(_, it)| *it == text);
+    let offsets = Vec::from_iter(found.map(|(offset, _)| offset));
+    offsets.iter().for_each(|offset| content[*offset] ^= 1);
+    fs::write(path, content).expect("a file of ours");
+    offsets.len()
 }
 
-/// Flips a bit at another offset of each node's largest table file.
-fn damage_each_and_await_repair(place: &Place, nodes: &mut [Node]) {
+/// Damages another one of `values` on each node.
+fn damage_each_and_await_repair(place: &Place, nodes: &mut [Node], values: [u64; 3]) {
     nodes.iter_mut().for_each(|node| drop(node.terminate()));
-    for (eighth, name) in (1..).zip(NAMES) {
-        // Keys take at least the first half of the file, and a backlog the rest.
-        let (bytes, path) = largest_file(&place.data(name).join("store"));
-        let mut content = fs::read(&path).expect("a table file");
-        content[bytes as usize * eighth / 8] ^= 1;
-        fs::write(&path, content).expect("a file of ours");
+    for (name, number) in NAMES.into_iter().zip(values) {
+        assert!(damage(&place.data(name).join("store"), &value(number).as_bytes()[100..124]) > 0);
     }
     nodes.iter_mut().for_each(Node::start_again);
     for node in nodes {
@@ -60,8 +61,6 @@ fn replicas_repair_a_large_hash_that_is_damaged_on_all_of_them() {
     let place = Place::new();
     let mut nodes = joined(&place, &["--workers", "1"]);
     create_space(&nodes);
-    // Otherwise the largest file may be that of a shard from which the hash has migrated.
-    wait_until_healthy(&nodes[0]);
     let mut client = nodes[0].client();
     for chunk in (0..FIELDS).step_by(KEYS as usize).map(|first| first..first + KEYS) {
         let pairs = String::from_iter(chunk.map(|field| format!(" {field} {}", value(field))));
@@ -70,7 +69,7 @@ fn replicas_repair_a_large_hash_that_is_damaged_on_all_of_them() {
     }
     assert_eq!(ask(&mut client, &["SET", "like:last", "1"]).text(), "OK");
     nodes.iter().for_each(|node| wait_for_value(node, "like:last", "1"));
-    damage_each_and_await_repair(&place, &mut nodes);
+    damage_each_and_await_repair(&place, &mut nodes, [5_000, 15_000, 25_000]);
     for node in &nodes {
         let mut client = node.client();
         for field in 0..FIELDS {
@@ -94,7 +93,7 @@ fn replicas_that_each_have_a_bad_block_repair_each_other() {
     }
     let last = (format!("like:{}", KEYS - 1), value(KEYS - 1));
     nodes.iter().for_each(|node| wait_for_value(node, &last.0, &last.1));
-    damage_each_and_await_repair(&place, &mut nodes);
+    damage_each_and_await_repair(&place, &mut nodes, [100, 200, 300]);
     for node in &nodes {
         let mut client = node.client();
         for key in 0..KEYS {
