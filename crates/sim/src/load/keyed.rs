@@ -310,6 +310,13 @@ impl<K: Kind> Keyed<K> {
                 let result = self.result(operation, question.sent, reply)?;
                 self.history.answered(operation, Some(result), now_us);
             }
+            // A script has run, and its first write was refused.
+            Outcome::Executed(Some(reply))
+                if first_error(&reply)
+                    .is_some_and(|it| matches!(Answer::from(it.clone()), Answer::Refused)) =>
+            {
+                self.history.refused(operation);
+            }
             // Without the reply, it is unknown whether WATCH aborted the transaction.
             Outcome::Executed(_) if question.sent == Sent::Watching => return Ok(()),
             Outcome::Executed(_) => self.history.answered(operation, None, now_us),

@@ -929,3 +929,10 @@ fn the_rounds_of_a_batch_wait_for_no_far_majority() {
         Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(780_865_420_798, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_script_whose_recorded_reply_is_a_refusal_has_written_nothing() {
+    let (load, faults_us) = (Some("together"), 10 * SECOND);
+    assert_sound(&run_seed(7_690_502_231, &Options { load, faults_us, ..Options::default() }));
+}
