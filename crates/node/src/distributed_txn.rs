@@ -70,6 +70,7 @@
 //! shard with the highest number, or that of a script's first key, executes its part in the entry that
 //! decides. The transaction has the id of that request, which the shard voids before it reports an
 //! abort. The first attempt aborts on any lock conflict; the next waits, in ascending order of shards.
+//! Beside batches, which wait by rank, it starts over after a few seconds, which ends a cycle between the two.
 
 pub(crate) mod coordinator;
 pub(crate) mod driver;

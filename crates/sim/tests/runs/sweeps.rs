@@ -936,3 +936,21 @@ fn a_script_whose_recorded_reply_is_a_refusal_has_written_nothing() {
     let (load, faults_us) = (Some("together"), 10 * SECOND);
     assert_sound(&run_seed(7_690_502_231, &Options { load, faults_us, ..Options::default() }));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_batch_and_a_transaction_without_a_coordinator_do_not_wait_for_each_other() {
+    let faults_us = 10 * SECOND;
+    let options =
+        Options { grows: true, reshapes: true, far: true, faults_us, ..Options::default() };
+    assert_sound(&run_seed(7_893_502_229, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn the_writes_after_an_unreadable_one_are_adopted() {
+    let faults_us = 10 * SECOND;
+    let options =
+        Options { grows: true, reshapes: true, eventual: true, faults_us, ..Options::default() };
+    assert_sound(&run_seed(7_885_502_230, &options));
+}

@@ -49,6 +49,9 @@ impl Worker {
             coordinator::on_committed(self, shard, id);
         }
         again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
+        if !asked.is_empty() {
+            self.break_cycles(shard);
+        }
         let waiting =
             (!asked.is_empty()).then(|| self.shards.replica(shard).waiting.transactions());
         for (id, grace) in asked {
