@@ -218,11 +218,6 @@ impl<'a> Oracle<'a> {
         self.check_lease(view, values.has_lease)
     }
 
-    /// A damaged replica delivers the writes that it can read, also after one that it has lost.
-    fn gaps(&self, write: usize) -> Writes {
-        if self.adopted & 1 << write != 0 { self.lost } else { 0 }
-    }
-
     fn check_list(&self, view: &View) -> Result<(), String> {
         let mut before: Writes = 0;
         for &write in &view.list {
@@ -230,7 +225,7 @@ impl<'a> Oracle<'a> {
                 return Err(format!("a write was executed twice: {}", self.describe(write)));
             } else if self.group.writes[write].fate == Fate::Refused {
                 return Err(format!("a refused write was executed: {}", self.describe(write)));
-            } else if let Some(cause) = first(self.saw[write] & !before & !self.gaps(write)) {
+            } else if let Some(cause) = first(self.saw[write] & !before) {
                 return Err(format!(
                     "causal order is violated: write {cause} does not precede {}",
                     self.describe(write)

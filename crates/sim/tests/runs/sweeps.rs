@@ -945,12 +945,3 @@ fn a_batch_and_a_transaction_without_a_coordinator_do_not_wait_for_each_other() 
         Options { grows: true, reshapes: true, far: true, faults_us, ..Options::default() };
     assert_sound(&run_seed(7_893_502_229, &options));
 }
-
-#[test]
-#[ignore = "long"]
-fn the_writes_after_an_unreadable_one_are_adopted() {
-    let faults_us = 10 * SECOND;
-    let options =
-        Options { grows: true, reshapes: true, eventual: true, faults_us, ..Options::default() };
-    assert_sound(&run_seed(7_885_502_230, &options));
-}
