@@ -4,15 +4,18 @@
 //! changes the live state, and [`SimTable::persist`] makes it durable. Reading a damaged key
 //! range fails like a checksum mismatch until a flush replaces it.
 
-use quorate_data::table::HEAD_BYTES;
 use quorate_data::table::{
     Checkpoint, Flush, KeyRange, KeyRanges, Table, TableError, TableOp, Visit,
 };
+use quorate_data::table::{DUPLICATED_KEYS, HEAD_BYTES};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A removed key remains as a tombstone until the next persist, as in an LSM tree.
 type Pairs = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// The size up to which a shard's own records have a second copy. It is small, so that some lack one.
+const DUPLICATE_BYTES: usize = 600;
 
 /// While it is on, all reads of a table fail.
 #[derive(Clone, Debug, Default)]
@@ -321,12 +324,16 @@ impl Table for Content {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
+        let value = self.pairs.get(key).cloned().flatten();
+        let has_duplicate = matches!(key, [key] if DUPLICATED_KEYS.contains(key))
+            && value.as_ref().is_none_or(|value| value.len() <= DUPLICATE_BYTES);
         if self.is_damaged()
+            && !has_duplicate
             && let Some(error) = self.error_in(key, Some(&KeyRange::of(key).to))
         {
             return Err(error);
         }
-        Ok(self.pairs.get(key).cloned().flatten())
+        Ok(value)
     }
 
     fn scan(

@@ -35,6 +35,7 @@
 mod cache;
 mod chunks;
 mod cursor;
+mod duplicates;
 mod error;
 mod files;
 mod generation;

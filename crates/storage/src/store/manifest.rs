@@ -1,6 +1,6 @@
 //! The manifest, which lists a tree's files. Replacing it is the only way in which a tree changes.
 //!
-//! It has the format of `lsm-tree`, so that older releases can open the tree, and one more section,
+//! It has the format of `lsm-tree`, so that older releases can open the tree, and two more sections,
 //! which they ignore and do not keep. They would also ignore holes, so a manifest with holes has a
 //! format version that they reject.
 //!
@@ -10,12 +10,14 @@
 //!   tables   levels u8 × (runs u8 × (files u32 × (id u64 │ kind 0 │ xxh3-128 │ 0 u64)))
 //!   quorate  format 1 │ shard │ owner u64 │ checkpoint │ count × (deleted prefix │ sequence number)
 //!            │ for each file: layout │ count × (hole's from │ to)
+//!   records  see `duplicates.rs`
 //! spare      the bytes of `current` │ those of the manifest
 //! ```
 //!
 //! The spare is written after the switch and never synced. It is used only if `current` or the manifest
 //! is damaged, and the other shows that the spare is not older.
 
+use super::duplicates::Duplicates;
 use super::gone::RangeTombstones;
 use super::holes::Holes;
 use super::layout::Layout;
@@ -34,6 +36,7 @@ const CURRENT_NEW: &str = "current.new";
 const CURRENT_BYTES: usize = 25;
 const SPARE: &str = "spare";
 const OWN_SECTION: &str = "quorate";
+const RECORDS_SECTION: &str = "records";
 const OWN_FORMAT: u8 = 1;
 /// The format version of `lsm-tree`, and the one that it rejects.
 const TREE_FORMAT: u8 = 3;
@@ -81,6 +84,7 @@ pub(super) struct Listed {
 pub(super) struct State {
     pub(super) checkpoint: Checkpoint,
     pub(super) gone: RangeTombstones,
+    pub(super) duplicates: Duplicates,
 }
 
 /// Reads and verifies the current manifest of the tree in `dir`.
@@ -216,9 +220,12 @@ fn encode(runs: &Runs, state: Option<(&State, Identity)>) -> Result<Vec<u8>, sfa
         ("blob_files", &[0; 4]),
         ("blob_gc_stats", &[0; 4]),
     ];
-    let own = state.map(|state| encode_own(runs, state));
+    let own = state.map(|state| {
+        [(OWN_SECTION, encode_own(runs, state)), (RECORDS_SECTION, state.0.duplicates.encode())]
+    });
+    let own = own.iter().flatten().map(|(name, bytes)| (*name, &bytes[..]));
     let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
-    for (name, bytes) in sections.into_iter().chain(own.as_deref().map(|own| (OWN_SECTION, own))) {
+    for (name, bytes) in sections.into_iter().chain(own) {
         archive.start(name)?;
         archive.write_all(bytes)?;
     }
@@ -267,7 +274,12 @@ fn decode(version: u64, bytes: &[u8], copies: Copies) -> Option<Manifest> {
         }
     }
     let own = match section(OWN_SECTION) {
-        Some(own) => Some(decode_own(own, runs.iter_mut().flat_map(|(_, files)| files))?),
+        Some(own) => {
+            let duplicates =
+                section(RECORDS_SECTION).and_then(|mut it| Duplicates::decode(&mut it));
+            let files = runs.iter_mut().flat_map(|(_, files)| files);
+            Some(decode_own(own, duplicates.unwrap_or_default(), files)?)
+        }
         None => None,
     };
     let (state, identity) = own.unzip();
@@ -276,6 +288,7 @@ fn decode(version: u64, bytes: &[u8], copies: Copies) -> Option<Manifest> {
 
 fn decode_own<'a>(
     mut own: Reader<'_>,
+    duplicates: Duplicates,
     files: impl Iterator<Item = &'a mut Listed>,
 ) -> Option<(State, Identity)> {
     own.u8().filter(|format| *format == OWN_FORMAT)?;
@@ -291,5 +304,5 @@ fn decode_own<'a>(
             file.holes.add(KeyRange { from: own.bytes()?.to_vec(), to: own.bytes()?.to_vec() });
         }
     }
-    Some((State { checkpoint, gone }, identity))
+    Some((State { checkpoint, gone, duplicates }, identity))
 }

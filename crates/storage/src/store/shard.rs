@@ -5,6 +5,7 @@ mod rewrite;
 
 use super::chunks::Roster;
 use super::cursor::Order;
+use super::duplicates::Duplicates;
 use super::generation::{Generation, SHORT_BYTES};
 use super::gone::{self, RangeTombstones};
 use super::holes::overlap;
@@ -16,7 +17,7 @@ use super::snapshot::{Published, Snapshot, View};
 use super::{ReadError, Shared, StoreError, StoreStats, files};
 use lsm_tree::SeqNo;
 use quorate_base::ShardId;
-use quorate_data::table::{Checkpoint, Flush, KeyRange, TableOp};
+use quorate_data::table::{Checkpoint, Flush, KeyRange, KeyRanges, TableOp};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
@@ -64,6 +65,8 @@ struct Writer {
     gone: RangeTombstones,
     /// The oldest range tombstone has been converted to point tombstones up to this key.
     gone_until: Vec<u8>,
+    /// The second copies of records of `live`.
+    duplicates: Duplicates,
     /// A cleared generation that the pointer file still names.
     superseded: Option<Arc<Generation>>,
     /// `live` has only the first pieces of a snapshot, so it does not replace `superseded` yet.
@@ -91,6 +94,7 @@ impl Shard {
             roster: None,
             gone: RangeTombstones::default(),
             gone_until: Vec::new(),
+            duplicates: Duplicates::of_empty_table(),
             superseded: None,
             is_unfinished: false,
             retired: Vec::new(),
@@ -117,7 +121,7 @@ impl Shard {
         shared: Arc<Shared>,
     ) -> Result<Self, StoreError> {
         let live = Generation::open((id, number), dir.join(number.to_string()), &shared)?;
-        let State { checkpoint, gone } = live.load_state(|| {
+        let State { checkpoint, gone, duplicates } = live.load_state(|| {
             let view = View::capture(&live, Recent::default(), RangeTombstones::default());
             let state = view.stored_state().map_err(|error| error.at_open(live.path()))?;
             state.ok_or_else(|| StoreError::damaged(live.path(), "it has no checkpoint"))
@@ -127,7 +131,7 @@ impl Shard {
             let mut writer = shard.writer();
             (writer.written, writer.durable) = (checkpoint, checkpoint);
             (writer.pointed, writer.next_generation) = (Some(number), number + 1);
-            (writer.live, writer.gone) = (Some(live), gone);
+            (writer.live, writer.gone, writer.duplicates) = (Some(live), gone, duplicates);
             shard.publish(&mut writer);
         }
         Ok(shard)
@@ -191,6 +195,7 @@ impl Shard {
             }
             (writer.gone, writer.gone_until) = (RangeTombstones::default(), Vec::new());
             (writer.recent, writer.roster) = (Recent::default(), None);
+            writer.duplicates = Duplicates::of_empty_table();
         }
         let is_piece = flush.mark == Checkpoint::default() && !flush.durable;
         writer.is_unfinished = is_piece && (flush.clear || writer.is_unfinished);
@@ -198,11 +203,12 @@ impl Shard {
         let generation = Arc::clone(writer.live.as_ref().expect("made if there was none"));
         let seqno = generation.take_seqno();
         let mut batch = Batch::new(seqno);
-        let mut ops = flush.ops;
+        let (mut ops, mut deleted) = (flush.ops, KeyRanges::default());
         for op in ops.extract_if(.., |op| matches!(op, TableOp::DeleteRange(_))) {
             if let TableOp::DeleteRange(range) = op
                 && let Some(range) = overlap(&range, &KeyRange::all())
             {
+                deleted.add(range.clone());
                 writer.recent.delete_range(range);
             }
         }
@@ -221,6 +227,10 @@ impl Shard {
         batch.add_ops(ops);
         batch.put(keys::CHECKPOINT, &keys::encode_checkpoint(flush.mark));
         self.push(writer, &generation, batch);
+        let view = View::capture(&generation, writer.recent.clone(), writer.gone.clone());
+        let is_written =
+            |key: &[u8]| writer.recent.get(key).is_some_and(|it| it.key.seqno == seqno);
+        writer.duplicates.update(&view, |key| is_written(key) || deleted.contains(key));
         writer.written = flush.mark;
         self.publish(writer);
         Ok(())
@@ -326,9 +336,8 @@ impl Shard {
                 return Err(StoreError::Full { path: live.path().to_owned(), needed_bytes });
             }
         }
-        match live
-            .add(&writer.recent, State { checkpoint: writer.written, gone: writer.gone.clone() })
-        {
+        let (gone, duplicates) = (writer.gone.clone(), writer.duplicates.clone());
+        match live.add(&writer.recent, State { checkpoint: writer.written, gone, duplicates }) {
             Err(StoreError::Full { path, .. }) => {
                 return Err(StoreError::Full { path, needed_bytes: self.unpersisted_bytes() });
             }
@@ -507,7 +516,8 @@ impl Shard {
         let (recent, gone) = (writer.recent.clone(), writer.gone.clone());
         self.unpersisted.store(recent.bytes(), Ordering::Relaxed);
         let snapshot = match &writer.live {
-            Some(live) => Snapshot::take(live, recent, writer.written, gone),
+            Some(live) => Snapshot::take(live, recent, writer.written, gone)
+                .with_duplicates(writer.duplicates.clone()),
             None => Snapshot::empty(),
         };
         let mut published = self.published.write().expect("no holder of this lock panics");

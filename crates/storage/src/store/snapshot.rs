@@ -5,6 +5,7 @@
 
 use super::chunks::{self, Tail};
 use super::cursor::{Merger, Order, Query, Source};
+use super::duplicates::Duplicates;
 use super::error::{Cause, ReadError};
 use super::generation::Generation;
 use super::gone::{self, RangeTombstones};
@@ -40,6 +41,7 @@ pub(super) enum Extent {
 pub(super) struct Snapshot {
     pub(super) mark: Checkpoint,
     view: Option<View>,
+    duplicates: Duplicates,
 }
 
 /// The pairs of a tree, by tree key.
@@ -57,7 +59,7 @@ pub(super) type Published = Arc<RwLock<Arc<Snapshot>>>;
 
 impl Snapshot {
     pub(super) fn empty() -> Self {
-        Self { mark: Checkpoint::default(), view: None }
+        Self { mark: Checkpoint::default(), view: None, duplicates: Duplicates::default() }
     }
 
     /// Takes a snapshot of `generation`, without the pairs that `gone` covers. No flush may be in
@@ -68,7 +70,12 @@ impl Snapshot {
         mark: Checkpoint,
         gone: RangeTombstones,
     ) -> Self {
-        Self { mark, view: Some(View::capture(generation, recent, gone)) }
+        Self { mark, view: Some(View::capture(generation, recent, gone)), ..Self::empty() }
+    }
+
+    /// Lets point reads fall back on `duplicates`, which must be as of the same flush.
+    pub(super) fn with_duplicates(self, duplicates: Duplicates) -> Self {
+        Self { duplicates, ..self }
     }
 
     pub(super) fn files(&self) -> Option<&Runs> {
@@ -98,17 +105,10 @@ impl Snapshot {
         extent: Extent,
     ) -> Result<Option<(Vec<u8>, usize)>, ReadError> {
         let Some(view) = &self.view else { return Ok(None) };
-        let stored = keys::stored(key);
-        let Some(pair) = view.pair(&stored)? else { return Ok(None) };
-        if view.gone.hides(&stored, pair.key.seqno) {
-            return Ok(None);
-        }
-        let (full, value) = view.decode(&pair)?;
-        // Two long keys may have the same hash.
-        if full != key {
-            return Ok(None);
-        }
-        view.read(key, value, extent).map(|(value, len)| Some((value.into_owned(), len)))
+        view.get(key, extent).or_else(|error| {
+            let duplicate = self.duplicates.get(key).ok_or(error)?;
+            Ok(duplicate.map(|value| (value.to_vec(), value.len())))
+        })
     }
 
     /// Visits the keys in `from..to` in order, omitting deleted long keys.
@@ -241,6 +241,25 @@ impl View {
         }
     }
 
+    /// Returns the value of a table key and its full length.
+    pub(super) fn get(
+        &self,
+        key: &[u8],
+        extent: Extent,
+    ) -> Result<Option<(Vec<u8>, usize)>, ReadError> {
+        let stored = keys::stored(key);
+        let Some(pair) = self.pair(&stored)? else { return Ok(None) };
+        if self.gone.hides(&stored, pair.key.seqno) {
+            return Ok(None);
+        }
+        let (full, value) = self.decode(&pair)?;
+        // Two long keys may have the same hash.
+        if full != key {
+            return Ok(None);
+        }
+        self.read(key, value, extent).map(|(value, len)| Some((value.into_owned(), len)))
+    }
+
     /// Whether a read of a tree key would need a block of the file `id`.
     pub(super) fn needs_file(&self, stored: &[u8], id: u64) -> bool {
         self.recent.get(stored).is_none() && self.files.needs_file(stored, id)
@@ -281,7 +300,9 @@ impl View {
         records.sort_unstable_by_key(|(_, seqno)| *seqno);
         let mut gone = RangeTombstones::default();
         records.into_iter().for_each(|(prefix, seqno)| gone.add(prefix, seqno));
-        Ok(Some(State { checkpoint, gone }))
+        let mut duplicates = Duplicates::default();
+        duplicates.update(self, |_| true);
+        Ok(Some(State { checkpoint, gone, duplicates }))
     }
 
     /// Returns the table key and the value of a live pair.

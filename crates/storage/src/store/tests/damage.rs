@@ -387,3 +387,22 @@ fn a_tree_of_another_shard_or_directory_is_damaged() {
     fs::rename(dir.path().join("0"), dir.path().join("1")).unwrap();
     assert!(open_as(7).err().unwrap().to_string().contains("belongs to shard 0"));
 }
+
+#[test]
+fn small_own_records_outlive_their_block() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let data = (0..300).map(|n| put(key(n), [1; 300]));
+    commit(&store, data.chain([0x80, 0x81, 0x82, 0x83].map(|key| put([key], "old"))));
+    let deleted = KeyRange::of(&[0x82]);
+    let changes = [put([0x80], "new"), put([0x81], [2; 20_000]), TableOp::DeleteRange(deleted)];
+    commit(&store, changes);
+    drop(store);
+    (0..2).for_each(|id| fs::remove_file(file(dir.path(), id)).unwrap());
+    let store = open(dir.path());
+    let get = |key: u8| store.table(0).get(&[key]).map_err(drop);
+    let value = |text: &str| Ok(Some(text.into()));
+    let expected = [value("new"), Err(()), Ok(None), value("old"), Ok(None)];
+    assert_eq!([0x80, 0x81, 0x82, 0x83, 0x90].map(get), expected);
+    assert!(store.table(0).scan(&[0x80], None, &mut |_, _| true).is_err());
+}
