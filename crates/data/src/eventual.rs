@@ -17,7 +17,7 @@
 //! | `adopt.rs`, `rebase.rs`, `timestamps.rs`, `read_ahead.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that lost a last-writer-wins conflict |
 //! | `digest.rs`, `element_digest.rs` | detecting divergence between replicas |
-//! | `repair.rs`, `supply.rs`, `places.rs` | repairing unreadable keys from other replicas |
+//! | `repair.rs`, `supply.rs`, `places.rs`, `bare_places.rs` | repairing unreadable keys from other replicas |
 //! | `element_repair.rs`, `element_values.rs`, `stored_collection.rs` | the same for a range of a collection |
 //! | `backup.rs`, `salvage.rs` | restoring batches that only other replicas had; replaying batches over a damaged table |
 //!
@@ -88,6 +88,7 @@ mod adopt;
 mod amount;
 mod backlog;
 mod backup;
+mod bare_places;
 mod batch;
 mod cell;
 mod compaction;
@@ -114,6 +115,7 @@ mod stored_collection;
 mod supply;
 mod timestamps;
 
+pub use adopt::causal_prefix;
 pub(crate) use amount::Amount;
 pub use backlog::{Backlog, Lack, Stretch};
 pub use backup::Unshared;
@@ -131,7 +133,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{ApplyError, ReplayError};
 use crate::keyspace::flush::{BACKLOG_PREFIX, CONFLICTS_KEY, EVENTUAL_KEY, HISTORY_PREFIX};
 use crate::place::place_hash;
-use crate::table::{KeyRange, TableError, TableOp};
+use crate::table::{KeyRange, KeyRanges, TableError, TableOp};
 use crate::value::entry::Entry;
 use batch::{Batch, Header, Operation};
 use compaction::Compaction;
@@ -237,6 +239,19 @@ impl Eventual {
     /// Whether every replica is known to have the batch logged at `index`.
     pub fn is_stable(&self, index: Index) -> bool {
         self.backlog.dot_at(index).is_none_or(|dot| self.stable().has(dot))
+    }
+
+    /// Whether no other replica is a member or retired.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.roster.replicas().all(|id| Some(id) == self.me)
+            && self.roster.last_retirement().is_none()
+    }
+
+    /// Whether `unreadable` has a batch of this replica that no other member is known to have. Its later
+    /// writes could then never be delivered.
+    pub fn has_lost_batch(&self, unreadable: &KeyRanges) -> bool {
+        let last = self.me.and_then(|me| self.backlog.last_stored_in(unreadable, me));
+        last.is_some_and(|dot| self.roster.is_unsent(dot))
     }
 
     /// Whether this replica has every batch of former replicas that any member of `epoch` has.

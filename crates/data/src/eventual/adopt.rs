@@ -7,8 +7,11 @@
 //!
 //! The new batch names the old one, which every replica then counts as seen. So each batch is adopted
 //! once, whichever replica is the primary and however often it is offered.
+//!
+//! A damaged replica may have lost a batch. Adoption ends before the first one that had seen it.
 
 use super::batch::{Batch, Format, Operation};
+use super::dot::{ReplicaId, VersionVector};
 use super::rebase::rebase;
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
@@ -17,6 +20,30 @@ use crate::place::place_hash;
 use crate::table::TableError;
 use crate::value::entry::Entry;
 use quorate_base::{Index, Millis};
+use std::sync::Arc;
+
+/// Counts the first `batches` that a primary with the version vector `seen` can adopt in causal order.
+/// Members send their own batches, so only those of authors that are `is_former` can be missing.
+pub fn causal_prefix(
+    batches: &[Arc<Vec<u8>>],
+    seen: &VersionVector,
+    is_former: impl Fn(ReplicaId) -> bool,
+) -> usize {
+    let mut seen = seen.clone();
+    let is_next = |batch: &Batch<'_>| {
+        let mut past = batch.context().clone();
+        past.retain(&is_former);
+        let is_next = seen.covers(&past);
+        seen.add(batch.dot);
+        for operation in batch.operations() {
+            if let Operation::Adopted(dot) = operation {
+                seen.add(dot);
+            }
+        }
+        is_next
+    };
+    batches.iter().map(|payload| Batch::own(payload)).take_while(is_next).count()
+}
 
 impl Keyspace {
     /// Repeats a former replica's batch at the time `now`. Returns the payload to log at `index`,

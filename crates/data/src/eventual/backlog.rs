@@ -125,6 +125,17 @@ impl Backlog {
         Some(KeyRange { from: key_of(first), to: key_of(last + 1) })
     }
 
+    /// Returns the last batch by `author` that is only in the table, within `ranges`.
+    pub(super) fn last_stored_in(&self, ranges: &KeyRanges, author: ReplicaId) -> Option<Dot> {
+        let position = |key: &Vec<u8>| self.batches.partition_point(|it| key_of(it.index) < *key);
+        let last_in = |range: KeyRange| {
+            let mut within = self.batches.range(position(&range.from)..position(&range.to));
+            within.rfind(|it| it.dot.replica == author && it.payload.is_none()).map(|it| it.dot)
+        };
+        let stored = KeyRange { from: key_of(0), to: key_of(self.stored + 1) };
+        ranges.within(&KeyRanges::from_iter([stored])).iter().filter_map(last_in).max()
+    }
+
     pub(super) fn unstored_bytes(&self) -> usize {
         self.unstored_bytes
     }

@@ -196,6 +196,8 @@ pub(super) enum Operation<'a> {
         /// There was no key.
         created: bool,
         raw: bool,
+        /// The flags with which a sole replica has replaced an unreadable key, or 0.
+        unread: u8,
     },
     /// Sets or clears the expiry.
     Expire { key: &'a [u8], at: Option<Millis> },
@@ -384,7 +386,8 @@ fn read_operation<'a>(reader: &mut Reader<'a>) -> Option<Operation<'a>> {
             let (key, value) = (reader.bytes()?, reader.bytes()?);
             let created = has_flag(flags, op::FLAG_CREATED);
             let raw = has_flag(flags, op::FLAG_RAW);
-            Operation::Set { key, value, sum, expiry, keeps_expiry, created, raw }
+            let unread = flags & (op::FLAG_UNREAD | op::FLAG_VACATES);
+            Operation::Set { key, value, sum, expiry, keeps_expiry, created, raw, unread }
         }
         op::DELETE => {
             let flags = reader.u8()?;

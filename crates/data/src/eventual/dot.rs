@@ -94,6 +94,13 @@ impl VersionVector {
         }
     }
 
+    /// Removes the batch `dot`, whose causal past is `context`, and its author's later ones.
+    pub(super) fn remove_from(&mut self, dot: Dot, context: &Self) {
+        for last in self.0.iter_mut().filter(|last| last.replica == dot.replica) {
+            last.time = last.time.min(context.time_of(dot.replica));
+        }
+    }
+
     pub(super) fn intersect(&mut self, other: &Self) {
         self.0.iter_mut().for_each(|last| last.time = last.time.min(other.time_of(last.replica)));
     }

@@ -45,6 +45,9 @@ impl Keyspace {
                     let key = operation.key().expect("all others have a key");
                     let place = place_hash(self.index.seed(), key);
                     *has_skipped |= !self.merge_or_skip(place, |keyspace| {
+                        if let Operation::Set { unread: flags @ 1.., .. } = operation {
+                            keyspace.set_unread(place, key, b"", None, flags);
+                        }
                         if !keyspace.resident {
                             Demand::of(&operation, batch, histories.get(place, key))
                                 .load(keyspace, place, key)?;

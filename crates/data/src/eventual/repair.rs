@@ -56,10 +56,11 @@ impl Keyspace {
         if let Some(mut eventual) = self.stored_eventual()? {
             let table = self.table.snapshot();
             let mut histories = KeyRanges::from_iter([section(HISTORY_PREFIX)]);
-            let lost = places_in(&histories.without(&readable(&*table, section(HISTORY_PREFIX))));
+            let unreadable = histories.without(&readable(&*table, section(HISTORY_PREFIX)));
+            let lost = places_in(&unreadable);
             // The keys around the places hold nothing, and may be unreadable.
             histories = prefixed(HISTORY_PREFIX, &places_in(&histories).without(&lost));
-            self.skip(&lost);
+            self.skip(&lost, &unreadable);
             eventual.histories = self.load_histories(&histories)?;
             let backlog = readable(&*table, section(BACKLOG_PREFIX));
             eventual.backlog = self.load_backlog(&backlog)?;

@@ -24,7 +24,7 @@
 //! ```
 
 use super::batch::Batch;
-use super::dot::{ReplicaId, VersionVector};
+use super::dot::{Dot, ReplicaId, VersionVector};
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::mutation::{EventualBug, Mutation, active};
@@ -132,6 +132,24 @@ impl Roster {
         let mut stable = seen.clone();
         self.others(me).skip(left_out).for_each(|replica| stable.intersect(&replica.seen));
         stable
+    }
+
+    /// Like [`Roster::stable`], without asking what member `source` has.
+    pub(super) fn stable_except(
+        &self,
+        me: Option<ReplicaId>,
+        source: ReplicaId,
+        seen: &VersionVector,
+    ) -> VersionVector {
+        let mut stable = if self.all_know_epoch(me) { seen.clone() } else { Default::default() };
+        self.others(me).filter(|it| it.id != source).for_each(|it| stable.intersect(&it.seen));
+        stable
+    }
+
+    /// Whether there are members besides the author of a batch, and none is known to have it.
+    pub(super) fn is_unsent(&self, dot: Dot) -> bool {
+        let mut others = self.others(Some(dot.replica)).peekable();
+        others.peek().is_some() && others.all(|replica| !replica.seen.has(dot))
     }
 
     /// The time that the clocks of all others have passed.

@@ -39,6 +39,8 @@ pub struct Supply {
     pub excerpt: Option<Excerpt>,
     /// What it can read of the wanted elements that the excerpt lacks.
     pub elements: Option<Elements>,
+    /// The places in those two whose histories it could not read (`bare_places.rs`).
+    pub bare: KeyRanges,
     /// The source knows of no damage of its own.
     pub is_intact: bool,
 }
@@ -115,12 +117,14 @@ impl Supply {
         let tail =
             |places| Vec::from_iter(log.iter().map(|it| Arc::new(reduced(it, seed, places))));
         let mut partial = first_places(&request.elements);
-        let (mut excerpt, is_whole) = excerpt(table, &request.places, bytes_max);
+        let mut bare = KeyRanges::default();
+        let (mut excerpt, is_whole) = excerpt(table, &request.places, bytes_max, &mut bare);
         let first = request.places.first().map(|range| place_of(&range.from));
         if let Some(place) = first.filter(|it| excerpt.places.is_empty() && !partial.contains(it))
             && limits.key_bytes > bytes_max
         {
-            excerpt = self::excerpt(table, &[between(place, place + 1)], limits.key_bytes).0;
+            let wanted = [between(place, place + 1)];
+            excerpt = self::excerpt(table, &wanted, limits.key_bytes, &mut bare).0;
         }
         excerpt.pairs.extend(records.clone());
         excerpt.tail = tail(&excerpt.places);
@@ -131,10 +135,13 @@ impl Supply {
             let mut elements =
                 Elements { ranges: KeyRanges::default(), pairs: records, tail: tail(&places) };
             let mut room = bytes_max;
-            partial.iter().for_each(|place| _ = elements.read(table, *place, &wanted, &mut room));
+            for place in &partial {
+                elements.read(table, *place, &wanted, &mut room, &mut bare);
+            }
             elements
         });
-        Self { lacking, excerpt: Some(excerpt), elements, is_intact: is_whole && has_backlog }
+        let is_intact = is_whole && has_backlog;
+        Self { lacking, excerpt: Some(excerpt), elements, bare, is_intact }
     }
 
     /// Returns the approximate size.
@@ -153,17 +160,23 @@ impl Excerpt {
 }
 
 impl Elements {
-    /// Adds what is readable of the `wanted` ranges at a place, and subtracts its size from `room`.
+    /// Adds what is readable of the `wanted` ranges at a place, and subtracts its size from `room`. Adds the
+    /// place to `bare` if its history is unreadable.
     fn read(
         &mut self,
         table: &dyn Table,
         place: u64,
         wanted: &KeyRanges,
         room: &mut usize,
+        bare: &mut KeyRanges,
     ) -> Option<()> {
+        (*room > 0).then_some(())?;
         let history = prefixed(HISTORY_PREFIX, &[between(place, place + 1)].into_iter().collect());
         let mut found = Patch::read(table, history.iter().collect(), usize::MAX);
-        (found.ranges == history && *room > 0).then_some(())?;
+        if found.ranges != history {
+            bare.add(between(place, place + 1));
+            found.pairs.clear();
+        }
         found.ranges = KeyRanges::default();
         let generation = match read_record(table, place) {
             Ok(record) => {
@@ -209,19 +222,32 @@ fn records(table: &dyn Table, log: &[Batch<'_>], peer: ReplicaId) -> Option<(Vec
     Some((pairs, roster.has(peer)))
 }
 
-/// Reads the places whose data and history are both readable. Also returns whether no read failed.
-fn excerpt(table: &dyn Table, wanted: &[KeyRange], bytes_max: usize) -> (Excerpt, bool) {
+/// Reads the places whose data is readable, and adds those without their history to `bare`. Also returns
+/// whether no read failed.
+fn excerpt(
+    table: &dyn Table,
+    wanted: &[KeyRange],
+    bytes_max: usize,
+    bare: &mut KeyRanges,
+) -> (Excerpt, bool) {
     let read = |wanted: Vec<KeyRange>| {
         let patch = Patch::read(table, wanted.clone(), bytes_max);
         let is_whole = patch.is_cut || wanted.iter().all(|it| patch.ranges.covers(it));
         (patch, is_whole)
     };
     let (data, has_data) = read(wanted.to_vec());
-    let histories = prefixed(HISTORY_PREFIX, &whole_places(&[], &data.ranges));
-    let (histories, has_histories) = read(histories.iter().collect());
-    let places = whole_places(HISTORY_PREFIX, &histories.ranges);
+    let mut places = whole_places(&[], &data.ranges);
+    let (histories, has_histories) = read(prefixed(HISTORY_PREFIX, &places).iter().collect());
+    let complete = whole_places(HISTORY_PREFIX, &histories.ranges);
+    if histories.is_cut {
+        places.clone_from(&complete);
+    }
+    bare.extend(places.without(&complete).iter());
     let mut pairs = [data.pairs, histories.pairs].concat();
-    pairs.retain(|(key, _)| places.contains(key.strip_prefix(HISTORY_PREFIX).unwrap_or(key)));
+    pairs.retain(|(key, _)| match key.strip_prefix(HISTORY_PREFIX) {
+        Some(place) => complete.contains(place),
+        None => places.contains(key),
+    });
     (Excerpt { places, pairs, tail: Vec::new() }, has_data && has_histories)
 }
 

@@ -18,6 +18,7 @@ use super::effects::{FLAG_CREATED, FLAG_RAW, FLAG_UNREAD, FLAG_VACATES, has_flag
 use super::flush::{ELEMENT, element_key};
 use super::undo::Note;
 use super::{Keyspace, version};
+use crate::eventual::Eventual;
 use crate::table::{KeyRange, KeyRanges, TableError, TableOp};
 use quorate_base::Millis;
 
@@ -70,7 +71,7 @@ impl Keyspace {
 
     /// Sets a string as if `key` were absent. `flags` are those of the SET, with [`FLAG_UNREAD`].
     #[cold]
-    pub(super) fn set_unread(
+    pub(crate) fn set_unread(
         &mut self,
         place: u64,
         key: &[u8],
@@ -97,12 +98,12 @@ impl Keyspace {
         ops.extend(std::mem::take(&mut self.overwriting.vacated).iter().map(TableOp::DeleteRange));
     }
 
-    /// An eventual replica cannot merge or replay a write without the key's history.
+    /// Another eventual replica may have the key, or concurrent writes that must survive.
     #[inline]
     fn may_overwrite(&self) -> bool {
         !self.overwriting.lost.is_empty()
             && !self.recorder.is_replaying()
-            && self.eventual.is_none()
+            && self.eventual().is_none_or(Eventual::is_alone)
     }
 
     /// Returns the table keys of the collections that have yet to be created at `place`.

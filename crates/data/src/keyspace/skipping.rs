@@ -80,10 +80,10 @@ impl Keyspace {
         self.skipping.ranges = skipped;
     }
 
-    /// Skips all further operations on `places`.
-    pub(crate) fn skip(&mut self, places: &KeyRanges) {
+    /// Skips all further operations on `places`, because `causes` are unreadable.
+    pub(crate) fn skip(&mut self, places: &KeyRanges, causes: &KeyRanges) {
         self.skipping.ranges.extend(places.iter());
-        self.skipping.causes.extend(places.iter());
+        self.skipping.causes.extend(causes.iter());
     }
 
     /// Runs `merge`, which changes only `place`. Returns false if the place is skipped instead.

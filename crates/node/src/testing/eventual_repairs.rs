@@ -334,9 +334,8 @@ fn a_replica_that_has_lost_the_end_of_its_journal_delivers_the_other_writes() {
     everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|102|$3|101|");
 }
 
-#[test]
-fn a_replica_that_has_lost_its_table_delivers_the_writes_in_its_journal() {
-    let mut cluster = with_unsent_writes();
+/// Restarts the crashed node 0 without its table, and waits until it is replaced.
+fn lose_table(cluster: &mut Cluster) {
     let node = &mut cluster.nodes[0];
     let flushed = std::mem::take(&mut node.tables[SHARD as usize]).mark().applied;
     node.disk[SHARD as usize].entries.retain(|entry| entry.index > flushed);
@@ -344,8 +343,113 @@ fn a_replica_that_has_lost_its_table_delivers_the_writes_in_its_journal() {
     cluster.restart(0);
     cluster.nodes[0].disk[SHARD as usize].has_lost_end = false;
     cluster.isolate(0, false);
-    assert_repaired(&mut cluster, 1);
-    everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|101|$3|101|");
+    assert_repaired(cluster, 1);
+}
+
+#[test]
+fn a_replica_that_has_lost_its_table_delivers_the_writes_in_its_journal() {
+    let mut cluster = cold();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "INCR e:n1", ":101|");
+    cluster.crash(0);
+    lose_table(&mut cluster);
+    everywhere(&mut cluster, "GET e:n1", "$3|101|");
+}
+
+#[test]
+fn no_write_is_delivered_without_an_earlier_one_that_is_lost() {
+    let mut cluster = with_unsent_writes();
+    lose_table(&mut cluster);
+    everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|101|$3|100|");
+}
+
+#[test]
+fn a_replica_refuses_writes_while_it_cannot_read_an_unsent_one() {
+    let mut cluster = cold();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    flush(&mut cluster, 0);
+    let backlog = damage_section(&cluster, 0, 0x84);
+    scrub(&mut cluster, 0, backlog);
+    let refusal = super::eventual::ask(&mut cluster, 0, "INCR e:n0");
+    assert!(refusal.contains("cannot read earlier writes"), "{refusal}");
+    cluster.nodes[0].tables[SHARD as usize].heal();
+    cluster.advance(3_000);
+    assert_eq!(super::eventual::ask(&mut cluster, 0, "INCR e:n0"), ":102|");
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:n0", "$3|102|");
+}
+
+/// Restarts all nodes. Only node 0 can read `key`, and it can read no history.
+fn leave_only_a_bare_copy(cluster: &mut Cluster, key: &str) {
+    NODES.into_iter().for_each(|at| cluster.crash(at));
+    damage_section(cluster, 0, 0x85);
+    let ranges = [1, 2].map(|at| (at, damage(cluster, at, key)));
+    NODES.into_iter().for_each(|at| cluster.restart(at));
+    isolate_all(cluster, false);
+    cluster.advance(50);
+    ranges.into_iter().for_each(|(at, range)| scrub(cluster, at, range));
+}
+
+#[test]
+fn a_replica_that_has_lost_its_histories_supplies_keys_that_need_none() {
+    let mut cluster = cold();
+    at_once(&mut cluster, 1, "INCR e:n0", ":101|");
+    settle(&mut cluster);
+    cluster.isolate(1, true);
+    assert_eq!(super::eventual::ask(&mut cluster, 1, "INCRBY e:n0 10"), ":111|");
+    leave_only_a_bare_copy(&mut cluster, "e:n0");
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:n0", "$3|111|");
+}
+
+#[test]
+fn a_key_with_concurrent_writes_is_not_taken_without_its_history() {
+    let mut cluster = cold();
+    isolate_all(&mut cluster, true);
+    at_once(&mut cluster, 1, "SET e:n0 1", "+OK|");
+    cluster.advance(10);
+    at_once(&mut cluster, 0, "SET e:n0 2", "+OK|");
+    flush(&mut cluster, 0);
+    leave_only_a_bare_copy(&mut cluster, "e:n0");
+    cluster.advance(5_000);
+    assert!(cluster.nodes[1].tables[SHARD as usize].is_damaged());
+    cluster.nodes[0].tables[SHARD as usize].heal();
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:n0", "$1|2|");
+}
+
+#[test]
+fn a_sole_replica_replaces_and_deletes_unreadable_keys() {
+    let config = Config { flush_bytes: 1 << 20, memory_bytes_max: 1, ..config(1) };
+    let mut cluster = cluster_with(1, config, "SHARDS 1");
+    let check = |cluster: &mut Cluster, line: &str, reply: &str| {
+        assert_eq!(super::eventual::ask(cluster, 0, line), reply, "{line}");
+    };
+    let keys = ["e:set", "e:deleted", "e:recreated"];
+    keys.into_iter().for_each(|key| check(&mut cluster, &format!("HSET {key} old 1"), ":1|"));
+    flush(&mut cluster, 0);
+    cluster.nodes[0].workers[0].shards.db.shard(SHARD).unload();
+    for key in keys {
+        let range = damage(&cluster, 0, key);
+        scrub(&mut cluster, 0, range);
+    }
+    cluster.advance(31_000);
+    check(&mut cluster, "SET e:set new", "+OK|");
+    check(&mut cluster, "DEL e:deleted e:recreated", ":2|");
+    check(&mut cluster, "HSET e:recreated new 1", ":1|");
+    for flushes in [false, true, false] {
+        check(&mut cluster, "GET e:set", "$3|new|");
+        check(&mut cluster, "EXISTS e:deleted", ":0|");
+        check(&mut cluster, "HKEYS e:recreated", "*1|$3|new|");
+        if flushes {
+            flush(&mut cluster, 0);
+        }
+        cluster.crash(0);
+        cluster.restart(0);
+        cluster.advance(3_000);
+    }
 }
 
 #[test]

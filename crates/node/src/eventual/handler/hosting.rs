@@ -32,7 +32,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_data::clock;
-use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
+use quorate_data::eventual::{Dot, ReplicaId, VersionVector, causal_prefix};
 use quorate_data::keyspace::fetching::Wait;
 use quorate_log::ReplicaName;
 
@@ -310,7 +310,9 @@ impl Worker {
             return;
         }
         let copies = self.shards.eventual(shard).expect("the shard is eventual").copies.clone();
-        let is_retired = self.shards.listed(shard).is_some();
+        // A salvaged replica's log may have lost its name.
+        let is_retired =
+            self.shards.local_replica(shard).is_some_and(|own| copies.get(own.id).is_some());
         // Timestamps are kept only for retired replicas. Without them a write could replace a later one.
         let is_adoptable = |author: ReplicaId| {
             copies.get(author).map_or(is_retired, |it| it.state == EventualState::Retired)
@@ -330,6 +332,13 @@ impl Worker {
         };
         match self.shards.db.shard(shard).backlog_between((0, upto), BATCHES_BYTES, lacks) {
             Ok(stretch) if stretch.batches.is_empty() => self.drop_local_replica(shard),
+            Ok(mut stretch) if offers_all => {
+                stretch.batches.truncate(causal_prefix(&stretch.batches, seen, is_adoptable));
+                if stretch.batches.is_empty() {
+                    return self.drop_after_lost_batch(shard, seen);
+                }
+                self.replicator().post_offer(from, shard, stretch.batches);
+            }
             Ok(stretch) if adopts => self.replicator().post_offer(from, shard, stretch.batches),
             // Nothing is adopted until the successor has joined, which waits for this replica to go. One that
             // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
@@ -339,6 +348,16 @@ impl Worker {
             Err(_) if !self.shards.is_serving(shard) => self.replicator().end_local_replica(shard),
             Err(error) => _ = self.on_failed_use(shard, &error),
         }
+    }
+
+    /// Drops a replica whose remaining batches follow one that no replica has.
+    fn drop_after_lost_batch(&mut self, shard: ShardId, seen: &VersionVector) {
+        let changes = self.shards.merged(shard).backlog().lack(seen).changes;
+        self.turn.effects.push(Effect::Damage(format!(
+            "shard {shard} has lost writes that no other replica had: some are unreadable, and \
+             {changes} later ones are dropped to keep causal order. Check the disk"
+        )));
+        self.drop_local_replica(shard);
     }
 
     /// Handles a former member's offer. An empty offer only asks for the version vector.

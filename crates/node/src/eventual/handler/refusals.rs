@@ -6,6 +6,7 @@ use crate::executor::keys_of;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::Args;
 use crate::redis_sync::RedisSync;
+use crate::shards::repair::Repair;
 use crate::topology::Topology;
 use crate::worker::Worker;
 use crate::worker::command::Command;
@@ -26,6 +27,10 @@ const BACKLOG_FULL: &str = "EVENTUAL The write was not executed: this replica's 
 const TURNED_AWAY: &str = "EVENTUAL The write was not executed: the cluster has rejected this \
      process, so its writes would reach no other replica. Use another node, and see this node's \
      log for what to do";
+
+const BACKLOG_UNREADABLE: &str = "EVENTUAL The write was not executed: this replica cannot read \
+     earlier writes that no other replica has, so it could not deliver this one. Use another node, \
+     and check this node's disk";
 
 impl Worker {
     /// Rejects an unmergeable command just before it executes on an eventual replica. This catches
@@ -56,6 +61,8 @@ impl Worker {
 
     /// Returns the error with which the local replica rejects a request, if any.
     pub(crate) fn eventual_rejection(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
+        let has_lost_batch =
+            |it: &Repair| self.shards.merged(shard).has_lost_batch(it.unreadable());
         match body {
             Body::Prepare { .. }
             | Body::Decide { .. }
@@ -70,6 +77,9 @@ impl Worker {
                 > 2 * self.eventual_view().backlog_bytes_max(shard) =>
             {
                 self.commands.changes_data(body).then_some(BACKLOG_FULL)
+            }
+            _ if self.shards[shard].damage.repair().is_some_and(has_lost_batch) => {
+                self.commands.changes_data(body).then_some(BACKLOG_UNREADABLE)
             }
             _ => None,
         }

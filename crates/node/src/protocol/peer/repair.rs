@@ -7,6 +7,7 @@
 //! 4 PATCH  attempt u64 │ index │ term │ keys │ is cut u8 │ ranges │ count × ( key │ value )
 //! 5 REQUEST attempt u64 │ replica │ version vector │ ranges of places │ ranges of elements
 //! 6 SUPPLY  attempt u64 │ is intact u8 │ batches │ has places u8 │ [excerpt] │ has elements u8 │ [excerpt]
+//!           │ ranges of bare places
 //!
 //! ranges   count × ( from │ to )
 //! batches  count × batch
@@ -80,6 +81,7 @@ impl RepairMessage {
                 if let Some(Elements { ranges, pairs, tail }) = &supply.elements {
                     put_excerpt(out, ranges, pairs, tail);
                 }
+                put_ranges(out, &Vec::from_iter(supply.bare.iter()));
             }
         }
     }
@@ -113,7 +115,8 @@ impl RepairMessage {
                     pairs: it.pairs,
                     tail: it.tail,
                 });
-                Repairing::Supply(Box::new(Supply { lacking, excerpt, elements, is_intact }))
+                let bare = KeyRanges::from_iter(ranges(reader)?);
+                Repairing::Supply(Box::new(Supply { lacking, excerpt, elements, bare, is_intact }))
             }
             _ => return None,
         };

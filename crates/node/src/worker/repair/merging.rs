@@ -23,7 +23,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::eventual::{
-    Arrival, Elements, Excerpt, Request, Supply, places_in, wanted_elements,
+    Arrival, Elements, Excerpt, ReplicaId, Request, Supply, places_in, wanted_elements,
 };
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::keyspace::flush::EVENTUAL_KEY;
@@ -58,6 +58,7 @@ pub(super) fn request(worker: &mut Worker, shard: ShardId, peer: NodeId) {
 /// Without its version vector a table cannot be merged, so only the peer's health matters.
 fn is_unmergeable(worker: &mut Worker, shard: ShardId) -> bool {
     repair(worker, shard).unreadable().contains(EVENTUAL_KEY)
+        && worker.shards.db.shard(shard).table_snapshot().get(EVENTUAL_KEY).is_err()
 }
 
 /// Has the answer to a damaged peer read.
@@ -125,18 +126,21 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     {
         return;
     }
-    let Step::Merging(peer, supply) = enter(worker, shard, Step::Pausing) else {
+    let Step::Merging(peer, mut supply) = enter(worker, shard, Step::Pausing) else {
         unreachable!("the caller has seen the step")
     };
-    let Supply { lacking, excerpt, elements, is_intact } = *supply;
+    let copies = &worker.shards.eventual(shard).expect("the shard is eventual").copies;
+    let source = copies.at(peer).map(|it| it.name.id);
     let before = progress(worker, shard);
-    if let Err(error) = replay(worker, shard, peer, &lacking) {
+    if let Err(error) = replay(worker, shard, source, &supply.lacking) {
         match error.unreadable() {
             Some(error) => worker.report_damage(shard, error),
             None => return worker.abandon_table(shard, &error.to_string()),
         }
-        return give_up(worker, shard, is_intact);
+        return give_up(worker, shard, supply.is_intact);
     }
+    worker.shards.db.shard(shard).drop_unstable_places(&mut supply, source);
+    let Supply { excerpt, elements, is_intact, .. } = *supply;
     let is_cut = excerpt.is_none();
     if flush(worker, shard, excerpt) {
         return;
@@ -183,12 +187,10 @@ fn progress(worker: &mut Worker, shard: ShardId) -> ([KeyRanges; 2], u64) {
 fn replay(
     worker: &mut Worker,
     shard: ShardId,
-    peer: NodeId,
+    source: Option<ReplicaId>,
     lacking: &[Batch],
 ) -> Result<(), ReplayError> {
     let durable = worker.reopen(shard);
-    let source =
-        worker.shards.eventual(shard).and_then(|it| it.copies.at(peer)).map(|it| it.name.id);
     let (slot, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
     let me = slot.log.copy().expect("the shard is eventual").id;
     keyspace.open_skipping(me).map_err(ReplayError::Table)?;

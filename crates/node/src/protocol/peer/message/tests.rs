@@ -247,6 +247,7 @@ fn the_requests_of_coordinators_round_trip() {
             }),
             lacking: batches,
             excerpt: Some(excerpt),
+            bare: ranges.clone(),
             is_intact: true,
         })),
         Repairing::Ask(300),

@@ -1,0 +1,80 @@
+//! Decides which places a damaged replica can take from a source that cannot read their histories.
+//!
+//! A key without a history is one whose writes are all causally stable. So the source's value is usable
+//! if it could have been compacted: every batch that touches the key and that the source's table lacks,
+//! now or later, has seen the writes to it that this table has.
+//!
+//! - The receiver's backlog has every batch that it does not know to be stable, and so names those writes.
+//! - The source's later batches have seen its whole table. The receiver's have seen all that it has merged.
+//! - A third replica must have stated that it has those writes. The receiver has its earlier batches.
+
+use super::batch::{Batch, Operation};
+use super::dot::{ReplicaId, VersionVector};
+use super::places::between;
+use super::supply::Supply;
+use super::{Eventual, IS_EVENTUAL};
+use crate::keyspace::Keyspace;
+use crate::keyspace::flush::EVENTUAL_KEY;
+use crate::place::place_hash;
+use crate::table::{KeyRanges, Pair};
+use quorate_base::Index;
+use std::collections::BTreeMap;
+
+impl Keyspace {
+    /// Removes from a supply of replica `source` the bare places that may have needed their histories.
+    /// The keyspace must have replayed its log.
+    pub fn drop_unstable_places(&self, supply: &mut Supply, source: Option<ReplicaId>) {
+        let bare = std::mem::take(&mut supply.bare);
+        if bare.is_empty() {
+            return;
+        }
+        let unstable = self.unstable_places(supply, source).map(|it| it.within(&bare));
+        let unstable = unstable.unwrap_or(bare);
+        let remove = |ranges: &mut KeyRanges, pairs: &mut Vec<Pair>| {
+            *ranges = ranges.without(&unstable);
+            pairs.retain(|(key, _)| !unstable.contains(key));
+        };
+        supply.excerpt.iter_mut().for_each(|it| remove(&mut it.places, &mut it.pairs));
+        supply.elements.iter_mut().for_each(|it| remove(&mut it.ranges, &mut it.pairs));
+    }
+
+    /// Returns the places that the source's table could not have compacted, or `None` for all.
+    fn unstable_places(&self, supply: &Supply, source: Option<ReplicaId>) -> Option<KeyRanges> {
+        let (own, excerpt) = (self.eventual().expect(IS_EVENTUAL), supply.excerpt.as_ref()?);
+        let (_, record) = excerpt.pairs.iter().find(|(key, _)| key == EVENTUAL_KEY)?;
+        let stored = Eventual::decode(record)?.seen;
+        (own.backlog.lost.is_empty() && own.seen.covers(&stored)).then_some(())?;
+        let stable = own.roster.stable_except(own.me, source?, &stored);
+
+        let backlog = self.backlog_between((0, Index::MAX), usize::MAX, |_, _| true).ok()?.batches;
+        let tails = excerpt.tail.iter().chain(supply.elements.iter().flat_map(|it| &it.tail));
+        let batches = backlog.iter().chain(tails).map(|it| Batch::parse(it).ok());
+        let batches = batches.collect::<Option<Vec<_>>>()?;
+        let (earlier, later): (Vec<_>, Vec<_>) = batches.iter().partition(|it| stored.has(it.dot));
+
+        // Any batch that has left the backlog may have written any key.
+        let mut trimmed = stored.clone();
+        earlier.iter().for_each(|batch| trimmed.remove_from(batch.dot, batch.context()));
+        let mut writes = BTreeMap::<u64, VersionVector>::new();
+        let mut unstable = KeyRanges::default();
+        for batch in earlier {
+            for place in self.places_of(batch)? {
+                writes.entry(place).or_insert_with(|| trimmed.clone()).add(batch.dot);
+                unstable.extend((!stable.has(batch.dot)).then(|| between(place, place + 1)));
+            }
+        }
+        for batch in later.into_iter().filter(|it| !it.context().covers(&stored)) {
+            let mut places = self.places_of(batch)?;
+            places.retain(|place| !batch.context().covers(writes.get(place).unwrap_or(&trimmed)));
+            unstable.extend(places.into_iter().map(|place| between(place, place + 1)));
+        }
+        Some(unstable)
+    }
+
+    /// Returns the places that a batch touches, or `None` if it clears the shard.
+    fn places_of(&self, batch: &Batch<'_>) -> Option<Vec<u64>> {
+        let keys = batch.operations().filter_map(|operation| operation.key());
+        let clears = batch.operations().any(|operation| matches!(operation, Operation::Clear));
+        (!clears).then(|| keys.map(|key| place_hash(self.index.seed(), key)).collect())
+    }
+}
