@@ -57,7 +57,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
 use quorate_log::Members;
-use quorate_placement::{Action, Cause, Division, Explanation, Stuck, explain, plan};
+use quorate_placement::{Action, Cause, Division, Explanation, Stuck, Urgency, explain, plan};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,6 +101,8 @@ pub(crate) struct Moving {
     pub(crate) gone: BTreeMap<NodeId, Millis>,
     /// Nodes that gave up a leadership unasked, or failed to accept one.
     resigned: BTreeMap<NodeId, Wary>,
+    /// Shards whose leader was moved for balance.
+    rebalanced: BTreeMap<ShardId, Wary>,
     /// When this node became the meta group's leader. `next` is the time of its next plan.
     since: Option<Millis>,
     next: Millis,
@@ -155,6 +157,7 @@ impl Moving {
         self.reports.retain(|shard, report| {
             map.nodes.contains_key(&report.leader) && map.is_in_use(*shard)
         });
+        self.rebalanced.retain(|shard, _| map.is_in_use(*shard));
         self.calm.forget_all_but(|shard| map.is_in_use(shard));
     }
 
@@ -400,6 +403,11 @@ impl Worker {
                 return;
             }
         };
+        for m in moves.iter().filter(|m| m.urgency == Urgency::Balance) {
+            if matches!(m.action, Action::Transfer { .. }) {
+                moving.rebalanced.entry(m.shard).or_default().begin(now);
+            }
+        }
         let changes = moving.plan_eventual(&map, &state, &limits(&map));
         if let Some(order) = moving.resize_eventual(&map, &limits(&map), (now, window)) {
             self.send_order(order, now);

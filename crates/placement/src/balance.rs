@@ -14,6 +14,9 @@
 //! replica. Each move therefore lowers (crowding, `P` of replicas, `P` of leaders)
 //! lexicographically, and as there are finitely many placements, balancing terminates. The band
 //! provides hysteresis. Pinned leaders (`leaders.rs`) have a third `P`, which ranks after crowding.
+//!
+//! That argument assumes a fixed load, but clients that wait for replies send more to a nearer leader. So a
+//! leader that was just moved is not moved for its load.
 
 use crate::moves::{Action, Urgency};
 use crate::planner::{HOLDS, LEADS, Planner, leader_weights_of, weights_of};
@@ -24,6 +27,8 @@ use std::collections::BinaryHeap;
 const CANDIDATES_MAX: usize = 4;
 /// Movable shards of a node that are examined before the best one so far is chosen.
 const SHARDS_MAX: usize = 64;
+/// The measure of leaders that counts their requests.
+const LOAD: usize = 1;
 /// Smaller changes of `P` may be rounding errors.
 pub(crate) const IMPROVEMENT_MIN: f64 = 1e-9;
 
@@ -74,7 +79,8 @@ impl Planner<'_> {
         self.admit_transfers_of(from).ok()?;
         let mut best: Option<(f64, usize, usize)> = None;
         for shard in led.iter().map(|shard| *shard as usize) {
-            if !self.is_movable(shard) || self.admit(shard, Urgency::Balance).is_err() {
+            let waits = measure == LOAD && self.shard(shard).was_rebalanced;
+            if waits || !self.is_movable(shard) || self.admit(shard, Urgency::Balance).is_err() {
                 continue;
             }
             let region = self.home_region(shard);

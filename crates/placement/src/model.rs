@@ -161,6 +161,7 @@ impl World {
             under_way: None,
             migrating: false,
             awaited: false,
+            was_rebalanced: false,
         });
         self.weigh(self.state.shards.len() - 1);
         id

@@ -148,6 +148,8 @@ pub struct Shard {
     /// Clients are waiting for a majority of its replicas. A caught-up learner is promoted at once,
     /// although the number of voters may then stay even until a node returns.
     pub awaited: bool,
+    /// Balancing has moved its leader recently, so the load may still be reacting to that.
+    pub was_rebalanced: bool,
 }
 
 /// A replica of a shard.

@@ -641,6 +641,20 @@ fn load_is_balanced_within_its_band_and_noise_moves_nothing() {
 }
 
 #[test]
+fn a_leader_that_was_just_moved_is_not_moved_for_its_load() {
+    let mut world = World::new(&[("eu", "a", 3)]);
+    let space = world.space(3);
+    world.shards(space, 10);
+    world.settle(100);
+    for shard in &mut world.state.shards {
+        (shard.load, shard.was_rebalanced) = (if shard.leader == Some(1) { 5000 } else { 1 }, true);
+    }
+    assert!(world.round().is_empty());
+    world.state.shards.iter_mut().for_each(|shard| shard.was_rebalanced = false);
+    assert!(!world.round().is_empty());
+}
+
+#[test]
 fn balancing_never_crowds() {
     // Zone c is small. Its node stays fuller so that no two replicas share a zone.
     let mut world = World::new(&[("eu", "a", 3), ("eu", "b", 3), ("eu", "c", 1)]);

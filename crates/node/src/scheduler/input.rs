@@ -152,6 +152,7 @@ fn shard(
         under_way: moving.steps.get(&shard).map(|(order, _)| order.action),
         migrating: map.is_migration_source(shard),
         awaited: space.preparing,
+        was_rebalanced: moving.rebalanced.get(&shard).is_some_and(|wary| !wary.is_over(now)),
     })
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct Balance {
     wary: Wary,
 }
 
-/// Exponential backoff before a node that resigned, because it was slow or stopping, leads again.
+/// Exponential backoff before a node that resigned leads again, or a leader is moved again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wary {
     last_ms: Millis,
