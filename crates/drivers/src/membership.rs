@@ -444,11 +444,14 @@ impl<W> MembershipDriver<W> {
     /// Handles a call from a node that has no link to this one.
     pub fn on_call(&mut self, now: Micros, call: Call, who: W, notices: &mut Vec<Notice<W>>) {
         let answer = match call {
-            Call::Join { hash, candidate, any_name } => {
+            Call::Join { hash, mut candidate, any_name } => {
                 let known =
                     self.map.nodes.iter().find(|(_, it)| it.directory == candidate.directory);
                 let before = known.map_or(self.map.last_node, |(node, _)| node - 1);
                 let newer_than = (self.map.level >= FENCED_JOIN_LEVEL).then_some(before);
+                if newer_than.is_none() {
+                    candidate.set_fence(before);
+                }
                 let change = Change::Admit { hash, candidate, newer_than };
                 return self.ask(now, change, Then::Welcome { who, any_name }, notices);
             }

@@ -159,7 +159,7 @@ pub(crate) const CACHE_REPORTS_LEVEL: u32 = 14;
 /// Reports on a followed server list its primaries and say why the data is incomplete.
 pub(crate) const SOURCE_DETAILS_LEVEL: u32 = 14;
 
-/// From this level on, a delayed request to join cannot bring a removed node back.
+/// From this level on, every node refuses a delayed request to join that would bring a removed node back.
 pub const FENCED_JOIN_LEVEL: u32 = 14;
 
 /// Election timeouts and leases follow distance; spaces have a [`Locality`]; followers serve reads.

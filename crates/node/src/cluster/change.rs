@@ -728,6 +728,8 @@ fn admit(
                 .into(),
         );
     };
+    let mut candidate = candidate.clone();
+    let (newer_than, candidate) = (candidate.take_fence().or(newer_than), &candidate);
     check(candidate)?;
     if !token.region.is_empty() && token.region != candidate.region {
         return Err(format!(

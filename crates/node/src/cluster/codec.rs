@@ -8,6 +8,7 @@ use super::residency::Rule;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
 use quorate_data::eviction::Eviction;
 use quorate_data::place::{Migration, Part};
 use quorate_log::ElectionRule;
@@ -212,7 +213,20 @@ impl ClusterMap {
     }
 }
 
+/// The field of a candidate that stands in for `newer_than` below [`super::FENCED_JOIN_LEVEL`].
+const FENCE_FIELD: u64 = 100;
+
 impl Member {
+    /// Gives a candidate the `newer_than` of its admission, in a form that older releases ignore.
+    pub fn set_fence(&mut self, newer_than: NodeId) {
+        self.other.push((FENCE_FIELD, newer_than.to_le_bytes().into()));
+    }
+
+    pub(super) fn take_fence(&mut self) -> Option<NodeId> {
+        let (_, bytes) = self.other.pop_if(|(field, _)| *field == FENCE_FIELD)?;
+        Reader::new(&bytes).u64()
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let texts = [
             &self.name,

@@ -379,20 +379,27 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
     check(&state);
 }
 
-/// Found by seed 205174509103 of `--grow`.
+/// Found by seed 205174509103 of `--grow`, and for older levels by 197439123709 of `--far --grow`.
 #[test]
 fn a_delayed_request_to_join_does_not_bring_a_removed_node_back() {
-    let request = |newer_than| {
-        let (candidate, mut bytes) = (Box::new(candidate("c", 13)), Vec::new());
-        Change::Admit { hash: vec![1; 32], candidate, newer_than: Some(newer_than) }
-            .encode(&mut bytes);
+    [false, true].into_iter().for_each(join_twice_and_after_removal);
+}
+
+fn join_twice_and_after_removal(has_old_level: bool) {
+    let request = |before| {
+        let (mut candidate, mut bytes) = (Box::new(candidate("c", 13)), Vec::new());
+        if has_old_level {
+            candidate.set_fence(before);
+        }
+        let newer_than = (!has_old_level).then_some(before);
+        Change::Admit { hash: vec![1; 32], candidate, newer_than }.encode(&mut bytes);
         Change::decode(&mut quorate_base::codec::Reader::new(&bytes)).unwrap()
     };
     let (mut state, last) = (Some(map()), map().last_node);
     for _ in 0..2 {
         assert_eq!(apply(&mut state, &request(last), 5), Ok(last as i64 + 1));
     }
-    state.as_mut().unwrap().nodes.remove(&(last + 1));
+    assert_eq!(state.as_mut().unwrap().nodes.remove(&(last + 1)), Some(candidate("c", 13)));
     assert!(apply(&mut state, &request(last), 5).unwrap_err().contains("was removed"));
     assert_eq!(apply(&mut state, &request(last + 1), 5), Ok(last as i64 + 2));
 }
