@@ -4,6 +4,7 @@
 //! join    a new node presents a token's secret and receives its id, certificate and the map
 //! here    a node announces its peer address, and learns whether it was removed
 //! map     a node sends the cluster map to a peer whose map is out of date
+//! get map a rolled-back node asks for the current cluster map
 //!
 //! call, answer   length u32 │ kind u8 │ …, as below
 //! ```
@@ -74,6 +75,11 @@ pub(crate) enum Call {
         /// The caller's newest map.
         map: Box<ClusterMap>,
     },
+    /// Asks for the callee's cluster map. Older releases do not answer.
+    GetMap {
+        /// The caller.
+        node: NodeId,
+    },
 }
 
 /// The response to a [`Call`].
@@ -96,6 +102,8 @@ pub(crate) enum Answer {
     Elsewhere,
     /// The call was rejected for this reason.
     Refused(String),
+    /// The answer to [`Call::GetMap`].
+    Map(Box<ClusterMap>),
 }
 
 impl Call {
@@ -103,7 +111,7 @@ impl Call {
     fn caller(&self) -> Option<NodeId> {
         match self {
             Self::Join { .. } => None,
-            Self::Here { node, .. } | Self::Map { node, .. } => Some(*node),
+            Self::Here { node, .. } | Self::Map { node, .. } | Self::GetMap { node } => Some(*node),
         }
     }
 
@@ -138,6 +146,10 @@ impl Call {
                 put_varint(&mut body, *node);
                 put_bytes(&mut body, &map.encode());
             }
+            Self::GetMap { node } => {
+                body.push(4);
+                put_varint(&mut body, *node);
+            }
         }
         body
     }
@@ -162,6 +174,7 @@ impl Call {
                 node: reader.varint()?,
                 map: Box::new(ClusterMap::decode(reader.bytes()?)?),
             },
+            4 => Self::GetMap { node: reader.varint()? },
             _ => return None,
         })
     }
@@ -184,6 +197,10 @@ impl Answer {
                 body.push(4);
                 put_bytes(&mut body, why.as_bytes());
             }
+            Self::Map(map) => {
+                body.push(6);
+                put_bytes(&mut body, &map.encode());
+            }
         }
         body
     }
@@ -200,6 +217,7 @@ impl Answer {
             3 => Self::Removed,
             5 => Self::Elsewhere,
             4 => Self::Refused(text(reader.bytes()?)?),
+            6 => Self::Map(Box::new(ClusterMap::decode(reader.bytes()?)?)),
             _ => return None,
         })
     }

@@ -30,6 +30,8 @@ use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The peers' incarnations and processes.
 pub(crate) struct Known {
@@ -37,7 +39,7 @@ pub(crate) struct Known {
     nodes: RefCell<BTreeMap<NodeId, Incarnation>>,
     starts: RefCell<Starts>,
     /// The directory was rolled back, and this start could not make up for it.
-    is_stuck: bool,
+    is_stuck: Arc<AtomicBool>,
 }
 
 /// The contents of `starts.json`.
@@ -117,7 +119,7 @@ impl Known {
             starts = with_peers(Starts::begin(last, own, starts.met().clone()));
         }
         let (nodes, starts) = (RefCell::new(nodes.collect()), RefCell::new(starts));
-        Ok(Self { dir: dir.to_owned(), nodes, starts, is_stuck: file.rolled_back })
+        Ok(Self { dir: dir.to_owned(), nodes, starts, is_stuck: Arc::new(file.rolled_back.into()) })
     }
 
     pub(crate) fn starts(&self) -> Ref<'_, Starts> {
@@ -126,7 +128,13 @@ impl Known {
 
     /// Whether the peers say that the directory was rolled back, and a restart may make up for it.
     pub(crate) fn should_catch_up(&self, nodes: usize) -> bool {
-        !self.is_stuck && self.starts.borrow().seems_rolled_back(nodes)
+        !self.is_stuck.load(Relaxed) && self.starts.borrow().seems_rolled_back(nodes)
+    }
+
+    /// Returns the flag that says that this start could not make up for a rollback. Clearing it allows
+    /// another try.
+    pub(crate) fn stuck_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_stuck)
     }
 
     /// Passes a message batch to a handshake, and stores what that finds out about a rejected peer.

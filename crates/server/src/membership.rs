@@ -474,6 +474,7 @@ impl MembershipThread {
             roster: roster.subscribe(),
             observed: Arc::clone(&self.around.observed),
             membership: self.sender.clone(),
+            is_stuck: links.known.stuck_flag(),
         };
         spawn("here".into(), move || here.run())?;
         self.state = State::Member(Membership { driver, pass, tls, address, roster });
@@ -658,6 +659,15 @@ impl MembershipThread {
             }
             Call::Map { node, map } => {
                 (membership::Call::Map { node, map }, Waiting::Caller(answer))
+            }
+            Call::GetMap { node } => {
+                if let State::Member(member) = &self.state
+                    && member.driver.map().nodes.contains_key(&node)
+                {
+                    // The caller may have left.
+                    let _ = answer.send(Answer::Map(Box::new(member.driver.map().clone())));
+                }
+                return;
             }
         };
         self.drive(|driver, now, notices| driver.on_call(now, call, who, notices));

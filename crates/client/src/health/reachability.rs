@@ -93,6 +93,7 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     let what = format!("{unserved} of {} have no leader", count(all, "shard"));
     let again = format!("start {} again, or repair the network", called(away));
     let may_recover = !survey.members().is_empty();
+    let lacks_replica = survey.shards().len() < all;
     let is_replaced =
         |node| survey.members().iter().any(|it| it.name.ends_with(&format!("-lost-{node}")));
     found.push(if away.iter().any(is_replaced) {
@@ -108,7 +109,11 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
         } else {
             Problem::new(Down, &[], what, format!("{cause}: restore all nodes from a backup"))
         }
-    } else if !away.is_empty() && (away.len() > 1 || !cut_off.is_empty()) {
+    } else if may_recover && away.is_empty() && cut_off.is_empty() && lacks_replica {
+        let advice = "no node has a replica of some; if this persists, stop the node that had \
+                      them, and recover without it";
+        Problem::new(Down, &[], what, advice).run("quorate recover")
+    } else if !away.is_empty() && (away.len() > 1 || !cut_off.is_empty() || lacks_replica) {
         if may_recover {
             let advice =
                 format!("{again}; only if they are permanently lost, recover without them");
