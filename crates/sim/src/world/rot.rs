@@ -6,14 +6,17 @@ use super::faults::Ending;
 use crate::machine::{End, Input};
 use crate::queue::Micros;
 use crate::table::SimTable;
-use quorate_base::{Prng, ShardId};
+use quorate_base::{Index, Prng, ShardId};
+use quorate_data::table::Table as _;
 use quorate_node::cluster::replica_sets::EventualState;
 
 /// The inspections after which a node's scrub finds damage, on average.
 const SCRUB_INSPECTIONS: u64 = 40;
 
-/// The first bytes of table keys: of a shard's own records, and of two parts of an eventual replica's.
+/// The first bytes of table keys: of a shard's own records, and of some among them.
 const RECORDS: u8 = 0x80;
+const TRANSACTIONS: u8 = 0x81;
+const VERSION_VECTOR: u8 = 0x83;
 const BACKLOG: u8 = 0x84;
 const TIMESTAMPS: u8 = 0x87;
 
@@ -23,6 +26,16 @@ impl World {
         let copies = self.newest_map().and_then(|map| map.copies.get(&shard));
         let count = copies.map_or(0, |it| it.nodes(EventualState::Serving).count());
         self.agreement.is_eventual(shard).then_some(count)
+    }
+
+    /// Whether every node runs, and its replica of a shard, if any, has the entries up to `index`.
+    fn all_have(&self, shard: ShardId, index: Index) -> bool {
+        let processes = self.machines.iter().filter(|it| self.is_member(it.index));
+        processes.map(|machine| machine.process.as_ref()).all(|process| {
+            let slots = process.iter().flat_map(|process| &process.slots);
+            let mut views = slots.flat_map(|slot| slot.worker.replicas());
+            process.is_some() && views.all(|view| view.shard != shard || view.commit >= index)
+        })
     }
 
     fn tables_of(&self, node: usize) -> &[SimTable] {
@@ -42,13 +55,17 @@ impl World {
             let mut is_damaged = false;
             for (shard, table) in (0..).zip(self.tables_of(node)) {
                 let serving = self.serving_replicas(shard);
+                let is_shared = self.all_have(shard, table.mark().applied);
                 is_damaged |= table.damage_some(by_element && serving.is_some(), |group| {
                     match (serving, group[0]) {
+                        // A replica that is behind lacks a prepared write, and another may lose the key that
+                        // it has applied it to. This record is then the only copy.
+                        (None, TRANSACTIONS) if !is_shared => false,
                         (None, _) | (Some(2..), ..RECORDS) => is_hit(group),
                         // Each may be the only copy of an unsent batch, or of what adoption needs.
                         (_, BACKLOG | TIMESTAMPS) => false,
-                        // A replica without its own records is no source, so two others must be.
-                        (Some(3..), _) => is_hit(&[RECORDS]),
+                        // A replica without its histories is no source, so two others must be.
+                        (Some(3..), _) | (Some(2), VERSION_VECTOR) => is_hit(&[RECORDS]),
                         _ => false,
                     }
                 });

@@ -945,3 +945,36 @@ fn a_batch_and_a_transaction_without_a_coordinator_do_not_wait_for_each_other() 
         Options { grows: true, reshapes: true, far: true, faults_us, ..Options::default() };
     assert_sound(&run_seed(7_893_502_229, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn adoption_ends_at_a_write_that_a_damaged_replica_has_lost() {
+    let faults_us = 10 * SECOND;
+    let options =
+        Options { grows: true, reshapes: true, eventual: true, faults_us, ..Options::default() };
+    assert_sound(&run_seed(7_885_502_230, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_delayed_request_to_join_is_refused_at_an_old_level() {
+    let options = Options { grows: true, far: true, faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(197_439_123_709, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn two_damaged_replicas_repair_each_other_while_the_third_is_behind() {
+    let (load, faults_us) = (Some("mixed"), 10 * SECOND);
+    let options = Options { copies: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(197_372_123_709, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn leaders_settle_although_their_load_depends_on_where_they_are() {
+    let (load, faults_us) = (Some("feeds"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(197_529_123_712, &options));
+}
