@@ -515,7 +515,7 @@ impl Keyspace {
         eventual.last_index = self.durable.applied;
         let all = |prefix| [places::section(prefix)].into_iter().collect();
         eventual.histories = self.load_histories(&all(HISTORY_PREFIX))?;
-        eventual.backlog = self.load_backlog(&all(BACKLOG_PREFIX))?;
+        eventual.backlog = self.load_backlog(&all(BACKLOG_PREFIX), &eventual.seen)?;
         eventual.conflicts = self.load_conflicts()?;
         self.eventual = Some(Box::new(eventual));
         Ok(())

@@ -30,7 +30,7 @@ pub struct Backlog {
     unstored_bytes: usize,
     /// Trimmed batches that are still in the table.
     removed: Vec<Index>,
-    /// All batches trimmed since the replica started.
+    /// Covers every applied batch that the backlog lacks: those that were trimmed, and unreadable ones.
     pub(super) trimmed: VersionVector,
     /// The table keys that a repair could not load.
     pub(super) lost: KeyRanges,
@@ -296,8 +296,14 @@ impl Keyspace {
         Ok(Stretch { batches, upto: upto.max(after) })
     }
 
-    pub(super) fn load_backlog(&self, ranges: &KeyRanges) -> Result<Backlog, TableError> {
+    /// Loads the batches in `ranges`, of a table whose version vector is `seen`.
+    pub(super) fn load_backlog(
+        &self,
+        ranges: &KeyRanges,
+        seen: &VersionVector,
+    ) -> Result<Backlog, TableError> {
         let (mut backlog, mut is_sound) = (Backlog::default(), true);
+        let mut known = VersionVector::default();
         for range in ranges.iter() {
             self.table.scan(&range.from, Some(&range.to), &mut |key, value| {
                 let Some(value) = value else { return true };
@@ -311,9 +317,13 @@ impl Keyspace {
                 let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
                 backlog.add(BacklogEntry { index, dot, now, changes, bytes, payload: None });
                 backlog.stored = index;
+                backlog.trimmed.join(&batch.context().beyond(&known));
+                known.join(batch.context());
+                known.add(dot);
                 true
             })?;
         }
+        backlog.trimmed.join(&seen.beyond(&known));
         if is_sound { Ok(backlog) } else { Err(self.fail("a backlog batch")) }
     }
 

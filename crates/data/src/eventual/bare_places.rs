@@ -4,7 +4,7 @@
 //! if it could have been compacted: every batch that touches the key and that the source's table lacks,
 //! now or later, has seen the writes to it that this table has.
 //!
-//! - The receiver's backlog has every batch that it does not know to be stable, and so names those writes.
+//! - The receiver's backlog names those writes, except for ones that every replica has.
 //! - The source's later batches have seen its whole table. The receiver's have seen all that it has merged.
 //! - A third replica must have stated that it has those writes. The receiver has its earlier batches.
 
@@ -43,8 +43,11 @@ impl Keyspace {
         let (own, excerpt) = (self.eventual().expect(IS_EVENTUAL), supply.excerpt.as_ref()?);
         let (_, record) = excerpt.pairs.iter().find(|(key, _)| key == EVENTUAL_KEY)?;
         let stored = Eventual::decode(record)?.seen;
-        (own.backlog.lost.is_empty() && own.seen.covers(&stored)).then_some(())?;
         let stable = own.roster.stable_except(own.me, source?, &stored);
+        // A batch that the backlog lacks may have written any key.
+        let mut trimmed = own.backlog.trimmed.clone();
+        trimmed.intersect(&stored);
+        (own.seen.covers(&stored) && stable.covers(&trimmed)).then_some(())?;
 
         let backlog = self.backlog_between((0, Index::MAX), usize::MAX, |_, _| true).ok()?.batches;
         let tails = excerpt.tail.iter().chain(supply.elements.iter().flat_map(|it| &it.tail));
@@ -52,9 +55,6 @@ impl Keyspace {
         let batches = batches.collect::<Option<Vec<_>>>()?;
         let (earlier, later): (Vec<_>, Vec<_>) = batches.iter().partition(|it| stored.has(it.dot));
 
-        // Any batch that has left the backlog may have written any key.
-        let mut trimmed = stored.clone();
-        earlier.iter().for_each(|batch| trimmed.remove_from(batch.dot, batch.context()));
         let mut writes = BTreeMap::<u64, VersionVector>::new();
         let mut unstable = KeyRanges::default();
         for batch in earlier {

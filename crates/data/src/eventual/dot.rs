@@ -94,11 +94,9 @@ impl VersionVector {
         }
     }
 
-    /// Removes the batch `dot`, whose causal past is `context`, and its author's later ones.
-    pub(super) fn remove_from(&mut self, dot: Dot, context: &Self) {
-        for last in self.0.iter_mut().filter(|last| last.replica == dot.replica) {
-            last.time = last.time.min(context.time_of(dot.replica));
-        }
+    /// Returns the entries that `other` does not cover.
+    pub(super) fn beyond(&self, other: &Self) -> Self {
+        Self(self.0.iter().copied().filter(|last| !other.has(*last)).collect())
     }
 
     pub(super) fn intersect(&mut self, other: &Self) {

@@ -63,7 +63,7 @@ impl Keyspace {
             self.skip(&lost, &unreadable);
             eventual.histories = self.load_histories(&histories)?;
             let backlog = readable(&*table, section(BACKLOG_PREFIX));
-            eventual.backlog = self.load_backlog(&backlog)?;
+            eventual.backlog = self.load_backlog(&backlog, &eventual.seen)?;
             eventual.backlog.lost =
                 KeyRanges::from_iter([section(BACKLOG_PREFIX)]).without(&backlog);
             eventual.conflicts = self.load_conflicts().unwrap_or_default();
@@ -88,9 +88,10 @@ impl Keyspace {
         let seen = scratch.eventual.get_or_insert_default().seen.clone();
         let lacks = |dot, _| !seen.has(dot);
         for batch in self.backlog_between((0, Index::MAX), usize::MAX, lacks).ok()?.batches {
-            scratch
-                .merge_batch(index, &reduced(&Batch::own(&batch), seed, &excerpt.places))
-                .ok()?;
+            // A later batch would make the version vector cover one that this replica cannot read.
+            let batch = Batch::own(&batch);
+            scratch.eventual()?.seen.covers(batch.context()).then_some(())?;
+            scratch.merge_batch(index, &reduced(&batch, seed, &excerpt.places)).ok()?;
         }
         let seen = &scratch.eventual()?.seen;
         (seen.covers(&own.seen) && own.seen.covers(seen))
@@ -170,7 +171,8 @@ impl Keyspace {
     /// up can offer them for adoption. The keyspace must be new.
     pub fn salvage_backlog<'a>(&mut self, log: impl Iterator<Item = (Index, &'a [u8])>) {
         let stored = readable(&*self.table.snapshot(), section(BACKLOG_PREFIX));
-        let mut backlog: Backlog = self.load_backlog(&stored).unwrap_or_default();
+        let mut backlog: Backlog =
+            self.load_backlog(&stored, &VersionVector::default()).unwrap_or_default();
         for (index, payload) in log {
             let Ok(batch) = Batch::parse(payload) else { continue };
             let changes = batch.operations().filter(Operation::changes_keys).count() as u32;

@@ -29,12 +29,7 @@ pub(super) struct DamagedCollection {
 impl DamagedCollection {
     /// Finds the collections that reach into `unreadable` and beyond it.
     pub(super) fn all(table: &dyn Table, unreadable: &KeyRanges) -> Vec<Self> {
-        let ends = unreadable.iter().flat_map(|it| [place_of(&it.from), place_of(&it.to)]);
-        let hit = BTreeSet::from_iter(ends).into_iter().filter(|place| {
-            let keys = || between(*place, place + 1);
-            *place < PLACES && unreadable.overlaps(&keys()) && !unreadable.covers(&keys())
-        });
-        hit.filter_map(|place| Self::at(table, place)).collect()
+        places_hit_in_part(unreadable).filter_map(|place| Self::at(table, place)).collect()
     }
 
     fn at(table: &dyn Table, place: u64) -> Option<Self> {
@@ -55,6 +50,28 @@ impl DamagedCollection {
     pub(super) fn elements(&self) -> KeyRange {
         elements_of(self.place, self.generation)
     }
+}
+
+fn places_hit_in_part(unreadable: &KeyRanges) -> impl Iterator<Item = u64> {
+    let ends = unreadable.iter().flat_map(|it| [place_of(&it.from), place_of(&it.to)]);
+    BTreeSet::from_iter(ends).into_iter().filter(|place| {
+        let keys = || between(*place, place + 1);
+        *place < PLACES && unreadable.overlaps(&keys()) && !unreadable.covers(&keys())
+    })
+}
+
+/// Returns the elements of deleted collections, at the places that `unreadable` hits in part. No read
+/// needs them.
+pub(super) fn dead_elements(table: &dyn Table, unreadable: &KeyRanges) -> KeyRanges {
+    let mut dead = KeyRanges::default();
+    for place in places_hit_in_part(unreadable) {
+        let Ok(record) = read_record(table, place) else { continue };
+        dead.add(KeyRange { from: records_at(place).to, ..between(place, place + 1) });
+        if let Some(coll) = record.as_ref().and_then(Entry::coll) {
+            dead.remove(&elements_of(place, coll.generation));
+        }
+    }
+    dead
 }
 
 /// What the elements at a place tell of a collection without a readable record.

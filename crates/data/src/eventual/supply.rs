@@ -6,7 +6,8 @@ use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
 use super::places::{between, prefixed, section, whole_places};
 use super::stored_collection::{
-    Generation, SHARED, element_name, find_generation, first_places, moved, read_record, records_at,
+    Generation, SHARED, dead_elements, element_name, find_generation, first_places, moved,
+    read_record, records_at,
 };
 use crate::keyspace::flush::{
     BACKLOG_PREFIX, EVENTUAL_KEY, HISTORY_PREFIX, OWNERSHIP_KEY, element_key, encode_collection,
@@ -235,7 +236,9 @@ fn excerpt(
         let is_whole = patch.is_cut || wanted.iter().all(|it| patch.ranges.covers(it));
         (patch, is_whole)
     };
-    let (data, has_data) = read(wanted.to_vec());
+    let (mut data, has_data) = read(wanted.to_vec());
+    let all = KeyRanges::from_iter(wanted.iter().cloned());
+    data.ranges.extend(dead_elements(table, &all.without(&data.ranges)).within(&all).iter());
     let mut places = whole_places(&[], &data.ranges);
     let (histories, has_histories) = read(prefixed(HISTORY_PREFIX, &places).iter().collect());
     let complete = whole_places(HISTORY_PREFIX, &histories.ranges);

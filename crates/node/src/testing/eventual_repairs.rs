@@ -190,6 +190,29 @@ fn a_collection_that_no_replica_can_read_whole_is_repaired_by_ranges() {
     everywhere(&mut cluster, "DBSIZE", ":8|");
 }
 
+/// Found by seed 8100043 of `--eventual --seconds 5 --faults rot,crash,partition`.
+#[test]
+fn unreadable_elements_of_a_deleted_collection_keep_no_replica_from_supplying() {
+    let mut cluster = cold_collections();
+    let old = NODES.map(|at| cluster.nodes[at].tables[SHARD as usize].pairs());
+    for line in ["DEL e:hash e:zset", "HSET e:hash new 1"] {
+        assert!(super::eventual::ask(&mut cluster, 0, line).starts_with(':'));
+    }
+    settle(&mut cluster);
+    isolate_all(&mut cluster, true);
+    for (at, old) in NODES.into_iter().zip(old) {
+        flush(&mut cluster, at);
+        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+        for (key, _) in old.iter().filter(|(key, _)| key[0] < 0x80 && key.ends_with(b"a0")) {
+            let range = damage_range(&cluster, at, KeyRange::of(key));
+            scrub(&mut cluster, at, range);
+        }
+    }
+    isolate_all(&mut cluster, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "HKEYS e:hash", "*1|$3|new|");
+}
+
 #[test]
 fn elements_are_repaired_although_the_other_replicas_have_overwritten_them() {
     let mut cluster = cold_collections();
@@ -361,6 +384,19 @@ fn no_write_is_delivered_without_an_earlier_one_that_is_lost() {
     let mut cluster = with_unsent_writes();
     lose_table(&mut cluster);
     everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|101|$3|100|");
+}
+
+#[test]
+fn a_key_is_not_repaired_without_an_unsent_write_that_is_unreadable_for_a_while() {
+    let mut cluster = with_unsent_writes();
+    damage_section(&cluster, 0, 0x84);
+    damage_below(&cluster, 0, &[0x85], "e:n0");
+    cluster.restart(0);
+    cluster.isolate(0, false);
+    cluster.advance(3_000);
+    cluster.nodes[0].tables[SHARD as usize].heal();
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|102|$3|101|");
 }
 
 #[test]

@@ -978,3 +978,18 @@ fn leaders_settle_although_their_load_depends_on_where_they_are() {
         Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(197_529_123_712, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_replica_that_has_lost_its_backlog_does_not_take_a_slower_one_for_divergent() {
+    let kinds = vec![Kind::Rot, Kind::Crash, Kind::Partition];
+    let options = Options {
+        grows: true,
+        eventual: true,
+        kinds,
+        all_kinds: true,
+        faults_us: 5 * SECOND,
+        ..Options::default()
+    };
+    assert_sound(&run_seed(8_100_193, &options));
+}
