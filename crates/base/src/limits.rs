@@ -24,3 +24,7 @@ pub const COMMAND_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// The number of hash slots, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
+
+/// The largest message batch between nodes. It equals the largest journal frame, because a turn's messages are
+/// mostly its log entries.
+pub const MESSAGE_BATCH_BYTES_MAX: usize = 3 << 30;

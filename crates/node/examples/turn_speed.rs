@@ -49,6 +49,7 @@ fn main() {
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
+        limits: quorate_node::config::Limits::default(),
         backlog_bytes: quorate_node::config::BACKLOG_BYTES,
         signing_key: quorate_node::ledger::SigningKey::from_seed([0; 32]),
         about: About::default(),

@@ -1,5 +1,9 @@
 //! Node configuration: spaces, shards, workers and limits.
 
+mod limits;
+
+pub use limits::{Limits, TRANSACTION_BYTES_MAX};
+
 use crate::cluster::{ClusterMap, SpaceKind};
 use crate::protocol::ids::WorkerId;
 use quorate_base::Millis;
@@ -58,6 +62,8 @@ pub struct Config {
     pub load_pairs: usize,
     /// The backlog limit of an eventual replica; see [`BACKLOG_BYTES`].
     pub backlog_bytes: u64,
+    /// The other limits.
+    pub limits: Limits,
     /// Node details for INFO and HELLO.
     pub about: About,
     /// Signs the node's statements in the residency ledger.

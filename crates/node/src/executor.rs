@@ -25,10 +25,6 @@ use quorate_data::settings::Settings;
 use quorate_data::{Ctx, Db, Error, Spec};
 use quorate_resp::{Proto, Reply};
 
-/// Bytes of effects in one transaction, which must fit a journal frame.
-/// At the bound: a further write aborts it.
-pub(crate) const TRANSACTION_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 512 << 20 };
-
 pub(crate) const TRANSACTION_TOO_LARGE: Error =
     Error::failure("ERR The transaction has changed too much already: split it into smaller ones");
 

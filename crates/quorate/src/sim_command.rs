@@ -164,6 +164,7 @@ fn modes(args: &SimArgs) -> Result<Options, String> {
         eventual: args.eventual,
         byzantine: args.byzantine,
         far: args.far,
+        short_turns: args.short_turns,
         ..Options::default()
     };
     if let Some(name) = &args.load {
@@ -282,7 +283,7 @@ fn command(args: &SimArgs, options: &Options, seed: u64) -> String {
         command +=
             &value.map_or(String::new(), |value| format!(" --{name} {}", shell_quote(&value)));
     }
-    command + &options.mode_flags()
+    command + &options.mode_flags() + if args.short_turns { " --short-turns" } else { "" }
 }
 
 fn failed(args: &SimArgs, options: &Options, outcome: &Outcome) -> ExitCode {

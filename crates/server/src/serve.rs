@@ -652,6 +652,7 @@ pub(crate) fn node_config(
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
+        limits: quorate_node::config::Limits::default(),
         backlog_bytes: config.backlog,
         signing_key: crate::ledger_key::load(&dir.path).map_err(ServeError::Thread)?,
         about: About {

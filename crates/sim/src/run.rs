@@ -45,6 +45,8 @@ pub struct Options {
     pub byzantine: bool,
     /// Regions are up to 200 ms apart one way, on links that may be narrow and lose packets.
     pub far: bool,
+    /// A few writes fill a turn and the journal's queue.
+    pub short_turns: bool,
     /// How shards elect their leaders.
     pub elections: Option<ElectionRule>,
     /// The workload, one of [`Options::loads`].
@@ -73,6 +75,7 @@ impl Default for Options {
             eventual: false,
             byzantine: false,
             far: false,
+            short_turns: false,
             elections: None,
             load: None,
             shrink_max: 60,

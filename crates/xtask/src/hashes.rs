@@ -23,6 +23,20 @@ const MODES: &[&str] = &[
     "--load together",
     "--load waits",
     "--reshape --load equivalence",
+    "--far",
+    "--byzantine",
+    "--copies",
+    "--load stale",
+    "--load residency --grow",
+    "--load cold",
+    "--load jobs",
+    "--load feeds",
+    "--load backups",
+    "--load pipelines",
+    "--load undos --grow",
+    "--load departures",
+    "--short-turns",
+    "--short-turns --nodes 1 --workers 3",
 ];
 
 /// The options of `cargo xtask hashes`.

@@ -32,9 +32,6 @@ const HAS_KEYS: &str = "ERR keys with this prefix exist, and a byzantine space s
 const SWAP_HIDES_KEYS: &str = "ERR SWAPDB would hide keys that have the prefix of a byzantine \
                                space in database 0; rename or delete them first";
 
-/// The `COUNT` of each page in the search for keys with a prefix.
-const SCAN_COUNT: &[u8] = if cfg!(test) { b"1" } else { b"10000" };
-
 const VERBS: [(&str, Verb); 6] = [
     ("key", Verb::Key),
     ("member", Verb::Member),
@@ -135,7 +132,8 @@ fn scan(
 ) {
     let name = database::key(database, b"scan");
     let (cursor, pattern) = (cursor.to_string(), prefix_pattern(prefix));
-    let args = [&name[..], cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", SCAN_COUNT];
+    let count = worker.config.limits.prefix_scan_count.to_string();
+    let args = [&name[..], cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()];
     if worker.topology.in_cluster() {
         let Some(Command::Data(spec)) = worker.commands.get(&name) else {
             unreachable!("SCAN is a data command");

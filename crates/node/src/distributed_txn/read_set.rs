@@ -34,11 +34,12 @@ mod trials;
 pub(crate) use execution::Execution;
 
 use crate::cluster::{PROBE_LEVEL, SCRIPT_KEYS_LEVEL, TOGETHER_LEVEL, WAITING_LEVEL};
+use crate::config::Limits;
 use crate::distributed_txn::driver::{
     AbortReason, Driver, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
 };
 use crate::distributed_txn::remote_key::RemoteKey;
-use crate::distributed_txn::scouting::{Scouting, WIDENED_MAX};
+use crate::distributed_txn::scouting::Scouting;
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::distributed_txn::waiting::Again;
 use crate::executor::keys_of;
@@ -73,7 +74,7 @@ use trials::Trials;
 /// The internal command that applies effects to a shard.
 pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 
-/// The reply when a script exceeds [`WIDENED_MAX`].
+/// The reply when a script has taken too many rounds.
 pub(crate) const TOO_MANY_STEPS: &str = "ERR The script takes too many dependent steps across \
      shards; nothing was changed. Use a common {tag} to keep its keys in one shard";
 
@@ -245,14 +246,19 @@ impl ActiveReadSet {
 
     /// Takes the missing inputs, or returns `None` if the execution is valid. It was made on
     /// `fetched_bytes`, after `rounds` rounds on remote keys.
-    fn lacks(&mut self, rounds: u32, mut fetched_bytes: usize) -> Option<MissingInputs> {
+    fn lacks(
+        &mut self,
+        limits: &Limits,
+        rounds: u32,
+        mut fetched_bytes: usize,
+    ) -> Option<MissingInputs> {
         if !self.is_guess() && self.remote.values().all(RemoteKey::is_settled) {
             return None;
         }
         for (key, remote) in &self.remote {
             // The other half is for the keys and effects that are still to come.
             let fits = |bytes: &usize| fetched_bytes + bytes <= READ_SET_BYTES_MAX / 2;
-            if let Some(bytes) = remote.worth_fetching(rounds).filter(fits) {
+            if let Some(bytes) = remote.worth_fetching(limits, rounds).filter(fits) {
                 fetched_bytes += bytes;
                 self.bulky.insert(key.clone());
             }
@@ -345,7 +351,8 @@ impl Worker {
         let Some(execution) = Execution::new(self, whole, mode, copied, None) else {
             return end(replies::error(INVALID));
         };
-        let mut executed = execution.run(self, whole, &stopwatch).finish(whole);
+        let mut executed =
+            execution.run(self, whole, &stopwatch).finish(&self.config.limits, whole);
         if is_shared {
             self.cluster.transactions.lines.learn(&stopwatch);
         }
@@ -360,7 +367,7 @@ impl Worker {
             // The keys come after the last listing, which locks would delay.
             transaction.widened += 1;
             transaction.what.until = self.turn.now.mono + REQUEST_MS;
-            let is_endless = transaction.widened > WIDENED_MAX;
+            let is_endless = transaction.widened > self.config.limits.script_rounds;
             return if is_endless {
                 end(replies::error(TOO_MANY_PAGES))
             } else {
@@ -381,7 +388,9 @@ impl Worker {
             let is_tried = whole.remote.values().any(|commands| !commands.is_empty());
             self.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
             return match self.driver().plan_read_set(whole) {
-                Ok(_) if transaction.widened > WIDENED_MAX => end(replies::error(TOO_MANY_STEPS)),
+                Ok(_) if transaction.widened > self.config.limits.script_rounds => {
+                    end(replies::error(TOO_MANY_STEPS))
+                }
                 Ok(more) => self.driver().widen(number, transaction, more),
                 Err(text) => end(replies::error(&text)),
             };
@@ -471,7 +480,7 @@ impl Driver<'_> {
                 };
                 division.add(shard, Args::new(&[probe.as_bytes(), key]));
             } else if may_try {
-                division.add(shard, whole.ask_for(key));
+                division.add(shard, whole.ask_for(&self.config.limits, key));
             } else {
                 copies.entry(shard).or_insert_with(|| vec![COPY]).push(key);
             }

@@ -28,6 +28,7 @@
 
 use super::multi_pop::with_key;
 use super::scouting::FIRST_ROUND;
+use crate::config::Limits;
 use crate::executor::{self, Call, Mode, keys_of};
 use crate::protocol::parts::{bulks, members_of, number_of};
 use crate::protocol::plan::Whole;
@@ -43,9 +44,6 @@ use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Larger keys stay remote unless they must be fetched.
-const SMALL_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 32 << 10 };
-
 /// The rounds on remote keys after which keys of twice the size are worth fetching.
 const ROUNDS_PER_DOUBLING: u32 = 2;
 
@@ -54,9 +52,9 @@ const ROUNDS_PER_DOUBLING: u32 = 2;
 const REPEATED_WRITES_MAX: usize = 64;
 
 /// Returns the size of the keys that are worth fetching after this many rounds.
-fn fetched_bytes_max(rounds: u32) -> usize {
+fn fetched_bytes_max(limits: &Limits, rounds: u32) -> usize {
     let doublings = (rounds / ROUNDS_PER_DOUBLING).min(READ_SET_BYTES_MAX.ilog2());
-    (SMALL_BYTES_MAX << doublings).min(READ_SET_BYTES_MAX / 2)
+    (limits.fetched_key_bytes << doublings).min(READ_SET_BYTES_MAX / 2)
 }
 
 /// A key that is too big to fetch.
@@ -143,14 +141,14 @@ impl RemoteKey {
     }
 
     /// Returns its size if fetching it is cheaper than going on after this many rounds.
-    pub(crate) fn worth_fetching(&self, rounds: u32) -> Option<usize> {
+    pub(crate) fn worth_fetching(&self, limits: &Limits, rounds: u32) -> Option<usize> {
         Some(self.bytes)
-            .filter(|it| self.is_guess() && (1..=fetched_bytes_max(rounds)).contains(it))
+            .filter(|it| self.is_guess() && (1..=fetched_bytes_max(limits, rounds)).contains(it))
     }
 
     /// Whether its commands still change, and no round will fetch it.
     pub(crate) fn stays_remote(&self) -> bool {
-        self.is_guess() && !(1..=fetched_bytes_max(u32::MAX)).contains(&self.bytes)
+        self.is_guess() && !(1..=READ_SET_BYTES_MAX / 2).contains(&self.bytes)
     }
 
     /// Whether exactly what the shard has tried was executed.
@@ -161,7 +159,7 @@ impl RemoteKey {
 
 impl Whole {
     /// Builds the command that fetches `key` or tries commands on it.
-    pub(crate) fn ask_for(&self, key: &[u8]) -> Args {
+    pub(crate) fn ask_for(&self, limits: &Limits, key: &[u8]) -> Args {
         if self.bulky.contains(key) {
             return Args::new(&[
                 TRY.name.as_bytes(),
@@ -169,17 +167,21 @@ impl Whole {
                 READ_SET_BYTES_MAX.to_string().as_bytes(),
             ]);
         }
-        self.ask_to_try(key, self.remote.get(key).map_or(&[], Vec::as_slice))
+        self.ask_to_try(limits, key, self.remote.get(key).map_or(&[], Vec::as_slice))
     }
 
     /// Builds the command that tries `commands` on `key`. Without any, it fetches the key if that is small.
-    pub(crate) fn ask_to_try(&self, key: &[u8], commands: &[Vec<u8>]) -> Args {
+    pub(crate) fn ask_to_try(&self, limits: &Limits, key: &[u8], commands: &[Vec<u8>]) -> Args {
         let Some(chance) = self.chance.filter(|_| !commands.is_empty()) else {
-            return Args::new(&[TRY.name.as_bytes(), key, SMALL_BYTES_MAX.to_string().as_bytes()]);
+            return Args::new(&[
+                TRY.name.as_bytes(),
+                key,
+                limits.fetched_key_bytes.to_string().as_bytes(),
+            ]);
         };
         // Most scripts end sooner, and load only what they use.
         let is_long = self.remote_rounds >= FIRST_ROUND;
-        let max = if is_long { fetched_bytes_max(self.remote_rounds) as u64 } else { 0 };
+        let max = if is_long { fetched_bytes_max(limits, self.remote_rounds) as u64 } else { 0 };
         let numbers = [max, chance.now, chance.seed].map(|n| n.to_string());
         let mut args = vec![TRY.name.as_bytes(), key];
         args.extend(numbers.iter().map(String::as_bytes));

@@ -24,10 +24,6 @@ const COMMANDS_PER_MS: usize = 16;
 
 const STEPS_MIN: usize = 4;
 
-/// Retries of a script that keeps discovering keys in other shards.
-/// At the bound: an error that suggests `{tags}`.
-pub(crate) const WIDENED_MAX: u32 = if cfg!(test) { 600 } else { 2_000 };
-
 /// A key to fetch, with the commands to try on it if it is remote.
 pub(crate) type Step = (Vec<u8>, Vec<Vec<u8>>);
 
@@ -50,9 +46,13 @@ pub(crate) struct SuspendedScript {
 
 impl Scouting {
     /// Returns `None` unless scouting pays after this many rounds, the last of which ran `commands`.
-    pub(crate) fn after(rounds: u32, commands: usize, round_trip_ms: Millis) -> Option<Self> {
+    pub(crate) fn after(
+        (rounds, rounds_max): (u32, u32),
+        commands: usize,
+        round_trip_ms: Millis,
+    ) -> Option<Self> {
         // The later rounds are for a script that misleads its scout, for example by reading a clock.
-        let pays = (FIRST_ROUND..WIDENED_MAX / 2).contains(&rounds);
+        let pays = (FIRST_ROUND..rounds_max / 2).contains(&rounds);
         let per_step = COMMANDS_PER_STEP + COMMANDS_PER_MS * round_trip_ms as usize;
         let steps_left = STEPS_MIN + commands / per_step;
         pays.then_some(Self { steps_left, awaited: Vec::new(), script: None })

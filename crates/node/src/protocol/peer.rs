@@ -173,9 +173,7 @@ fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8], s
 /// At the bound: it is considered down.
 pub const BUSY_MS: Millis = 2_000;
 
-/// The largest message batch. It equals the largest journal frame, because a turn's messages are
-/// mostly its log entries.
-pub const MESSAGE_BATCH_BYTES_MAX: usize = 3 << 30;
+pub use quorate_base::limits::MESSAGE_BATCH_BYTES_MAX;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,5 @@
 //! The replies that a cluster sends when it cannot return a command's own.
 
-use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
 use crate::protocol::peer::message::Cancel;
 use crate::protocol::request_ids::RequestIds;
 use quorate_base::ShardId;
@@ -11,12 +10,7 @@ use quorate_resp::{Proto, Reply};
 pub(crate) const BEING_DELETED: &str =
     "TRYAGAIN the space of this key is being deleted; the command was not executed";
 
-/// Bytes of a reply between nodes, which leaves room for its framing.
-/// At the bound: a transaction is aborted; a single command gets an error, although it has executed.
-pub(crate) const PEER_REPLY_BYTES_MAX: usize =
-    if cfg!(test) { 48 << 20 } else { MESSAGE_BATCH_BYTES_MAX - 64 };
-
-/// Replaces a reply that exceeds [`PEER_REPLY_BYTES_MAX`].
+/// Replaces a reply that is too long for a link.
 pub(crate) const TOO_LONG: &str =
     "ERR the reply is too long to pass between nodes; request less data at a time";
 

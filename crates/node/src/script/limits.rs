@@ -1,13 +1,10 @@
 //! The limits of a script, two of which are persistent, cluster-wide settings.
 
 use crate::cluster::definitions::SharedSettings;
+use crate::config::Config;
 use quorate_data::parse::integer;
 use quorate_script::{Limits, Stop};
 use std::ops::RangeInclusive;
-
-/// VM instructions per script by default, including charges for native functions.
-/// At the bound: the script is aborted and rolled back.
-pub(crate) const SCRIPT_INSTRUCTIONS_MAX: u64 = if cfg!(test) { 2_000_000 } else { 50_000_000 };
 
 /// Run time of a script by default, if a clock is configured.
 /// At the bound: the script is aborted and rolled back.
@@ -20,18 +17,18 @@ const SCRIPT_BYTES_MAX: usize = 64 << 20;
 /// A limit that `CONFIG SET` changes.
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
-    default: u64,
+    default: fn(&Config) -> u64,
     allowed: RangeInclusive<i64>,
 }
 
 const INSTRUCTIONS: Setting = Setting {
     name: "script-instruction-limit",
-    default: SCRIPT_INSTRUCTIONS_MAX,
+    default: |config| config.limits.script_instructions,
     allowed: 1_000_000..=i64::MAX,
 };
 
 const TIME: Setting =
-    Setting { name: "script-time-limit", default: SCRIPT_MS_MAX, allowed: 100..=60_000 };
+    Setting { name: "script-time-limit", default: |_| SCRIPT_MS_MAX, allowed: 100..=60_000 };
 
 pub(crate) const SETTINGS: [&Setting; 2] = [&INSTRUCTIONS, &TIME];
 
@@ -47,15 +44,16 @@ impl Setting {
         valid.ok_or_else(|| format!("argument must be between {min} and {max} inclusive"))
     }
 
-    pub(crate) fn value(&self, settings: &SharedSettings) -> u64 {
+    pub(crate) fn value(&self, settings: &SharedSettings, config: &Config) -> u64 {
         let text = settings.get(self.name.as_bytes());
-        text.and_then(|text| self.parse(text).ok()).unwrap_or(self.default)
+        text.and_then(|text| self.parse(text).ok()).unwrap_or_else(|| (self.default)(config))
     }
 }
 
-pub(super) fn of(settings: &SharedSettings, watch: Option<fn() -> u64>) -> Limits {
-    let (instructions, time_ms) = (INSTRUCTIONS.value(settings), TIME.value(settings));
-    Limits { instructions, time_ms, memory_bytes: SCRIPT_BYTES_MAX, watch }
+pub(super) fn of(settings: &SharedSettings, config: &Config) -> Limits {
+    let (instructions, time_ms) =
+        (INSTRUCTIONS.value(settings, config), TIME.value(settings, config));
+    Limits { instructions, time_ms, memory_bytes: SCRIPT_BYTES_MAX, watch: config.script_watch }
 }
 
 /// Returns the error reply for an aborted script.

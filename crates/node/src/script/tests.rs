@@ -1,6 +1,5 @@
 //! Scripts on a whole node of two workers, and on a cluster.
 
-use super::limits::SCRIPT_INSTRUCTIONS_MAX;
 use crate::testing::Node;
 
 fn resp(args: &[&str]) -> Vec<u8> {
@@ -152,8 +151,9 @@ fn a_script_that_is_ended_leaves_nothing() {
     let endless = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[2], 'after') \
                    redis.call('HSET', KEYS[3], 'f', 'v') while true do end";
     let text = format!(
-        "-ERR The script was aborted at the limit of {SCRIPT_INSTRUCTIONS_MAX} instructions; \
-         its writes were rolled back|"
+        "-ERR The script was aborted at the limit of {} instructions; \
+         its writes were rolled back|",
+        crate::config::Limits::SMALL.script_instructions
     );
     bench.check(&["EVAL", endless, "3", "a", "b", "c"], &text);
     for restarted in [false, true] {

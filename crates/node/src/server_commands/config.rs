@@ -316,7 +316,9 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         (BY_ADDRESS, text(if worker.notifications.listeners.by_address { "yes" } else { "no" })),
     ];
     let settings = &worker.functions.known.definitions.settings;
-    all.extend(limits::SETTINGS.map(|limit| (limit.name, limit.value(settings).to_string())));
+    all.extend(
+        limits::SETTINGS.map(|limit| (limit.name, limit.value(settings, config).to_string())),
+    );
     let mut shared = shared_settings::values(settings);
     let is_upgrading =
         worker.topology.in_cluster() && !worker.topology.has_coordinators(&worker.links);

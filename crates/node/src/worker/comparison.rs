@@ -14,10 +14,6 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::table::{Digest, TableError};
 use std::collections::BTreeSet;
 
-/// What a node's workers hash together in one maintenance interval.
-/// At the bound: the next interval continues.
-const STEP_BYTES: usize = if cfg!(test) { 400 } else { 800 << 10 };
-
 /// A worker's timer for comparisons.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
@@ -159,7 +155,10 @@ fn hash_more(worker: &mut Worker, shard: ShardId) {
         running(&mut worker.shards, shard)
         && let Some(digest) = digest.take()
     {
-        let (table, bytes) = (table.snapshot(), STEP_BYTES.div_ceil(worker.config.workers.into()));
+        let (table, bytes) = (
+            table.snapshot(),
+            worker.config.limits.comparison_step_bytes.div_ceil(worker.config.workers.into()),
+        );
         let task = ReadTask::Digest { of: (shard, *id), table, digest, bytes };
         worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
     }

@@ -5,16 +5,14 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::Work;
 use crate::clients::output::Output;
 use crate::cluster::FIELD_TTL_LEVEL;
-use crate::executor::{
-    self, Call, Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned,
-};
+use crate::executor::{self, Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::protocol::request::{Args, Origin};
 use crate::script::SINCE;
 use crate::server_commands::ServerSpec;
 use crate::shards::Trace;
 use crate::stats::calls::{Called, Caller};
+use crate::worker::Worker;
 use crate::worker::dispatch::{Command, ShardList};
-use crate::worker::{TURN_BYTES_MAX, Worker};
 use quorate_base::{Index, ShardId};
 use quorate_data::command::{Block, flag};
 use quorate_data::commands::in_database;
@@ -85,7 +83,9 @@ impl Worker {
         call: &Call<'_>,
         dependencies: &mut Dependencies,
     ) -> Result<(), Error> {
-        if self.turn.changed_bytes >= TRANSACTION_BYTES_MAX && call.spec.flags & flag::WRITES != 0 {
+        if self.turn.changed_bytes >= self.config.limits.transaction_bytes
+            && call.spec.flags & flag::WRITES != 0
+        {
             return Err(TRANSACTION_TOO_LARGE);
         }
         call.shards.iter().for_each(|&shard| self.unit.enlist(&mut self.shards.db, shard));
@@ -136,7 +136,7 @@ impl Worker {
     /// Begins another turn if this one has changed so much that its frame would grow too long.
     #[inline]
     pub(crate) fn bound_turn(&mut self) {
-        if self.turn.changed_bytes < TURN_BYTES_MAX {
+        if self.turn.changed_bytes < self.config.limits.turn_bytes {
             return;
         }
         if self.topology.in_cluster() {

@@ -11,14 +11,14 @@ use crate::clients::wait::COPIES;
 use crate::cluster::SpaceKind;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
-use crate::executor::{Done, Mode, TRANSACTION_BYTES_MAX, TRANSACTION_TOO_LARGE, keys_of, owned};
+use crate::executor::{Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::gateway;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::answer::{BUSY, LOOKED, MOVED, TOKENS, is_returned};
 use crate::protocol::peer::message::{
     Body, Cancel, Hold, PeerMessage, Place, Refusal, Request, Sequence,
 };
-use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
+use crate::protocol::replies;
 use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::scheduler::{meter, origins};
@@ -569,7 +569,9 @@ impl Worker {
         asked: PendingRequest,
         reply: &[u8],
     ) -> Result<(), Error> {
-        if matches!(asked.reply_to, ReplyTo::Peer { .. }) && reply.len() >= PEER_REPLY_BYTES_MAX {
+        if matches!(asked.reply_to, ReplyTo::Peer { .. })
+            && reply.len() >= self.config.limits.peer_reply_bytes
+        {
             self.unit.roll_back(&mut self.shards.db);
             return Err(Error::failure(replies::TOO_LONG));
         }
@@ -617,7 +619,7 @@ impl Worker {
             match self.commands.get(args[0]).ok_or(Error::failure(UNKNOWN_COMMAND))? {
                 Command::Data(spec) => {
                     if spec.flags & flag::WRITES != 0
-                        && self.turn.changed_bytes - start >= TRANSACTION_BYTES_MAX
+                        && self.turn.changed_bytes - start >= self.config.limits.transaction_bytes
                     {
                         return Err(TRANSACTION_TOO_LARGE);
                     }
@@ -780,7 +782,7 @@ impl Worker {
             ReplyTo::Peer { node, link, ticket } => {
                 if self.links.session(node) == Some(link) {
                     self.replicator().send_seen(shard, node, link);
-                    let fits = reply.len() < PEER_REPLY_BYTES_MAX;
+                    let fits = reply.len() < self.config.limits.peer_reply_bytes;
                     let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
                     let message =
                         self.stale_reader().answer_message(shard, (node, link), ticket, reply);

@@ -30,10 +30,6 @@ use quorate_data::{Error, database};
 use quorate_resp::Reply;
 use std::collections::BTreeSet;
 
-/// The keys that one script or transaction may list or flush in a cluster.
-/// At the bound: it fails without effect.
-const LISTED_KEYS_MAX: usize = if cfg!(test) { 200 } else { 250_000 };
-
 const TOO_MANY: &str = "ERR A script or transaction can list or flush at most 250,000 keys in a \
     database with several shards; nothing was changed. Run SCAN or FLUSHDB outside it";
 
@@ -164,20 +160,24 @@ pub(crate) fn shards_of(worker: &Worker, listings: &Listings) -> BTreeSet<ShardI
 }
 
 /// Stores the first missing listing, or returns the error that ends the transaction.
-pub(crate) fn record(division: &mut Division, reply: Vec<u8>) -> Result<(), Vec<u8>> {
+pub(crate) fn record(
+    division: &mut Division,
+    reply: Vec<u8>,
+    keys_max: usize,
+) -> Result<(), Vec<u8>> {
     let words = division.missing_listing().expect("it waits for one").clone();
     let whole = division.whole.as_mut().expect("it has a read set");
-    whole.listed.extend(
-        keys_in(database::split(&words[0]).0, &reply).into_iter().take(LISTED_KEYS_MAX + 1),
-    );
+    whole
+        .listed
+        .extend(keys_in(database::split(&words[0]).0, &reply).into_iter().take(keys_max + 1));
     if reply.starts_with(b"-") {
         return Err(reply);
-    } else if whole.listed.len() > LISTED_KEYS_MAX {
+    } else if whole.listed.len() > keys_max {
         return Err(replies::error(TOO_MANY));
     }
     if let Some((cursor @ 1.., _)) = page_of(&reply)
         && whole.pages_ahead > 0
-        && whole.listed.len() < LISTED_KEYS_MAX / 2
+        && whole.listed.len() < keys_max / 2
     {
         let mut next = words.clone();
         next[1] = cursor.to_string().into_bytes();
@@ -192,7 +192,7 @@ pub(crate) fn on_listed(worker: &mut Worker, number: u64, reply: Vec<u8>) {
     let Some(mut transaction) = worker.cluster.transactions.running.remove(&number) else { return };
     let division = &mut transaction.what.division;
     let rules = RuleCheck::local(&worker.topology, &worker.commands);
-    let checked = record(division, reply).and_then(|()| {
+    let checked = record(division, reply, worker.config.limits.listed_keys).and_then(|()| {
         rules.map_or(Ok(()), |it| {
             it.check_transaction(division).map_err(|text| replies::error(&text))
         })

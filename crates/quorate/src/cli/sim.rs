@@ -79,6 +79,9 @@ pub(crate) struct SimArgs {
     /// Put regions up to 200 ms apart one way, on narrow links that lose packets
     #[arg(long)]
     pub(crate) far: bool,
+    /// Let a few writes fill a turn and the journal's queue
+    #[arg(long)]
+    pub(crate) short_turns: bool,
     /// Comma-separated faults to allow [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) faults: Option<Vec<String>>,

@@ -57,7 +57,7 @@ fn bounds(source: &str) -> Vec<Bound> {
 
 /// A value as people write it; what is not a plain number stays as the source has it.
 fn value_of(source: &str, is_bytes: bool) -> String {
-    // Tests have smaller ones.
+    // Some are smaller in tests.
     let source =
         source.rsplit_once("else {").map_or(source, |(_, value)| value.trim_matches([' ', '}']));
     if let Some((unit, number)) =

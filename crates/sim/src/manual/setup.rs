@@ -210,6 +210,7 @@ impl Setup {
             comparison_ms: None,
             piece_bytes: PIECE_BYTES,
             load_pairs: LOAD_PAIRS,
+            limits: quorate_node::config::Limits::default(),
             long_bytes: LONG_BYTES,
             backlog_bytes: BACKLOG_BYTES,
         }

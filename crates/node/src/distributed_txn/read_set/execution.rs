@@ -3,6 +3,7 @@
 use super::answered::FetchedKeys;
 use super::trials::Trials;
 use super::{ActiveReadSet, Executed, MissingInputs};
+use crate::config::Limits;
 use crate::distributed_txn::remote_key::RemoteKey;
 use crate::distributed_txn::scouting::{Scouting, Step};
 use crate::distributed_txn::script_batches::Stopwatch;
@@ -143,11 +144,11 @@ impl Execution {
     }
 
     /// Returns the result, and records in `whole` what the next execution reuses.
-    pub(crate) fn finish(self, whole: &mut Whole) -> Executed {
+    pub(crate) fn finish(self, limits: &Limits, whole: &mut Whole) -> Executed {
         let Self { mut read_set, replies, ended, fetched_bytes, .. } = self;
         assert!(read_set.scouting.is_none(), "a scouting execution has no result");
         whole.ended.extend(ended);
-        let lacks = read_set.lacks(whole.remote_rounds, fetched_bytes);
+        let lacks = read_set.lacks(limits, whole.remote_rounds, fetched_bytes);
         whole.remote_rounds += u32::from(read_set.remote.values().any(RemoteKey::is_guess));
         let ActiveReadSet {
             execution: id, db, remote, listings, later, failure, again, calls, ..
@@ -195,8 +196,8 @@ impl Execution {
         Some(())
     }
 
-    pub(crate) fn into_missing_inputs(mut self) -> Option<MissingInputs> {
-        self.read_set.lacks(0, self.fetched_bytes)
+    pub(crate) fn into_missing_inputs(mut self, limits: &Limits) -> Option<MissingInputs> {
+        self.read_set.lacks(limits, 0, self.fetched_bytes)
     }
 }
 

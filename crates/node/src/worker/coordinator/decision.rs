@@ -7,7 +7,7 @@ use crate::executor::Done;
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::stale::StaleMessage;
-use crate::protocol::replies::{self, PEER_REPLY_BYTES_MAX};
+use crate::protocol::replies;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::{Worker, stale_reads};
 use quorate_base::ShardId;
@@ -126,7 +126,9 @@ fn compose(worker: &mut Worker, batch: &mut Batch) -> Result<Vec<Vec<u8>>, Failu
             Reply::new(&mut reply, proto).array(count);
         }
         steps.by_ref().take(count).for_each(|step| step.compose(&batch.replies, proto, &mut reply));
-        if member.asked.reply_to.peer().is_some() && reply.len() >= PEER_REPLY_BYTES_MAX {
+        if member.asked.reply_to.peer().is_some()
+            && reply.len() >= worker.config.limits.peer_reply_bytes
+        {
             worker.unit.roll_back(&mut worker.shards.db);
             return Err(aborted(Error::failure(replies::TOO_LONG)));
         }

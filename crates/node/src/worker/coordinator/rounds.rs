@@ -16,7 +16,7 @@ use crate::distributed_txn::read_set::answered::FetchedKeys;
 use crate::distributed_txn::read_set::{
     ADOPT, Executed, Execution, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
 };
-use crate::distributed_txn::scouting::{FIRST_ROUND, Scouting, WIDENED_MAX};
+use crate::distributed_txn::scouting::{FIRST_ROUND, Scouting};
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::protocol::blocking::CONTENTION_MS;
 use crate::protocol::message::Requested;
@@ -357,8 +357,10 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     let Some(execution) = Execution::new(worker, whole, mode, copied, None) else {
         return refuse(INVALID);
     };
-    let mut executed =
-        execution.with_trials_in(tried_in).run(worker, whole, &stopwatch).finish(whole);
+    let mut executed = execution
+        .with_trials_in(tried_in)
+        .run(worker, whole, &stopwatch)
+        .finish(&worker.config.limits, whole);
     // Each command on a remote key may take a round, so sharing saves little and delays the first.
     let is_tried =
         executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
@@ -391,7 +393,7 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return commit(worker, batch, executed);
     }
     batch.rounds += 1;
-    if batch.rounds > WIDENED_MAX {
+    if batch.rounds > worker.config.limits.script_rounds {
         return refuse(if lacks_listing { TOO_MANY_PAGES } else { TOO_MANY_STEPS });
     }
     let whole = batch.division.whole.as_mut().expect("it has a read set");
@@ -407,7 +409,8 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     {
         return Step::Abort(Failure::Contended((other, Vec::new())));
     }
-    let scouting = Scouting::after(batch.rounds, executed.calls, worker.links.farthest_ms());
+    let rounds = (batch.rounds, worker.config.limits.script_rounds);
+    let scouting = Scouting::after(rounds, executed.calls, worker.links.farthest_ms());
     if scouting.is_some()
         && !is_shared
         && let Ok(copied) = read_set_of(batch)
@@ -480,8 +483,8 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
 }
 
 pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) -> Step {
-    let recorded =
-        listings::record(&mut batch.division, reply).map_err(|it| Failure::Error(None, it));
+    let recorded = listings::record(&mut batch.division, reply, worker.config.limits.listed_keys)
+        .map_err(|it| Failure::Error(None, it));
     if let Err(failure) = recorded.and_then(|()| check_placement(worker, batch)) {
         return Step::Abort(failure);
     }

@@ -61,7 +61,7 @@ pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
     let mut execution = execution.run(worker, whole, &Stopwatch::new(None));
     let awaited = execution.take_awaited();
     if awaited.is_empty() {
-        if let Some(found) = execution.into_missing_inputs() {
+        if let Some(found) = execution.into_missing_inputs(&worker.config.limits) {
             lacked.wanted.extend(found.wanted);
             lacked.bulky.extend(found.bulky);
             lacked.remote = found.remote;
@@ -71,7 +71,10 @@ pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
     let mut asked = Division::default();
     if awaited.iter().all(|(key, _)| may_fetch(worker, batch, key)) {
         for (key, commands) in &awaited {
-            asked.add(worker.shards.db.map().place(key).shard, whole.ask_to_try(key, commands));
+            asked.add(
+                worker.shards.db.map().place(key).shard,
+                whole.ask_to_try(&worker.config.limits, key, commands),
+            );
         }
     } else {
         // The next round decides what becomes of the batch.
