@@ -26,8 +26,7 @@ use quorate_node::Config;
 use quorate_node::cluster::ca::{CaChange, Step};
 use quorate_node::cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
 use quorate_node::cluster::{
-    Change, ClusterMap, FENCED_JOIN_LEVEL, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, SIZES_LEVEL,
-    SPLIT_TRANSACTIONS_LEVEL, Space, elections,
+    Change, ClusterMap, Feature, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space, elections,
 };
 use quorate_node::config::SizeLimit;
 use std::collections::{BTreeMap, BTreeSet};
@@ -208,10 +207,15 @@ pub fn first_map(
             shards: shards.count(),
             kind: space.kind,
             allows_unsafe: space.allows_unsafe,
-            splits_transactions: space.splits_transactions && own.level >= SPLIT_TRANSACTIONS_LEVEL,
+            splits_transactions: space.splits_transactions
+                && own.level >= Feature::SplitTransactions.level(),
             elections: elections::at_level(space.elections, own.level),
             durability: space.durability,
-            size: if own.level >= SIZES_LEVEL { space.size } else { SizeLimit::default() },
+            size: if own.level >= Feature::SizeLimits.level() {
+                space.size
+            } else {
+                SizeLimit::default()
+            },
             replicas: REPLICAS,
             ..Space::default()
         }
@@ -448,7 +452,7 @@ impl<W> MembershipDriver<W> {
                 let known =
                     self.map.nodes.iter().find(|(_, it)| it.directory == candidate.directory);
                 let before = known.map_or(self.map.last_node, |(node, _)| node - 1);
-                let newer_than = (self.map.level >= FENCED_JOIN_LEVEL).then_some(before);
+                let newer_than = (self.map.has(Feature::FencedJoin)).then_some(before);
                 if newer_than.is_none() {
                     candidate.set_fence(before);
                 }

@@ -19,6 +19,7 @@ mod codec;
 pub(crate) mod definitions;
 pub mod elections;
 mod exports;
+mod feature;
 mod kind;
 pub(crate) mod known;
 pub mod layout;
@@ -41,6 +42,7 @@ mod tests;
 pub mod undo;
 
 pub use change::{Candidate, Change};
+pub use feature::{Feature, LEVEL};
 
 use crate::config::{Durability, SizeLimit};
 use ca::CaState;
@@ -57,173 +59,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The key of the map, in the shard of the meta group.
 pub(crate) const MAP_KEY: &[u8] = b"\0quorate:map";
-
-/// The feature level of this release. A new message, entry or file format is used only once
-/// [`ClusterMap::level`] shows that every node supports it, that is, after the last node is
-/// upgraded. Until then any node can be rolled back. Each `*_LEVEL` constant is the level that
-/// introduces a feature.
-pub const LEVEL: u32 = 17;
-
-/// A space records that a `*` in its prefix is intended.
-pub(crate) const LITERAL_PREFIX_LEVEL: u32 = 17;
-
-/// Shards can be searched for keys that would block a migration, and a migration can be cancelled.
-pub(crate) const UNDO_LEVEL: u32 = 17;
-
-/// Tables store long values in chunks.
-pub const CHUNKS_LEVEL: u32 = 16;
-
-/// Commands and transactions may span several shards.
-pub(crate) const DISTRIBUTED_TXN_LEVEL: u32 = 2;
-
-/// Commands may combine the values of keys in several shards.
-pub(crate) const TOGETHER_LEVEL: u32 = 3;
-
-/// Commands may block on keys in several shards.
-pub(crate) const WAITING_LEVEL: u32 = 4;
-
-/// Large values move between shards in pieces.
-pub(crate) const PIECES_LEVEL: u32 = 5;
-
-/// Large collections also move into eventual shards in pieces.
-pub(crate) const EVENTUAL_PIECES_LEVEL: u32 = 16;
-
-/// ACL users.
-pub(crate) const USERS_LEVEL: u32 = 6;
-
-/// A shard that migrates all its keys ends only once its distributed transactions are resolved.
-pub(crate) const ENDS_SETTLED_LEVEL: u32 = 6;
-
-/// A shard's leader reports its split point.
-pub(crate) const SPLIT_POINT_LEVEL: u32 = 7;
-
-/// SCAN iterates over all spaces at once.
-pub(crate) const WALK_LEVEL: u32 = 8;
-
-/// Long entries and messages are sent in pieces.
-pub(crate) const LONG_LEVEL: u32 = 8;
-
-/// A candidate may fetch missing entries from its voters.
-pub(crate) const ELECTIONS_LEVEL: u32 = 9;
-
-/// Nodes report their subscriber counts to each other.
-pub(crate) const SUBSCRIBERS_LEVEL: u32 = 10;
-
-/// A leader may return a script to the gateway if it uses keys of other shards.
-pub(crate) const SCRIPT_KEYS_LEVEL: u32 = 11;
-
-/// Keyspace events and cluster-wide settings.
-pub(crate) const EVENTS_LEVEL: u32 = 11;
-/// Spaces may have a size limit.
-pub const SIZES_LEVEL: u32 = 11;
-
-/// Databases other than 0.
-pub(crate) const DATABASES_LEVEL: u32 = 11;
-
-/// Workers receive backup markers.
-pub(crate) const ARCHIVE_LEVEL: u32 = 12;
-
-/// Requests identify clients that are not notified of their own writes.
-pub(crate) const AUTHORS_LEVEL: u32 = 12;
-
-/// A cluster may follow a Redis server.
-pub(crate) const SOURCE_LEVEL: u32 = 12;
-
-/// Keys of database 0 that look like keys of other databases are escaped.
-pub(crate) const ESCAPE_LEVEL: u32 = 13;
-
-/// `SWAPDB` pauses the databases on all nodes before it takes effect.
-pub(crate) const SWAP_LEVEL: u32 = 13;
-
-/// Nodes confirm changes to users, functions and settings.
-pub(crate) const ROLLOUT_LEVEL: u32 = 13;
-
-/// Shards can report the type of a key without a `keymiss` event.
-pub(crate) const PROBE_LEVEL: u32 = 13;
-
-/// All nodes read sizes by shard, so sizes by space are no longer sent.
-pub(crate) const SHARD_SIZES_LEVEL: u32 = 13;
-
-/// Eventual shards use batch format 3 and its merge rules.
-pub const MERGE_RULES_LEVEL: u32 = 14;
-
-/// A dropped eventual space can discard its keys.
-pub(crate) const DISCARD_LEVEL: u32 = 14;
-
-/// An eventual space may execute transactions shard by shard.
-pub const SPLIT_TRANSACTIONS_LEVEL: u32 = 14;
-
-/// The replicas of an eventual cache report their reads, and any of them can evict.
-pub(crate) const CACHE_REPORTS_LEVEL: u32 = 14;
-
-/// Reports on a followed server list its primaries and say why the data is incomplete.
-pub(crate) const SOURCE_DETAILS_LEVEL: u32 = 14;
-
-/// From this level on, every node refuses a delayed request to join that would bring a removed node back.
-pub const FENCED_JOIN_LEVEL: u32 = 14;
-
-/// Election timeouts and leases follow distance; spaces have a [`Locality`]; followers serve reads.
-pub const LOCALITY_LEVEL: u32 = 15;
-
-/// The name of a keyspace event may begin with the one channel that it is for.
-pub(crate) const EVENT_TAGS_LEVEL: u32 = 15;
-
-/// Strict spaces and their ledger.
-pub const RESIDENCY_LEVEL: u32 = 16;
-
-/// The map reserves the prefixes of byzantine spaces.
-pub(crate) const BYZANTINE_LEVEL: u32 = 16;
-
-/// A new node may take the place of one that lost its directory.
-pub(crate) const REPLACEMENT_LEVEL: u32 = 16;
-
-/// Hash fields may have TTLs.
-pub(crate) const FIELD_TTL_LEVEL: u32 = 16;
-
-/// Gateways execute `KEYS` and the like on read sets, and nodes answer inquiries.
-pub(crate) const ONE_SERVER_LEVEL: u32 = 16;
-
-/// ACL rules may name actions, such as `quorate|space|list`, and the subcommands of `SENTINEL`.
-pub(crate) const ACTION_RULES_LEVEL: u32 = 17;
-
-/// Leaders report what their shards cost.
-pub(crate) const WORK_LEVEL: u32 = 17;
-
-/// A space's minimum of shards can be altered.
-pub(crate) const SHARDS_MIN_LEVEL: u32 = 17;
-
-/// A keyspace event may carry the number that its database had at the write.
-pub(crate) const EVENT_NUMBERS_LEVEL: u32 = 17;
-
-/// A swap of databases can depend on the numbering that was searched for byzantine prefixes.
-pub(crate) const CHECKED_SWAP_LEVEL: u32 = 17;
-
-/// The limits of scripts are settings.
-pub(crate) const SCRIPT_LIMITS_LEVEL: u32 = 17;
-
-/// Leaders keep the order of connections, and coordinate transactions.
-pub(crate) const COORDINATOR_LEVEL: u32 = 17;
-
-/// The level from which replicas repair key ranges from each other.
-pub(crate) const REPAIR_LEVEL: u32 = 17;
-
-/// Strong replicas compare their tables.
-pub(crate) const COMPARISON_LEVEL: u32 = 17;
-
-/// The level from which eventual replicas compare all elements of large collections.
-pub(crate) const ELEMENT_DIGESTS_LEVEL: u32 = 17;
-
-/// A shard's only replica can overwrite keys that it cannot read.
-pub(crate) const OVERWRITE_LEVEL: u32 = 17;
-
-/// The level from which on request ids carry a signature.
-pub(crate) const SIGNED_IDS_LEVEL: u32 = 13;
-
-/// Forwarded scripts carry their gateway's database numbering.
-pub(crate) const NUMBERS_LEVEL: u32 = 12;
-
-/// Eventual spaces.
-pub const EVENTUAL_LEVEL: u32 = 12;
 
 /// A new cluster splits shards with more bytes than this.
 pub const SHARD_BYTES_MAX: u64 = 512 << 20;

@@ -7,7 +7,7 @@ pub(crate) mod read_ahead;
 pub(crate) mod script_misses;
 mod sole_copy;
 
-use crate::cluster::OVERWRITE_LEVEL;
+use crate::cluster::Feature;
 use crate::config::Config;
 use crate::disk::Disk;
 
@@ -174,7 +174,7 @@ impl Worker {
             self.maintainer().reclaim();
             self.maintainer().sample();
             comparison::tick(self);
-            let may_overwrite = self.topology.all_have(&self.links, OVERWRITE_LEVEL);
+            let may_overwrite = self.topology.all_have(&self.links, Feature::OverwriteLostKeys);
             // Background reads may have found corruption.
             for shard in self.shards.ids() {
                 self.check_damage(shard);

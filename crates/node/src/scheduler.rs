@@ -31,7 +31,7 @@ pub(crate) use input::{Reports, state};
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::replica_sets::Listed;
-use crate::cluster::{Change, ClusterMap, SPLIT_POINT_LEVEL, SpaceKind, WORK_LEVEL};
+use crate::cluster::{Change, ClusterMap, Feature, SpaceKind};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::executor::Done;
@@ -620,7 +620,7 @@ impl Scheduler<'_> {
     /// distribution yet, so that of the requests is used instead.
     fn best_split_point(&self, report: &Report) -> Option<u16> {
         let &Report { shard, bytes, load, work, .. } = report;
-        let map = self.topology.cluster_map().filter(|map| map.level >= SPLIT_POINT_LEVEL)?;
+        let map = self.topology.cluster_map().filter(|map| map.has(Feature::SplitPoint))?;
         let limits = limits(map);
         let (is_big, is_hot) = (bytes > limits.split_bytes, limits.is_overloaded(load, work));
         let is_for_load = is_hot && work.is_some_and(|work| work.division == Division::Even);
@@ -655,7 +655,8 @@ impl Scheduler<'_> {
         }
         replica.meter.update(reading, self.config.load_window_ms, self.config.worker_clock);
         let load = replica.meter.load();
-        let reports_work = replica_set.is_none() && self.topology.dynamic_map().level >= WORK_LEVEL;
+        let reports_work =
+            replica_set.is_none() && self.topology.dynamic_map().has(Feature::ShardCosts);
         let work = reports_work.then(|| replica.meter.work());
         near.push(self.links.node);
         // Exclude migrated keys that are not deleted yet.

@@ -4,7 +4,7 @@
 //! [`Links`] tracks which nodes are reachable.
 
 use crate::cluster::known::KnownMap;
-use crate::cluster::{COORDINATOR_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::config::Config;
 use crate::links::Links;
 use crate::protocol::ids::WorkerId;
@@ -89,24 +89,25 @@ impl Topology {
         self.map.replace(map).expect("only a dynamic cluster receives maps")
     }
 
-    /// Returns whether the cluster has reached a feature level; always true without a map.
+    /// Returns whether the cluster has a feature; always true without a map.
     #[inline]
-    pub(crate) fn has_level(&self, level: u32) -> bool {
-        self.cluster_map().is_none_or(|map| map.level >= level)
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.cluster_map().is_none_or(|map| map.has(feature))
     }
 
-    /// Like [`Self::has_level`], but in a static cluster every reachable node must have announced
-    /// the level.
-    pub(crate) fn all_know(&self, links: &Links, level: u32) -> bool {
+    /// Like [`Self::has`], but in a static cluster every reachable node must have announced
+    /// its level.
+    pub(crate) fn all_know(&self, links: &Links, feature: Feature) -> bool {
         match self.cluster_map() {
-            Some(map) => map.level >= level,
-            None => links.all_know(level),
+            Some(map) => map.has(feature),
+            None => links.all_know(feature),
         }
     }
 
     /// Like [`Self::all_know`], but this node and the unreachable ones count too.
-    pub(crate) fn all_have(&self, links: &Links, level: u32) -> bool {
-        self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level) >= level
+    pub(crate) fn all_have(&self, links: &Links, feature: Feature) -> bool {
+        self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level)
+            >= feature.level()
     }
 
     /// Returns the level that every node of a static cluster is known to have.
@@ -114,9 +115,9 @@ impl Topology {
         links.levels().map(Option::unwrap_or_default).fold(self.level, u32::min)
     }
 
-    /// Whether some node is known to lack `level`. A peer that has not reported yet may have it.
-    pub(crate) fn has_older(&self, links: &Links, level: u32) -> bool {
-        self.cluster_map().map_or_else(|| links.has_older(level), |map| map.level < level)
+    /// Whether some node is known to lack `feature`. A peer that has not reported yet may have it.
+    pub(crate) fn has_older(&self, links: &Links, feature: Feature) -> bool {
+        self.cluster_map().map_or_else(|| links.has_older(feature), |map| !map.has(feature))
     }
 
     /// Whether leaders order pipelines and coordinate transactions. In a static cluster this must not
@@ -124,11 +125,11 @@ impl Topology {
     #[inline]
     pub(crate) fn has_coordinators(&self, links: &Links) -> bool {
         match self.cluster_map() {
-            Some(map) => map.level >= COORDINATOR_LEVEL,
+            Some(map) => map.has(Feature::Coordinators),
             None => {
                 self.in_cluster()
-                    && self.level >= COORDINATOR_LEVEL
-                    && !links.has_older(COORDINATOR_LEVEL)
+                    && self.level >= Feature::Coordinators.level()
+                    && !links.has_older(Feature::Coordinators)
             }
         }
     }

@@ -26,7 +26,7 @@ use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
 use quorate_client::args::{Consistency, Durability, MAX_SIZE, SplitTransactions, UnsafeCommands};
 use quorate_client::environment;
 use quorate_data::eviction::Eviction;
-use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL, SpaceKind};
+use quorate_node::cluster::{Feature, LEVEL, SpaceKind};
 use quorate_node::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -511,10 +511,11 @@ impl Config {
                  strong spaces. Start one node without --node and --peers, and run `quorate \
                  cluster token` to add the others"
             )),
-            Some(name) if self.level < EVENTUAL_LEVEL => Err(format!(
-                "space '{name}' is eventual, which needs level {EVENTUAL_LEVEL}, but the \
+            Some(name) if self.level < Feature::EventualSpaces.level() => Err(format!(
+                "space '{name}' is eventual, which needs level {level}, but the \
                  setting `level` is {}. Remove or raise it",
-                self.level
+                self.level,
+                level = Feature::EventualSpaces.level()
             )),
             _ => Ok(()),
         }

@@ -39,9 +39,6 @@ use std::time::SystemTime;
 /// The newest format of the data directory: `root/` exists. Older releases would not update it.
 pub(crate) const ROOT_FORMAT: u32 = 3;
 
-/// The feature level from which a node uses [`ROOT_FORMAT`].
-pub(crate) const ROOT_LEVEL: u32 = 17;
-
 /// Tables may hold long values in chunks.
 pub(crate) const CHUNKS_FORMAT: u32 = 2;
 

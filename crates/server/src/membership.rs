@@ -33,7 +33,7 @@ use quorate_client::os::random;
 use crate::call::{Answer, Call};
 use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
-use crate::datadir::{CHUNKS_FORMAT, Drill, Identity, ROOT_FORMAT, ROOT_LEVEL};
+use crate::datadir::{CHUNKS_FORMAT, Drill, Identity, ROOT_FORMAT};
 use crate::error::ServeError;
 use crate::identity_files;
 use crate::inbox::Input;
@@ -44,7 +44,7 @@ use crate::serve::{Fatal, spawn};
 use crate::tls::{self, Authority, NodeCredentials, Tls};
 use quorate_drivers::Micros;
 use quorate_drivers::membership::{self, Copy, FOUNDER, MembershipDriver, Notice, first_map};
-use quorate_node::cluster::{CHUNKS_LEVEL, ClusterMap, Member};
+use quorate_node::cluster::{ClusterMap, Feature, Member};
 use quorate_node::{ConnId, Control, WorkerId, config, home};
 use quorate_storage::journal::RootDetail;
 use quorate_storage::store::Store;
@@ -282,11 +282,12 @@ impl MembershipThread {
     fn raise_format(&mut self, level: u32) -> std::io::Result<()> {
         // The format demands the journal's root. The identity files' copies come after it, since
         // they must not outlast a rollback.
-        if level >= ROOT_LEVEL && !self.identity.has_root() && self.keep_root() {
+        if level >= Feature::DirectoryRoot.level() && !self.identity.has_root() && self.keep_root()
+        {
             self.identity.raise_format(&self.dir, ROOT_FORMAT)?;
             identity_files::repair(&self.dir)?;
         }
-        if level >= CHUNKS_LEVEL {
+        if level >= Feature::ChunkedValues.level() {
             self.identity.raise_format(&self.dir, CHUNKS_FORMAT)?;
         }
         if self.identity.has_chunks() {

@@ -10,7 +10,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::{Options, Shape};
 use quorate_base::Prng;
 use quorate_data::eviction::Eviction;
-use quorate_node::cluster::{EVENTUAL_LEVEL, LEVEL};
+use quorate_node::cluster::{Feature, LEVEL};
 use quorate_node::config::BACKLOG_BYTES;
 
 const HOUR: Micros = 3_600 * SECOND;
@@ -71,7 +71,8 @@ impl EventualLoad {
         // An upgraded node may be killed, which relaxed durability does not survive. Older levels
         // lose the keys that a retired replica has prolonged.
         if ppm(prng, 250_000) && !shape.relaxed && self != Self::Prolonged {
-            shape.level = between(prng, EVENTUAL_LEVEL.into(), (LEVEL - 1).into()) as u32;
+            shape.level =
+                between(prng, Feature::EventualSpaces.level().into(), (LEVEL - 1).into()) as u32;
         }
         // The other loads check timing, which a repair disturbs.
         let may_damage =

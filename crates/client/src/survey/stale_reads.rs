@@ -3,7 +3,7 @@
 use super::Survey;
 use quorate_base::SpaceId;
 use quorate_base::text::shell_quote;
-use quorate_node::cluster::LOCALITY_LEVEL;
+use quorate_node::cluster::Feature;
 use quorate_node::status::{Fallback, NodeStatus, SpaceStatus, StaleReadsStatus};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -105,7 +105,9 @@ fn advice(
         Fallback::Ineligible => {
             "use plain reads within one shard, without WATCH, tracking or subscriptions"
         }
-        Fallback::Upgrading if survey.map().is_some_and(|map| map.level < LOCALITY_LEVEL) => {
+        Fallback::Upgrading
+            if survey.map().is_some_and(|map| map.level < Feature::Locality.level()) =>
+        {
             "finish upgrading the nodes"
         }
         _ => return None,

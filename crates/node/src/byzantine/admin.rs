@@ -5,7 +5,7 @@ use crate::clients::conn::Conn;
 use crate::clients::fanout::fan_out_for;
 use crate::cluster::change::NOT_YET;
 use crate::cluster::reserved::{check_apart, check_name};
-use crate::cluster::{BYZANTINE_LEVEL, CHECKED_SWAP_LEVEL, Change, definitions};
+use crate::cluster::{Change, Feature, definitions};
 use crate::protocol::byzantine::{Space, Task, Verb};
 use crate::protocol::event::Effect;
 use crate::protocol::ids::ConnId;
@@ -78,7 +78,7 @@ fn reserve(worker: &mut Worker, conn: &mut Conn, name: String, prefix: &[u8]) {
         Err(text) => conn.error(&text),
         // A change of members must not depend on the cluster's quorum.
         Ok(()) if { byzantine }.any(|other| other == new) => conn.reply().ok(),
-        Ok(()) if !worker.topology.has_level(BYZANTINE_LEVEL) => conn.error(NOT_YET),
+        Ok(()) if !worker.topology.has(Feature::ByzantineSpaces) => conn.error(NOT_YET),
         Ok(()) => {
             // The database that had number 0 before any `SWAPDB` is likely to get it back.
             let mut places = vec![(0, prefix.to_vec())];
@@ -101,7 +101,7 @@ pub(crate) fn swap(
         [0, other] | [other, 0] if other != 0 && !spaces(worker).is_empty() => {
             let database = worker.databases.numbers.inside(other);
             let places = spaces(worker).iter().map(|it| (database, it.prefix.clone())).collect();
-            let change = if worker.topology.has_level(CHECKED_SWAP_LEVEL) {
+            let change = if worker.topology.has(Feature::CheckedSwap) {
                 let swap = Box::new(change);
                 definitions::Change::CheckedSwap { number: other, inside: database, swap }
             } else {
@@ -195,7 +195,8 @@ fn finish(worker: &mut Worker, (id, slot): (ConnId, u64), goal: Goal) {
 /// spaces that the map lacks, as after a standalone member has founded a cluster.
 pub(crate) fn tick(worker: &mut Worker) {
     let (now, spaces) = (worker.turn.now.mono, &mut worker.clients.byzantine);
-    let Some(map) = worker.topology.cluster_map().filter(|map| map.level >= BYZANTINE_LEVEL) else {
+    let Some(map) = worker.topology.cluster_map().filter(|map| map.has(Feature::ByzantineSpaces))
+    else {
         return;
     };
     if worker.id != 0 || now < spaces.reserves_at {

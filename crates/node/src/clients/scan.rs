@@ -6,10 +6,10 @@
 //!
 //! Migrating keys are not missed: a page is fetched again if a migration ended during it.
 
+use crate::cluster::Feature;
 use std::ops::ControlFlow;
 
 use crate::clients::fanout::{How, Scope};
-use crate::cluster::WALK_LEVEL;
 use crate::protocol::parts::{bulks, page_of};
 use crate::protocol::request::Args;
 use crate::worker::Worker;
@@ -41,7 +41,7 @@ pub(crate) struct Progress {
 pub(crate) fn plan(worker: &Worker, args: &[&[u8]]) -> Result<(How, Scope, Args), String> {
     let cursor = KeyWalk::parse(args).map_err(|error| error.to_string())?.cursor;
     let place = place_at(cursor);
-    if worker.topology.cluster_map().is_some_and(|map| map.level >= WALK_LEVEL) {
+    if worker.topology.cluster_map().is_some_and(|map| map.has(Feature::ScanAllSpaces)) {
         let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
         return Ok((How::Same, scope, Args::new(args)));
     }

@@ -8,7 +8,7 @@ use crate::byzantine;
 use crate::clients::conn::{Conn, Watched};
 use crate::clients::job::Work;
 use crate::clients::{key_names, memory};
-use crate::cluster::ESCAPE_LEVEL;
+use crate::cluster::Feature;
 use crate::executor::{Call, Mode};
 use crate::notify::tracking::worker::changes_tracking;
 use crate::protocol::request::Args;
@@ -74,7 +74,7 @@ fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let inside = conn.selected.inside;
     let keys: Vec<Vec<u8>> = args[1..].iter().map(|key| database::key(inside, key)).collect();
     let args: Vec<&[u8]> = [args[0]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
-    let may_escape = worker.topology.all_know(&worker.links, ESCAPE_LEVEL);
+    let may_escape = worker.topology.all_know(&worker.links, Feature::EscapedKeys);
     let checked = key_names::check(worker.shards.db.map(), may_escape, &WATCH, &args);
     let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
     match checked.and_then(|()| worker.clients.memory.admit(conn.charges(), cost)) {

@@ -17,7 +17,7 @@
 //! field 22   generation │ [ phase u8 │ other authority: bytes │ confirmed node … ]
 //! ```
 //!
-//! A map without this field, as every map below [`ROTATION_LEVEL`], has generation 0 and no rotation.
+//! A map without this field, as every map below [`crate::cluster::Feature::CaRotation`], has generation 0 and no rotation.
 
 #[cfg(test)]
 mod tests;
@@ -27,9 +27,6 @@ use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{self, Mutation};
 use std::collections::BTreeSet;
-
-/// The level from which the authority can be rotated.
-pub(crate) const ROTATION_LEVEL: u32 = 13;
 
 /// The rotations of a cluster's authority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

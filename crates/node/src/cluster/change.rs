@@ -1,18 +1,14 @@
 //! Changes to the cluster map, and how the meta group's leader applies them.
 
-use super::ca::{self, CaChange, ROTATION_LEVEL};
+use super::ca::{self, CaChange};
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::ledger::LedgerRequest;
 use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
 use super::undo::UndoChange;
-use super::{
-    ACTION_RULES_LEVEL, BYZANTINE_LEVEL, ClusterMap, DATABASES_LEVEL, DISCARD_LEVEL,
-    ELECTIONS_LEVEL, EVENTUAL_LEVEL, LITERAL_PREFIX_LEVEL, LOCALITY_LEVEL, Member, RESIDENCY_LEVEL,
-    SHARDS_MIN_LEVEL, SIZES_LEVEL, SPLIT_TRANSACTIONS_LEVEL, TOGETHER_LEVEL, Token, UNDO_LEVEL,
-    elections,
-};
+use super::{ClusterMap, Member, Token, elections};
+use crate::cluster::Feature;
 use crate::cluster::definitions;
 use crate::cluster::definitions::Definitions;
 use crate::users::is_action_rule;
@@ -529,36 +525,36 @@ impl Change {
     /// Returns the feature level that the change requires.
     pub(crate) fn level(&self) -> u32 {
         match self {
-            Self::Ca(_) => ROTATION_LEVEL,
-            Self::Undo(_) => UNDO_LEVEL,
+            Self::Ca(_) => Feature::CaRotation.level(),
+            Self::Undo(_) => Feature::UndoMigration.level(),
             Self::Reserve(..) | Self::Unreserve(_) | Self::SetByzantineMember(..) => {
-                BYZANTINE_LEVEL
+                Feature::ByzantineSpaces.level()
             }
-            Self::Ledger(_) => RESIDENCY_LEVEL,
-            Self::AddToken { region, .. } if !region.is_empty() => RESIDENCY_LEVEL,
-            Self::SetOrigin { .. } => LOCALITY_LEVEL,
-            Self::DiscardSpace(_) => DISCARD_LEVEL,
-            Self::ReplicaSet { .. } => EVENTUAL_LEVEL,
-            Self::Residency(_) => RESIDENCY_LEVEL,
-            _ if self.shards_min().is_some() => SHARDS_MIN_LEVEL,
-            _ if self.confirms_prefix() => LITERAL_PREFIX_LEVEL,
-            _ if self.residency().is_some() => RESIDENCY_LEVEL,
-            _ if self.locality().is_some() => LOCALITY_LEVEL,
+            Self::Ledger(_) => Feature::Residency.level(),
+            Self::AddToken { region, .. } if !region.is_empty() => Feature::Residency.level(),
+            Self::SetOrigin { .. } => Feature::Locality.level(),
+            Self::DiscardSpace(_) => Feature::DiscardSpace.level(),
+            Self::ReplicaSet { .. } => Feature::EventualSpaces.level(),
+            Self::Residency(_) => Feature::Residency.level(),
+            _ if self.shards_min().is_some() => Feature::ShardsMin.level(),
+            _ if self.confirms_prefix() => Feature::LiteralPrefix.level(),
+            _ if self.residency().is_some() => Feature::Residency.level(),
+            _ if self.locality().is_some() => Feature::Locality.level(),
             _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
-                SPLIT_TRANSACTIONS_LEVEL
+                Feature::SplitTransactions.level()
             }
-            _ if self.consistency().is_some() => EVENTUAL_LEVEL,
-            _ if self.size().is_some() => SIZES_LEVEL,
-            _ if self.elections().is_some() => ELECTIONS_LEVEL,
+            _ if self.consistency().is_some() => Feature::EventualSpaces.level(),
+            _ if self.size().is_some() => Feature::SizeLimits.level(),
+            _ if self.elections().is_some() => Feature::PaxosElections.level(),
             Self::CreateSpace(_)
             | Self::AlterSpace(_)
             | Self::DropSpace(_)
             | Self::Split { .. }
             | Self::Merge { .. }
             | Self::SetShardBytes(_)
-            | Self::SetShardLoad(_) => TOGETHER_LEVEL,
+            | Self::SetShardLoad(_) => Feature::ReadSets.level(),
             Self::Functions(change) => definitions::Change::level(change),
-            Self::UseDatabase(_) | Self::DatabaseReady(_) => DATABASES_LEVEL,
+            Self::UseDatabase(_) | Self::DatabaseReady(_) => Feature::Databases.level(),
             _ => 1,
         }
     }
@@ -579,7 +575,7 @@ impl Change {
         let Some(old) = map else { return Err(BEING_FOUNDED.into()) };
         if old.level < self.level() {
             return Err(NOT_YET.into());
-        } else if old.level >= LITERAL_PREFIX_LEVEL {
+        } else if old.has(Feature::LiteralPrefix) {
             self.check_rule_prefix(old)?;
         }
         let mut new = old.clone();
@@ -765,15 +761,16 @@ fn admit(
     };
     check_level(map, candidate)?;
     // A standalone node may have had such rules before it founded a cluster of a lower level.
-    if candidate.level < ACTION_RULES_LEVEL
+    if candidate.level < Feature::ActionRules.level()
         && let Some(definitions) = Definitions::decode(&map.functions.1)
         && let Some(user) =
             definitions.users.iter().find(|user| user.rules().iter().any(|it| is_action_rule(it)))
     {
         return Err(format!(
-            "ERR the ACL rules of user '{}' need feature level {ACTION_RULES_LEVEL}; install a \
+            "ERR the ACL rules of user '{}' need feature level {level}; install a \
              newer release on this machine",
-            user.name.escape_ascii()
+            user.name.escape_ascii(),
+            level = Feature::ActionRules.level()
         ));
     }
     replaced.into_iter().for_each(|old| map.mark_lost(old));

@@ -213,7 +213,7 @@ impl ClusterMap {
     }
 }
 
-/// The field of a candidate that stands in for `newer_than` below [`super::FENCED_JOIN_LEVEL`].
+/// The field of a candidate that stands in for `newer_than` below [`crate::cluster::Feature::FencedJoin`].
 const FENCE_FIELD: u64 = 100;
 
 impl Member {

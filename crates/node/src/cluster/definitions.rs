@@ -15,11 +15,8 @@
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
+use crate::cluster::Feature;
 use crate::cluster::swaps::Swaps;
-use crate::cluster::{
-    ACTION_RULES_LEVEL, CHECKED_SWAP_LEVEL, DATABASES_LEVEL, EVENTS_LEVEL, LOCALITY_LEVEL,
-    SOURCE_LEVEL, SWAP_LEVEL, TOGETHER_LEVEL, USERS_LEVEL,
-};
 use crate::script::libraries::{self, Libraries};
 use crate::users::{self, Users};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -295,17 +292,17 @@ impl Change {
     /// Returns the feature level that an encoded change requires.
     pub(crate) fn level(bytes: &[u8]) -> u32 {
         match bytes.first() {
-            Some(&OF_SETTINGS) => EVENTS_LEVEL,
-            Some(&SWAP) => DATABASES_LEVEL,
-            Some(&(BEGIN_SWAP | END_SWAPS)) => SWAP_LEVEL,
-            Some(&CHECKED_SWAP) => CHECKED_SWAP_LEVEL,
-            Some(&FOLLOW) => SOURCE_LEVEL,
+            Some(&OF_SETTINGS) => Feature::KeyspaceEvents.level(),
+            Some(&SWAP) => Feature::Databases.level(),
+            Some(&(BEGIN_SWAP | END_SWAPS)) => Feature::PausedSwap.level(),
+            Some(&CHECKED_SWAP) => Feature::CheckedSwap.level(),
+            Some(&FOLLOW) => Feature::RedisSource.level(),
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
-                Some(change) if change.has_action_rule() => ACTION_RULES_LEVEL,
-                Some(change) if change.sets_staleness() => LOCALITY_LEVEL,
-                _ => USERS_LEVEL,
+                Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
+                Some(change) if change.sets_staleness() => Feature::Locality.level(),
+                _ => Feature::Users.level(),
             },
-            _ => TOGETHER_LEVEL,
+            _ => Feature::ReadSets.level(),
         }
     }
 
@@ -414,7 +411,7 @@ mod tests {
         let server = Server { node: 300, host: "old".into(), port: 6379 };
         for (number, server) in [(1, Some(server.clone())), (2, None), (3, Some(server))] {
             let bytes = Change::Follow(server.clone()).encode();
-            assert_eq!(Change::level(&bytes), SOURCE_LEVEL);
+            assert_eq!(Change::level(&bytes), Feature::RedisSource.level());
             assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions), Ok(()));
             definitions = Definitions::decode(&definitions.encode()).unwrap();
             assert_eq!(definitions.authority(), Authority { number, server });
@@ -428,7 +425,7 @@ mod tests {
         let set = |value: &[u8]| Change::Setting(b"setting".to_vec(), value.to_vec());
         for change in [set(b"value"), set(b"")] {
             assert_eq!(Change::decode(&change.encode()), Some(change.clone()));
-            assert_eq!(Change::level(&change.encode()), EVENTS_LEVEL);
+            assert_eq!(Change::level(&change.encode()), Feature::KeyspaceEvents.level());
         }
         assert_eq!(set(b"value").apply(&mut definitions), Ok(()));
         let bytes = definitions.encode();

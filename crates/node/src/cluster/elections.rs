@@ -1,6 +1,6 @@
 //! The user-visible names of election rules, and their numbers in the cluster map.
 
-use crate::cluster::ELECTIONS_LEVEL;
+use crate::cluster::Feature;
 use quorate_log::ElectionRule;
 
 const RULES: [(ElectionRule, &str, u8); 2] =
@@ -35,5 +35,5 @@ pub(crate) fn of_meta_group(level: u32) -> ElectionRule {
 
 /// Returns `wanted` if the feature level supports it, and Raft otherwise.
 pub fn at_level(wanted: ElectionRule, level: u32) -> ElectionRule {
-    if level >= ELECTIONS_LEVEL { wanted } else { ElectionRule::Raft }
+    if level >= Feature::PaxosElections.level() { wanted } else { ElectionRule::Raft }
 }

@@ -1,11 +1,12 @@
 //! Keeps residency rules off prefixes that were written as patterns.
 //!
 //! The node that receives a change checks it against its own map, which may not have the space yet.
-//! From [`LITERAL_PREFIX_LEVEL`] on, the operator's confirmation travels with the change and is
+//! From [`crate::cluster::Feature::LiteralPrefix`] on, the operator's confirmation travels with the change and is
 //! stored, so the meta group checks again.
 
 use super::layout::AlteredSpace;
-use super::{Change, ClusterMap, LITERAL_PREFIX_LEVEL, Space};
+use super::{Change, ClusterMap, Space};
+use crate::cluster::Feature;
 use quorate_base::prefix::{self, Wildcard};
 
 impl Space {
@@ -56,7 +57,7 @@ impl Change {
     /// Removes the confirmation if some node of `map` could not decode it. A change that only
     /// confirms keeps it, and is refused for its level.
     pub(crate) fn omit_unknown_confirmation(&mut self, map: &ClusterMap) {
-        let is_known = map.level >= LITERAL_PREFIX_LEVEL;
+        let is_known = map.has(Feature::LiteralPrefix);
         match self {
             Self::CreateSpace(new) => new.has_literal_prefix &= is_known,
             Self::AlterSpace(altered) => {
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_change_that_only_confirms_is_not_emptied() {
-        let map = ClusterMap { level: LITERAL_PREFIX_LEVEL - 1, ..ClusterMap::default() };
+        let map = ClusterMap { level: Feature::LiteralPrefix.level() - 1, ..ClusterMap::default() };
         for replicas in [None, Some(3)] {
             let altered = AlteredSpace { replicas, has_literal_prefix: true, ..Default::default() };
             let mut change = Change::AlterSpace(Box::new(altered));

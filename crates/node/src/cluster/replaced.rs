@@ -3,7 +3,8 @@
 //! The old member has forgotten its votes, so it cannot be reused. It is renamed and drained, and the
 //! meta group's leader removes it once its replicas are rebuilt.
 
-use super::{ClusterMap, Member, REPLACEMENT_LEVEL};
+use super::{ClusterMap, Member};
+use crate::cluster::Feature;
 use quorate_base::ids::NodeId;
 
 /// Room for the suffix of a lost member's name.
@@ -21,7 +22,7 @@ impl ClusterMap {
         let is_derived = name == address || address.split(['.', ':']).next() == Some(name);
         let at_address = self.nodes.iter().rfind(|it| is_derived && it.1.peer_address == *address);
         let old = self.named(name).or(at_address.map(|it| *it.0))?;
-        (is_new && self.level >= REPLACEMENT_LEVEL && self.nodes[&old].peer_address == *address)
+        (is_new && self.has(Feature::NodeReplacement) && self.nodes[&old].peer_address == *address)
             .then_some(old)
     }
 

@@ -3,7 +3,8 @@
 //! Requests within one shard share its commits, so a strong space starts with one wherever the
 //! cluster can split it later.
 
-use super::{ClusterMap, SpaceKind, TOGETHER_LEVEL};
+use super::{ClusterMap, SpaceKind};
+use crate::cluster::Feature;
 
 /// The initial shards of a space that load will not split: an eventual one, or any in a cluster whose
 /// splits are off.
@@ -55,6 +56,6 @@ impl ClusterMap {
     }
 
     fn can_split(&self) -> bool {
-        self.level >= TOGETHER_LEVEL && (self.shard_bytes_max > 0 || self.shard_load_max > 0)
+        self.has(Feature::ReadSets) && (self.shard_bytes_max > 0 || self.shard_load_max > 0)
     }
 }

@@ -1,6 +1,7 @@
 use super::known::KnownMap;
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::*;
+use crate::cluster::Feature;
 use quorate_base::limits::SLOTS;
 use quorate_log::ElectionRule;
 use std::sync::Arc;
@@ -277,7 +278,7 @@ fn a_space_elects_by_the_rule_of_paxos_once_all_nodes_know_it() {
         let name = "carts".into();
         Change::AlterSpace(Box::new(AlteredSpace { name, elections, ..AlteredSpace::default() }))
     };
-    let mut old = Some(ClusterMap { level: ELECTIONS_LEVEL - 1, ..map() });
+    let mut old = Some(ClusterMap { level: Feature::PaxosElections.level() - 1, ..map() });
     assert_eq!(apply(&mut old, &rule(Some(ElectionRule::Paxos)), 5), Err(change::NOT_YET.into()));
     assert_eq!(apply(&mut old, &rule(None), 5), Ok(0), "older nodes read this");
     let known = |map: &Option<ClusterMap>| KnownMap::new(Arc::new(map.clone().unwrap()));

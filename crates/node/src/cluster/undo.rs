@@ -14,7 +14,8 @@
 //! by migrations that bring back the keys which have moved.
 
 use super::residency::needs_release;
-use super::{ClusterMap, Space, SpaceKind, UNDO_LEVEL, layout};
+use super::{ClusterMap, Space, SpaceKind, layout};
+use crate::cluster::Feature;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_data::place::Migration;
 
@@ -112,7 +113,7 @@ impl ClusterMap {
         let is_involved = |shard| sources.has(shard) || targets.has(shard);
         let all = self.moving.iter().filter(|it| is_involved(it.from) || is_involved(it.to));
         let all = Vec::from_iter(all);
-        let may_cancel = self.level >= UNDO_LEVEL
+        let may_cancel = self.has(Feature::UndoMigration)
             && (from.kind, to.kind) == (SpaceKind::Strong, SpaceKind::Eventual)
             && !all.is_empty()
             && all.iter().all(|it| sources.has(it.from) && targets.has(it.to));

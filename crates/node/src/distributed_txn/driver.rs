@@ -3,7 +3,7 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::registry::Clients;
-use crate::cluster::{DISTRIBUTED_TXN_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::config::Config;
 use crate::distributed_txn::one_by_one::OneByOne;
 use crate::distributed_txn::order::{Departed, take_in_order};
@@ -501,7 +501,7 @@ impl Worker {
     /// Starts a distributed transaction after the client's earlier commands, and parks the client
     /// until it ends.
     pub(crate) fn transaction(&mut self, conn: &mut Conn, division: Division) {
-        if !self.topology.has_level(DISTRIBUTED_TXN_LEVEL) {
+        if !self.topology.has(Feature::DistributedTransactions) {
             conn.watching.clear();
             return conn.error(&format!("{CROSS_SLOT}: not before all nodes are upgraded"));
         }

@@ -33,7 +33,7 @@ mod trials;
 
 pub(crate) use execution::Execution;
 
-use crate::cluster::{PROBE_LEVEL, SCRIPT_KEYS_LEVEL, TOGETHER_LEVEL, WAITING_LEVEL};
+use crate::cluster::Feature;
 use crate::config::Limits;
 use crate::distributed_txn::driver::{
     AbortReason, Driver, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
@@ -402,7 +402,7 @@ impl Worker {
             // Its arguments are wrong.
             return Next::Answer(reply.clone());
         }
-        if executed.again.is_some() && !self.topology.has_level(WAITING_LEVEL) {
+        if executed.again.is_some() && !self.topology.has(Feature::CrossShardBlocking) {
             let text = format!("{CROSS_SLOT}: cannot block on them before all nodes are upgraded");
             return end(replies::error(&text));
         }
@@ -451,7 +451,7 @@ impl Worker {
 impl Driver<'_> {
     /// Plans the requests that fetch the read set, or only the keys' types for a multi-key pop.
     pub(crate) fn plan_read_set(&mut self, whole: Whole) -> Result<Division, String> {
-        if !self.topology.has_level(TOGETHER_LEVEL) {
+        if !self.topology.has(Feature::ReadSets) {
             return Err(format!("{CROSS_SLOT}: not before all nodes are upgraded"));
         }
         let (mut division, mut whole) = (Division::default(), whole);
@@ -469,11 +469,11 @@ impl Driver<'_> {
         let keys = self.keys_of_whole(&whole);
         let mut copies: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
         let (picks, may_try) =
-            (self.picks(&whole), self.topology.all_know(self.links, SCRIPT_KEYS_LEVEL));
+            (self.picks(&whole), self.topology.all_know(self.links, Feature::UndeclaredScriptKeys));
         for key in &keys {
             let shard = self.shards.db.map().place(key).shard;
             if picks {
-                let probe = if self.topology.all_know(self.links, PROBE_LEVEL) {
+                let probe = if self.topology.all_know(self.links, Feature::TypeProbes) {
                     PROBE.name
                 } else {
                     "type"

@@ -15,7 +15,7 @@
 //! - The reports of a node are dropped when its link breaks, and sent again on a new link.
 
 use crate::cluster::known::KnownMap;
-use crate::cluster::{SHARD_SIZES_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::maintenance::Maintainer;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Message, ShardSizes, SizeReport, Sizes};
@@ -264,7 +264,7 @@ impl Worker {
             report: report.clone(),
         });
         let mut messages = vec![PeerMessage::ShardSizes { worker, sizes: own.clone() }];
-        if !self.topology.all_know(&self.links, SHARD_SIZES_LEVEL) {
+        if !self.topology.all_know(&self.links, Feature::ShardSizes) {
             let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
             messages.push(PeerMessage::Sizes { worker, sizes: sizes.into_iter().collect() });
         }

@@ -6,7 +6,7 @@
 
 use crate::cluster::known::KnownMap;
 use crate::cluster::residency::ResidencyChange;
-use crate::cluster::{Change, SpaceKind, UNDO_LEVEL};
+use crate::cluster::{Change, Feature, SpaceKind};
 use crate::protocol::parts::number_of;
 use crate::protocol::peer::message::Body;
 use crate::protocol::request::Args;
@@ -20,7 +20,7 @@ pub(crate) const FOUND_UNNAMED: &str = "ERR an eventual space cannot hold stream
 
 /// Returns the command that starts the search at `node`, if `change` needs one and all nodes can do it.
 pub(crate) fn command(map: &KnownMap, node: NodeId, change: &Change) -> Option<Args> {
-    let prefix = entering_prefix(map, change).filter(|_| map.level >= UNDO_LEVEL)?;
+    let prefix = entering_prefix(map, change).filter(|_| map.has(Feature::UndoMigration))?;
     let sources = sources(map, prefix);
     let is_outside = sources.iter().any(|shard| map.excludes(*shard, node).is_some());
     let name = if is_outside { DETECT.name } else { FIND.name };

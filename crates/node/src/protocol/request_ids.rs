@@ -8,7 +8,7 @@
 //! neighbours. The signature proves that the cluster issued this exact id. All nodes derive the
 //! signing key from the cluster map.
 
-use crate::cluster::{ClusterMap, SIGNED_IDS_LEVEL};
+use crate::cluster::{ClusterMap, Feature};
 use quorate_base::ShardId;
 use quorate_data::requests::RequestId;
 use ring::hmac;
@@ -34,7 +34,7 @@ pub(crate) struct ParsedId {
 impl RequestIds {
     pub(crate) fn of(map: &ClusterMap) -> Self {
         let secret = [b"request ids", &map.seed.to_le_bytes()[..], &map.secrets].concat();
-        let signs = map.level >= SIGNED_IDS_LEVEL;
+        let signs = map.has(Feature::SignedRequestIds);
         Self { key: signs.then(|| hmac::Key::new(hmac::HMAC_SHA256, &secret)) }
     }
 
@@ -73,13 +73,16 @@ mod tests {
 
     #[test]
     fn an_id_does_not_reveal_those_of_its_neighbours() {
-        let (ours, id) = (ids(SIGNED_IDS_LEVEL, b"ours"), RequestId { session: 0xabc, number: 7 });
+        let (ours, id) = (
+            ids(Feature::SignedRequestIds.level(), b"ours"),
+            RequestId { session: 0xabc, number: 7 },
+        );
         let text = ours.format(3, id);
         let parsed = ours.parse(text.as_bytes());
         assert_eq!(parsed, Some(ParsedId { shard: 3, id, is_authentic: true }));
-        let unsigned = ids(SIGNED_IDS_LEVEL - 1, b"ours").format(3, id);
+        let unsigned = ids(Feature::SignedRequestIds.level() - 1, b"ours").format(3, id);
         assert_eq!(unsigned, "3-0000000000000abc-7");
-        let foreign = ids(SIGNED_IDS_LEVEL, b"theirs").format(3, id);
+        let foreign = ids(Feature::SignedRequestIds.level(), b"theirs").format(3, id);
         for forged in [text.replace("-7", "-6"), text.replacen("3-", "4-", 1), unsigned, foreign] {
             assert!(!ours.parse(forged.as_bytes()).unwrap().is_authentic, "{forged}");
         }

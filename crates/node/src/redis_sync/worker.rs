@@ -1,7 +1,7 @@
 //! Follows a Redis server, and takes the consistent cut for an RDB file.
 
 use crate::clients::job::{Job, Work};
-use crate::cluster::SOURCE_DETAILS_LEVEL;
+use crate::cluster::Feature;
 use crate::cluster::definitions::{Authority, Server};
 use crate::protocol::event::Effect;
 use crate::protocol::ids::ConnId;
@@ -45,7 +45,7 @@ impl Worker {
         let is_here = server.is_some_and(|server| server.node == self.links.node);
         if let (0, true, Some(facts)) = (self.id, is_here, &self.redis_sync.source) {
             let mut facts = facts.clone();
-            if !self.topology.has_level(SOURCE_DETAILS_LEVEL) {
+            if !self.topology.has(Feature::RedisSourceDetails) {
                 // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
                 facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
                 facts.primaries.clear();

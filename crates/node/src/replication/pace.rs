@@ -1,6 +1,6 @@
 //! Passes to each log how far away its voters are, and which of them should lead.
 
-use crate::cluster::LOCALITY_LEVEL;
+use crate::cluster::Feature;
 use crate::links::Links;
 use crate::shards::Shards;
 use crate::topology::Topology;
@@ -37,8 +37,10 @@ pub(crate) fn follow_changes(
 pub(crate) fn update(shards: &mut Shards, topology: &Topology, links: &Links, shard: ShardId) {
     let map = topology.cluster_map();
     let is_supported = match map {
-        Some(map) => map.level >= LOCALITY_LEVEL,
-        None => links.reachable().all(|it| links.supports(it, LOCALITY_LEVEL, None) != Some(false)),
+        Some(map) => map.has(Feature::Locality),
+        None => {
+            links.reachable().all(|it| links.supports(it, Feature::Locality, None) != Some(false))
+        }
     };
     let preferred = map.and_then(|map| map.leader_region(shard));
     let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());

@@ -1,6 +1,6 @@
 //! The step from executing commands to replicating their effects.
 
-use crate::cluster::LONG_LEVEL;
+use crate::cluster::Feature;
 use crate::config::Config;
 use crate::links::Links;
 use crate::notify::events::Events;
@@ -35,7 +35,7 @@ impl Proposer<'_> {
         let long_bytes = self.config.long_bytes;
         // A static cluster has no feature level, so each node must have reported its own.
         let all_know_pieces = match self.topology.cluster_map() {
-            Some(map) => map.level >= LONG_LEVEL,
+            Some(map) => map.has(Feature::Fragments),
             None => self.links.all_know_pieces(),
         };
         let index = if payload.len() > long_bytes && all_know_pieces {

@@ -23,7 +23,7 @@ use super::instances::{ExecutionId, Instances};
 use super::libraries::{Function, Libraries, Library, Policy};
 use super::{SINCE, libraries};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::NUMBERS_LEVEL;
+use crate::cluster::Feature;
 use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
 use crate::cluster::rollout::{Answer, worker as rollout};
 use crate::cluster::swaps::SwapOutcome;
@@ -289,7 +289,7 @@ impl Worker {
 
     /// Whether forwarded scripts carry the database numbering.
     pub(super) fn sends_numbers(&self) -> bool {
-        self.topology.is_dynamic() && self.topology.has_level(NUMBERS_LEVEL)
+        self.topology.is_dynamic() && self.topology.has(Feature::DatabaseNumbers)
     }
 
     /// Returns the caller's database numbering, which may differ from this node's.

@@ -19,7 +19,7 @@
 
 use super::own_args;
 use crate::clients::conn::Conn;
-use crate::cluster::{SCRIPT_KEYS_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::protocol::message::Message;
 use crate::protocol::peer::answer::MORE_KEYS;
 use crate::protocol::peer::message::Body;
@@ -253,8 +253,10 @@ fn is_ordered(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
 fn takes_scripts_back(worker: &Worker, asked: &PendingRequest) -> Option<bool> {
     match asked.reply_to {
         ReplyTo::Here(_) => Some(true),
-        ReplyTo::Peer { node, .. } => {
-            worker.links.supports(node, SCRIPT_KEYS_LEVEL, worker.topology.cluster_map())
-        }
+        ReplyTo::Peer { node, .. } => worker.links.supports(
+            node,
+            Feature::UndeclaredScriptKeys,
+            worker.topology.cluster_map(),
+        ),
     }
 }

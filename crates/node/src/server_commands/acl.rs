@@ -2,7 +2,7 @@
 
 use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::{ACTION_RULES_LEVEL, definitions};
+use crate::cluster::{Feature, definitions};
 use crate::protocol::event::{Control, Effect};
 use crate::users::rights::{Access, Denied};
 use crate::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
@@ -197,10 +197,13 @@ impl Worker {
         let changed = rules_of(words).and_then(|rules| {
             let user = self.functions.known.definitions.users.changed(name, &rules)?;
             self.check_rules(&user)?;
-            if self.config.level < ACTION_RULES_LEVEL && rules.iter().any(|it| is_action_rule(it)) {
+            if self.config.level < Feature::ActionRules.level()
+                && rules.iter().any(|it| is_action_rule(it))
+            {
                 return Err(format!(
                     "ERR rules for actions and SENTINEL subcommands need feature level \
-                     {ACTION_RULES_LEVEL}, and this node runs with a lower --level"
+                     {level}, and this node runs with a lower --level",
+                    level = Feature::ActionRules.level()
                 ));
             }
             Ok(rules.iter().map(|rule| without_password(rule)).collect())

@@ -2,7 +2,7 @@
 
 use crate::archive::number;
 use crate::clients::conn::Conn;
-use crate::cluster::ARCHIVE_LEVEL;
+use crate::cluster::Feature;
 use crate::cluster::change::NOT_YET;
 use crate::protocol::marker::Marker;
 use crate::residency::exports;
@@ -19,7 +19,9 @@ pub(super) const USAGE: &str = "ERR QUORATE ARCHIVE has these actions: ABOUT, MO
 
 /// `QUORATE ARCHIVE verb …`.
 pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    if worker.topology.in_cluster() && !worker.topology.all_know(&worker.links, ARCHIVE_LEVEL) {
+    if worker.topology.in_cluster()
+        && !worker.topology.all_know(&worker.links, Feature::BackupMarkers)
+    {
         return conn.error(NOT_YET);
     }
     let (verb, rest) = (args[2], &args[3..]);

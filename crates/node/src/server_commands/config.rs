@@ -8,7 +8,7 @@ use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::clients::shared_settings::{self, CHOICES, ClientSettings, PipelineOrder};
 use crate::cluster::definitions::{self, SharedSettings};
 use crate::cluster::layout::NewSize;
-use crate::cluster::{Change, EVENT_TAGS_LEVEL, EVENTS_LEVEL};
+use crate::cluster::{Change, Feature};
 use crate::config::{Config, Durability, SizeLimit};
 use crate::protocol::message::Question;
 use crate::script::limits;
@@ -160,11 +160,11 @@ impl Worker {
     /// Proposes a change to a cluster-wide setting.
     fn set_shared(&mut self, conn: &mut Conn, (name, value): (String, String)) {
         let is_known = if limits::Setting::find(&name).is_some() {
-            self.topology.all_know(&self.links, crate::cluster::SCRIPT_LIMITS_LEVEL)
+            self.topology.all_know(&self.links, Feature::ScriptLimits)
         } else if CHOICES.iter().any(|it| it.0 == name) {
-            self.topology.has_level(crate::cluster::ONE_SERVER_LEVEL)
+            self.topology.has(Feature::Listings)
         } else {
-            self.topology.has_level(EVENTS_LEVEL)
+            self.topology.has(Feature::KeyspaceEvents)
         };
         if !is_known {
             return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
@@ -179,7 +179,7 @@ impl Worker {
     pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
         self.clients.settings = ClientSettings::new(settings);
         let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
-        let tags = self.topology.cluster_map().is_some_and(|map| map.level >= EVENT_TAGS_LEVEL);
+        let tags = self.topology.cluster_map().is_some_and(|map| map.has(Feature::EventTags));
         // A value that only a newer release can parse disables events here.
         self.notifier().set_events(Classes::parse(letters).unwrap_or_default(), tags);
         self.notifications.listeners.by_address =

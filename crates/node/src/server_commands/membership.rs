@@ -3,7 +3,7 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::cluster::change::NOT_YET;
 use crate::cluster::residency::outside;
-use crate::cluster::{Change, RESIDENCY_LEVEL, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
+use crate::cluster::{Change, Feature, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
 use crate::protocol::event::{Control, Effect};
 use crate::protocol::message::Question;
 use crate::protocol::peer::message::Body;
@@ -226,7 +226,7 @@ impl Worker {
     /// commands wait for it.
     pub(crate) fn ask_meta(&mut self, conn: &mut Conn, change: Change, parked: bool) {
         let Some(meta) = self.shards.db.map().meta() else { return conn.error(NO_MAP) };
-        if !self.topology.has_level(change.level()) {
+        if self.topology.cluster_map().is_some_and(|map| map.level < change.level()) {
             return conn.error(NOT_YET);
         } else if conn.in_exec {
             // The reply would arrive after EXEC's.
@@ -275,7 +275,7 @@ fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis, region: String) {
     }
     if !region.is_empty()
         && worker.topology.in_cluster()
-        && !worker.topology.has_level(RESIDENCY_LEVEL)
+        && !worker.topology.has(Feature::Residency)
     {
         return conn.error(NOT_YET);
     }

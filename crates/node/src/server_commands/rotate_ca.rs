@@ -1,7 +1,7 @@
 //! `QUORATE CLUSTER ROTATE-CA [STATUS]`. The runtime answers, because it owns keys and links.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::ca::ROTATION_LEVEL;
+use crate::cluster::Feature;
 use crate::cluster::change::NOT_YET;
 use crate::protocol::event::{Control, Effect};
 use crate::worker::Worker;
@@ -24,7 +24,7 @@ pub(super) fn rotate_ca(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         return conn.error(if worker.topology.in_cluster() { STATIC_CLUSTER } else { STANDALONE });
     }
     if control == Control::RotateCa {
-        if !worker.topology.has_level(ROTATION_LEVEL) {
+        if !worker.topology.has(Feature::CaRotation) {
             return conn.error(NOT_YET);
         }
         worker.log_request(conn, args);

@@ -7,7 +7,7 @@ use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use crate::cluster::locality::{Leaders, NewLocality, parse_readers, parse_stale};
 use crate::cluster::residency::{NewResidency, ResidencyChange};
 use crate::cluster::undo::UndoChange;
-use crate::cluster::{Change, DISCARD_LEVEL, SpaceKind, elections, regions};
+use crate::cluster::{Change, Feature, SpaceKind, elections, regions};
 use crate::config::Durability;
 use crate::migration::precheck;
 use crate::protocol::event::Effect;
@@ -300,7 +300,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     match found {
         // In the other cases, the meta group reports any error.
         Some((id, false)) if !keeps => {
-            let discards = deletes && worker.topology.has_level(DISCARD_LEVEL);
+            let discards = deletes && worker.topology.has(Feature::DiscardSpace);
             let change = if discards { Change::DiscardSpace(name) } else { drop(name) };
             // A drop that the meta group is going to refuse must not delete the keys first.
             let mut trial = worker.topology.cluster_map().map(|map| (**map).clone());

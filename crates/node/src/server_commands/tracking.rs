@@ -3,7 +3,7 @@
 use super::{ServerSpec, command};
 use crate::clients::conn::Conn;
 use crate::clients::memory;
-use crate::cluster::EVENTS_LEVEL;
+use crate::cluster::Feature;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Question, TrackingMode, TrackingOptions};
 use crate::worker::Worker;
@@ -31,7 +31,7 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             if let Err(text) = worker.clients.memory.admit(conn.charges(), cost(&options)) {
                 return conn.error(text);
             }
-            if !worker.topology.has_level(EVENTS_LEVEL) {
+            if !worker.topology.has(Feature::KeyspaceEvents) {
                 return conn
                     .error("ERR CLIENT TRACKING is not available before all nodes are upgraded");
             }

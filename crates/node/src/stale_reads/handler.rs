@@ -2,7 +2,7 @@
 
 use super::queue::{Batch, Queue, Queued};
 use super::{CATCH_UP_MS, StaleReads, setting};
-use crate::cluster::LOCALITY_LEVEL;
+use crate::cluster::Feature;
 use crate::config::Config;
 use crate::links::Links;
 use crate::protocol::ids::ConnId;
@@ -65,7 +65,7 @@ impl StaleReader<'_> {
         // A stale value could predate the version that was watched, or an invalidation.
         let reason = if is_watching || shards.len() > 1 || !setting::is_eligible(spec, args) {
             Fallback::Ineligible
-        } else if !self.topology.all_know(self.links, LOCALITY_LEVEL) {
+        } else if !self.topology.all_know(self.links, Feature::Locality) {
             Fallback::Upgrading
         } else {
             let (args, map) = (Args::new(args), self.map_version());
@@ -92,7 +92,7 @@ impl StaleReader<'_> {
     pub(crate) fn update(&mut self, shard: ShardId) -> bool {
         let (now, map) = (self.turn.latest, self.map_version());
         let applied = self.shards.applied(shard);
-        let may_probe = self.topology.all_know(self.links, LOCALITY_LEVEL)
+        let may_probe = self.topology.all_know(self.links, Feature::Locality)
             && self.topology.cluster_map().is_none_or(|map| map.is_in_use(shard));
         let replica = self.shards.replica(shard);
         replica.stale.checked_at = applied;

@@ -3,7 +3,7 @@
 use super::CATCH_UP_MS;
 use super::handler::StaleReader;
 use crate::ConnId;
-use crate::cluster::LOCALITY_LEVEL;
+use crate::cluster::Feature;
 use crate::protocol::peer::message::PeerMessage;
 use crate::protocol::peer::stale::{Fallback, Needs, Position, ReadBatch, Served, StaleMessage};
 use crate::protocol::request::ReplyTo;
@@ -152,7 +152,7 @@ impl StaleReader<'_> {
         let reads = self.shards.db.shard(shard).take_reads(false);
         if let Some(leader) = self.shards.leader_of(shard)
             && !reads.is_empty()
-            && self.topology.all_know(self.links, LOCALITY_LEVEL)
+            && self.topology.all_know(self.links, Feature::Locality)
         {
             self.post(leader, shard, StaleMessage::Used(reads));
         }

@@ -3,7 +3,7 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
-use crate::cluster::Member;
+use crate::cluster::{Feature, Member};
 use crate::protocol::event::Event;
 use crate::protocol::peer::{self, message::PeerMessage};
 
@@ -261,7 +261,7 @@ fn a_node_that_lost_its_directory_takes_its_old_place() {
 
 #[test]
 fn a_transaction_refuses_commands_that_an_older_leader_would_skip() {
-    let mut cluster = Cluster::grown_at(Node::new(1), crate::cluster::FIELD_TTL_LEVEL - 1);
+    let mut cluster = Cluster::grown_at(Node::new(1), Feature::FieldTtl.level() - 1);
     let replies = run(&mut cluster, 0, "MULTI\r\nSET a 1\r\nDELIFEQ b 1\r\nEXEC");
     assert!(replies.contains("are upgraded|-EXECABORT"), "{replies}");
 }

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::{Node, layout};
-use crate::cluster::{EVENTS_LEVEL, LEVEL};
+use crate::cluster::{Feature, LEVEL};
 use crate::config::Durability;
 use crate::protocol::ids::ConnId;
 
@@ -305,7 +305,7 @@ fn all_is_forgotten_when_a_leader_or_a_link_is_lost() {
 #[test]
 fn nobody_keeps_values_before_all_nodes_can_tell() {
     let first = Node::with_durability(1, layout::SHARDS, Durability::Sync);
-    let mut cluster = Cluster::grown_at(first, EVENTS_LEVEL - 1);
+    let mut cluster = Cluster::grown_at(first, Feature::KeyspaceEvents.level() - 1);
     let client = cluster.nodes[0].client();
     let reply = cluster.wait(0, client, "CLIENT TRACKING ON", 1_000);
     assert!(reply.contains("before all nodes are upgraded"), "{reply}");

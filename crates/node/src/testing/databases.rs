@@ -4,7 +4,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of, settle};
 use crate::cluster::change::NOT_YET;
-use crate::cluster::{Change, DATABASES_LEVEL};
+use crate::cluster::{Change, Feature};
 use quorate_base::Prng;
 use quorate_base::slot::slot_of;
 
@@ -239,7 +239,7 @@ fn clients_that_know_slots_have_database_0_alone() {
 
 #[test]
 fn databases_wait_for_the_last_node_to_be_upgraded() {
-    let mut cluster = Cluster::grown_at(Node::new(1), DATABASES_LEVEL - 1);
+    let mut cluster = Cluster::grown_at(Node::new(1), Feature::Databases.level() - 1);
     let client = cluster.nodes[0].client();
     expect(&mut cluster, (0, client), "SELECT 1", &format!("-{NOT_YET}|"));
     expect(&mut cluster, (0, client), "SWAPDB 0 1", &format!("-{NOT_YET}|"));

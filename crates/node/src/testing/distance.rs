@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::distributed_txn::{is_at_rest, key_in, reached};
 use super::layout::settle;
 use super::regions::until;
-use crate::cluster::LOCALITY_LEVEL;
+use crate::cluster::Feature;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
 
@@ -61,7 +61,7 @@ fn every_shard_fails_over_in_one_election() {
 #[test]
 fn voters_farther_apart_than_the_fixed_timeout_keep_a_leader_during_an_upgrade() {
     const ROUND_TRIP_MS: Millis = 400;
-    let mut cluster = Cluster::grown_at(Node::new(1), LOCALITY_LEVEL - 1);
+    let mut cluster = Cluster::grown_at(Node::new(1), Feature::Locality.level() - 1);
     cluster.join(0, 1);
     cluster.join(0, 1);
     settle(&mut cluster);
@@ -69,7 +69,7 @@ fn voters_farther_apart_than_the_fixed_timeout_keep_a_leader_during_an_upgrade()
         cluster.set_round_trip(a, b, ROUND_TRIP_MS);
     }
     let (level, meta) = cluster.nodes[0].map().map(|map| (map.level, map.meta)).unwrap();
-    assert!(level < LOCALITY_LEVEL);
+    assert!(level < Feature::Locality.level());
     cluster.crash(cluster.leader(meta).unwrap());
     until(&mut cluster, "a leader is elected", |cluster| cluster.leader(meta).is_some());
     let leader = cluster.leader(meta).unwrap();

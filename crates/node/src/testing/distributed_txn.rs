@@ -1,6 +1,6 @@
 //! Commands and transactions over several shards of a cluster.
 
-use crate::cluster::{COORDINATOR_LEVEL, LEVEL};
+use crate::cluster::{Feature, LEVEL};
 use crate::config::{Config, Durability};
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::testing::Node;
@@ -16,7 +16,7 @@ pub(super) fn cluster(workers: WorkerId) -> (Cluster, Vec<ConnId>) {
 }
 
 /// The last level at which the client's node drives a transaction.
-pub(super) const GATEWAY_LEVEL: u32 = COORDINATOR_LEVEL - 1;
+pub(super) const GATEWAY_LEVEL: u32 = Feature::Coordinators.level() - 1;
 
 pub(super) fn cluster_at(level: u32, workers: WorkerId) -> (Cluster, Vec<ConnId>) {
     let mut cluster =

@@ -4,7 +4,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::layout::check;
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
-use crate::cluster::{Change, ClusterMap, EVENTUAL_LEVEL, SpaceKind};
+use crate::cluster::{Change, ClusterMap, Feature, SpaceKind};
 use crate::config::{Config, Durability, Space};
 use crate::protocol::ids::ConnId;
 use crate::protocol::shard_event::ShardEventKind;
@@ -272,7 +272,8 @@ fn what_needs_agreement_is_refused_with_the_reason() {
 
 #[test]
 fn no_such_space_is_made_while_a_node_is_of_an_older_release() {
-    let mut cluster = Cluster::grown_at(Node::with_config(config(1)), EVENTUAL_LEVEL - 1);
+    let mut cluster =
+        Cluster::grown_at(Node::with_config(config(1)), Feature::EventualSpaces.level() - 1);
     let refused = ask(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX e: CONSISTENCY eventual");
     assert!(refused.starts_with("-ERR") && refused.contains("release"), "{refused}");
 }

@@ -7,7 +7,7 @@ use super::eventual::{
 };
 use crate::cluster::replica_sets::EventualState;
 use crate::cluster::replica_sets::ReplicaSetChange::Leave;
-use crate::cluster::{Change, MERGE_RULES_LEVEL};
+use crate::cluster::{Change, Feature};
 use crate::config::Config;
 use crate::protocol::shard_event::ShardEventKind;
 
@@ -132,7 +132,9 @@ fn writes_that_a_removed_replica_rescues_replace_no_later_ones() {
 
 #[test]
 fn the_merge_rules_follow_the_level_of_the_cluster() {
-    for (level, score) in [(MERGE_RULES_LEVEL - 1, "$1|2|"), (MERGE_RULES_LEVEL, "$1|9|")] {
+    for (level, score) in
+        [(Feature::MergeRules.level() - 1, "$1|2|"), (Feature::MergeRules.level(), "$1|9|")]
+    {
         let mut cluster = Cluster::grown_at(Node::with_config(config(1)), level);
         cluster.join(0, 1);
         ask(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX e: CONSISTENCY eventual SHARDS 1");

@@ -5,7 +5,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::eventual::{ask, cluster_with, config, everywhere, settle};
 use super::layout::check;
-use crate::cluster::{Change, SPLIT_TRANSACTIONS_LEVEL, SpaceKind};
+use crate::cluster::{Change, Feature, SpaceKind};
 use crate::config::Space;
 use quorate_base::rare::RarePath;
 use quorate_data::place::{SpaceMap, SpaceShards};
@@ -100,9 +100,13 @@ fn a_standalone_node_accepts_the_same_transactions() {
 #[test]
 fn the_setting_needs_an_eventual_space_and_upgraded_nodes() {
     for (level, options, expected) in [
-        (SPLIT_TRANSACTIONS_LEVEL - 1, "allow CONSISTENCY eventual", "all nodes are upgraded"),
-        (SPLIT_TRANSACTIONS_LEVEL, "allow", "is for eventual spaces"),
-        (SPLIT_TRANSACTIONS_LEVEL, "yes", "must be allow or refuse"),
+        (
+            Feature::SplitTransactions.level() - 1,
+            "allow CONSISTENCY eventual",
+            "all nodes are upgraded",
+        ),
+        (Feature::SplitTransactions.level(), "allow", "is for eventual spaces"),
+        (Feature::SplitTransactions.level(), "yes", "must be allow or refuse"),
     ] {
         let mut cluster = Cluster::grown_at(Node::with_config(config(1)), level);
         let create = format!("QUORATE SPACE CREATE e PREFIX e: SPLIT-TRANSACTIONS {options}");

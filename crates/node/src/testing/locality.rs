@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::layout::{SHARDS, check, cluster_of, settle};
 use super::regions::{ask, join, until};
 use crate::cluster::locality::{Leaders, Locality};
-use crate::cluster::{Change, ClusterMap, LOCALITY_LEVEL, Member};
+use crate::cluster::{Change, ClusterMap, Feature, Member};
 use crate::config::Durability;
 use crate::protocol::event::Event;
 use crate::protocol::message::Message;
@@ -119,7 +119,10 @@ fn contradictory_settings_are_refused_with_their_cause() {
 
     let node = Node::with_durability(1, SHARDS, Durability::Sync);
     let line = "QUORATE SPACE ALTER default LEADERS follow";
-    assert!(ask(&mut Cluster::grown_at(node, LOCALITY_LEVEL - 1), 0, line).contains("upgraded"));
+    assert!(
+        ask(&mut Cluster::grown_at(node, Feature::Locality.level() - 1), 0, line)
+            .contains("upgraded")
+    );
     let reply = ask(&mut Cluster::new(3, 1, 1), 0, line);
     assert!(reply.contains("not part of a cluster that nodes can join"), "{reply}");
 }

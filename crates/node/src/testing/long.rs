@@ -1,6 +1,6 @@
 //! Long entries and messages: in pieces, so that short ones pass them.
 
-use crate::cluster::LONG_LEVEL;
+use crate::cluster::Feature;
 use crate::config::{Config, Durability};
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
@@ -134,8 +134,8 @@ fn a_leader_that_ends_in_the_middle_of_a_big_value_leaves_nothing_of_it() {
 
 #[test]
 fn nodes_that_do_not_know_pieces_get_entries_whole() {
-    let old = Cluster::grown_at(Node::with_config(config(1)), LONG_LEVEL - 1);
-    let new = Cluster::grown_at(Node::with_config(config(1)), LONG_LEVEL);
+    let old = Cluster::grown_at(Node::with_config(config(1)), Feature::Fragments.level() - 1);
+    let new = Cluster::grown_at(Node::with_config(config(1)), Feature::Fragments.level());
     let entries = |mut cluster: Cluster| {
         let client = cluster.nodes[0].client();
         cluster.wait(0, client, "SET k small", 1_000);

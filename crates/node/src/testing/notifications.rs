@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::{Node, layout};
-use crate::cluster::{EVENTS_LEVEL, LEVEL};
+use crate::cluster::{Feature, LEVEL};
 use crate::config::Durability;
 use crate::protocol::ids::ConnId;
 
@@ -162,7 +162,7 @@ fn events_resume_after_a_failover() {
 #[test]
 fn the_setting_waits_until_all_nodes_know_it() {
     let first = Node::with_durability(1, layout::SHARDS, Durability::Sync);
-    let mut cluster = Cluster::grown_at(first, EVENTS_LEVEL - 1);
+    let mut cluster = Cluster::grown_at(first, Feature::KeyspaceEvents.level() - 1);
     let client = cluster.nodes[0].client();
     let reply = cluster.wait(0, client, ALL, 1_000);
     assert!(reply.contains("before all nodes are upgraded"), "{reply}");

@@ -2,8 +2,8 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use crate::cluster::Change;
-use crate::cluster::ca::{CaChange, CaState, Phase, ROTATION_LEVEL, Step};
+use crate::cluster::ca::{CaChange, CaState, Phase, Step};
+use crate::cluster::{Change, Feature};
 use crate::config::Durability;
 use crate::protocol::event::Control;
 use quorate_base::ShardId;
@@ -58,7 +58,7 @@ fn only_a_fully_upgraded_cluster_with_its_own_authority_starts_a_rotation() {
     let mut clusters = [
         (Cluster::new(3, 1, 1), "--peers"),
         (
-            Cluster::grown_at(standalone(), ROTATION_LEVEL - 1),
+            Cluster::grown_at(standalone(), Feature::CaRotation.level() - 1),
             "not available before all nodes are upgraded",
         ),
     ];

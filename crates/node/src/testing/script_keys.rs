@@ -5,7 +5,7 @@ use super::distributed_txn::{
 };
 use super::layout::cluster_of;
 use super::read_sets::check_as_on_one_node;
-use crate::cluster::SCRIPT_KEYS_LEVEL;
+use crate::cluster::Feature;
 use crate::protocol::ids::ConnId;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
@@ -673,7 +673,7 @@ fn scripts_of_a_pipeline_execute_in_its_order_and_are_committed_together() {
 /// Older nodes do not know how to try commands.
 #[test]
 fn before_all_nodes_are_upgraded_keys_are_copied_whole() {
-    let mut cluster = Cluster::grown_at(Node::new(1), SCRIPT_KEYS_LEVEL - 1);
+    let mut cluster = Cluster::grown_at(Node::new(1), Feature::UndeclaredScriptKeys.level() - 1);
     let client = cluster.nodes[0].client();
     let mut alone = Node::new(1);
     let here = alone.client();

@@ -3,7 +3,7 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, settle};
-use crate::cluster::{Change, LEVEL, SHARD_LOAD_MAX, SHARDS_MIN_LEVEL};
+use crate::cluster::{Change, Feature, LEVEL, SHARD_LOAD_MAX};
 use crate::config::{Config, Durability, WorkerClock};
 use quorate_base::Millis;
 use std::cell::Cell;
@@ -133,7 +133,7 @@ fn shards_merge_once_their_minimum_is_lowered() {
 
 #[test]
 fn the_minimum_waits_for_its_feature_level() {
-    let mut cluster = splitting(2, SHARDS_MIN_LEVEL - 1, None);
+    let mut cluster = splitting(2, Feature::ShardsMin.level() - 1, None);
     let client = cluster.nodes[0].client();
     let reply = cluster.wait(0, client, "QUORATE SPACE ALTER default SHARDS 1", 6_000);
     assert!(reply.contains("before all nodes are upgraded"), "{reply}");

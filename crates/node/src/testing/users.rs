@@ -4,7 +4,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::layout::{SHARDS, check, cluster_of, settle};
 use crate::cluster::change::NOT_YET;
-use crate::cluster::{ACTION_RULES_LEVEL, Change, LEVEL, Member, ROLLOUT_LEVEL, USERS_LEVEL};
+use crate::cluster::{Change, Feature, LEVEL, Member};
 use crate::config::Durability;
 use crate::status::PeerAbout;
 use crate::users::Admission;
@@ -70,7 +70,7 @@ fn every_node_knows_the_users() {
 
 #[test]
 fn there_are_no_new_users_before_all_nodes_know_them() {
-    let mut cluster = cluster_at(USERS_LEVEL - 1);
+    let mut cluster = cluster_at(Feature::Users.level() - 1);
     let client = cluster.nodes[0].client();
     let reply = cluster.wait(0, client, "ACL SETUSER a on", 1_000);
     assert!(reply.contains("not available before all nodes are upgraded"), "{reply}");
@@ -78,7 +78,7 @@ fn there_are_no_new_users_before_all_nodes_know_them() {
 
 #[test]
 fn rules_for_actions_reach_no_older_release() {
-    let mut cluster = cluster_at(ACTION_RULES_LEVEL - 1);
+    let mut cluster = cluster_at(Feature::ActionRules.level() - 1);
     check(&mut cluster, 1, "ACL SETUSER a +quorate|space +sentinel", "+OK|");
     for rule in ["-quorate|space|drop", "-sentinel|masters", "(+quorate|byzantine|omit)"] {
         // Also where the rule has no effect, as a concurrent change could give it one.
@@ -90,8 +90,9 @@ fn rules_for_actions_reach_no_older_release() {
     let mut first = Node::with_durability(1, SHARDS, Durability::Sync);
     let client = first.client();
     first.check(client, "ACL SETUSER a +@all -quorate|space|drop", "+OK|");
-    let mut cluster = Cluster::grown_at(first, ACTION_RULES_LEVEL - 1);
-    let candidate = Box::new(Member { level: ACTION_RULES_LEVEL - 1, ..Cluster::member(2) });
+    let mut cluster = Cluster::grown_at(first, Feature::ActionRules.level() - 1);
+    let candidate =
+        Box::new(Member { level: Feature::ActionRules.level() - 1, ..Cluster::member(2) });
     let admit = Change::Admit { hash: b"open".to_vec(), candidate, newer_than: None };
     let reply = cluster.change(0, admit);
     assert!(reply.starts_with("-ERR the ACL rules of user 'a' need feature level"), "{reply}");
@@ -158,7 +159,7 @@ fn a_restarted_node_fetches_the_users_before_it_serves() {
 
 #[test]
 fn a_node_that_starts_alone_uses_its_stored_users_and_warns() {
-    for level in [LEVEL, USERS_LEVEL - 1] {
+    for level in [LEVEL, Feature::Users.level() - 1] {
         let mut cluster = cluster_at(level);
         cluster.crash(2);
         cluster.isolate(2, true);
@@ -201,8 +202,8 @@ fn a_node_that_has_missed_a_change_is_reported_until_it_catches_up() {
 
 #[test]
 fn a_release_that_cannot_confirm_is_not_reported() {
-    let mut cluster = cluster_at(ROLLOUT_LEVEL - 1);
-    let about = PeerAbout { level: ROLLOUT_LEVEL - 1, ..PeerAbout::default() };
+    let mut cluster = cluster_at(Feature::Rollouts.level() - 1);
+    let about = PeerAbout { level: Feature::Rollouts.level() - 1, ..PeerAbout::default() };
     cluster.nodes[0].workers[0].note_about(3, about);
     check(&mut cluster, 1, "ACL SETUSER a on nopass", "+OK|");
     cluster.advance(2_000);

@@ -1,6 +1,6 @@
 //! Drives the comparisons of strong replicas (`shards/comparison.rs`).
 
-use crate::cluster::{COMPARISON_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::protocol::event::{Effect, ReadAhead, ReadTask};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::comparison::{Comparing, ComparisonMessage, Verdict};
@@ -77,7 +77,7 @@ pub(crate) fn tick(worker: &mut Worker) {
             && followers(worker, *shard).iter().any(|node| worker.links.is_up(*node))
     };
     let may_begin = !active.iter().any(|shard| worker.shards[*shard].log.is_leader())
-        && worker.topology.all_know(&worker.links, COMPARISON_LEVEL);
+        && worker.topology.all_know(&worker.links, Feature::ReplicaComparison);
     let due = worker.shards.ids().filter(|_| may_begin).filter(is_due);
     if let Some(shard) = due.min_by_key(|shard| worker.shards[*shard].comparisons.due_at()) {
         let comparison = Comparison::new(worker.turn.prng.next_u64(), worker.links.node, None, now);

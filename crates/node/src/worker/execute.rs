@@ -4,7 +4,7 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::Work;
 use crate::clients::output::Output;
-use crate::cluster::FIELD_TTL_LEVEL;
+use crate::cluster::Feature;
 use crate::executor::{self, Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::protocol::request::{Args, Origin};
 use crate::script::SINCE;
@@ -249,7 +249,7 @@ impl Worker {
                 .map_err(|text| Error::Failure(text.into()))?;
         }
         if self.topology.in_cluster() {
-            let is_known = self.topology.all_know(&self.links, FIELD_TTL_LEVEL);
+            let is_known = self.topology.all_know(&self.links, Feature::FieldTtl);
             self.settings.field_ttl_refusal = (!is_known)
                 .then_some("ERR Hash fields cannot expire before all nodes are upgraded");
         }

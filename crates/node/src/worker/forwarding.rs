@@ -1,7 +1,7 @@
 //! Drives the gateways (`gateway.rs`): chooses each shard's target, sends requests to it, and
 //! delivers the replies.
 
-use crate::cluster::{AUTHORS_LEVEL, COORDINATOR_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
 use crate::migration::target::redirect_target;
 use crate::protocol::blocking::Cancellation;
@@ -193,14 +193,15 @@ impl Worker {
                 }
             }
             Target::Peer { node, .. } => {
-                if self.links.supports(node, COORDINATOR_LEVEL, self.topology.cluster_map())
+                if self.links.supports(node, Feature::Coordinators, self.topology.cluster_map())
                     == Some(false)
                     && needs_coordinators(&request)
                 {
                     let gateway = self.shards.gateway(shard);
                     return gateway.end_unsupported(&mut self.turn, shard, request.ticket);
                 }
-                request.author = request.author.filter(|_| self.topology.has_level(AUTHORS_LEVEL));
+                request.author =
+                    request.author.filter(|_| self.topology.has(Feature::RequestAuthors));
                 script_digests::abbreviate(self, shard, &mut request);
                 self.links.post_in_order(
                     node,
@@ -467,7 +468,7 @@ pub(super) fn enqueue(
     is_admitted
 }
 
-/// Whether a leader below [`COORDINATOR_LEVEL`] could not decode a request.
+/// Whether a leader below [`crate::cluster::Feature::Coordinators`] could not decode a request.
 fn needs_coordinators(request: &Request) -> bool {
     request.sequence.is_some()
         || request.on_behalf_of.is_some()

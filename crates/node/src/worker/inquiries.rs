@@ -5,7 +5,7 @@
 
 use super::Worker;
 use crate::clients::conn::Conn;
-use crate::cluster::ONE_SERVER_LEVEL;
+use crate::cluster::Feature;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{Answer, ClientFilter, Message, Question};
 use crate::protocol::peer::Address;
@@ -81,7 +81,7 @@ pub(crate) fn reply(worker: &mut Worker, conn: &mut Conn, words: &[&[u8]], total
     let (links, map) = (&worker.links, worker.topology.cluster_map());
     let nodes = links
         .reachable()
-        .filter(|node| links.supports(*node, ONE_SERVER_LEVEL, map) != Some(false));
+        .filter(|node| links.supports(*node, Feature::Listings, map) != Some(false));
     let missing = BTreeMap::from_iter(nodes.map(|node| (node, 0)));
     worker.cluster.inquiries.last += 1;
     let ticket = worker.cluster.inquiries.last;

@@ -4,7 +4,7 @@ mod attempts;
 mod merging;
 mod source;
 
-use crate::cluster::{REPAIR_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::protocol::event::{Effect, PatchRead};
 use crate::protocol::peer::repair::{RepairMessage, Repairing};
 use crate::protocol::replies;
@@ -68,7 +68,7 @@ impl Worker {
         let has_hope = slot.damage.repair().is_some_and(|repair| repair.has_hope(now));
         // Older peers are not asked at all.
         let is_doubtful = slot.damage.repair().is_some_and(|repair| {
-            repair.is_doubtful() || self.topology.has_older(&self.links, REPAIR_LEVEL)
+            repair.is_doubtful() || self.topology.has_older(&self.links, Feature::RangeRepair)
         });
         match self.shards.kind(shard) {
             SpaceKind::Strong if !slot.log.is_leader() => return true,

@@ -2,7 +2,7 @@
 
 use super::Worker;
 use crate::cluster::definitions::{self, Version};
-use crate::cluster::{Change, ROLLOUT_LEVEL, USERS_LEVEL};
+use crate::cluster::{Change, Feature};
 use crate::protocol::event::Effect;
 use crate::protocol::ids::home;
 use crate::protocol::message::Message;
@@ -31,7 +31,7 @@ pub(crate) fn on_changed(worker: &mut Worker, version: Version) {
         return;
     }
     let can_confirm = |node: &NodeId| {
-        *node != links.node && links.supports(*node, ROLLOUT_LEVEL, Some(map)) == Some(true)
+        *node != links.node && links.supports(*node, Feature::Rollouts, Some(map)) == Some(true)
     };
     let peers = map.nodes.keys().copied().filter(can_confirm);
     worker.cluster.user_change = Some(Confirmations::new(version, peers, worker.turn.now.mono));
@@ -55,7 +55,7 @@ fn tick_fetch(worker: &mut Worker) {
     if worker.id != fetcher {
         return;
     }
-    match fetch.step(worker.turn.now.mono, map.level >= USERS_LEVEL, map.nodes.len() == 1) {
+    match fetch.step(worker.turn.now.mono, map.has(Feature::Users), map.nodes.len() == 1) {
         Step::Wait => {}
         Step::Request => {
             let nothing = definitions::Change::Users(users::Change::Set(DEFAULT.to_vec(), vec![]));

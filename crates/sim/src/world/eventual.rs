@@ -13,7 +13,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
 use quorate_node::cluster::layout::{AlteredSpace, NewSize, NewSpace};
 use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::cluster::{Change, ClusterMap, SPLIT_TRANSACTIONS_LEVEL, Space, SpaceKind};
+use quorate_node::cluster::{Change, ClusterMap, Feature, Space, SpaceKind};
 use quorate_node::status::EventualStatus;
 
 const NAME: &str = "eventual";
@@ -70,7 +70,7 @@ impl World {
             return Some(Change::CreateSpace(Box::new(new)));
         }
         if self.shape.eventual_load()?.uses_strong_keys()
-            && map.level >= SPLIT_TRANSACTIONS_LEVEL
+            && map.has(Feature::SplitTransactions)
             && space(map).is_some_and(|space| !space.splits_transactions)
         {
             let mut altered = AlteredSpace { name: NAME.into(), ..AlteredSpace::default() };

@@ -8,7 +8,7 @@ use crate::load::eventual::writes_in;
 use quorate_base::ShardId;
 use quorate_log::Body;
 use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::cluster::{ClusterMap, MERGE_RULES_LEVEL};
+use quorate_node::cluster::{ClusterMap, Feature};
 use quorate_node::config::BACKLOG_BYTES;
 use quorate_node::{Effect, ShardEvent, ShardEventKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,8 +36,8 @@ impl Witness {
     }
 
     fn on_map(&mut self, map: &ClusterMap) {
-        self.has_new_rules |= map.level >= MERGE_RULES_LEVEL;
-        if map.level < MERGE_RULES_LEVEL {
+        self.has_new_rules |= map.has(Feature::MergeRules);
+        if !map.has(Feature::MergeRules) {
             let mut retired = map.copies.values().flat_map(|it| it.nodes(EventualState::Retired));
             self.mishaps.had_old_rules = true;
             self.mishaps.retired_by_old_rules |= retired.next().is_some();

@@ -1,6 +1,6 @@
 use super::*;
 use crate::cluster::change::NOT_YET;
-use crate::cluster::{Change, Member, Space};
+use crate::cluster::{Change, Feature, Member, Space};
 
 const PHASES: [Phase; 3] = [Phase::Trust, Phase::Reissue, Phase::Retire];
 
@@ -21,7 +21,7 @@ fn gateway(node: NodeId) -> Member {
     Member {
         name: format!("n{node}"),
         peer_address: format!("host{node}:1"),
-        level: ROTATION_LEVEL,
+        level: Feature::CaRotation.level(),
         directory: node,
         ..Member::default()
     }
@@ -29,7 +29,7 @@ fn gateway(node: NodeId) -> Member {
 
 fn two_nodes() -> ClusterMap {
     ClusterMap {
-        level: ROTATION_LEVEL,
+        level: Feature::CaRotation.level(),
         last_node: 2,
         nodes: [1, 2].map(|node| (node, gateway(node))).into(),
         spaces: vec![Space { shards: 1, replicas: 3, ..Space::default() }],

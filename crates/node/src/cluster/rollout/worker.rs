@@ -1,7 +1,7 @@
 //! The worker's entry points for rollouts.
 
 use super::{Answer, CONFIRM_MS, HeldReply};
-use crate::cluster::ROLLOUT_LEVEL;
+use crate::cluster::Feature;
 use crate::cluster::definitions::Version;
 use crate::protocol::ids::{ConnId, WorkerId};
 use crate::protocol::message::{Asker, Message};
@@ -21,7 +21,7 @@ pub(crate) fn begin(
     version: Version,
 ) {
     let confirms = |node: &NodeId| {
-        worker.links.supports(*node, ROLLOUT_LEVEL, worker.topology.cluster_map()) == Some(true)
+        worker.links.supports(*node, Feature::Rollouts, worker.topology.cluster_map()) == Some(true)
     };
     let nodes = worker.links.reachable().filter(confirms);
     let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();

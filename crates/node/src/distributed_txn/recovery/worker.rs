@@ -1,6 +1,6 @@
 //! The worker's side of `recovery.rs`.
 
-use crate::cluster::ENDS_SETTLED_LEVEL;
+use crate::cluster::Feature;
 use crate::distributed_txn::participant::Participant;
 use crate::distributed_txn::recovery::{AGAIN_MS, Duties, FORGET_MS, Grace, PATIENCE_MS};
 use crate::executor::Done;
@@ -67,7 +67,7 @@ impl Worker {
             self.turn.mark(RarePath::FateAsked);
             let is_over =
                 self.topology.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
-            if is_over && self.topology.has_level(ENDS_SETTLED_LEVEL) {
+            if is_over && self.topology.has(Feature::ShardEndsAfterTransactions) {
                 self.on_fate(shard, id, b":0\r\n");
             } else {
                 self.driver().ask_shard_for(

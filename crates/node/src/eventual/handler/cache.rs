@@ -1,6 +1,6 @@
 //! The replicas of a cache exchange their reads and choose an evictor (`crate::eventual::cache`).
 
-use crate::cluster::CACHE_REPORTS_LEVEL;
+use crate::cluster::Feature;
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::protocol::peer::eventual::{CacheReport, EventualMessage};
 use crate::worker::Worker;
@@ -37,7 +37,7 @@ impl EventualView<'_> {
     /// Whether the replica here evicts the keys of a shard, strong or eventual.
     pub(crate) fn is_evictor(&self, shard: ShardId) -> bool {
         match self.shards.local_replica(shard) {
-            Some(own) if self.topology.has_level(CACHE_REPORTS_LEVEL) => {
+            Some(own) if self.topology.has(Feature::CacheReports) => {
                 own.cache.evicts && self.shards.is_open(shard) && self.may_make_batches(shard)
             }
             _ => self.shards.is_primary(shard),
@@ -63,7 +63,7 @@ impl Replicator<'_> {
     /// Updates the replica's role and sends its report, if one is due.
     pub(super) fn tick_cache(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
-        if !self.topology.has_level(CACHE_REPORTS_LEVEL)
+        if !self.topology.has(Feature::CacheReports)
             || !self.shards.local_replica_mut(shard).is_some_and(|own| own.cache.begin_report(now))
         {
             return;

@@ -16,7 +16,7 @@
 //! that the node no longer has is reported as gone.
 
 use crate::cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
-use crate::cluster::{Change, MERGE_RULES_LEVEL, SpaceKind};
+use crate::cluster::{Change, Feature, SpaceKind};
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::BATCHES_BYTES;
 use crate::eventual::{Leaving, LocalReplica};
@@ -201,7 +201,7 @@ impl Worker {
 
     fn serve_as(&mut self, shard: ShardId, listed: Listed) {
         let now = self.turn.now.mono;
-        if self.topology.has_level(MERGE_RULES_LEVEL) {
+        if self.topology.has(Feature::MergeRules) {
             // The roster below must not join a batch that began in the older format.
             self.proposer().propose_one(shard);
             self.shards.db.shard(shard).upgrade_batch_format();

@@ -1,6 +1,6 @@
 //! Compares replicas in the background (`crate::eventual::scrub`).
 
-use crate::cluster::ELEMENT_DIGESTS_LEVEL;
+use crate::cluster::Feature;
 use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::scrub::{CHECK_KEYS, Question, Sequel};
 use crate::protocol::peer::eventual::EventualMessage;
@@ -87,7 +87,7 @@ impl Worker {
             return Ok(None);
         }
         let digests = keyspace.digests(round, from, CHECK_KEYS)?;
-        let has_windows = self.topology.all_know(&self.links, ELEMENT_DIGESTS_LEVEL);
+        let has_windows = self.topology.all_know(&self.links, Feature::ElementDigests);
         let large = if has_windows { keyspace.large_collections(&digests) } else { Vec::new() };
         let sequel = Sequel::Keys(large, (!digests.is_last()).then_some(digests.until));
         Ok(Some((Question::Keys(Box::new(digests)), sequel)))

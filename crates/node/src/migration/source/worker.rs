@@ -3,7 +3,7 @@
 use super::{AGAIN, Blocker, Draft, LockDrain, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
 use crate::cluster::undo::{CancelStage, UndoChange};
-use crate::cluster::{Change, EVENTUAL_PIECES_LEVEL, PIECES_LEVEL, SpaceKind};
+use crate::cluster::{Change, Feature, SpaceKind};
 use crate::maintenance::read_ahead::Reader;
 use crate::membership::members::LOOK_MS;
 use crate::migration::Migrator;
@@ -381,11 +381,11 @@ impl Worker {
             let Some(outgoing) = &mut self.shards.replica(shard).moves.outgoing else { return };
             outgoing.begun = true;
             outgoing.from = Some(migration.part.places().start);
-            let (level, keeps_strings_whole) = match self.topology.kind(migration.to) {
-                SpaceKind::Strong => (PIECES_LEVEL, false),
-                SpaceKind::Eventual => (EVENTUAL_PIECES_LEVEL, true),
+            let (feature, keeps_strings_whole) = match self.topology.kind(migration.to) {
+                SpaceKind::Strong => (Feature::MigrationPieces, false),
+                SpaceKind::Eventual => (Feature::EventualMigrationPieces, true),
             };
-            let all_know = self.topology.cluster_map().is_some_and(|map| map.level >= level);
+            let all_know = self.topology.cluster_map().is_some_and(|map| map.has(feature));
             let piece_bytes = if all_know { self.config.piece_bytes } else { usize::MAX };
             self.shards
                 .db

@@ -1,7 +1,7 @@
 //! Collects events from changed shards and publishes them after the commit.
 
 use super::{KeyNotifications, channel};
-use crate::cluster::EVENT_NUMBERS_LEVEL;
+use crate::cluster::Feature;
 use crate::cluster::definitions::Numbers;
 use crate::notify::Notifier;
 use crate::protocol::peer::Address;
@@ -84,7 +84,7 @@ impl Notifier<'_> {
             None => self.config.level,
             Some(map) => map.level,
         };
-        let all_know = level >= EVENT_NUMBERS_LEVEL;
+        let all_know = level >= Feature::EventDatabaseNumbers.level();
         let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
         let (numbers, wanted) =
             (numbers.filter(|_| all_know).map(by_inside), self.shards.db.wanted_events());

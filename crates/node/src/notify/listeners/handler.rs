@@ -1,7 +1,7 @@
 //! Records who subscribes to keyspace events, and announces it to other workers and nodes.
 
 use super::{ADDRESSES_MAX, EVENT_CHANNELS};
-use crate::cluster::EVENTS_LEVEL;
+use crate::cluster::Feature;
 use crate::notify::Notifier;
 use crate::protocol::ids::WorkerId;
 use crate::protocol::message::{Kind, Listening, Message};
@@ -54,7 +54,7 @@ impl Notifier<'_> {
 
     /// Sends this worker's complete subscription state to `node`.
     pub(crate) fn announce_listeners_to(&mut self, node: NodeId) {
-        if self.topology.has_level(EVENTS_LEVEL) {
+        if self.topology.has(Feature::KeyspaceEvents) {
             let (worker, listening) = (self.id, self.notifications.listeners.own.clone());
             let message = PeerMessage::Listening { worker, listening };
             self.links.post_in_order(node, Address::Worker(0), message);

@@ -2,7 +2,7 @@
 
 use super::{ANSWER_MS, Shape, Survey, write};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::SUBSCRIBERS_LEVEL;
+use crate::cluster::Feature;
 use crate::notify::Notifier;
 use crate::notify::pubsub::PubSub;
 use crate::protocol::ids::WorkerId;
@@ -60,7 +60,8 @@ impl Notifier<'_> {
     ) {
         let found = self.notifications.pubsub.find(&asked);
         let knows = |node: &NodeId| {
-            self.links.supports(*node, SUBSCRIBERS_LEVEL, self.topology.cluster_map()) == Some(true)
+            self.links.supports(*node, Feature::SubscriberCounts, self.topology.cluster_map())
+                == Some(true)
         };
         let missing: BTreeSet<NodeId> = self.links.reachable().filter(knows).collect();
         if missing.is_empty() || conn.in_exec || self.clients.splits_answers(conn) {

@@ -141,7 +141,7 @@ pub struct Report {
     pub(crate) load: u64,
     /// The best split point, if the shard is too large or too busy and one is known.
     pub(crate) cut: Option<u16>,
-    /// What a strong shard costs, from [`WORK_LEVEL`](crate::cluster::WORK_LEVEL) on.
+    /// What a strong shard costs, from [`crate::cluster::Feature::ShardCosts`] on.
     pub(crate) work: Option<Work>,
 }
 

@@ -1,7 +1,7 @@
 //! How connections, users and spaces opt in.
 
 use super::{counts, dynamic_cluster, is_local, leader_and_follower, reader, status};
-use crate::cluster::LOCALITY_LEVEL;
+use crate::cluster::Feature;
 use crate::status::Fallback;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
@@ -104,7 +104,7 @@ fn eventual_spaces_ignore_the_bound() {
 
 #[test]
 fn reads_go_to_the_leader_until_all_nodes_are_upgraded() {
-    let mut cluster = Cluster::grown_at(Node::new(1), LOCALITY_LEVEL - 1);
+    let mut cluster = Cluster::grown_at(Node::new(1), Feature::Locality.level() - 1);
     let client = cluster.nodes[0].client();
     assert_eq!(cluster.wait(0, client, "QUORATE STALE 2s\r\nGET k", 1_000), "+OK|$-1|");
     assert_eq!(counts(&cluster, 0).count(Fallback::Upgrading), 1);

@@ -1,7 +1,7 @@
 //! Drives the attempts of a replica to make its table readable (`shards/repair.rs`).
 
 use super::{Worker, merging};
-use crate::cluster::{REPAIR_LEVEL, SpaceKind};
+use crate::cluster::{Feature, SpaceKind};
 use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use crate::protocol::peer::Address;
 use crate::protocol::peer::message::PeerMessage;
@@ -112,14 +112,14 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             enter(worker, shard, Step::Rewriting);
             advance(worker, shard);
         }
-        Some(Source::Peer(_)) if worker.topology.has_older(&worker.links, REPAIR_LEVEL) => {
+        Some(Source::Peer(_)) if worker.topology.has_older(&worker.links, Feature::RangeRepair) => {
             let repair = repair(worker, shard);
             if repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS {
                 return fail(worker, shard);
             }
             worker.abandon_table(shard, "its table stays unreadable");
         }
-        Some(Source::Peer(_)) if !worker.topology.all_know(&worker.links, REPAIR_LEVEL) => {
+        Some(Source::Peer(_)) if !worker.topology.all_know(&worker.links, Feature::RangeRepair) => {
             fail(worker, shard);
         }
         Some(Source::Peer(peer)) if worker.shards.kind(shard) == SpaceKind::Eventual => {
