@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate_base::Millis;
 use quorate_client::args::{duration_flag, rate_flag};
-use quorate_node::cluster::regions;
+use quorate_cluster::regions;
 use std::path::PathBuf;
 
 /// The location and key of a repository.

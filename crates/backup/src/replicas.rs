@@ -6,7 +6,7 @@
 use crate::repository::{Replica, Writer, generation};
 use quorate_archive::{About, Ask, LogAnswer, Record};
 use quorate_base::{Index, ShardId, Term};
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use std::collections::BTreeMap;
 
 /// Translates between the archiver's indexes and the repository's. The writer holds the state.

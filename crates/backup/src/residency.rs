@@ -4,7 +4,7 @@
 use crate::repository::{Repository, Series};
 use quorate_archive::About;
 use quorate_base::ShardId;
-use quorate_node::cluster::{ClusterMap, Space};
+use quorate_cluster::{ClusterMap, Space};
 
 /// The spaces and shards of a cut.
 #[derive(Clone, Debug, Default)]

@@ -17,3 +17,6 @@ pub type Millis = u64;
 
 /// A node of the cluster; 0 means "none".
 pub type NodeId = u64;
+
+/// A worker of a node, dense from 0.
+pub type WorkerId = u16;

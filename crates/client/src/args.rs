@@ -4,8 +4,8 @@ use crate::environment;
 use clap::{Args, ValueEnum};
 use quorate_base::text::shell_quote;
 use quorate_base::units::{self, SECOND_MS};
+use quorate_cluster::{SpaceKind, regions};
 use quorate_log::ElectionRule;
-use quorate_node::cluster::{SpaceKind, regions};
 use std::path::PathBuf;
 
 const DEFAULT_AT: &str = "127.0.0.1:6379";

@@ -2,8 +2,8 @@
 
 use crate::connection::Session;
 use clap::Args;
+use quorate_cluster::{ClusterMap, Space, regions};
 use quorate_data::database;
-use quorate_node::cluster::{ClusterMap, Space, regions};
 use quorate_resp::{Value, write_request};
 
 /// Where a tool puts data.

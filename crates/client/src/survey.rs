@@ -13,8 +13,8 @@ use crate::args::At;
 use crate::connection::{self, Silence};
 use crate::survey::eventual::ReplicaReport;
 use quorate_base::{ShardId, SpaceId};
-use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::status::{
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::status::{
     ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, ReplicaState, Role,
     ShardStatus, SpaceStatus,
 };

@@ -11,7 +11,7 @@ use quorate_base::ids::NodeId;
 use quorate_client::health::{Health, Problem};
 use quorate_client::survey::tolerance::Tolerance;
 use quorate_client::terminal::{age, count};
-use quorate_node::status::ReplicaState;
+use quorate_cluster::status::ReplicaState;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]

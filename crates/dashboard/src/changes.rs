@@ -6,7 +6,7 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::health::has_slow_disk;
 use quorate_client::terminal::count;
-use quorate_node::status::{ClusterStatus, NodeStatus, ReplicaState, Role, ShardStatus};
+use quorate_cluster::status::{ClusterStatus, NodeStatus, ReplicaState, Role, ShardStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

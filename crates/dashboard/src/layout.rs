@@ -6,7 +6,7 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::health::{Health, has_slow_disk};
 use quorate_client::survey::Asked;
-use quorate_node::status::NodeStatus;
+use quorate_cluster::status::NodeStatus;
 use serde::Serialize;
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 use crate::scene::Scene;
 use quorate_client::survey::locality::Placement;
 use quorate_client::survey::stale_reads::StaleReads;
-use quorate_node::status::Fallback;
+use quorate_cluster::status::Fallback;
 use serde::Serialize;
 
 /// The dashboard hides each list that is empty.

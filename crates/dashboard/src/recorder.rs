@@ -4,7 +4,7 @@
 
 use crate::changes::{Changes, Event};
 use quorate_base::{Millis, SpaceId};
-use quorate_node::status::{NodeStatus, StaleReadsStatus, TrafficStatus};
+use quorate_cluster::status::{NodeStatus, StaleReadsStatus, TrafficStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 

@@ -7,7 +7,7 @@ use quorate_base::ids::NodeId;
 use quorate_client::args::{At, Secured};
 use quorate_client::health::{self, Health, Problem};
 use quorate_client::survey::Survey;
-use quorate_node::status::{ClusterStatus, NodeStatus};
+use quorate_cluster::status::{ClusterStatus, NodeStatus};
 use std::collections::BTreeMap;
 
 pub(crate) struct Scene {

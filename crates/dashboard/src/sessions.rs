@@ -1,7 +1,7 @@
 //! Login sessions and rate limits, both kept in one node's memory.
 
 use quorate_base::Millis;
-use quorate_node::Credentials;
+use quorate_cluster::users::Credentials;
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};

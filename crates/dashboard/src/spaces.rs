@@ -7,7 +7,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
 use quorate_client::survey::Led;
 use quorate_client::survey::tolerance::Group;
-use quorate_node::status::{NodeStatus, SpaceStatus, TrafficStatus};
+use quorate_cluster::status::{NodeStatus, SpaceStatus, TrafficStatus};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]

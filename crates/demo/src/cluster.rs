@@ -1,7 +1,7 @@
 //! The demo's cluster: regions, nodes, spaces and connectivity.
 
 use quorate_base::ShardId;
-use quorate_node::cluster::Change;
+use quorate_cluster::Change;
 use quorate_sim::manual::{Distance, ManualCluster, Setup, Site};
 use quorate_sim::{MILLISECOND, Micros, SECOND};
 

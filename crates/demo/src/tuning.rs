@@ -2,7 +2,7 @@
 
 use crate::cluster::{NODES, REGIONS, SPACES, STRONG, is_active};
 use crate::faults::one_of;
-use quorate_node::cluster::locality::Locality;
+use quorate_cluster::locality::Locality;
 use quorate_resp::Value;
 use quorate_sim::manual::{Conn, ManualCluster, OPERATOR};
 use quorate_sim::{Micros, SECOND};

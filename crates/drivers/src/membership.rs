@@ -22,13 +22,13 @@ mod tests;
 use crate::{MILLISECOND, Micros, SECOND};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_node::Config;
-use quorate_node::cluster::ca::{CaChange, Step};
-use quorate_node::cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
-use quorate_node::cluster::{
+use quorate_cluster::ca::{CaChange, Step};
+use quorate_cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
+use quorate_cluster::config::SizeLimit;
+use quorate_cluster::{
     Change, ClusterMap, Feature, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space, elections,
 };
-use quorate_node::config::SizeLimit;
+use quorate_node::Config;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first node of a cluster.
@@ -417,7 +417,7 @@ impl<W> MembershipDriver<W> {
             "UNKNOWN",
             BEING_FOUNDED,
             "ERR the cluster is not founded",
-            quorate_node::cluster::replaced::STILL_LINKED,
+            quorate_cluster::replaced::STILL_LINKED,
             BEING_REPAIRED,
             //  From a leader of an older release whose map was overwritten. Its successor repairs it.
             "WRONGTYPE",

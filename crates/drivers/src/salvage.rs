@@ -1,9 +1,9 @@
 //! Selects the journal entries that can be applied to a table outside a running node.
 
 use quorate_base::{Index, ShardId, Term};
+use quorate_cluster::SpaceKind;
 use quorate_log::raft::is_membership_change;
 use quorate_log::{ElectionRule, Engine, Entry, Opening, Outputs, RestoreError, Restored};
-use quorate_node::cluster::SpaceKind;
 
 /// Turns in which a sole voter elects itself and commits its log.
 const IDLE_TURNS_MAX: usize = 8;

@@ -21,6 +21,8 @@ mod tests;
 use crate::store::Tables;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Prng, ShardId};
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::{ClusterMap, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::table::{Checkpoint, Table, read_pairs};
 use quorate_log::raft::state_without_table;
@@ -28,8 +30,6 @@ use quorate_log::{
     Body, ElectionRule, Engine, Entry, LocalLog, Log, Opening, Outputs, Record, RestoreError,
     Restored,
 };
-use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::cluster::{ClusterMap, SpaceKind};
 use quorate_node::{Config, ShardStart, home};
 use quorate_storage::journal::{Contents, Disk, Journal, JournalError, RecoveredShard, Shortfall};
 use quorate_storage::store::StoreError;

@@ -5,13 +5,13 @@
 //! random keys. Frames and flushes are answered at once.
 
 use quorate_base::Prng;
+use quorate_cluster::config::{
+    About, LOAD_PAIRS, LOAD_WINDOW_MS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
+};
 use quorate_data::Keyspace;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::NoTable;
 use quorate_log::Restored;
-use quorate_node::config::{
-    About, LOAD_PAIRS, LOAD_WINDOW_MS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
-};
 use quorate_node::{Config, Durability, Effect, Event, ShardStart, Time, Worker};
 use std::sync::Arc;
 
@@ -42,15 +42,15 @@ fn main() {
         script_watch: None,
         worker_clock: None,
         trust_local: false,
-        level: quorate_node::cluster::LEVEL,
+        level: quorate_cluster::LEVEL,
         load_window_ms: LOAD_WINDOW_MS,
         comparison_ms: None,
         piece_bytes: PIECE_BYTES,
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
-        limits: quorate_node::config::Limits::default(),
-        backlog_bytes: quorate_node::config::BACKLOG_BYTES,
+        limits: quorate_cluster::config::Limits::default(),
+        backlog_bytes: quorate_cluster::config::BACKLOG_BYTES,
         signing_key: quorate_node::ledger::SigningKey::from_seed([0; 32]),
         about: About::default(),
     };

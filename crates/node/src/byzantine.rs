@@ -18,4 +18,4 @@ pub(crate) mod spaces;
 #[cfg(test)]
 mod tests;
 
-pub use crate::protocol::byzantine::{Request, Space, Task, Verb};
+pub use quorate_protocol::byzantine::{Request, Space, Task, Verb};

@@ -40,14 +40,14 @@ pub(crate) mod scrub;
 pub(crate) mod streams;
 pub(crate) mod tokens;
 
-use crate::cluster::replica_sets::ReplicaSet;
-use crate::protocol::peer::eventual::Batch;
 use cache::CacheRole;
 use delivery::Deliveries;
 use nearest::Nearest;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
+use quorate_cluster::replica_sets::ReplicaSet;
 use quorate_data::eventual::{ReplicaId, VersionVector};
+use quorate_protocol::peer::eventual::Batch;
 use scrub::Scrub;
 use std::collections::{BTreeMap, VecDeque};
 use streams::Streams;

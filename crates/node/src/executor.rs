@@ -15,7 +15,6 @@
 //!
 //! This module knows nothing of clients, commit waits or scripts.
 
-use crate::protocol::request::Args;
 use quorate_base::{Index, Millis, Prng, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::command::Block;
@@ -23,6 +22,7 @@ use quorate_data::commands::demand;
 use quorate_data::database;
 use quorate_data::settings::Settings;
 use quorate_data::{Ctx, Db, Error, Spec};
+use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply};
 
 pub(crate) const TRANSACTION_TOO_LARGE: Error =

@@ -7,16 +7,13 @@ pub(crate) mod read_ahead;
 pub(crate) mod script_misses;
 mod sole_copy;
 
-use crate::cluster::Feature;
-use crate::config::Config;
 use crate::disk::Disk;
+use quorate_cluster::Feature;
+use quorate_cluster::config::Config;
 
 use crate::maintenance::read_ahead::Reader;
-use crate::protocol::event::Effect;
-use crate::protocol::ids::{WorkerId, home};
 use crate::redis_sync::RedisSync;
 use crate::shards::Shards;
-use crate::stats::Stats;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
@@ -25,9 +22,12 @@ use crate::worker::dispatch::RESERVE_COMMAND_BYTES_MAX;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::stats::Stats;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::sweep::SweepPhase;
 use quorate_data::table::{Checkpoint, TableError};
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{WorkerId, home};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How often maintenance runs while there is something for it to do.

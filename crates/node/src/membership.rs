@@ -14,14 +14,15 @@ pub(crate) mod hosting;
 pub(crate) mod map_repair;
 pub(crate) mod members;
 pub(crate) mod recovery;
+pub(crate) mod rollout;
 
-use crate::config::Config;
 use crate::links::Links;
 use crate::membership::members::Dynamic;
-use crate::protocol::ids::WorkerId;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
+use quorate_cluster::config::Config;
+use quorate_protocol::ids::WorkerId;
 
 /// Reads and changes the cluster map, creates replicas and announces their leaders.
 pub(crate) struct Membership<'a> {

@@ -12,7 +12,6 @@ pub(crate) mod precheck;
 pub(crate) mod source;
 pub(crate) mod target;
 
-use crate::config::Config;
 use crate::disk::Disk;
 use crate::links::Links;
 use crate::membership::members::Dynamic;
@@ -21,6 +20,7 @@ use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::command::Commands;
+use quorate_cluster::config::Config;
 
 /// Changes which keys a shard owns, and applies the deliveries of a migration at its target.
 pub(crate) struct Migrator<'a> {

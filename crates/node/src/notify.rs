@@ -9,15 +9,15 @@ pub(crate) mod subscribers;
 pub(crate) mod tracking;
 
 use crate::clients::registry::Clients;
-use crate::config::Config;
 use crate::links::Links;
 use crate::notify::subscribers::Surveys;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::Route;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use quorate_base::ShardId;
+use quorate_cluster::config::Config;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Route;
 use std::collections::BTreeMap;
 
 /// The subscriptions of a worker's clients, and the notifications that wait to be sent.

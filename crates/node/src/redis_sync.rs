@@ -14,8 +14,8 @@
 //! holds all shards starts a flush of each in one turn. Each table goes to the runtime as soon as
 //! that flush completes (`redis_sync/worker.rs`).
 
-use crate::cluster::definitions::Authority;
-use crate::protocol::redis_sync::{SaveFacts, SourceFacts};
+use quorate_cluster::definitions::Authority;
+use quorate_protocol::redis_sync::{SaveFacts, SourceFacts};
 
 mod worker;
 

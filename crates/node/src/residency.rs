@@ -16,9 +16,9 @@ mod purge;
 pub(crate) mod wipe;
 pub(crate) mod worker;
 
-use crate::cluster::residency::Stage;
-use crate::protocol::ids::WorkerId;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::residency::Stage;
+use quorate_protocol::ids::WorkerId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A stage, and the map version at which it began. Rules that changed together share their rounds.

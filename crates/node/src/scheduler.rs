@@ -29,35 +29,35 @@ mod split_point;
 
 pub(crate) use input::{Reports, state};
 
-use crate::cluster::known::KnownMap;
-use crate::cluster::replica_sets::Listed;
-use crate::cluster::{Change, ClusterMap, Feature, SpaceKind};
-use crate::config::Config;
 use crate::disk::Disk;
 use crate::executor::Done;
 use crate::links::Links;
 use crate::membership::members::Dynamic;
-use crate::protocol::event::Effect;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::Message;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::placement::{Order, Report};
 use crate::scheduler::catch_up::near;
 use crate::scheduler::leader_balance::{Balance, Wary};
 use crate::scheduler::meta_group::{Standing, next_members, wanted_voters};
 use crate::scheduler::sizing::{Calm, limits};
 use crate::scheduler::slow_node::Slowness;
 use crate::shards::Shards;
-use crate::status::{PlacementStatus, ReplicaSetStatus, StuckCause, StuckStatus};
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::config::Config;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::replica_sets::Listed;
+use quorate_cluster::status::{PlacementStatus, ReplicaSetStatus, StuckCause, StuckStatus};
+use quorate_cluster::{Change, ClusterMap, Feature, SpaceKind};
 use quorate_log::Members;
 use quorate_placement::{Action, Cause, Division, Explanation, Stuck, Urgency, explain, plan};
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::placement::{Order, Report};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -455,7 +455,7 @@ impl Worker {
         if leader != self.links.node {
             return self.links.post(leader, Address::Shard(shard), &PeerMessage::Order(order));
         }
-        let worker = crate::protocol::ids::home(shard, self.config.workers);
+        let worker = quorate_protocol::ids::home(shard, self.config.workers);
         if worker == self.id {
             self.on_order(order);
         } else {

@@ -21,11 +21,11 @@ mod serving;
 pub(crate) mod setting;
 
 use crate::gateway::Gateway;
-use crate::protocol::ids::ConnId;
 use freshness::Freshness;
 use queue::Queue;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
+use quorate_protocol::ids::ConnId;
 use serving::PeerBatch;
 use std::collections::BTreeMap;
 

@@ -3,13 +3,13 @@
 //!
 //! [`Links`] tracks which nodes are reachable.
 
-use crate::cluster::known::KnownMap;
-use crate::cluster::{Feature, SpaceKind};
-use crate::config::Config;
 use crate::links::Links;
-use crate::protocol::ids::WorkerId;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::config::Config;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::{Feature, SpaceKind};
+use quorate_protocol::ids::WorkerId;
 use std::sync::Arc;
 
 /// The layout of the cluster, as far as this worker knows it.
@@ -185,7 +185,7 @@ impl Topology {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{ClusterMap, Member, Space};
+    use quorate_cluster::{ClusterMap, Member, Space};
 
     #[test]
     fn distance_grows_from_node_to_zone_to_region() {

@@ -26,7 +26,7 @@ use quorate_client::args::{
     seconds_flag, size_flag,
 };
 use quorate_client::import::ImportArgs;
-use quorate_node::cluster::locality::{Leaders, parse_readers, parse_stale};
+use quorate_cluster::locality::{Leaders, parse_readers, parse_stale};
 use quorate_server::{DrillArgs, ServeArgs, eviction_flag};
 
 const HELP: &str = "\
@@ -159,7 +159,7 @@ pub(crate) enum ClusterVerb {
         #[arg(long, value_name = "TIME", default_value_t = 3_600, value_parser = seconds_flag)]
         expires: u64,
         /// Admit only nodes with this --region
-        #[arg(long, value_name = "NAME", value_parser = quorate_node::cluster::regions::parse_one)]
+        #[arg(long, value_name = "NAME", value_parser = quorate_cluster::regions::parse_one)]
         region: Option<String>,
     },
     /// Turn a standalone node into a one-node cluster

@@ -4,7 +4,7 @@ mod text;
 
 use clap::Args;
 use quorate_client::args::Consensus;
-use quorate_node::cluster::elections::name_of;
+use quorate_cluster::elections::name_of;
 use quorate_sim::Micros;
 use quorate_sim::lab::{Error, Experiment, Settings, Who, experiments, page};
 use std::path::PathBuf;

@@ -20,7 +20,7 @@ use quorate_client::os::{random, stop_on_signal};
 use quorate_client::residency::Rules;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{cell, count, table, warn};
-use quorate_node::cluster::Space;
+use quorate_cluster::Space;
 use quorate_server::marks;
 use std::process::ExitCode;
 use std::sync::Arc;

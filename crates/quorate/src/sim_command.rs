@@ -5,7 +5,7 @@ use quorate_base::rare::{RarePath, Reached};
 use quorate_base::text::shell_quote;
 use quorate_client::args::Consensus;
 use quorate_client::progress;
-use quorate_node::cluster::elections::name_of;
+use quorate_cluster::elections::name_of;
 use quorate_sim::{Kind, Options, Outcome, SECOND, Stats, combinations, page, run_seed};
 use std::io::IsTerminal as _;
 use std::process::ExitCode;

@@ -20,7 +20,7 @@ use crate::wire::Wire;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_client::dial::connect_now;
-use quorate_node::cluster::{ClusterMap, Member};
+use quorate_cluster::{ClusterMap, Member};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{Read, Write};
 use std::net::TcpStream;

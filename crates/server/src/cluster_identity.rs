@@ -15,7 +15,7 @@ use crate::tls::NodeCredentials;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use std::path::Path;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"QCLUSTER");
@@ -72,7 +72,7 @@ impl ClusterMembership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_node::cluster::Space;
+    use quorate_cluster::Space;
 
     #[test]
     fn it_outlives_the_process_and_damage_is_seen() {

@@ -25,9 +25,9 @@ use quorate_base::units;
 use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
 use quorate_client::args::{Consistency, Durability, MAX_SIZE, SplitTransactions, UnsafeCommands};
 use quorate_client::environment;
+use quorate_cluster::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
+use quorate_cluster::{Feature, LEVEL, SpaceKind};
 use quorate_data::eviction::Eviction;
-use quorate_node::cluster::{Feature, LEVEL, SpaceKind};
-use quorate_node::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 

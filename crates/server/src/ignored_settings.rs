@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use quorate_client::args::Durability;
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 
 /// Returns the warnings for a cluster node. `map` is `None` in a static cluster.
 pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String> {
@@ -40,8 +40,8 @@ pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String>
 mod tests {
     use super::*;
     use crate::config::Space;
-    use quorate_node::cluster::{Space as Known, SpaceKind};
-    use quorate_node::config::SizeLimit;
+    use quorate_cluster::config::SizeLimit;
+    use quorate_cluster::{Space as Known, SpaceKind};
 
     #[test]
     fn overridden_settings_cause_warnings() {

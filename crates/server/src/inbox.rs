@@ -3,10 +3,10 @@
 use crate::peers::Links;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::config::Cluster;
+use quorate_cluster::status::WorkerStatus;
+use quorate_cluster::{Change, ClusterMap};
 use quorate_data::table::{Checkpoint, Table, TableError};
-use quorate_node::cluster::{Change, ClusterMap};
-use quorate_node::config::Cluster;
-use quorate_node::status::WorkerStatus;
 use quorate_node::{
     Admission, Config, ConnId, Credentials, Message, SaveFacts, SourceFacts, WasRead, WorkerId,
 };

@@ -6,7 +6,7 @@
 //! rejected unless it was started with `--replace`. In that case its replicas start as *lost*
 //! (`damage.rs`), and its incarnation carries the time of the replacement.
 //!
-//! A copied directory gives two processes the same incarnation. `quorate_node::process_identity`
+//! A copied directory gives two processes the same incarnation. `quorate_protocol::process_identity`
 //! uses the state kept here to decide which one is the node.
 //!
 //! ```text
@@ -22,8 +22,10 @@ use crate::error::ServeError;
 use crate::identity_files::{self, PEERS, STARTS};
 use quorate_base::ids::NodeId;
 use quorate_client::os::random;
-use quorate_node::peer_session::Incarnation;
-use quorate_node::process_identity::{Greeted, Greeting, Process, Starts, TurnedAway, new_start};
+use quorate_protocol::peer_session::Incarnation;
+use quorate_protocol::process_identity::{
+    Greeted, Greeting, Process, Starts, TurnedAway, new_start,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cell::{Ref, RefCell};

@@ -4,10 +4,10 @@
 
 use crate::peers::Places;
 use quorate_base::ids::NodeId;
-use quorate_node::Histogram;
-use quorate_node::status::{
+use quorate_cluster::status::{
     ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts, ScrubStatus,
 };
+use quorate_node::Histogram;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};

@@ -30,9 +30,9 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_client::dial::{self, Name};
 use quorate_client::os::random;
-use quorate_node::peer_session::QUEUED_BYTES_MAX;
-use quorate_node::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
-use quorate_node::process_identity::Process;
+use quorate_protocol::peer_session::QUEUED_BYTES_MAX;
+use quorate_protocol::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
+use quorate_protocol::process_identity::Process;
 use session::{Broken, Session};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -595,7 +595,7 @@ mod tests {
     #[ignore = "long"]
     fn a_link_closes_if_its_peer_stays_with_a_retired_authority() {
         use crate::tls::{Authority, NodeCredentials};
-        use quorate_node::cluster::ClusterMap;
+        use quorate_cluster::ClusterMap;
         let [old, new] = [(); 2].map(|()| ClusterMap {
             secrets: Authority::new().unwrap().to_secrets(),
             ..ClusterMap::default()

@@ -7,7 +7,7 @@
 use crate::observed::Observed;
 use quorate_base::Millis;
 use quorate_client::certificates::{self, TlsError, Validity};
-use quorate_node::status::CertificateStatus;
+use quorate_cluster::status::CertificateStatus;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -40,11 +40,11 @@ use crate::{
 use quorate_base::text::printable;
 use quorate_client::args::Durability;
 use quorate_client::os::{random, signal};
-use quorate_drivers::journal::JournalDriver;
-use quorate_drivers::store::{Settling, StoreDriver};
-use quorate_node::config::{
+use quorate_cluster::config::{
     About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
 };
+use quorate_drivers::journal::JournalDriver;
+use quorate_drivers::store::{Settling, StoreDriver};
 use quorate_node::{CLIENTS_MAX, ShardStart, Worker};
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -606,7 +606,7 @@ pub(crate) fn node_config(
         run_id += &format!("{:016x}", random().map_err(ServeError::Thread)?);
     }
     run_id.truncate(40);
-    let fixed = dir.identity.cluster.as_ref().map(|cluster| quorate_node::config::Cluster {
+    let fixed = dir.identity.cluster.as_ref().map(|cluster| quorate_cluster::config::Cluster {
         node: cluster.node,
         nodes: cluster.nodes.clone(),
         map: None,
@@ -623,7 +623,7 @@ pub(crate) fn node_config(
             (map, spaces, fixed)
         }
         Some(ClusterMembership { node, map, .. }) => {
-            let cluster = quorate_node::config::Cluster::with_map(*node, map.clone());
+            let cluster = quorate_cluster::config::Cluster::with_map(*node, map.clone());
             (map.places(), map.space_settings(), Some(cluster))
         }
     };
@@ -647,12 +647,12 @@ pub(crate) fn node_config(
         trust_local: config.trust_local,
         level: config.level,
         load_window_ms: config.load_window_ms,
-        comparison_ms: Some(quorate_node::config::COMPARISON_MS),
+        comparison_ms: Some(quorate_cluster::config::COMPARISON_MS),
         piece_bytes: PIECE_BYTES,
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
-        limits: quorate_node::config::Limits::default(),
+        limits: quorate_cluster::config::Limits::default(),
         backlog_bytes: config.backlog,
         signing_key: crate::ledger_key::load(&dir.path).map_err(ServeError::Thread)?,
         about: About {

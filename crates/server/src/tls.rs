@@ -24,7 +24,7 @@ use crate::renewal::{Renewable, Renewed};
 use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::ids::NodeId;
 use quorate_client::certificates::{self, TlsError, provider};
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ED25519, PublicKeyData, SignatureAlgorithm,

@@ -9,9 +9,9 @@ use crate::long_partitions::SETUP_US;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::{Options, Shape};
 use quorate_base::Prng;
+use quorate_cluster::config::BACKLOG_BYTES;
+use quorate_cluster::{Feature, LEVEL};
 use quorate_data::eviction::Eviction;
-use quorate_node::cluster::{Feature, LEVEL};
-use quorate_node::config::BACKLOG_BYTES;
 
 const HOUR: Micros = 3_600 * SECOND;
 

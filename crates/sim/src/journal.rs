@@ -6,9 +6,9 @@
 use crate::queue::Micros;
 use crate::shape::Knobs;
 use quorate_base::{Index, ShardId};
+use quorate_cluster::status::JournalFacts;
 use quorate_drivers::journal::{Bounds, JournalDriver, Next};
 use quorate_node::Histogram;
-use quorate_node::status::JournalFacts;
 use quorate_storage::journal::{Disk, Journal, JournalError, MemoryDisk};
 use std::collections::BTreeMap;
 

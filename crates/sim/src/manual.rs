@@ -32,7 +32,7 @@ pub use setup::{Distance, Setup, Site};
 use crate::queue::{MILLISECOND, Micros};
 use crate::trace::{NoteKind, Story, Trace};
 use crate::world::{What, World};
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use quorate_node::{Effect, ShardEvent, WorkerId};
 use quorate_resp::Value;
 use std::collections::VecDeque;

@@ -17,8 +17,8 @@ use crate::wan::Wan;
 use quorate_base::Prng;
 use quorate_byzantine::message_name;
 use quorate_node::peer::{Gist, Says};
-use quorate_node::peer_session::Link;
-use quorate_node::process_identity::Greeting;
+use quorate_protocol::peer_session::Link;
+use quorate_protocol::process_identity::Greeting;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ mod requests;
 use crate::manual::{Distance, ManualCluster, Setup, Site};
 use crate::queue::{Micros, SECOND};
 use quorate_base::ShardId;
-use quorate_node::cluster::residency::Stage;
+use quorate_cluster::residency::Stage;
 use quorate_plan::{
     Assumptions, Cluster, Consistency, PlacementProof, Proof, Report, Space, Timing, space_commands,
 };

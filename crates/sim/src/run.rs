@@ -198,7 +198,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "residency" => shape.fit_rules(),
         "undos" => shape.fit_undos(),
         // Older feature levels do not order pipelines.
-        "pipelines" => shape.level = quorate_node::cluster::LEVEL,
+        "pipelines" => shape.level = quorate_cluster::LEVEL,
         "cold" => shape.knobs.memory_bytes = 12 << 10,
         "feeds" => shape.fit_big_streams(),
         // After a jump of over 10 s an expired key may reappear, as `docs/durability.md` says.

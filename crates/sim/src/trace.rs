@@ -4,7 +4,7 @@ use crate::queue::Micros;
 use quorate_base::hash::checksum;
 use quorate_node::ShardEvent;
 use quorate_node::peer::{Gist, gists};
-use quorate_node::peer_session::LinkError;
+use quorate_protocol::peer_session::LinkError;
 use std::collections::VecDeque;
 use std::fmt;
 use std::num::NonZeroUsize;

@@ -63,8 +63,8 @@ use crate::shape::Shape;
 use crate::store;
 use crate::trace::{NoteKind, Trace};
 use quorate_base::rare::Reached;
+use quorate_cluster::LEVEL;
 use quorate_drivers::membership::MembershipDriver;
-use quorate_node::cluster::LEVEL;
 use quorate_node::{ConnId, WorkerId};
 use std::collections::BTreeMap;
 

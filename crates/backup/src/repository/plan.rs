@@ -4,7 +4,7 @@ use super::series::{Log, Series, copy_for, first_log_with_batches};
 use super::{Place, RepositoryError, Result, Store};
 use quorate_archive::{Cut, Record};
 use quorate_base::{Index, Millis, ShardId};
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A cut and the objects needed to restore it.

@@ -3,7 +3,7 @@
 use super::Health::{Degraded, Down};
 use super::Problem;
 use crate::survey::byzantine::ByzantineSpace;
-use quorate_node::status::ByzantineStatus;
+use quorate_cluster::status::ByzantineStatus;
 
 const ACCEPT: &str = "run `quorate space accept` with the charter";
 

@@ -7,7 +7,7 @@ use crate::survey::eventual::{Lack, ReplicaReport};
 use crate::terminal::{age, bytes, count};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::replica_sets::EventualState;
+use quorate_cluster::replica_sets::EventualState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The lag above which a replica is reported. Some lag is normal under load.

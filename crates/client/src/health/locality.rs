@@ -5,7 +5,7 @@ use super::Problem;
 use crate::survey::{Led, Survey};
 use crate::terminal::count;
 use quorate_base::text::shell_quote;
-use quorate_node::status::{LocalityStatus, Role};
+use quorate_cluster::status::{LocalityStatus, Role};
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let shards = survey.shards();

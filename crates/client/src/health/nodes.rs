@@ -6,8 +6,10 @@ use crate::survey::Survey;
 use crate::terminal::{age, count};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::status::{CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus};
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::status::{
+    CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The journal sync latency above which a disk is reported as slow.

@@ -7,7 +7,7 @@ use crate::survey::{Led, Survey, numbers};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
-use quorate_node::status::{StuckCause, StuckStatus};
+use quorate_cluster::status::{StuckCause, StuckStatus};
 use std::collections::BTreeMap;
 
 /// The lag in log entries, beyond those in flight, above which a replica is reported. An entry holds

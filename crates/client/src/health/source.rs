@@ -2,7 +2,7 @@
 
 use super::{Health, Problem};
 use crate::survey::Survey;
-use quorate_node::status::FollowingStatus;
+use quorate_cluster::status::FollowingStatus;
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let mut told = survey.answers().filter_map(|facts| facts.following.as_ref());

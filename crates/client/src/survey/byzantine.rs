@@ -1,7 +1,7 @@
 //! Merges the nodes' views of byzantine spaces.
 
 use super::Survey;
-use quorate_node::status::{ByzantineReplica, ByzantineStatus};
+use quorate_cluster::status::{ByzantineReplica, ByzantineStatus};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -4,7 +4,9 @@
 use super::Survey;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
-use quorate_node::status::{EventualShardStatus, EventualStatus, PeerReplicaStatus, ShardStatus};
+use quorate_cluster::status::{
+    EventualShardStatus, EventualStatus, PeerReplicaStatus, ShardStatus,
+};
 use std::collections::BTreeMap;
 
 /// An eventual replica as its node reports it.

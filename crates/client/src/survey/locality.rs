@@ -2,8 +2,8 @@
 
 use super::{Led, Survey};
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::locality::Leaders;
-use quorate_node::status::{LocalityStatus, SpaceStatus};
+use quorate_cluster::locality::Leaders;
+use quorate_cluster::status::{LocalityStatus, SpaceStatus};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

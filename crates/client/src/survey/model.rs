@@ -5,8 +5,8 @@ use super::locality::UNNAMED;
 use super::tolerance;
 use quorate_base::SpaceId;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::locality::Leaders;
-use quorate_node::status::{ByzantineStatus, SpaceStatus};
+use quorate_cluster::locality::Leaders;
+use quorate_cluster::status::{ByzantineStatus, SpaceStatus};
 use quorate_plan::{Assumptions, Cluster, Consistency, Group, Node, Settings, Space};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,8 +4,8 @@ use super::Survey;
 use crate::terminal::{age, count};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::residency::Stage;
-use quorate_node::status::{NodeStatus, RuleStatus, StuckCause};
+use quorate_cluster::residency::Stage;
+use quorate_cluster::status::{NodeStatus, RuleStatus, StuckCause};
 use serde::Serialize;
 
 /// The rules and the ledger, according to the newest cluster map.

@@ -3,8 +3,8 @@
 use super::Survey;
 use quorate_base::SpaceId;
 use quorate_base::text::shell_quote;
-use quorate_node::cluster::Feature;
-use quorate_node::status::{Fallback, NodeStatus, SpaceStatus, StaleReadsStatus};
+use quorate_cluster::Feature;
+use quorate_cluster::status::{Fallback, NodeStatus, SpaceStatus, StaleReadsStatus};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use super::{Answer, Asked, Survey};
 use crate::connection::{Cause, Silence};
-use quorate_node::status::NodeStatus;
+use quorate_cluster::status::NodeStatus;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use super::{Led, Survey};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
-use quorate_node::status::ReplicaState;
+use quorate_cluster::status::ReplicaState;
 use quorate_plan::{Domain, Failure};
 use serde::Serialize;
 use std::collections::BTreeSet;

@@ -114,7 +114,7 @@ fn an_upgraded_node_introduces_itself_once_an_overwritten_map_is_repaired() {
 
 #[test]
 fn a_phase_of_a_rotation_is_confirmed_until_the_map_shows_it() {
-    use quorate_node::cluster::ca::{Phase, Rotation};
+    use quorate_cluster::ca::{Phase, Rotation};
     let mut node = Node::new();
     let confirmations = |node: &mut Node| {
         let mut notices = Vec::new();

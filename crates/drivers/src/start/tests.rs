@@ -1,10 +1,10 @@
 use super::*;
+use quorate_cluster::Space;
+use quorate_cluster::config::Cluster;
+use quorate_cluster::replica_sets::ReplicaSet;
 use quorate_data::table::{Flush, Table, TableOp};
 use quorate_data::testing::MemoryTable;
 use quorate_log::Entry;
-use quorate_node::cluster::Space;
-use quorate_node::cluster::replica_sets::ReplicaSet;
-use quorate_node::config::Cluster;
 use quorate_node::{Durability, testing::Node};
 use quorate_storage::journal::{BLOCK_BYTES, Expected, MemoryDisk, Options, RootDetail};
 use std::cell::RefCell;

@@ -5,17 +5,9 @@ use super::{
 };
 use crate::clients::conn::Conn;
 use crate::clients::job::Work;
-use crate::cluster::SpaceKind;
 use crate::executor::Done;
 use crate::maintenance::Maintainer;
 use crate::maintenance::read_ahead::Reader;
-use crate::protocol::ids::{WorkerId, home};
-use crate::protocol::marker::Marker;
-use crate::protocol::message::{Forwarded, Message};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::{Body, PeerMessage};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, Origin};
 use crate::shards::damage::REMEDY;
 use crate::shards::shard::log_kind;
 use crate::worker::Worker;
@@ -27,9 +19,17 @@ use quorate_base::codec::Reader as Bytes;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, active};
 use quorate_base::{Index, Millis, ShardId, Term};
+use quorate_cluster::SpaceKind;
 use quorate_data::eventual::VersionVector;
 use quorate_data::table::{TableError, read_pairs};
 use quorate_log::Committed;
+use quorate_protocol::ids::{WorkerId, home};
+use quorate_protocol::marker::Marker;
+use quorate_protocol::message::{Forwarded, Message};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::{Body, PeerMessage};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{Proto, Reply};
 
 impl Worker {

@@ -8,15 +8,15 @@ use super::requests::{check, execute, park, submit};
 use super::spaces::Awaited;
 use crate::clients::conn::Conn;
 use crate::clients::scan::literal_prefix;
-use crate::protocol::byzantine::Request;
-use crate::protocol::event::Effect;
-use crate::protocol::request::Args;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::Millis;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::parse::integer;
+use quorate_protocol::byzantine::Request;
+use quorate_protocol::event::Effect;
+use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply, Value};
 
 /// The lowest of a cursor's constant bits.

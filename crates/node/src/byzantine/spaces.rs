@@ -1,14 +1,14 @@
 //! The byzantine spaces that a worker knows, and each client's state in them.
 
-use crate::cluster::ClusterMap;
-use crate::cluster::definitions;
-use crate::protocol::byzantine::Space;
-use crate::protocol::request::Args;
 use crate::worker::command::Command;
 use quorate_base::Millis;
+use quorate_cluster::ClusterMap;
+use quorate_cluster::definitions;
 use quorate_data::command::{Channels, KeyPositions};
 use quorate_data::commands::in_database;
 use quorate_data::parse::is_word;
+use quorate_protocol::byzantine::Space;
+use quorate_protocol::request::Args;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 use super::{Request, Space, Task};
-use crate::protocol::event::Event;
-use crate::protocol::ids::ConnId;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
 
 /// A client of a gateway of the space `ledger`, whose replies the test supplies.
 struct Gateway(Node, ConnId);

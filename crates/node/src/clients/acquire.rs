@@ -8,9 +8,6 @@ use crate::archive::ARCHIVE;
 use crate::clients::conn::{Client, Conn, Parked};
 use crate::clients::job::{Job, State, Work};
 use crate::executor::{Mode, keys_of, owned};
-use crate::protocol::ids::{ConnId, JobId, WorkerId, home};
-use crate::protocol::message::{Forwarded, Message, Travelling};
-use crate::protocol::request::Origin;
 use crate::shards::lending::Claim;
 use crate::worker::Worker;
 use crate::worker::command::Command;
@@ -18,6 +15,9 @@ use crate::worker::dispatch::ShardList;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::{ordered, pipelines};
 use quorate_base::ShardId;
+use quorate_protocol::ids::{ConnId, JobId, WorkerId, home};
+use quorate_protocol::message::{Forwarded, Message, Travelling};
+use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 use std::collections::BTreeMap;
 
@@ -360,7 +360,7 @@ impl Worker {
     }
 
     pub(crate) fn on_lend(&mut self, id: JobId, shards: Vec<Travelling>) {
-        let ids = ShardList::from_iter(shards.iter().map(|it| it.shard.id));
+        let ids = ShardList::from_iter(shards.iter().map(|it| it.keyspace.shard()));
         self.shards.borrow(shards);
         ids.into_iter().for_each(|shard| self.await_earlier_frames(shard));
         self.note_moment();
@@ -380,7 +380,7 @@ impl Worker {
     }
 
     pub(crate) fn on_return(&mut self, from: WorkerId, shards: Vec<Travelling>) {
-        let ids: Vec<ShardId> = shards.iter().map(|t| t.shard.id).collect();
+        let ids: Vec<ShardId> = shards.iter().map(|t| t.keyspace.shard()).collect();
         for release in self.shards.take_back(shards) {
             self.release_waiter(release);
         }

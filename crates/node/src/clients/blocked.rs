@@ -7,13 +7,13 @@
 use crate::clients::conn::Parked;
 use crate::clients::job::{Job, State, Work};
 use crate::clients::waiters::{Waiter, Waiters};
-use crate::protocol::ids::{JobId, home};
-use crate::protocol::message::Message;
-use crate::protocol::request::Origin;
 use crate::shards::lending::Release;
 use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{Block, OnTimeout, flag};
+use quorate_protocol::ids::{JobId, home};
+use quorate_protocol::message::Message;
+use quorate_protocol::request::Origin;
 use quorate_resp::Reply;
 
 /// Delay before retrying a timeout that fell into a leadership transfer.

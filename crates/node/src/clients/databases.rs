@@ -27,9 +27,9 @@ impl Databases {
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::definitions::Numbers;
-use crate::protocol::ids::ConnId;
 use quorate_base::Millis;
+use quorate_cluster::definitions::Numbers;
+use quorate_protocol::ids::ConnId;
 
 /// A client's selected database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 //! A departure is announced to every worker. A request that travels by way of a third worker can
 //! arrive after the announcement, so each worker remembers it for a while.
 
-use crate::protocol::ids::ConnId;
 use quorate_base::Millis;
+use quorate_protocol::ids::ConnId;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long a departure is remembered; longer than a request waits for a cluster map.

@@ -1,6 +1,6 @@
 //! What a client has in flight, so that later commands can wait for it (`worker/pipelines.rs`).
 
-use crate::protocol::ids::{ConnId, JobId, WorkerId};
+use quorate_protocol::ids::{ConnId, JobId, WorkerId};
 use smallvec::SmallVec;
 
 /// One client's unanswered commands.

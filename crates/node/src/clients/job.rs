@@ -4,12 +4,12 @@
 use crate::JobId;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::output::Output;
-use crate::protocol::ids::{Owner, WorkerId};
-use crate::protocol::message::{Answer, Question};
-use crate::protocol::request::{Args, Origin, PendingRequest};
 use crate::worker::command::Command;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::OnTimeout;
+use quorate_protocol::ids::{Owner, WorkerId};
+use quorate_protocol::message::{Answer, Question};
+use quorate_protocol::request::{Args, Origin, PendingRequest};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

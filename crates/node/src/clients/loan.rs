@@ -4,8 +4,8 @@
 //! the worker uses the shards like its own, so its clients' pipelines continue in order, and everything
 //! shares one frame.
 
-use crate::protocol::ids::JobId;
 use quorate_base::ShardId;
+use quorate_protocol::ids::JobId;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]

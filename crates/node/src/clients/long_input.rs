@@ -4,8 +4,8 @@
 //! [`BYTES_MAX`], only the first of their clients is read. A client that is idle for [`SILENCE_MS`]
 //! yields to the next. Shorter commands are unaffected.
 
-use crate::protocol::ids::ConnId;
 use quorate_base::Millis;
+use quorate_protocol::ids::ConnId;
 use std::collections::BTreeMap;
 
 /// Shorter commands do not count.

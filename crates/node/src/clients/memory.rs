@@ -4,11 +4,11 @@
 //! All clients of a node share the budget, and one client may use half. Each worker counts its own
 //! clients and broadcasts significant changes. Unread replies have a separate budget (`unread.rs`).
 
-use crate::config::Config;
-use crate::protocol::event::Effect;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::Message;
 use crate::turn::Turn;
+use quorate_cluster::config::Config;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Message;
 
 /// The budget is `maxmemory-clients`, but no more than the memory for data, unless that is below this.
 const SMALL_NODE_BYTES: usize = 256 << 20;

@@ -1,8 +1,8 @@
 //! The replies of one client in the order of its requests, held back as long as something they
 //! depend on is not committed.
 
-use crate::protocol::ids::{ConnId, Owner};
 use quorate_base::{Index, ShardId};
+use quorate_protocol::ids::{ConnId, Owner};
 use std::collections::VecDeque;
 
 /// Fixed cost of an in-flight request. It limits a client to about a thousand: more would only

@@ -1,8 +1,8 @@
 //! A connection's ordered requests, from their arrival until their replies (`worker/ordered.rs`).
 
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::Args;
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::Args;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -7,11 +7,11 @@ use crate::clients::long_input::LongInput;
 use crate::clients::memory::ClientMemory;
 use crate::clients::shared_settings::ClientSettings;
 use crate::clients::unread::Unread;
-use crate::config::Config;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::request::Args;
 use crate::server_commands::acl::log::DenialLog;
 use quorate_base::Millis;
+use quorate_cluster::config::Config;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::request::Args;
 use rustc_hash::FxBuildHasher;
 use std::collections::HashMap;
 

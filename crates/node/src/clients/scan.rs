@@ -6,18 +6,18 @@
 //!
 //! Migrating keys are not missed: a page is fetched again if a migration ended during it.
 
-use crate::cluster::Feature;
+use quorate_cluster::Feature;
 use std::ops::ControlFlow;
 
 use crate::clients::fanout::{How, Scope};
-use crate::protocol::parts::{bulks, page_of};
-use crate::protocol::request::Args;
 use crate::worker::Worker;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::database;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::place::group_start;
 use quorate_data::place::{PLACES, place_hash};
+use quorate_protocol::parts::{bulks, page_of};
+use quorate_protocol::request::Args;
 use quorate_resp::Reply;
 
 /// About how many keys a page has at most, whatever COUNT says.

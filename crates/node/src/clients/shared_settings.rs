@@ -1,6 +1,6 @@
 //! The persistent, cluster-wide settings for how clients see a cluster.
 
-use crate::cluster::definitions::SharedSettings;
+use quorate_cluster::definitions::SharedSettings;
 
 /// Each setting with its values, the default first. With only a default, any word is valid.
 pub(crate) const CHOICES: [(&str, &[&str]); 4] = [

@@ -23,14 +23,14 @@
 
 pub(crate) mod worker;
 
-use crate::cluster::known::KnownMap;
-use crate::cluster::swaps::{SwapOutcome, Swaps};
-use crate::cluster::{Member, SpaceKind, regions};
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::SwapReady;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::swaps::{SwapOutcome, Swaps};
+use quorate_cluster::{Member, SpaceKind, regions};
 use quorate_log::raft::ELECTION_MS_MAX;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::SwapReady;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a worker checks on a pending swap.

@@ -5,8 +5,8 @@
 //! before it has its replies, one *mark* at a time in the output delimits the batch.
 
 use crate::clients::output::Output;
-use crate::histogram::Histogram;
 use crate::worker::command::Command;
+use quorate_cluster::histogram::Histogram;
 use quorate_data::command::flag;
 
 /// The timing state of one client.

@@ -8,10 +8,8 @@ use crate::byzantine;
 use crate::clients::conn::{Conn, Watched};
 use crate::clients::job::Work;
 use crate::clients::{key_names, memory};
-use crate::cluster::Feature;
 use crate::executor::{Call, Mode};
 use crate::notify::tracking::worker::changes_tracking;
-use crate::protocol::request::Args;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
 use crate::shards::lending::Release;
 use crate::users::rights::Access;
@@ -23,8 +21,10 @@ use crate::worker::execute::Dependencies;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::ShardId;
+use quorate_cluster::Feature;
 use quorate_data::command::{Channels, KeyUse, Keys, flag};
 use quorate_data::{Error, Spec, database};
+use quorate_protocol::request::Args;
 
 const QUICK: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE | flag::FAST | flag::ALLOW_BUSY;
 

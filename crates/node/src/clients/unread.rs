@@ -17,14 +17,14 @@
 //! Each worker counts its own clients and broadcasts significant changes.
 
 use crate::clients::conn::{BACKLOG_BYTES_MAX, BLOCKED_BACKLOG_BYTES_MAX, Conn, Parked};
-use crate::config::Config;
-use crate::protocol::event::Effect;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::Message;
 use crate::server_commands::info::CLIENTS_MAX;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::Millis;
+use quorate_cluster::config::Config;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::Message;
 use std::collections::BTreeSet;
 
 /// Unread replies of a client that is reading.

@@ -10,8 +10,8 @@
 
 mod worker;
 
-use crate::protocol::ids::ConnId;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_protocol::ids::ConnId;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 

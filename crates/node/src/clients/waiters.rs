@@ -4,8 +4,8 @@
 //! others. So a change wakes only the first of each queue, and each that leaves wakes the next. The cost
 //! of a change then depends on how many commands it serves, not on how many wait.
 
-use crate::protocol::ids::{JobId, WorkerId};
 use quorate_data::command::Wanted;
+use quorate_protocol::ids::{JobId, WorkerId};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A blocked command.

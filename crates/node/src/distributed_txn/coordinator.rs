@@ -8,11 +8,11 @@ pub(crate) mod batch;
 #[cfg(test)]
 mod tests;
 
-use crate::protocol::request::{ReplyTo, Sender};
 use batch::{Access, Batch, Class, Cohort, Member, Stage};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_data::requests::RequestId;
+use quorate_protocol::request::{ReplyTo, Sender};
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 

@@ -3,8 +3,6 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::registry::Clients;
-use crate::cluster::{Feature, SpaceKind};
-use crate::config::Config;
 use crate::distributed_txn::one_by_one::OneByOne;
 use crate::distributed_txn::order::{Departed, take_in_order};
 use crate::distributed_txn::read_set::{ActiveReadSet, Outcome};
@@ -12,14 +10,6 @@ use crate::distributed_txn::resharded::Parted;
 use crate::distributed_txn::script_batches::ScriptQueues;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms, is_same_client};
 use crate::links::Links;
-use crate::protocol::blocking::WaitLimits;
-use crate::protocol::ids::{ConnId, WorkerId, home};
-use crate::protocol::message::{Message, Requested, Returned, TransactionRequest};
-use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::{Division, Part, Replies, Whole};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::redis_sync::RedisSync;
 use crate::residency::admission::RuleCheck;
 use crate::script::instances::ExecutionId;
@@ -32,11 +22,22 @@ use crate::worker::{Worker, coordinator, listings, ordered};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::config::Config;
+use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::command::Wait;
 use quorate_data::events::Classes;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_log::raft::FAR_MS;
+use quorate_protocol::blocking::WaitLimits;
+use quorate_protocol::ids::{ConnId, WorkerId, home};
+use quorate_protocol::message::{Message, Requested, Returned, TransactionRequest};
+use quorate_protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::args_of;
+use quorate_protocol::plan::{Division, Part, Replies, Whole};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -210,48 +211,25 @@ pub(crate) enum Next {
     Answer(Vec<u8>),
 }
 
-impl Division {
-    pub(crate) fn missing_listing(&self) -> Option<&Vec<Vec<u8>>> {
-        self.whole.as_ref()?.listings.iter().find(|(_, reply)| reply.is_none()).map(|it| it.0)
-    }
-
-    pub(crate) fn coordinator(&self) -> ShardId {
-        let chosen = self.whole.as_ref().and_then(|whole| whole.coordinator);
-        let highest = || *self.parts.last_key_value().expect("a division has at least one part").0;
-        chosen.unwrap_or_else(highest)
-    }
-
-    /// Converts a single-shard division to a plain request.
-    pub(crate) fn into_request(mut self) -> (ShardId, Body) {
-        let (shard, Part { watched, mut commands }) =
-            self.parts.pop_last().expect("a division has at least one part");
-        if let Some(whole) = self.whole {
-            return (shard, whole.into_request());
-        }
-        let body = if !self.watching.is_empty() {
-            let keys: Vec<Vec<u8>> = watched.into_iter().map(|(key, ..)| key).collect();
-            Body::Watch(args_of(&keys))
-        } else if self.plan.exec {
-            Body::Exec { watched, commands }
-        } else {
-            Body::Command(commands.pop().expect("it is one command"))
-        };
-        (shard, body)
-    }
-}
-
-impl TransactionRequest {
-    /// Returns the reply when no further attempt may begin. Nil tells a stream's reader that it has
-    /// caught up, so a read that has never found its streams empty fails with `why` instead.
-    pub(crate) fn give_up(&self, commands: &Commands, now: Millis, why: &str) -> Vec<u8> {
-        let first = self.division.whole.as_ref().and_then(|whole| whole.commands.first());
-        let command = first.and_then(|args| commands.get(args.first()));
-        let reads = matches!(command, Some(Command::Data(spec)) if spec.wait == Some(Wait::ToRead));
-        if reads && !self.has_blocked() && self.interruption.is_none() && !self.is_cancelled(now) {
-            replies::error(why)
-        } else {
-            self.late_reply(now, why)
-        }
+/// Returns the reply when no further attempt may begin. Nil tells a stream's reader that it has
+/// caught up, so a read that has never found its streams empty fails with `why` instead.
+pub(crate) fn give_up(
+    request: &TransactionRequest,
+    commands: &Commands,
+    now: Millis,
+    why: &str,
+) -> Vec<u8> {
+    let first = request.division.whole.as_ref().and_then(|whole| whole.commands.first());
+    let command = first.and_then(|args| commands.get(args.first()));
+    let reads = matches!(command, Some(Command::Data(spec)) if spec.wait == Some(Wait::ToRead));
+    if reads
+        && !request.has_blocked()
+        && request.interruption.is_none()
+        && !request.is_cancelled(now)
+    {
+        replies::error(why)
+    } else {
+        request.late_reply(now, why)
     }
 }
 
@@ -664,7 +642,7 @@ impl Worker {
                 Next::Look | Next::Name if self.driver().is_late(&transaction.what) => {
                     let text = "TRYAGAIN timed out on conflicting commands or unreachable \
                          nodes; the command was not executed";
-                    Next::Answer(transaction.what.give_up(&self.commands, now, text))
+                    Next::Answer(give_up(&transaction.what, &self.commands, now, text))
                 }
                 Next::Execute | Next::Ask(_) | Next::Decide
                     if transaction.what.is_cancelled(now) =>
@@ -749,7 +727,7 @@ impl Worker {
             if self.driver().is_late(&what) {
                 let text = "TRYAGAIN keys of this command are migrating to another shard; it \
                      was not executed";
-                let reply = what.give_up(&self.commands, self.turn.now.mono, text);
+                let reply = give_up(&what, &self.commands, self.turn.now.mono, text);
                 self.turn.replies.push((origin, reply));
                 continue;
             }
@@ -1037,9 +1015,4 @@ impl Driver<'_> {
     fn internal(&self, internal: InternalRequest) -> Origin {
         Origin::InternalRequest { worker: self.id, internal }
     }
-}
-
-pub(crate) fn args_of(keys: &[Vec<u8>]) -> Args {
-    let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-    Args::new(&keys)
 }

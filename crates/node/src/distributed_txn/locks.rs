@@ -20,13 +20,13 @@
 mod worker;
 
 use crate::distributed_txn::holds::Holds;
-use crate::protocol::ids::JobId;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::{PendingRequest, ReplyTo, Sender};
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_data::prepared::TransactionId;
+use quorate_protocol::ids::JobId;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::{PendingRequest, ReplyTo, Sender};
 use quorate_resp::Proto;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -18,19 +18,19 @@
 use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction, replies_of, tokens_of};
 use crate::distributed_txn::waiting::awaited;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::blocking::WaitLimits;
-use crate::protocol::message::{Requested, TransactionRequest};
-use crate::protocol::peer::answer::{contender, is_returned};
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::{Part, Whole};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::command::Command;
 use crate::worker::{Worker, ordered};
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Keys, Wait};
+use quorate_protocol::blocking::WaitLimits;
+use quorate_protocol::message::{Requested, TransactionRequest};
+use quorate_protocol::peer::answer::{contender, is_returned};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::{Part, Whole};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, InternalRequest, Origin};
 use std::collections::BTreeMap;
 
 /// A key's type, existence and token.

@@ -7,11 +7,11 @@
 
 mod handler;
 
-use crate::protocol::parts::members_of;
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::{Division, Plan, Replies};
-use crate::protocol::replies;
 use quorate_base::ShardId;
+use quorate_protocol::parts::members_of;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::{Division, Plan, Replies};
+use quorate_protocol::replies;
 use quorate_resp::{Proto, take_value};
 use std::collections::BTreeMap;
 

@@ -11,9 +11,9 @@
 mod worker;
 
 use crate::gateway::is_same_client;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::TransactionRequest;
-use crate::protocol::request::Origin;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::TransactionRequest;
+use quorate_protocol::request::Origin;
 
 /// Tracks replanned transactions that moved to another worker or to a gateway.
 #[derive(Debug, Default)]
@@ -43,12 +43,10 @@ pub(super) fn take_in_order(all: &mut Vec<TransactionRequest>) -> Vec<Transactio
     std::mem::take(all)
 }
 
-impl TransactionRequest {
-    /// Whether this includes a command that the same client sent before `later`.
-    fn precedes(&self, later: Origin) -> bool {
-        let riders = self.division.whole.iter().flat_map(|whole| &whole.riders);
-        riders.map(|rider| rider.origin).chain([self.origin]).any(|own| is_before(own, later))
-    }
+/// Whether this includes a command that the same client sent before `later`.
+fn precedes(request: &TransactionRequest, later: Origin) -> bool {
+    let riders = request.division.whole.iter().flat_map(|whole| &whole.riders);
+    riders.map(|rider| rider.origin).chain([request.origin]).any(|own| is_before(own, later))
 }
 
 impl Departed {

@@ -1,15 +1,9 @@
 //! The participant and coordinator roles of two-phase commit, at the shards' leaders.
 
-use crate::distributed_txn::driver::{args_of, tokens_of, versions};
+use crate::distributed_txn::driver::{tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::read_set::ADOPT;
 use crate::executor::Done;
-use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, HOLDS, LOOKED, REFUSED};
-use crate::protocol::peer::message::Hold;
-use crate::protocol::peer::stale::Shown;
-use crate::protocol::plan::{Part, Plan, Replies};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, PendingRequest};
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
@@ -24,6 +18,13 @@ use quorate_data::prepared::{Foreseen, Foresight, TransactionId};
 use quorate_data::requests::RequestState;
 use quorate_data::table::TableError;
 use quorate_data::{Error, Keyspace};
+use quorate_protocol::peer::answer::{BUSY, CHANGED, HELD, HOLDS, LOOKED, REFUSED};
+use quorate_protocol::peer::message::Hold;
+use quorate_protocol::peer::stale::Shown;
+use quorate_protocol::plan::args_of;
+use quorate_protocol::plan::{Part, Plan, Replies};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, PendingRequest};
 use quorate_resp::{Proto, Reply};
 
 /// The reply when the shard's prepared transactions exceed their size limit.

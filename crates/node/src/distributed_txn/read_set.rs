@@ -33,8 +33,6 @@ mod trials;
 
 pub(crate) use execution::Execution;
 
-use crate::cluster::Feature;
-use crate::config::Limits;
 use crate::distributed_txn::driver::{
     AbortReason, Driver, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
 };
@@ -44,11 +42,6 @@ use crate::distributed_txn::script_batches::Stopwatch;
 use crate::distributed_txn::waiting::Again;
 use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::Listings;
-use crate::protocol::plan::{Division, Part, Step, Whole};
-use crate::protocol::replies;
-use crate::protocol::request::Args;
 use crate::residency::admission::RuleCheck;
 use crate::script::instances::ExecutionId;
 use crate::worker::Worker;
@@ -60,6 +53,8 @@ use quorate_base::codec::Reader;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Feature;
+use quorate_cluster::config::Limits;
 use quorate_data::command::flag;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
@@ -67,6 +62,10 @@ use quorate_data::read_set::PROBE;
 use quorate_data::remote_key::{encode, is_on_one_key};
 use quorate_data::settings::Settings;
 use quorate_data::{Db, Error, Spec};
+use quorate_protocol::plan::Listings;
+use quorate_protocol::plan::{Division, Part, Step, Whole};
+use quorate_protocol::replies;
+use quorate_protocol::request::Args;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 use trials::Trials;
@@ -272,17 +271,6 @@ impl ActiveReadSet {
     }
 }
 
-impl Whole {
-    /// Converts to a plain request, for keys that all lie in one shard.
-    pub(crate) fn into_request(mut self) -> Body {
-        if self.exec {
-            Body::Exec { watched: self.watched, commands: self.commands }
-        } else {
-            Body::Command(self.commands.pop().expect("it is one command"))
-        }
-    }
-}
-
 impl Executed {
     /// Distributes the effects over `parts`, which hold the versions to validate. Also returns the
     /// deferred commands.
@@ -334,7 +322,7 @@ impl Worker {
             return next;
         }
         let copied = if picks {
-            Ok(transaction.what.division.empty_read_set())
+            Ok(answered::empty_read_set(&transaction.what.division))
         } else {
             transaction.copied()
         };
@@ -480,7 +468,7 @@ impl Driver<'_> {
                 };
                 division.add(shard, Args::new(&[probe.as_bytes(), key]));
             } else if may_try {
-                division.add(shard, whole.ask_for(&self.config.limits, key));
+                division.add(shard, super::remote_key::ask_for(&whole, &self.config.limits, key));
             } else {
                 copies.entry(shard).or_insert_with(|| vec![COPY]).push(key);
             }

@@ -9,11 +9,11 @@
 mod worker;
 
 use crate::links::Links;
-use crate::protocol::request::ReplyTo;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_data::watchers::Author;
+use quorate_protocol::request::ReplyTo;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long a transaction stays prepared before its coordinator is queried.

@@ -28,19 +28,19 @@
 
 use super::multi_pop::with_key;
 use super::scouting::FIRST_ROUND;
-use crate::config::Limits;
 use crate::executor::{self, Call, Mode, keys_of};
-use crate::protocol::parts::{bulks, members_of, number_of};
-use crate::protocol::plan::Whole;
-use crate::protocol::request::Args;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::listings::{self, needs_whole_keyspace};
+use quorate_cluster::config::Limits;
 use quorate_data::Error;
 use quorate_data::command::{Block, Halves, Keys, Split, Wait, flag};
 use quorate_data::commands::{ByStream, demand::key_positions};
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
+use quorate_protocol::parts::{bulks, members_of, number_of};
+use quorate_protocol::plan::Whole;
+use quorate_protocol::request::Args;
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -157,37 +157,31 @@ impl RemoteKey {
     }
 }
 
-impl Whole {
-    /// Builds the command that fetches `key` or tries commands on it.
-    pub(crate) fn ask_for(&self, limits: &Limits, key: &[u8]) -> Args {
-        if self.bulky.contains(key) {
-            return Args::new(&[
-                TRY.name.as_bytes(),
-                key,
-                READ_SET_BYTES_MAX.to_string().as_bytes(),
-            ]);
-        }
-        self.ask_to_try(limits, key, self.remote.get(key).map_or(&[], Vec::as_slice))
+/// Builds the command that fetches `key` or tries commands on it.
+pub(crate) fn ask_for(whole: &Whole, limits: &Limits, key: &[u8]) -> Args {
+    if whole.bulky.contains(key) {
+        return Args::new(&[TRY.name.as_bytes(), key, READ_SET_BYTES_MAX.to_string().as_bytes()]);
     }
+    ask_to_try(whole, limits, key, whole.remote.get(key).map_or(&[], Vec::as_slice))
+}
 
-    /// Builds the command that tries `commands` on `key`. Without any, it fetches the key if that is small.
-    pub(crate) fn ask_to_try(&self, limits: &Limits, key: &[u8], commands: &[Vec<u8>]) -> Args {
-        let Some(chance) = self.chance.filter(|_| !commands.is_empty()) else {
-            return Args::new(&[
-                TRY.name.as_bytes(),
-                key,
-                limits.fetched_key_bytes.to_string().as_bytes(),
-            ]);
-        };
-        // Most scripts end sooner, and load only what they use.
-        let is_long = self.remote_rounds >= FIRST_ROUND;
-        let max = if is_long { fetched_bytes_max(limits, self.remote_rounds) as u64 } else { 0 };
-        let numbers = [max, chance.now, chance.seed].map(|n| n.to_string());
-        let mut args = vec![TRY.name.as_bytes(), key];
-        args.extend(numbers.iter().map(String::as_bytes));
-        args.extend(commands.iter().map(Vec::as_slice));
-        Args::new(&args)
-    }
+/// Builds the command that tries `commands` on `key`. Without any, it fetches the key if that is small.
+pub(crate) fn ask_to_try(whole: &Whole, limits: &Limits, key: &[u8], commands: &[Vec<u8>]) -> Args {
+    let Some(chance) = whole.chance.filter(|_| !commands.is_empty()) else {
+        return Args::new(&[
+            TRY.name.as_bytes(),
+            key,
+            limits.fetched_key_bytes.to_string().as_bytes(),
+        ]);
+    };
+    // Most scripts end sooner, and load only what they use.
+    let is_long = whole.remote_rounds >= FIRST_ROUND;
+    let max = if is_long { fetched_bytes_max(limits, whole.remote_rounds) as u64 } else { 0 };
+    let numbers = [max, chance.now, chance.seed].map(|n| n.to_string());
+    let mut args = vec![TRY.name.as_bytes(), key];
+    args.extend(numbers.iter().map(String::as_bytes));
+    args.extend(commands.iter().map(Vec::as_slice));
+    Args::new(&args)
 }
 
 impl Worker {

@@ -15,8 +15,8 @@
 
 mod handler;
 
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::TransactionRequest;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::TransactionRequest;
 use std::collections::BTreeMap;
 
 /// Returned requests by client and reply id, bounded by each client's in-flight limit.

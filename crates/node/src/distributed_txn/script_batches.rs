@@ -14,17 +14,17 @@ use crate::clients::conn::{Conn, Parked};
 use crate::distributed_txn::driver::{Driver, Transaction};
 use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::message::TransactionRequest;
-use crate::protocol::parts::members_of;
-use crate::protocol::plan::{Division, Rider, Whole};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::script::functions::user_of_call;
 use crate::worker::command::Command;
 use crate::worker::{Worker, ordered};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
+use quorate_protocol::message::TransactionRequest;
+use quorate_protocol::parts::members_of;
+use quorate_protocol::plan::{Division, Rider, Whole};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::{Proto, take_value};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -93,13 +93,6 @@ impl ScriptQueues {
 
     pub(crate) fn waiting(&self) -> impl Iterator<Item = &TransactionRequest> {
         self.waiting.values().flatten()
-    }
-}
-
-impl TransactionRequest {
-    /// Whether this is a batch of scripts.
-    pub(crate) fn is_shared(&self) -> bool {
-        self.division.whole.as_ref().is_some_and(|whole| !whole.riders.is_empty())
     }
 }
 

@@ -22,12 +22,6 @@
 
 use crate::clients::conn::Parked;
 use crate::distributed_txn::driver::{Next, Stage, Transaction, tokens_of};
-use crate::protocol::blocking::WaitLimits;
-use crate::protocol::ids::{ConnId, WorkerId, home};
-use crate::protocol::message::{Message, Requested, TransactionRequest, Unneeded, Withdrawal};
-use crate::protocol::peer::message::{Body, Cancel};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::dispatch::STOPPING;
@@ -36,6 +30,12 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::{Block, Wait};
 use quorate_data::value::entry::Kind;
+use quorate_protocol::blocking::WaitLimits;
+use quorate_protocol::ids::{ConnId, WorkerId, home};
+use quorate_protocol::message::{Message, Requested, TransactionRequest, Unneeded, Withdrawal};
+use quorate_protocol::peer::message::{Body, Cancel};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::Proto;
 
 /// The internal command that waits for a key to change.
@@ -109,7 +109,7 @@ impl Worker {
                 }
             }
             if args.len() > 2 {
-                asked.push((shard, crate::distributed_txn::driver::args_of(&args)));
+                asked.push((shard, quorate_protocol::plan::args_of(&args)));
             }
         }
         drop(command);
@@ -312,48 +312,6 @@ impl Worker {
             // The client disconnected while its command was in transit.
             None if from == self.id => self.forget_client(from, id),
             None => self.turn.send(from, Message::Gone { conn: id }),
-        }
-    }
-}
-
-impl TransactionRequest {
-    /// Updates the limits of a blocking command.
-    pub(crate) fn limit(&mut self, update: impl FnOnce(&mut WaitLimits)) {
-        if let Some(limits) = &mut self.limits {
-            update(limits);
-        }
-    }
-
-    pub(crate) fn has_blocked(&self) -> bool {
-        self.limits.is_some_and(|limits| limits.has_blocked())
-    }
-
-    /// Whether it may wait for an element or a lock.
-    pub(crate) fn may_wait(&self, now: Millis) -> bool {
-        self.limits.is_none_or(|limits| limits.may_wait(now))
-    }
-
-    /// Whether this is a blocking command that must not commit, even if it holds its locks.
-    pub(crate) fn is_cancelled(&self, now: Millis) -> bool {
-        self.limits.is_some_and(|limits| limits.is_cut_off(now) || self.interruption.is_some())
-    }
-
-    /// Returns the reply when no further attempt may begin; `why` if no limit or interruption applies.
-    pub(crate) fn late_reply(&self, now: Millis, why: &str) -> Vec<u8> {
-        if self.interruption.is_some() || self.limits.is_some_and(|limits| limits.is_over(now)) {
-            self.unexecuted_reply()
-        } else {
-            replies::error(why)
-        }
-    }
-
-    /// Returns the reply after an interruption, a timeout or the client's departure.
-    pub(crate) fn unexecuted_reply(&self) -> Vec<u8> {
-        match (self.origin, &self.interruption) {
-            // To the command that it pops for, nil would mean a conflict.
-            (Origin::InternalRequest { .. }, _) => replies::error(replies::UNBLOCKED),
-            (_, Some(reply)) => reply.clone(),
-            (_, None) => replies::nil(self.proto),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Accessors for the state that [`Shards`] holds for eventual shards.
 
-use crate::cluster::replica_sets::{EventualState, Listed};
 use crate::eventual::streams::Peer;
 use crate::eventual::{EventualShard, LocalReplica};
 use crate::shards::Shards;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::replica_sets::{EventualState, Listed};
 use quorate_data::eventual::{Eventual, ReplicaId};
 
 impl Shards {

@@ -3,10 +3,10 @@
 //! Pieces bypass the gateway, which would route them to the nearest replica. They are never resent:
 //! after any error the source starts a new attempt.
 
-use crate::protocol::peer::delivery::Delivery;
-use crate::protocol::request::Origin;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_protocol::peer::delivery::Delivery;
+use quorate_protocol::request::Origin;
 use std::collections::BTreeMap;
 
 /// How long the primary waits for all replicas to have a piece.

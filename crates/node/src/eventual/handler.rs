@@ -15,23 +15,23 @@ mod tokens;
 pub(crate) use refusals::{ACROSS_SHARDS, SpaceRules};
 pub(crate) use report::CONFLICTS;
 
-use crate::cluster::SpaceKind;
-use crate::config::Config;
 use crate::disk::Disk;
 use crate::eventual::scrub::Question;
 use crate::journal::Journal;
 use crate::links::Links;
 use crate::maintenance::eviction::SpaceSizes;
 use crate::notify::events::Events;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::eventual::EventualMessage;
-use crate::protocol::peer::message::PeerMessage;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::SpaceKind;
+use quorate_cluster::config::Config;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::eventual::EventualMessage;
+use quorate_protocol::peer::message::PeerMessage;
 
 impl Worker {
     /// Applies the current space settings and replica sets to the eventual shards.

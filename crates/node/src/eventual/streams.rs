@@ -12,10 +12,10 @@
 //! This module knows neither the contents of batches nor the transport.
 
 use super::progress::Progress;
-use crate::protocol::peer::eventual::{Batch, EventualMessage};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
 use quorate_data::eventual::{Dot, ReplicaId, VersionVector};
+use quorate_protocol::peer::eventual::{Batch, EventualMessage};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Bytes of batches sent to a replica and not yet durable there.

@@ -8,10 +8,10 @@
 //! answer  version vector │ last replica id │ member …     older releases send only the vector
 //! ```
 
-use crate::protocol::ids::ConnId;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
 use quorate_data::eventual::{ReplicaId, VersionVector};
+use quorate_protocol::ids::ConnId;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;

@@ -4,11 +4,11 @@
 //! cancellation follows every resend, or the request would block again at the next leader.
 
 use super::{Gateway, REQUEST_MS, Target};
-use crate::protocol::blocking::Cancellation;
-use crate::protocol::peer::message::Cancel;
-use crate::protocol::replies;
 use crate::turn::Turn;
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::blocking::Cancellation;
+use quorate_protocol::peer::message::Cancel;
+use quorate_protocol::replies;
 
 impl Gateway {
     /// Records a cancellation. Returns where the request was last sent, which may not be the

@@ -1,7 +1,7 @@
 //! The number of unanswered requests of each client.
 
-use crate::protocol::ids::ConnId;
-use crate::protocol::request::Origin;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::request::Origin;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 #[derive(Default)]

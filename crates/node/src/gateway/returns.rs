@@ -4,14 +4,14 @@
 //! that the next leader does the same if they are resent.
 
 use super::{Gateway, REQUEST_MS, is_same_client};
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::{Ordering, Returned};
-use crate::protocol::peer::answer::MOVED;
-use crate::protocol::peer::message::Place;
-use crate::protocol::replies::no_quorum;
-use crate::protocol::request::Origin;
 use crate::turn::Turn;
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::{Ordering, Returned};
+use quorate_protocol::peer::answer::MOVED;
+use quorate_protocol::peer::message::Place;
+use quorate_protocol::replies::no_quorum;
+use quorate_protocol::request::Origin;
 
 impl Gateway {
     /// Returns the place of a new ordered request.

@@ -2,15 +2,15 @@
 //!
 //! Each worker reports its part to the first, which signs once all have seen the same request.
 
-use crate::cluster::ClusterMap;
-use crate::cluster::ledger::{LedgerMark, LedgerRequest};
 use crate::links::Links;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::{Message, StatementPart};
 use crate::shards::Shards;
 use crate::turn::Turn;
 use quorate_base::Millis;
+use quorate_cluster::ClusterMap;
+use quorate_cluster::ledger::{LedgerMark, LedgerRequest};
 use quorate_ledger::{SigningKey, Statement};
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::{Message, StatementPart};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The interval at which a statement is repeated until the map shows it.

@@ -5,12 +5,12 @@
 //! \0quorate:ledger:N   record N
 //! ```
 
-use crate::cluster::ledger::{LedgerMark, LedgerRequest};
-use crate::cluster::{Change, ClusterMap};
-use crate::protocol::replies;
 use quorate_base::Millis;
+use quorate_cluster::ledger::{LedgerMark, LedgerRequest};
+use quorate_cluster::{Change, ClusterMap};
 use quorate_data::{Db, Error, Expiry};
 use quorate_ledger::{RECORDS_MAX, Reason, Writer, first_retained};
+use quorate_protocol::replies;
 use quorate_resp::{Proto, Reply};
 
 pub(crate) const WRITER_KEY: &[u8] = b"\0quorate:ledger";

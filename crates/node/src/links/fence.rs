@@ -4,14 +4,14 @@
 //! Lists of names are filtered routinely. A blocked message would look like a timeout, so
 //! `residency/admission.rs` rejects the requests that would cause one.
 
-use crate::cluster::known::KnownMap;
-use crate::protocol::parts::is_empty_listing;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::answer::{BUSY, CHANGED, MOVED, RESTART, TOKENS, contender};
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::scope::{Name, Scope};
-use crate::protocol::replies;
 use quorate_base::ids::NodeId;
+use quorate_cluster::known::KnownMap;
+use quorate_protocol::parts::is_empty_listing;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::answer::{BUSY, CHANGED, MOVED, RESTART, TOKENS, contender};
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::scope::{Name, Scope};
+use quorate_protocol::replies;
 use std::sync::Arc;
 
 /// Errors about the state of a node, which quote no data.
@@ -23,7 +23,7 @@ const STATE_ERRORS: [&[u8]; 8] = [
     b"-TRYAGAIN ",
     b"-MISCONF ",
     b"-READONLY ",
-    crate::protocol::peer::delivery::OTHER_ATTEMPT,
+    quorate_protocol::peer::delivery::OTHER_ATTEMPT,
 ];
 
 #[derive(Debug, Default)]

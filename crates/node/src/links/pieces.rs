@@ -17,11 +17,11 @@
 //! acknowledged piece counts as progress, and so does GOES-ON from a leader with a long entry.
 
 use super::{Link, Links};
-use crate::protocol::ids::WorkerId;
-use crate::protocol::peer::message::{CHUNK, PeerMessage};
-use crate::protocol::peer::{self, Address};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::peer::message::{CHUNK, PeerMessage};
+use quorate_protocol::peer::{self, Address};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Unacknowledged pieces of long messages.

@@ -4,15 +4,15 @@
 //! more they get equal shares (max-min fairness). Above its share, a worker unloads its least recently
 //! used keys (`data/src/keyspace/unloading.rs`).
 
-use crate::config::Config;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::Message;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::config::Config;
 use quorate_data::Keyspace;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Message;
 use std::collections::BTreeMap;
 
 /// Unloading frees this part of the share beyond the excess, and smaller changes are not reported.

@@ -14,20 +14,20 @@
 //! - A shard neither counts nor evicts until it has deleted the keys that it migrated away.
 //! - The reports of a node are dropped when its link breaks, and sent again on a new link.
 
-use crate::cluster::known::KnownMap;
-use crate::cluster::{Feature, SpaceKind};
 use crate::maintenance::Maintainer;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::{Message, ShardSizes, SizeReport, Sizes};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::eviction::{Eviction, KEEP_ALL};
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::{Migration, SpaceShards};
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::{Message, ShardSizes, SizeReport, Sizes};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that a shard evicts in one step.
@@ -357,7 +357,7 @@ fn sum_by_space(sizes: impl Iterator<Item = (SpaceId, u64)>) -> BTreeMap<SpaceId
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::message::MigrationEpoch;
+    use quorate_cluster::known::MigrationEpoch;
 
     fn measured(last: u64, bytes: &[(ShardId, u64)]) -> ShardSizes {
         ShardSizes { epoch: MigrationEpoch { last, pending: 0 }, bytes: bytes.to_vec() }

@@ -6,18 +6,18 @@
 //! which renews the pins on their keys.
 
 use super::script_misses::ScriptMisses;
-use crate::config::Config;
 use crate::home;
-use crate::protocol::event::{Effect, ReadAhead, ReadTask};
-use crate::protocol::ids::{JobId, WorkerId};
 use crate::shards::Shards;
 use crate::turn::Turn;
 use quorate_base::ShardId;
+use quorate_cluster::config::Config;
 use quorate_data::Keyspace;
 use quorate_data::command::{Spec, flag};
 use quorate_data::commands::demand::{self, Execution};
 use quorate_data::keyspace::fetching::{Fetched, Wait};
 use quorate_data::settings::Settings;
+use quorate_protocol::event::{Effect, ReadAhead, ReadTask};
+use quorate_protocol::ids::{JobId, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A turn's reads are divided into this many tasks, which the runtime runs in parallel.

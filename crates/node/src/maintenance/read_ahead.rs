@@ -12,18 +12,18 @@
 //! Correctness never depends on read-ahead: the data may have changed or left the cache.
 
 use super::budget::SLACK_PARTS;
-use crate::config::LOAD_PAIRS;
 use crate::maintenance::Maintainer;
-use crate::protocol::event::Effect;
-use crate::protocol::event::ReadTask;
 use crate::replication::snapshot::Sending;
 use crate::worker::Worker;
 use crate::worker::comparison;
 use crate::{ReadAhead, WasRead};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::config::LOAD_PAIRS;
 use quorate_data::eventual::Backlog;
 use quorate_data::keyspace::sweep::SweepPhase;
+use quorate_protocol::event::Effect;
+use quorate_protocol::event::ReadTask;
 use std::collections::BTreeMap;
 
 /// How long prefetched data is assumed to stay cached.

@@ -4,11 +4,11 @@
 //! rollback it *scouts*: it goes on against an empty database, which uncovers the keys that do not
 //! depend on the missing value. So a loop over many keys needs a few attempts, not one for each key.
 
-use crate::protocol::request::Args;
 use quorate_base::Prng;
 use quorate_base::hash::hash64;
 use quorate_data::Spec;
 use quorate_data::commands::demand::Execution;
+use quorate_protocol::request::Args;
 use std::collections::BTreeMap;
 
 /// How often a script is rolled back for a miss.

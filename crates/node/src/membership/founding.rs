@@ -21,17 +21,17 @@
 //! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
-use crate::cluster::{Change, Space};
 use crate::membership::Membership;
-use crate::protocol::parts::number_of;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::InternalRequest;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::{Change, Space};
 use quorate_log::ReplicaName;
+use quorate_protocol::parts::number_of;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::InternalRequest;
 
 /// A founder that is unreachable for this long is replaced.
 const FOUNDER_GONE_MS: Millis = 5_000;

@@ -7,12 +7,12 @@
 //! Invariant: the map does not change before every node has answered. Otherwise two different maps
 //! could get the same version. The one exception is an operator who forgets a node.
 
-use crate::cluster::change::BEING_REPAIRED;
-use crate::cluster::{Change, ClusterMap};
 use crate::links::Links;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
 use quorate_base::ids::NodeId;
+use quorate_cluster::change::BEING_REPAIRED;
+use quorate_cluster::{Change, ClusterMap};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 use std::collections::BTreeSet;
 
 /// A repair in progress, at the leader of the meta group.

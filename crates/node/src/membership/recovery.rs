@@ -15,7 +15,6 @@
 //! The newest log, by last term and then length, holds everything that any survivor knows to be
 //! committed, because an entry committed in one term is in the logs of all later leaders.
 
-use crate::cluster::SpaceKind;
 use crate::membership::Membership;
 use crate::membership::hosting::Locations;
 use crate::replication::replica::Phase;
@@ -23,6 +22,7 @@ use crate::worker::Worker;
 use crate::worker::status::lacks_leader;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::SpaceKind;
 
 impl Worker {
     /// Returns one line of recovery state for each of this worker's strong shards.

@@ -4,15 +4,15 @@
 //! another. Its commands are in `data/src/commands/unmergeable.rs`. A key that is written behind the
 //! search still blocks the migration; `cluster/undo.rs` deals with that.
 
-use crate::cluster::known::KnownMap;
-use crate::cluster::residency::ResidencyChange;
-use crate::cluster::{Change, Feature, SpaceKind};
-use crate::protocol::parts::number_of;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::Args;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::residency::ResidencyChange;
+use quorate_cluster::{Change, Feature, SpaceKind};
 use quorate_data::commands::unmergeable::{DETECT, FIND};
+use quorate_protocol::parts::number_of;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::Args;
 
 /// The reply at a node to which a residency rule denies the key's name.
 pub(crate) const FOUND_UNNAMED: &str = "ERR an eventual space cannot hold streams or hashes with field \

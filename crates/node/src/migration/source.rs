@@ -50,13 +50,13 @@ mod pace;
 mod worker;
 
 use super::cancel::Fence;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::PendingRequest;
 use lock_drain::LockDrain;
 use pace::Pace;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::db::migration::Unmergeable;
 use quorate_data::place::{Migration, Part};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::PendingRequest;
 use quorate_resp::Proto;
 use std::collections::BTreeMap;
 

@@ -1,16 +1,10 @@
 //! The target's side of a migration (`migration/source.rs`), and the check that a shard owns a
 //! request's keys.
 
-use crate::cluster::SpaceKind;
 use crate::executor::Done;
 use crate::gateway::REQUEST_MS;
 use crate::migration::Migrator;
 use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
-use crate::protocol::ids::home;
-use crate::protocol::peer::answer::{ELSEWHERE, MOVED, RESTART};
-use crate::protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};
-use crate::protocol::peer::message::{Body, Hold, Refusal};
-use crate::protocol::request::{InternalRequest, Origin, PendingRequest};
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use crate::worker::dispatch::ShardList;
@@ -19,9 +13,15 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::SpaceKind;
 use quorate_data::Spec;
 use quorate_data::command::KeyPositions;
 use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
+use quorate_protocol::ids::home;
+use quorate_protocol::peer::answer::{ELSEWHERE, MOVED, RESTART};
+use quorate_protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};
+use quorate_protocol::peer::message::{Body, Hold, Refusal};
+use quorate_protocol::request::{InternalRequest, Origin, PendingRequest};
 use quorate_resp::{Proto, Reply};
 
 /// Keys of earlier attempts that the target deletes at a time.
@@ -193,7 +193,7 @@ impl Worker {
             if (to as usize) < known {
                 self.request_elsewhere(to, request);
             } else if until <= now {
-                let reply = crate::protocol::replies::no_quorum(
+                let reply = quorate_protocol::replies::no_quorum(
                     "the cluster map with its shard did not arrive in time",
                 );
                 self.turn.replies.push((request.0, reply));

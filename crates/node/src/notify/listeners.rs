@@ -13,9 +13,9 @@
 
 mod handler;
 
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::Listening;
 use quorate_base::ids::NodeId;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Listening;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The prefix of keyspace event channels.

@@ -7,19 +7,19 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
-use crate::config::Config;
 use crate::notify::subscribers::Shape;
 use crate::notify::{Notifier, sentinel_events};
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{AskedSubscribers, Kind, Message, Registration};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::inquiry::{RECEIVERS, SHARD_RECEIVERS};
-use crate::protocol::peer::message::PeerMessage;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::Worker;
 use crate::worker::inquiries::{self, Total};
+use quorate_cluster::config::Config;
 use quorate_data::command::{Channels, KeyUse, Keys, Spec, flag};
 use quorate_data::parse::{glob, is_word};
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{AskedSubscribers, Kind, Message, Registration};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::inquiry::{RECEIVERS, SHARD_RECEIVERS};
+use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
 

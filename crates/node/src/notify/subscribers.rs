@@ -5,10 +5,10 @@
 
 mod worker;
 
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::{AskedSubscribers, SubscriberCounts};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::{AskedSubscribers, SubscriberCounts};
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 

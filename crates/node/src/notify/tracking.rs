@@ -24,10 +24,10 @@
 pub(crate) mod worker;
 
 use crate::clients::memory;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Forget, TrackingMode, TrackingOptions, UnnamedReads};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{Forget, TrackingMode, TrackingOptions, UnnamedReads};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 

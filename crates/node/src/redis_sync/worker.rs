@@ -1,22 +1,22 @@
 //! Follows a Redis server, and takes the consistent cut for an RDB file.
 
 use crate::clients::job::{Job, Work};
-use crate::cluster::Feature;
-use crate::cluster::definitions::{Authority, Server};
-use crate::protocol::event::Effect;
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::Message;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::redis_sync::{CutTable, SaveFacts, SourceFacts};
-use crate::protocol::request::Origin;
 use crate::redis_sync::RedisSync;
-use crate::status::FollowingStatus;
 use crate::users::rights::Access;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_cluster::definitions::{Authority, Server};
+use quorate_cluster::status::FollowingStatus;
 use quorate_data::Keyspace;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::redis_sync::{CutTable, SaveFacts, SourceFacts};
+use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 
 impl Worker {
@@ -203,12 +203,12 @@ fn facts_of(server: &Server) -> Box<SourceFacts> {
 
 #[cfg(test)]
 mod tests {
-    use crate::protocol::event::Event;
-    use crate::protocol::redis_sync::{SourceFacts, SyncTask};
     use crate::testing::{Node, SHARDS};
     use quorate_base::Prng;
     use quorate_data::keyspace::export::each_key;
     use quorate_data::value::entry::Entry;
+    use quorate_protocol::event::Event;
+    use quorate_protocol::redis_sync::{SourceFacts, SyncTask};
     use std::collections::BTreeMap;
 
     fn cut(node: &mut Node, on: bool) {

@@ -8,9 +8,6 @@
 //! replica tells its journal what to retain, because any of them may lead when the follower returns.
 
 use crate::links::Links;
-use crate::protocol::catch_up::{CatchUpRequest, JournalRead};
-use crate::protocol::event::Effect;
-use crate::protocol::ids::WorkerId;
 use crate::replication::replica::Retained;
 use crate::shards::Shards;
 use crate::turn::Turn;
@@ -18,6 +15,9 @@ use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_log::Entry;
+use quorate_protocol::catch_up::{CatchUpRequest, JournalRead};
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::WorkerId;
 use std::collections::BTreeMap;
 
 /// A worker's journal reads and unacknowledged appends for one node, of about 1 MiB each.

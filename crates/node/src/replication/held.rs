@@ -15,9 +15,9 @@
 //!
 //! This module knows neither how leadership is confirmed nor how replies are delivered.
 
-use crate::protocol::peer::message::{Place, Sequence};
-use crate::protocol::request::ReplyTo;
 use quorate_base::Index;
+use quorate_protocol::peer::message::{Place, Sequence};
+use quorate_protocol::request::ReplyTo;
 use std::collections::{BTreeMap, VecDeque};
 
 const CONNECTION_CELLS: usize = 256;

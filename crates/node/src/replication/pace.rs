@@ -1,10 +1,10 @@
 //! Passes to each log how far away its voters are, and which of them should lead.
 
-use crate::cluster::Feature;
 use crate::links::Links;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use quorate_base::ShardId;
+use quorate_cluster::Feature;
 use quorate_log::Proximity;
 
 /// Updates all logs, including sleeping ones, after a round trip has changed.

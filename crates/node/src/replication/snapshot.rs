@@ -27,15 +27,15 @@
 
 mod worker;
 
-use crate::cluster::SHARD_BYTES_MAX;
 use crate::links::Links;
-use crate::protocol::peer::message::Chunk;
 use crate::replication::replica::Phase;
 use crate::shards::Shards;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::SHARD_BYTES_MAX;
 use quorate_data::table::{Checkpoint, Table, TableError, read_pairs};
 use quorate_log::Log;
+use quorate_protocol::peer::message::Chunk;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Bytes of one snapshot chunk, unless a single pair is larger.

@@ -3,21 +3,21 @@
 //! An outside node may not name a strict space's keys or channels. No node may combine keys with different
 //! rules in one request, because the coordinator of a transaction records all its replies.
 
-use crate::cluster::Space;
-use crate::cluster::known::KnownMap;
-use crate::cluster::residency::outside;
-use crate::protocol::parts::is_empty_listing;
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::{Division, Part};
-use crate::protocol::request::Args;
 use crate::topology::Topology;
 use crate::users::rights::channels;
 use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
+use quorate_cluster::Space;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::residency::outside;
 use quorate_data::command::{Channels, KeyPositions, Split};
 use quorate_data::database;
+use quorate_protocol::parts::is_empty_listing;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::{Division, Part};
+use quorate_protocol::request::Args;
 
 /// Checks the requests of one node's clients.
 #[derive(Clone, Copy)]

@@ -3,10 +3,10 @@
 //! The client's node checks by its own map. That suffices, because no rule is enforced before every
 //! node knows it.
 
-use crate::cluster::ClusterMap;
-use crate::cluster::residency::outside;
 use crate::topology::Topology;
 use quorate_base::ShardId;
+use quorate_cluster::ClusterMap;
+use quorate_cluster::residency::outside;
 
 /// Checks that this node may handle the keys of all spaces.
 pub(crate) fn check_all_keys(topology: &Topology) -> Result<(), String> {

@@ -4,12 +4,12 @@
 //! its table includes that entry and its log has nothing older. Any shard may have recorded the reply of
 //! a transaction with the space, so all but the meta shard are purged, and one purge serves all rules.
 
-use crate::cluster::SpaceKind;
-use crate::cluster::known::KnownMap;
-use crate::cluster::residency::Stage;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::SpaceKind;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::residency::Stage;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::prepared::TransactionId;
 use quorate_data::keyspace::slot_ownership::Role;

@@ -4,9 +4,9 @@
 //! from before the purge, which a new outside replica would receive.
 
 use super::Round;
-use crate::cluster::residency::Stage;
-use crate::protocol::event::{Effect, Wipe};
 use crate::worker::Worker;
+use quorate_cluster::residency::Stage;
+use quorate_protocol::event::{Effect, Wipe};
 
 /// Starts the wipe of a round, unless one is running.
 pub(super) fn request(worker: &mut Worker, round: Round) {

@@ -2,18 +2,18 @@
 
 use super::admission::RuleCheck;
 use super::{Round, purge, wipe};
-use crate::cluster::Change;
-use crate::cluster::known::KnownMap;
-use crate::cluster::residency::{ResidencyChange, Stage};
-use crate::protocol::blocking::Cancellation;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::Message;
-use crate::protocol::peer::message::Cancel;
-use crate::protocol::replies;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Change;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::residency::{ResidencyChange, Stage};
 use quorate_data::watchers::Changes;
+use quorate_protocol::blocking::Cancellation;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::message::Cancel;
+use quorate_protocol::replies;
 use std::collections::BTreeSet;
 
 /// The interval at which a confirmation is repeated until the map shows it.

@@ -2,12 +2,12 @@
 //! map, and the nodes follow it.
 
 use super::Moving;
-use crate::cluster::Change;
-use crate::cluster::known::KnownMap;
-use crate::cluster::replica_sets::{EventualState, ReplicaSet, ReplicaSetChange};
-use crate::protocol::peer::placement::Order;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Change;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::replica_sets::{EventualState, ReplicaSet, ReplicaSetChange};
 use quorate_placement::{Action, EventualShard, EventualStep, Limits, State, plan_eventual};
+use quorate_protocol::peer::placement::Order;
 
 impl Moving {
     /// Returns the replica set changes that are due, and records the replicas that are stuck.

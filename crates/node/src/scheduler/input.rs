@@ -1,15 +1,15 @@
 //! Builds the planner's input from the cluster map and the reports of shards and nodes.
 
 use super::{Moving, all};
-use crate::cluster::SpaceKind;
-use crate::cluster::known::KnownMap;
-use crate::cluster::locality::Leaders;
-use crate::protocol::ids::{WorkerId, home};
-use crate::protocol::peer::placement::Report;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
+use quorate_cluster::SpaceKind;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::locality::Leaders;
 use quorate_log::Members;
 use quorate_placement::{Health, LeaderPreference, Node, Reader, Role, Space, State, Work};
+use quorate_protocol::ids::{WorkerId, home};
+use quorate_protocol::peer::placement::Report;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The free space assumed for a node that has not reported any. A full disk rejects writes itself.
@@ -81,7 +81,7 @@ fn spaces_with_spare_workers(
         saturated.entry(report.leader).or_default().insert(home(report.shard, workers));
     }
     let has_time = |node| saturated.get(&node).map_or(0, BTreeSet::len) < usize::from(workers);
-    let has_spare = |space: &&crate::cluster::Space| {
+    let has_spare = |space: &&quorate_cluster::Space| {
         let mut nodes = map.founders_for(space, |node| !moving.gone.contains_key(node)).into_iter();
         // Leaders are not balanced while replicas are missing.
         match map.nodes_in(space.voter_regions()).count() < usize::from(space.replicas) {
@@ -159,14 +159,14 @@ fn shard(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{self, ClusterMap, Member};
     use crate::scheduler::sizing::limits;
+    use quorate_cluster::{ClusterMap, Member};
     use quorate_placement::{Action, plan};
     use std::sync::Arc;
 
     #[test]
     fn a_missing_replica_is_planned_from_a_map_and_reports() {
-        let spaces = vec![cluster::Space { shards: 1, replicas: 3, ..Default::default() }];
+        let spaces = vec![quorate_cluster::Space { shards: 1, replicas: 3, ..Default::default() }];
         let mut map = ClusterMap { meta: 1, spaces, ..ClusterMap::default() };
         for node in 1..=3 {
             let member = Member { name: format!("n{node}"), weight: 100, ..Member::default() };
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_space_has_spare_workers_until_all_reachable_ones_are_saturated() {
-        let spaces = vec![cluster::Space { shards: 4, ..Default::default() }];
+        let spaces = vec![quorate_cluster::Space { shards: 4, ..Default::default() }];
         let nodes = [1, 2].map(|node| (node, Member { weight: 100, ..Member::default() })).into();
         let map = ClusterMap { meta: 4, spaces, nodes, ..ClusterMap::default() };
         let (map, mut moving) = (KnownMap::new(Arc::new(map)), Moving::default());

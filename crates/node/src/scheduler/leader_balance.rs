@@ -15,14 +15,14 @@
 //! In a dynamic cluster the meta group's leader plans this instead. Releases without claims neither
 //! send nor answer them, and keep their leaderships.
 
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::shard_event::ShardEventKind;
 use crate::scheduler::{Scheduler, near};
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::shard_event::ShardEventKind;
 
 /// The delay after a link changes state, because it may flap.
 pub(crate) const CALM_MS: Millis = 5_000;

@@ -1,7 +1,7 @@
 //! Chooses the members of the meta group, spread over regions first and zones second.
 
-use crate::cluster::ClusterMap;
 use quorate_base::ids::NodeId;
+use quorate_cluster::ClusterMap;
 use quorate_log::Members;
 use quorate_placement::spread::{self, Site};
 use std::collections::BTreeMap;

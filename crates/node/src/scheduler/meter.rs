@@ -6,15 +6,15 @@
 use super::catch_up::LogRate;
 use super::origins::Origins;
 use super::split_point::{Rank, Requests, Span};
-use crate::config::{Config, WorkerClock};
 use crate::executor::keys_of;
-use crate::protocol::peer::message::{Body, Place};
-use crate::protocol::request::{PendingRequest, Sender};
 use crate::shards::Shards;
 use quorate_base::slot::slot_of;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::config::{Config, WorkerClock};
 use quorate_data::{Spec, database};
 use quorate_placement::Work;
+use quorate_protocol::peer::message::{Body, Place};
+use quorate_protocol::request::{PendingRequest, Sender};
 
 /// The most that a request is charged besides its execution. A worker that takes longer is busy as a
 /// follower or gateway, which no split of its own shards would change.

@@ -7,16 +7,16 @@
 
 use crate::archive::ARCHIVE;
 use crate::clients::wait::COPIES;
-use crate::cluster::Change;
-use crate::cluster::known::KnownMap;
-use crate::cluster::locality::Leaders;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::PendingRequest;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Change;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::locality::Leaders;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::PendingRequest;
 use std::collections::BTreeMap;
 
 /// Slices of a window: tenths of a second by default.

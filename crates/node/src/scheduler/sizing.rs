@@ -15,9 +15,9 @@
 //!
 //! An unknown size or load, as after a start or failover, counts as neither large nor small.
 
-use crate::cluster::known::KnownMap;
-use crate::cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
 use quorate_placement::Limits;
 use std::collections::BTreeMap;
 
@@ -195,7 +195,7 @@ pub(crate) fn limits(map: &ClusterMap) -> Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Space;
+    use quorate_cluster::Space;
     use quorate_data::place::Migration;
     use std::sync::Arc;
 

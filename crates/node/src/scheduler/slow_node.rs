@@ -2,11 +2,11 @@
 //! that it leads. It detects this itself and transfers its leaderships. So does a node with a full
 //! disk, which would reject writes that others could accept.
 
-use crate::protocol::shard_event::ShardEventKind;
 use crate::scheduler::Scheduler;
 use crate::worker::Worker;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
+use quorate_protocol::shard_event::ShardEventKind;
 
 /// A short frame that waits for the journal this long shows a slow disk.
 const SLOW_SYNC_MS: Millis = 500;

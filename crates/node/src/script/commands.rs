@@ -1,14 +1,14 @@
 //! The EVAL, FCALL, SCRIPT and FUNCTION commands.
 
 use super::functions;
-use super::libraries::{Change, Policy};
 use crate::clients::conn::Conn;
-use crate::protocol::message::Question;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::Worker;
+use quorate_cluster::libraries::{Change, Policy};
 use quorate_data::command::{Family, Keys, flag};
 use quorate_data::parse::{glob, is_word};
 use quorate_data::{Ctx, Error, Spec};
+use quorate_protocol::message::Question;
 
 const EITHER: u32 = flag::NOSCRIPT
     | flag::STALE

@@ -18,29 +18,30 @@
 //! The reply also waits for all reachable nodes (`cluster/rollout.rs`). A forwarded call carries
 //! the sender's version of the libraries, and a leader with an older one makes the sender retry.
 
+use super::SINCE;
 use super::commands::name_since;
 use super::instances::{ExecutionId, Instances};
-use super::libraries::{Function, Libraries, Library, Policy};
-use super::{SINCE, libraries};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::Feature;
-use crate::cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
-use crate::cluster::rollout::{Answer, worker as rollout};
-use crate::cluster::swaps::SwapOutcome;
-use crate::protocol::ids::{ConnId, WorkerId, home};
-use crate::protocol::message::{Forwarded, Message, Question};
-use crate::protocol::peer::message::Body;
-use crate::protocol::replies;
-use crate::protocol::request::Args;
+use crate::membership::rollout::{Answer, worker as rollout};
 use crate::users::rights::Rights;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::mutation::{self, Mutation};
+use quorate_cluster::Feature;
+use quorate_cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
+use quorate_cluster::libraries;
+use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
+use quorate_cluster::swaps::SwapOutcome;
 use quorate_data::command::{Keys, flag};
 use quorate_data::{Ctx, Error, Spec, database};
-use quorate_resp::{Proto, Reply};
+use quorate_protocol::ids::{ConnId, WorkerId, home};
+use quorate_protocol::message::{Forwarded, Message, Question};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::replies;
+use quorate_protocol::request::Args;
+use quorate_resp::Proto;
 use quorate_script::header::flag_of;
 use quorate_script::{Engine, Limits, Registered, Script, header};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -436,7 +437,7 @@ impl Worker {
             return conn.error("ERR A static cluster (--peers) does not support users");
         }
         if self.shards.db.map().meta().is_some() {
-            return self.ask_meta(conn, crate::cluster::Change::Functions(bytes), true);
+            return self.ask_meta(conn, quorate_cluster::Change::Functions(bytes), true);
         }
         let shard = self.shards.db.map().place(KEY).shard;
         let args = Args::new(&[INTERNAL.name.as_bytes(), KEY, &bytes]);
@@ -489,16 +490,4 @@ pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, slot: u64, answer
         worker.clients.resumed.push(id);
     }
     worker.put_back(client);
-}
-
-impl libraries::Change {
-    /// Writes the client's reply for a successful change.
-    pub(crate) fn reply(&self, reply: &mut Reply<'_>) {
-        match self {
-            Self::Load(Policy::Load | Policy::LoadAgain | Policy::LoadReplace, libraries) => {
-                libraries.0.keys().for_each(|name| reply.bulk(name));
-            }
-            _ => reply.ok(),
-        }
-    }
 }

@@ -3,7 +3,7 @@
 //! Variables cannot be rolled back, and an execution on a read set may be discarded long after its run.
 //! So each such execution borrows an instance, which is used again only if the execution has committed.
 
-use crate::protocol::ids::WorkerId;
+use quorate_protocol::ids::WorkerId;
 use quorate_script::Registered;
 use std::collections::VecDeque;
 

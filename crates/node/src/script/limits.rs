@@ -1,7 +1,7 @@
 //! The limits of a script, two of which are persistent, cluster-wide settings.
 
-use crate::cluster::definitions::SharedSettings;
-use crate::config::Config;
+use quorate_cluster::config::Config;
+use quorate_cluster::definitions::SharedSettings;
 use quorate_data::parse::integer;
 use quorate_script::{Limits, Stop};
 use std::ops::RangeInclusive;

@@ -19,13 +19,6 @@
 
 use super::own_args;
 use crate::clients::conn::Conn;
-use crate::cluster::{Feature, SpaceKind};
-use crate::protocol::message::Message;
-use crate::protocol::peer::answer::MORE_KEYS;
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::Whole;
-use crate::protocol::replies;
-use crate::protocol::request::{Args, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
@@ -34,8 +27,15 @@ use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::hash::hash64;
 use quorate_base::slot::hash_tag;
+use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::answer::MORE_KEYS;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::Whole;
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, PendingRequest, ReplyTo};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 

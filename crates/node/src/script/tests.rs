@@ -153,7 +153,7 @@ fn a_script_that_is_ended_leaves_nothing() {
     let text = format!(
         "-ERR The script was aborted at the limit of {} instructions; \
          its writes were rolled back|",
-        crate::config::Limits::SMALL.script_instructions
+        quorate_cluster::config::Limits::SMALL.script_instructions
     );
     bench.check(&["EVAL", endless, "3", "a", "b", "c"], &text);
     for restarted in [false, true] {

@@ -2,14 +2,14 @@
 
 use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::{Feature, definitions};
-use crate::protocol::event::{Control, Effect};
 use crate::users::rights::{Access, Denied};
-use crate::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
+use quorate_cluster::{Feature, definitions};
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::{integer, is_word};
+use quorate_protocol::event::{Control, Effect};
 use quorate_resp::Reply;
 
 pub(crate) mod log;

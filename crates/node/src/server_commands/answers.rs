@@ -1,17 +1,18 @@
 //! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
+use super::client::matches_filter;
 use crate::clients::conn::{Conn, Parked};
 use crate::membership::members::NEVER;
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::{Answer, ClientFilter, InfoNumbers, Question};
-use crate::protocol::peer::inquiry::{FLUSH, KILL, LIST, LOAD};
-use crate::stats::calls::CallCounts;
-use crate::stats::spikes::Spikes;
-use crate::stats::{Gauges, Stats};
-use crate::status::{NodeStatus, RuntimeFacts};
 use crate::worker::Worker;
 use crate::worker::inquiries::{self, Total};
+use quorate_cluster::stats::spikes::Spikes;
+use quorate_cluster::stats::{Gauges, Stats};
+use quorate_cluster::status::{NodeStatus, RuntimeFacts};
 use quorate_data::Keyspace;
+use quorate_protocol::calls::CallCounts;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::{Answer, ClientFilter, InfoNumbers, Question};
+use quorate_protocol::peer::inquiry::{FLUSH, KILL, LIST, LOAD};
 use quorate_script::sha1_hex;
 use serde::Serialize as _;
 
@@ -229,7 +230,7 @@ impl Worker {
             Question::ClientKill(filter, old_form) => {
                 let total = if *old_form { Total::Found } else { Total::Count };
                 inquiries::reply(self, conn, &[KILL, &filter.encode()], total(sum(&answers)));
-                if filter.fits(conn, true, self.turn.now.mono) {
+                if matches_filter(&filter, conn, true, self.turn.now.mono) {
                     conn.parked = Some(Parked::Closing);
                 }
             }
@@ -268,7 +269,7 @@ impl Worker {
     fn client_lines(&self, filter: &ClientFilter, asker: Option<&Conn>) -> Vec<(ConnId, String)> {
         let here = self.clients.connected.values().map(|client| (&client.conn, false));
         here.chain(asker.map(|conn| (conn, true)))
-            .filter(|(conn, asks)| filter.fits(conn, *asks, self.turn.now.mono))
+            .filter(|(conn, asks)| matches_filter(&filter, conn, *asks, self.turn.now.mono))
             .map(|(conn, _)| (conn.id, self.client_line(conn)))
             .collect()
     }

@@ -2,13 +2,13 @@
 
 use crate::archive::number;
 use crate::clients::conn::Conn;
-use crate::cluster::Feature;
-use crate::cluster::change::NOT_YET;
-use crate::protocol::marker::Marker;
 use crate::residency::exports;
 use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Feature;
+use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
+use quorate_protocol::marker::Marker;
 
 /// How far a marker may be ahead of this node's clock.
 const AHEAD_MS: Millis = 60_000;

@@ -2,13 +2,13 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{State, Work};
-use crate::protocol::event::Effect;
-use crate::protocol::ids::{JobId, WorkerId};
-use crate::protocol::message::{Answer, Message, Question};
-use crate::protocol::request::Origin;
 use crate::shards::shard::Shard;
 use crate::worker::Worker;
 use quorate_base::Millis;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{JobId, WorkerId};
+use quorate_protocol::message::{Answer, Message, Question};
+use quorate_protocol::request::Origin;
 
 /// How long after startup INFO waits for replicas to apply the journal.
 /// At the bound: it counts the keys applied so far.

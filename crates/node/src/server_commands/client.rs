@@ -6,19 +6,19 @@ use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked, ReplyMode};
 use crate::clients::job::State;
 use crate::clients::registry::Pause;
-use crate::protocol::blocking::Cancellation;
-use crate::protocol::event::Effect;
-use crate::protocol::message::{ClientFilter, Question, TrackingMode, TransactionRequest};
-use crate::protocol::peer::message::Cancel;
-use crate::protocol::replies;
-use crate::protocol::request::Origin;
-use crate::users::Users;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::{ConnId, JobId};
 use quorate_base::Millis;
+use quorate_cluster::users::Users;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::{integer, is_word};
+use quorate_protocol::blocking::Cancellation;
+use quorate_protocol::event::Effect;
+use quorate_protocol::message::{ClientFilter, Question, TrackingMode, TransactionRequest};
+use quorate_protocol::peer::message::Cancel;
+use quorate_protocol::replies;
+use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 use std::fmt::Write as _;
 
@@ -192,18 +192,21 @@ fn client_id(text: &[u8]) -> Option<u64> {
     integer(text).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0)
 }
 
-impl ClientFilter {
-    /// Whether a client matches; `asks` is true for the requesting client.
-    pub(super) fn fits(&self, conn: &Conn, asks: bool, now: quorate_base::Millis) -> bool {
-        let subscriber = conn.subscription_count() > 0;
-        self.ids.as_ref().is_none_or(|ids| ids.contains(&conn.id))
-            && self.subscriber.is_none_or(|wanted| wanted == Some(subscriber))
-            && self.peer.as_ref().is_none_or(|peer| peer == conn.peer.as_bytes())
-            && self.local.as_ref().is_none_or(|local| local == conn.local.as_bytes())
-            && self.user.as_ref().is_none_or(|user| *user == conn.user)
-            && !(self.skip_asker && asks)
-            && now.saturating_sub(conn.created) / 1_000 >= self.age_s
-    }
+/// Whether a client matches; `asks` is true for the requesting client.
+pub(super) fn matches_filter(
+    filter: &ClientFilter,
+    conn: &Conn,
+    asks: bool,
+    now: quorate_base::Millis,
+) -> bool {
+    let subscriber = conn.subscription_count() > 0;
+    filter.ids.as_ref().is_none_or(|ids| ids.contains(&conn.id))
+        && filter.subscriber.is_none_or(|wanted| wanted == Some(subscriber))
+        && filter.peer.as_ref().is_none_or(|peer| peer == conn.peer.as_bytes())
+        && filter.local.as_ref().is_none_or(|local| local == conn.local.as_bytes())
+        && filter.user.as_ref().is_none_or(|user| *user == conn.user)
+        && !(filter.skip_asker && asks)
+        && now.saturating_sub(conn.created) / 1_000 >= filter.age_s
 }
 
 impl Worker {
@@ -340,7 +343,7 @@ impl Worker {
             .clients
             .connected
             .values()
-            .filter(|c| filter.fits(&c.conn, false, self.turn.now.mono))
+            .filter(|c| matches_filter(filter, &c.conn, false, self.turn.now.mono))
             .map(|c| c.conn.id)
             .collect();
         ids.sort_unstable();
@@ -349,7 +352,9 @@ impl Worker {
             self.on_disconnected(id);
         }
         ids.len() as u64
-            + u64::from(asker.is_some_and(|conn| filter.fits(conn, true, self.turn.now.mono)))
+            + u64::from(
+                asker.is_some_and(|conn| matches_filter(filter, conn, true, self.turn.now.mono)),
+            )
     }
 }
 

@@ -6,21 +6,21 @@ use super::slowlog::SLOW_COMMANDS_MAX;
 use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::clients::shared_settings::{self, CHOICES, ClientSettings, PipelineOrder};
-use crate::cluster::definitions::{self, SharedSettings};
-use crate::cluster::layout::NewSize;
-use crate::cluster::{Change, Feature};
-use crate::config::{Config, Durability, SizeLimit};
-use crate::protocol::message::Question;
 use crate::script::limits;
-use crate::users::DEFAULT;
 use crate::worker::Worker;
 use accepted::{ACCEPTED, Accepted};
 use quorate_base::limits::VALUE_BYTES_MAX;
+use quorate_cluster::config::{Config, Durability, SizeLimit};
+use quorate_cluster::definitions::{self, SharedSettings};
+use quorate_cluster::layout::NewSize;
+use quorate_cluster::users::DEFAULT;
+use quorate_cluster::{Change, Feature};
 use quorate_data::command::{Spec, flag};
 use quorate_data::events::Classes;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{glob, integer, is_word};
 use quorate_data::settings::Settings;
+use quorate_protocol::message::Question;
 use std::sync::Arc;
 
 pub(crate) mod accepted;
@@ -535,8 +535,8 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Durability;
     use crate::testing::{Node, SHARDS};
+    use quorate_cluster::config::Durability;
 
     #[test]
     fn settings_change_on_all_workers_or_not_at_all() {

@@ -2,10 +2,10 @@
 
 use super::{REDIS_VERSION, ServerSpec, command};
 use crate::clients::conn::{Conn, Parked, Redirects, ReplyMode};
-use crate::users::DEFAULT;
 use crate::users::rights::Access;
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use quorate_cluster::users::DEFAULT;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
 use quorate_resp::Proto;

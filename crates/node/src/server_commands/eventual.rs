@@ -2,13 +2,13 @@
 
 use crate::clients::conn::Conn;
 use crate::clients::fanout::{How, Scope};
-use crate::cluster::SpaceKind;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::Token;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::request::Args;
 use crate::worker::Worker;
 use quorate_base::{Millis, SpaceId, units};
+use quorate_cluster::SpaceKind;
+use quorate_protocol::request::Args;
 
 /// `QUORATE AFTER token [timeout]`; as for WAIT, a bare timeout is in milliseconds, and 0 is none.
 pub(super) fn after(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {

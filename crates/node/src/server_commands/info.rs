@@ -5,16 +5,16 @@
 
 use super::REDIS_VERSION;
 use crate::clients::conn::Conn;
-use crate::config::Durability;
-use crate::protocol::message::{InfoNumbers, Question};
-use crate::stats::calls::CallCounts;
-use crate::stats::{Rates, Stats};
-use crate::status::RuntimeFacts;
-use crate::status::{Fallback, StaleReadsStatus};
 use crate::worker::Worker;
 use quorate_base::text::{printable, printable_field};
+use quorate_cluster::config::Durability;
+use quorate_cluster::stats::{Rates, Stats};
+use quorate_cluster::status::RuntimeFacts;
+use quorate_cluster::status::{Fallback, StaleReadsStatus};
 use quorate_data::database::DATABASES;
 use quorate_data::parse::is_word;
+use quorate_protocol::calls::CallCounts;
+use quorate_protocol::message::{InfoNumbers, Question};
 use std::fmt::Write as _;
 
 /// Client connections, as in Redis' default; enforced by the runtime.

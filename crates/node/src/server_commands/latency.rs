@@ -2,11 +2,11 @@
 
 use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
-use crate::protocol::message::{Question, SpikeView};
-use crate::stats::calls::CallCounts;
-use crate::stats::spikes::Spikes;
 use crate::worker::Worker;
+use quorate_cluster::stats::spikes::Spikes;
 use quorate_data::command::{Spec, flag};
+use quorate_protocol::calls::CallCounts;
+use quorate_protocol::message::{Question, SpikeView};
 use std::fmt::Write as _;
 
 const ADMIN: u32 = flag::LOADING | flag::STALE | flag::NOSCRIPT | flag::ADMIN;
@@ -147,8 +147,8 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 #[cfg(test)]
 mod tests {
-    use crate::protocol::event::Event;
     use crate::testing::Node;
+    use quorate_protocol::event::Event;
 
     #[test]
     fn late_commands_are_remembered_once_they_are_watched() {

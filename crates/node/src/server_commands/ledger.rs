@@ -1,9 +1,9 @@
 //! `QUORATE RESIDENCY`: reads and extends the residency ledger.
 
 use crate::clients::conn::Conn;
-use crate::cluster::Change;
-use crate::cluster::ledger::LedgerRequest;
 use crate::worker::Worker;
+use quorate_cluster::Change;
+use quorate_cluster::ledger::LedgerRequest;
 use quorate_data::parse::{integer, is_word};
 use quorate_ledger::Backup;
 

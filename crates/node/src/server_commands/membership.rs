@@ -1,17 +1,17 @@
 //! `QUORATE CLUSTER`, `NODE` and `RECOVER`: membership and cluster settings.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::change::NOT_YET;
-use crate::cluster::residency::outside;
-use crate::cluster::{Change, Feature, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
-use crate::protocol::event::{Control, Effect};
-use crate::protocol::message::Question;
-use crate::protocol::peer::message::Body;
 use crate::worker::Worker;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::units::{self, SECOND_MS};
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::change::NOT_YET;
+use quorate_cluster::residency::outside;
+use quorate_cluster::{Change, Feature, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
 use quorate_data::parse::is_word;
+use quorate_protocol::event::{Control, Effect};
+use quorate_protocol::message::Question;
+use quorate_protocol::peer::message::Body;
 
 /// The default lifetime of a join token.
 const TOKEN_LASTS_S: u64 = 3_600;

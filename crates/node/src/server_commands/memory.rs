@@ -2,10 +2,10 @@
 
 use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
-use crate::protocol::message::{Answer, Question};
-use crate::stats::Stats;
 use crate::worker::Worker;
+use quorate_cluster::stats::Stats;
 use quorate_data::command::flag;
+use quorate_protocol::message::{Answer, Question};
 
 /// The container for [`SUBS`].
 pub(super) const COMMAND: ServerSpec =

@@ -6,11 +6,11 @@
 use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::notify::pubsub::write_message_to;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Message, Question};
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_data::command::flag;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{Message, Question};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -178,7 +178,7 @@ mod tests {
         assert!(node.workers.iter().all(|worker| worker.clients.monitors == [(0, a)]));
         let worker = node.worker_of(a);
         let backlog =
-            crate::protocol::event::Event::Backlog { conn: a, bytes: SUBSCRIBER_BYTES_MAX + 1 };
+            quorate_protocol::event::Event::Backlog { conn: a, bytes: SUBSCRIBER_BYTES_MAX + 1 };
         node.turn(worker, vec![backlog]);
         node.run(client, "PING");
         assert!(node.is_closed(a));

@@ -5,14 +5,14 @@ mod actions;
 use super::{ServerSpec, command, container, help, run_sub};
 use crate::byzantine;
 use crate::clients::conn::Conn;
-use crate::cluster::SpaceKind;
-use crate::protocol::message::Question;
 use crate::replication::replica::ReplicaView;
 use crate::shards::shard::log_kind;
-use crate::stale_reads::setting::Setting;
 use crate::worker::Worker;
+use quorate_cluster::SpaceKind;
+use quorate_cluster::staleness::Setting;
 use quorate_data::command::flag;
 use quorate_data::parse::is_word;
+use quorate_protocol::message::Question;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[QUORATE];
 

@@ -2,13 +2,13 @@
 
 use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::definitions::{Change, Server};
-use crate::protocol::event::Effect;
-use crate::protocol::redis_sync::{Source, SyncTask};
 use crate::residency::exports::check_all_keys;
 use crate::worker::Worker;
+use quorate_cluster::definitions::{Change, Server};
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
+use quorate_protocol::event::Effect;
+use quorate_protocol::redis_sync::{Source, SyncTask};
 use std::collections::BTreeSet;
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;

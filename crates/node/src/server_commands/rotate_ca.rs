@@ -1,11 +1,11 @@
 //! `QUORATE CLUSTER ROTATE-CA [STATUS]`. The runtime answers, because it owns keys and links.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::Feature;
-use crate::cluster::change::NOT_YET;
-use crate::protocol::event::{Control, Effect};
 use crate::worker::Worker;
+use quorate_cluster::Feature;
+use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
+use quorate_protocol::event::{Control, Effect};
 
 const STANDALONE: &str = "ERR A standalone node has no certificate authority: there is nothing to \
                           rotate";

@@ -3,12 +3,12 @@
 use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::wait::Answer;
-use crate::config::Durability;
-use crate::protocol::event::Effect;
 use crate::worker::Worker;
 use quorate_base::Prng;
+use quorate_cluster::config::Durability;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
+use quorate_protocol::event::Effect;
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;

@@ -1,17 +1,17 @@
-//! SLOWLOG: slow commands, as timed by [`Calls`](crate::stats::calls::Calls).
+//! SLOWLOG: slow commands, as timed by [`Calls`](crate::metrics::calls::Calls).
 //!
 //! Each worker logs its own clients' commands; a worker that executes a forwarded command reports
 //! it back.
 
 use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::Conn;
-use crate::protocol::ids::{ConnId, Owner};
-use crate::protocol::message::{Message, Question};
-use crate::protocol::request::Origin;
-use crate::stats::calls::{Caller, SlowCommand};
 use crate::worker::Worker;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
+use quorate_protocol::calls::{Caller, SlowCommand};
+use quorate_protocol::ids::{ConnId, Owner};
+use quorate_protocol::message::{Message, Question};
+use quorate_protocol::request::Origin;
 use std::collections::VecDeque;
 
 /// The maximum `slowlog-max-len`.
@@ -153,8 +153,8 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 #[cfg(test)]
 mod tests {
-    use crate::protocol::event::Event;
     use crate::testing::Node;
+    use quorate_protocol::event::Event;
 
     /// Runs a command that takes `ms` milliseconds.
     fn take(node: &mut Node, client: u64, line: &str, ms: u64) {

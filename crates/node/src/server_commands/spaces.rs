@@ -2,24 +2,24 @@
 
 use crate::byzantine;
 use crate::clients::conn::Conn;
-use crate::cluster::known::KnownMap;
-use crate::cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
-use crate::cluster::locality::{Leaders, NewLocality, parse_readers, parse_stale};
-use crate::cluster::residency::{NewResidency, ResidencyChange};
-use crate::cluster::undo::UndoChange;
-use crate::cluster::{Change, Feature, SpaceKind, elections, regions};
-use crate::config::Durability;
 use crate::migration::precheck;
-use crate::protocol::event::Effect;
 use crate::server_commands::config::size;
 use crate::worker::Worker;
 use quorate_base::SpaceId;
 use quorate_base::text::shell_quote;
+use quorate_cluster::config::Durability;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use quorate_cluster::locality::{Leaders, NewLocality, parse_readers, parse_stale};
+use quorate_cluster::residency::{NewResidency, ResidencyChange};
+use quorate_cluster::undo::UndoChange;
+use quorate_cluster::{Change, Feature, SpaceKind, elections, regions};
 use quorate_data::database;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{integer, is_word};
 use quorate_data::place::SpaceShards;
 use quorate_log::ElectionRule;
+use quorate_protocol::event::Effect;
 use std::collections::BTreeSet;
 
 pub(super) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \

@@ -3,12 +3,12 @@
 use super::{ServerSpec, command};
 use crate::clients::conn::Conn;
 use crate::clients::memory;
-use crate::cluster::Feature;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::{Question, TrackingMode, TrackingOptions};
 use crate::worker::Worker;
+use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::{Question, TrackingMode, TrackingOptions};
 use std::collections::BTreeSet;
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;

@@ -12,10 +12,10 @@
 //! Replay pauses only until the flush has begun. A follower that is already past the index, or is late,
 //! has no digest, and takes part in the next comparison.
 
-use crate::protocol::peer::comparison::Verdict;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
 use quorate_data::table::{Digest, Table};
+use quorate_protocol::peer::comparison::Verdict;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a replica may take to begin its flush.

@@ -10,12 +10,12 @@
 //! ([`Keyspace::take_damage`](quorate_data::Keyspace::take_damage)), and the worker checks after
 //! each use of the shard.
 
-use crate::protocol::event::Effect;
 use crate::shards::repair::Repair;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::{KeyRanges, Table, TableError};
+use quorate_protocol::event::Effect;
 use std::collections::BTreeMap;
 
 /// What an operator can do about damage that no replica repairs.

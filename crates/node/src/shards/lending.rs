@@ -5,11 +5,11 @@
 //! are submitted to the journal, though perhaps not durable, and no flush waits for them. Operations on a
 //! lent shard wait for its return.
 
-use crate::protocol::ids::{JobId, WorkerId, home};
-use crate::protocol::message::Travelling;
 use crate::shards::Shards;
 use crate::shards::shard::Shard;
 use quorate_base::ShardId;
+use quorate_protocol::ids::{JobId, WorkerId, home};
+use quorate_protocol::message::Travelling;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A job that holds or waits for a shard.
@@ -136,7 +136,7 @@ impl Shards {
     /// Inserts returned shards, and returns the deferred releases.
     pub(crate) fn take_back(&mut self, shards: Vec<Travelling>) -> Vec<Release> {
         for travelling in shards {
-            let shard = travelling.shard.id;
+            let shard = travelling.keyspace.shard();
             self.take_in(travelling);
             self.lending.claims[shard as usize].pop_front();
         }
@@ -167,7 +167,8 @@ impl Shards {
     }
 
     fn take_in(&mut self, travelling: Travelling) {
-        let Travelling { mut shard, keyspace } = travelling;
+        let Travelling { shard, keyspace } = travelling;
+        let mut shard = shard.downcast::<Shard>().expect("workers lend only shards");
         shard.turn = 0;
         let commit = &mut self.commits[shard.id as usize];
         *commit = shard.log.commit().max(*commit);

@@ -3,11 +3,11 @@
 use crate::Durability;
 use crate::archive::Archived;
 use crate::clients::waiters::Waiters;
-use crate::cluster::SpaceKind;
 use crate::replication::replica::Replica;
 use crate::shards::comparison::Comparisons;
 use crate::shards::damage::Damage;
 use quorate_base::{Index, ShardId, Term};
+use quorate_cluster::SpaceKind;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::Flush;

@@ -12,11 +12,11 @@
 //! coordinator reports the positions of the other shards that its answers show.
 
 use crate::gateway::Gateway;
-use crate::protocol::peer::stale::{Needs, Position, Shown};
 use quorate_base::mutation::StaleBug;
 use quorate_base::{Index, Millis, Term, Time};
 use quorate_data::clock;
 use quorate_log::raft::CLOCK_DRIFT_MAX_PERCENT;
+use quorate_protocol::peer::stale::{Needs, Position, Shown};
 use std::collections::VecDeque;
 
 /// How long probes continue after a shard's last bounded read.

@@ -2,26 +2,27 @@
 
 use super::queue::{Batch, Queue, Queued};
 use super::{CATCH_UP_MS, StaleReads, setting};
-use crate::cluster::Feature;
-use crate::config::Config;
 use crate::links::Links;
-use crate::protocol::ids::ConnId;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::{Body, PeerMessage};
-use crate::protocol::peer::stale::{
-    Fallback, Needs, Position, ReadBatch, Served, Shown, StaleMessage, StaleRead,
-};
-use crate::protocol::request::{Args, Origin};
 use crate::shards::Shards;
-use crate::stats::Stats;
-use crate::stats::stale::Route;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::StaleBug;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::Feature;
+use quorate_cluster::config::Config;
+use quorate_cluster::staleness::Fallback;
+use quorate_cluster::stats::Stats;
+use quorate_cluster::stats::stale::Route;
 use quorate_data::Spec;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::{Body, PeerMessage};
+use quorate_protocol::peer::stale::{
+    Needs, Position, ReadBatch, Served, Shown, StaleMessage, StaleRead,
+};
+use quorate_protocol::request::{Args, Origin};
 use quorate_resp::Proto;
 
 /// How long another node's replica has for bounded reads, beyond two round trips and catching up.

@@ -7,11 +7,11 @@
 //!
 //! The client's `OWED_BYTES_MAX` bounds the queue.
 
-use crate::protocol::ids::ConnId;
-use crate::protocol::peer::stale::{Needs, StaleRead};
-use crate::protocol::request::Origin;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::peer::stale::{Needs, StaleRead};
+use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 use std::collections::VecDeque;
 

@@ -3,15 +3,16 @@
 use super::CATCH_UP_MS;
 use super::handler::StaleReader;
 use crate::ConnId;
-use crate::cluster::Feature;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::stale::{Fallback, Needs, Position, ReadBatch, Served, StaleMessage};
-use crate::protocol::request::ReplyTo;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::StaleBug;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::Feature;
+use quorate_cluster::staleness::Fallback;
 use quorate_data::clock;
 use quorate_data::keyspace::slot_ownership::Standing;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::stale::{Needs, Position, ReadBatch, Served, StaleMessage};
+use quorate_protocol::request::ReplyTo;
 
 /// How long after a node's probe the leader's answers to it carry a position.
 /// At the bound: the node's bounded reads go to the leader until its next probe is answered.

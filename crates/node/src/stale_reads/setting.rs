@@ -1,9 +1,9 @@
 //! Which staleness bound applies to a connection, and which commands it covers.
 
-use crate::cluster::SpaceKind;
-use crate::cluster::locality::STALE_MS_MAX;
 use crate::topology::Topology;
-use quorate_base::{Millis, ShardId, units};
+use quorate_base::{Millis, ShardId};
+use quorate_cluster::SpaceKind;
+use quorate_cluster::staleness::Setting;
 use quorate_data::command::flag;
 use quorate_data::{Spec, database};
 
@@ -15,38 +15,6 @@ pub(crate) struct Staleness {
     pub(crate) user: Option<Setting>,
     /// The connection has sent `READONLY`, and so accepts the bound of a space.
     pub(crate) is_readonly: bool,
-}
-
-/// The argument of `QUORATE STALE` or of the ACL rule `stale=`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setting {
-    Off,
-    Within(Millis),
-}
-
-impl Setting {
-    /// `default` gives `None`. A bound of 0 allows no staleness, and so means `Off`.
-    pub(crate) fn parse(text: &[u8]) -> Result<Option<Self>, &'static str> {
-        match units::duration_ms(&String::from_utf8_lossy(text), Some(1)) {
-            _ if text.eq_ignore_ascii_case(b"default") => Ok(None),
-            _ if text.eq_ignore_ascii_case(b"off") => Ok(Some(Self::Off)),
-            Ok(0) => Ok(Some(Self::Off)),
-            Ok(ms @ ..=STALE_MS_MAX) => Ok(Some(Self::Within(ms))),
-            _ => Err("expected OFF, DEFAULT, milliseconds or a duration such as 2s, of at most 1h"),
-        }
-    }
-
-    /// Returns the value of the ACL rule.
-    pub(crate) fn text(self) -> String {
-        self.bound_ms().map_or("off".into(), |ms| format!("{ms}ms"))
-    }
-
-    fn bound_ms(self) -> Option<Millis> {
-        match self {
-            Self::Off => None,
-            Self::Within(ms) => Some(ms),
-        }
-    }
 }
 
 impl Staleness {

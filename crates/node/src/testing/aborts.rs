@@ -2,9 +2,9 @@
 
 use super::cluster::Cluster;
 use super::{Node, eventual};
-use crate::config::{Config, Durability};
-use crate::protocol::ids::{ConnId, WorkerId};
 use quorate_base::ShardId;
+use quorate_cluster::config::{Config, Durability};
+use quorate_protocol::ids::{ConnId, WorkerId};
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of: ";
 const OOM: &str = "OOM this command needs more of a collection";

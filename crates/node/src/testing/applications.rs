@@ -3,9 +3,9 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
-use crate::cluster::{Feature, Member};
-use crate::protocol::event::Event;
-use crate::protocol::peer::{self, message::PeerMessage};
+use quorate_cluster::{Feature, Member};
+use quorate_protocol::event::Event;
+use quorate_protocol::peer::{self, message::PeerMessage};
 
 fn run(cluster: &mut Cluster, at: usize, line: &str) -> String {
     let client = cluster.nodes[at].client();

@@ -2,11 +2,11 @@
 
 use super::Node;
 use super::backup::restored;
-use crate::config::Durability;
-use crate::protocol::ids::ConnId;
 use crate::testing::cluster::Cluster;
 use quorate_archive::{Archiver, Ask, Cut, Record};
 use quorate_base::{Index, Millis, Prng, ShardId, Term};
+use quorate_cluster::config::Durability;
+use quorate_protocol::ids::ConnId;
 use quorate_resp::{ReplyDecoder, Value};
 use std::collections::BTreeMap;
 

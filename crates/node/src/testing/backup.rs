@@ -1,9 +1,9 @@
 //! A backup, started as a separate node.
 
 use super::Node;
-use crate::cluster::{ClusterMap, Member};
-use crate::config::{Cluster, Durability, Space};
 use quorate_archive::{Cut, Record as Kept, shards_at};
+use quorate_cluster::config::{Cluster, Durability, Space};
+use quorate_cluster::{ClusterMap, Member};
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::{Body, Entry, LocalLog, Outputs, Record, Restored};

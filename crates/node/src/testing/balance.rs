@@ -1,11 +1,11 @@
 //! Each node of a cluster of fixed nodes comes to lead its share of the shards, and keeps it.
 
 use super::cluster::Cluster;
-use crate::protocol::peer;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::peer;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 
 const SHARDS: ShardId = 12;
 

@@ -5,19 +5,19 @@ use super::cluster::Cluster;
 use super::eventual::{ask, cluster_with, config, everywhere, map, settle, until};
 use super::layout::{check, cluster_of};
 use super::regions::join;
-use crate::cluster::layout::NewSpace;
-use crate::cluster::undo::CancelStage;
-use crate::cluster::{Change, Space, SpaceKind};
-use crate::config::Durability;
-use crate::protocol::event::Event;
-use crate::protocol::peer::delivery::{Delivery, Piece};
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::InternalRequest;
 use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
+use quorate_cluster::config::Durability;
+use quorate_cluster::layout::NewSpace;
+use quorate_cluster::undo::CancelStage;
+use quorate_cluster::{Change, Space, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::Migration;
+use quorate_protocol::event::Event;
+use quorate_protocol::peer::delivery::{Delivery, Piece};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::InternalRequest;
 
 const CREATE: &str = "QUORATE SPACE CREATE m PREFIX m: SHARDS 2 CONSISTENCY eventual";
 const DROP: &str = "QUORATE SPACE DROP m KEEP strong";
@@ -87,7 +87,7 @@ fn blocked_creation(mut cluster: Cluster) -> Cluster {
 /// Returns a cluster with the strong space `s` inside the eventual space `e`, and the stream `e:s:{a}`.
 fn nested_stream(nodes: usize) -> Cluster {
     // Small pieces, so that keys arrive before the stream does.
-    let config = crate::config::Config { piece_bytes: 1, ..config(1) };
+    let config = quorate_cluster::config::Config { piece_bytes: 1, ..config(1) };
     let mut cluster = cluster_with(nodes, config, "SHARDS 1");
     check(&mut cluster, 0, "QUORATE SPACE CREATE s PREFIX e:s: SHARDS 2 CONSISTENCY strong", ":2|");
     settle(&mut cluster);

@@ -2,9 +2,9 @@
 
 use super::cluster::Cluster;
 use super::{Node, layout};
-use crate::cluster::{Feature, LEVEL};
-use crate::config::Durability;
-use crate::protocol::ids::ConnId;
+use quorate_cluster::config::Durability;
+use quorate_cluster::{Feature, LEVEL};
+use quorate_protocol::ids::ConnId;
 
 /// Returns the RESP3 invalidation message for `key`.
 fn forget(key: &str) -> String {

@@ -1,9 +1,9 @@
 //! Whatever changes in a turn is committed, also where the command that did it has no answer yet,
 //! or an error for one. (Every turn of a test asserts that nothing is left behind.)
 
-use crate::protocol::ids::ConnId;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use quorate_protocol::ids::ConnId;
 
 fn cluster(nodes: usize) -> Cluster {
     let mut cluster = if nodes == 1 {

@@ -1,9 +1,9 @@
 //! The state that a node keeps for one client is bounded.
 
 use super::Node;
-use crate::config::Durability;
-use crate::protocol::event::Event;
-use crate::protocol::ids::ConnId;
+use quorate_cluster::config::Durability;
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
 
 const NAME_BYTES: usize = 1 << 20;
 

@@ -4,7 +4,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::eventual::three;
 use super::layout::{check, cluster_of, settle};
-use crate::protocol::ids::Time;
+use quorate_protocol::ids::Time;
 
 const DAY_MS: i64 = 86_400_000;
 

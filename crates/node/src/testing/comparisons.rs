@@ -1,11 +1,11 @@
 //! Strong replicas compare their tables, and one that differs from most others is replaced.
 
-use crate::config::{Config, Durability};
-use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability};
 use quorate_data::table::{Flush, Pair, Table, TableOp};
+use quorate_protocol::event::Event;
 
 const FIRST_MS: u64 = 3_000;
 

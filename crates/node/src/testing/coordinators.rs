@@ -3,10 +3,10 @@
 use super::cluster::Cluster;
 use super::distributed_txn::{deliver_until_locked, is_at_rest, key_in, reached};
 use super::layout::{check, cluster_of};
-use crate::protocol::event::Event;
-use crate::protocol::ids::ConnId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
 
 const SHARDS: ShardId = 6;
 const ROUND_TRIP_MS: Millis = 80;

@@ -1,11 +1,11 @@
 //! Stored data of a shard that is of no use ends neither the node nor what it does for other
 //! shards.
 
-use crate::config::{Config, Durability};
-use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
+use quorate_cluster::config::{Config, Durability};
+use quorate_protocol::event::Event;
 use std::sync::Arc;
 
 /// Returns an entry that deletes a key which was never set.

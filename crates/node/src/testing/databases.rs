@@ -3,10 +3,10 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of, settle};
-use crate::cluster::change::NOT_YET;
-use crate::cluster::{Change, Feature};
 use quorate_base::Prng;
 use quorate_base::slot::slot_of;
+use quorate_cluster::change::NOT_YET;
+use quorate_cluster::{Change, Feature};
 
 /// A client of each node that has selected a database.
 fn clients(cluster: &mut Cluster, database: u8) -> Vec<u64> {

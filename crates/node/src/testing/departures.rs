@@ -5,11 +5,11 @@ use super::distributed_txn::{SHARDS, cluster, is_at_rest, key_in};
 use super::waiting::nobody_waits;
 use crate::Event;
 use crate::clients::conn::BACKLOG_BYTES_MAX;
-use crate::protocol::blocking::CONTENTION_MS;
-use crate::protocol::ids::{ConnId, WorkerId};
 use crate::testing::Node;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
+use quorate_protocol::blocking::CONTENTION_MS;
+use quorate_protocol::ids::{ConnId, WorkerId};
 
 /// The setup, a command that consumes from `{b}`, and a read that shows whether it has.
 const POPS: &[(&str, &str, &str)] = &[

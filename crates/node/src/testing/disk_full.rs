@@ -2,8 +2,8 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use crate::protocol::event::Event;
-use crate::protocol::ids::ConnId;
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
 
 const MISCONF: &str = "-MISCONF The disk is full: writes are refused until space is freed in the \
                        data directory; reads continue|";

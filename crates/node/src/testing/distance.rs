@@ -5,9 +5,9 @@ use super::cluster::Cluster;
 use super::distributed_txn::{is_at_rest, key_in, reached};
 use super::layout::settle;
 use super::regions::until;
-use crate::cluster::Feature;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
+use quorate_cluster::Feature;
 
 const SHARDS: u32 = 8;
 const FARTHEST_MS: Millis = 320;

@@ -1,12 +1,12 @@
 //! Commands and transactions over several shards of a cluster.
 
-use crate::cluster::{Feature, LEVEL};
-use crate::config::{Config, Durability};
-use crate::protocol::ids::{ConnId, WorkerId};
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability};
+use quorate_cluster::{Feature, LEVEL};
+use quorate_protocol::ids::{ConnId, WorkerId};
 
 pub(super) const SHARDS: u32 = 4;
 

@@ -1,8 +1,8 @@
 //! The shard events in a node's log.
 
-use crate::protocol::shard_event::ShardEventKind;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use quorate_protocol::shard_event::ShardEventKind;
 use std::collections::BTreeSet;
 
 fn told(cluster: &mut Cluster, at: usize) -> BTreeSet<ShardEventKind> {

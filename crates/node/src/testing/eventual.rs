@@ -3,15 +3,15 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::check;
-use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
-use crate::cluster::{Change, ClusterMap, Feature, SpaceKind};
-use crate::config::{Config, Durability, Space};
-use crate::protocol::ids::ConnId;
-use crate::protocol::shard_event::ShardEventKind;
-use crate::status::EventualStatus;
 use quorate_base::ShardId;
+use quorate_cluster::config::{Config, Durability, Space};
+use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
+use quorate_cluster::status::EventualStatus;
+use quorate_cluster::{Change, ClusterMap, Feature, SpaceKind};
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::{Flush, Table, TableOp};
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::shard_event::ShardEventKind;
 
 /// The first shard of the space `e`: after the one of the default space and that of the cluster map.
 pub(super) const SHARD: ShardId = 2;

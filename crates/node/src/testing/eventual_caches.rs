@@ -3,9 +3,9 @@
 use super::cluster::Cluster;
 use super::eventual::{ask, at_once, cluster_with, config, settle};
 use super::layout::check;
-use crate::cluster::Change;
-use crate::config::Config;
-use crate::protocol::event::Event;
+use quorate_cluster::Change;
+use quorate_cluster::config::Config;
+use quorate_protocol::event::Event;
 
 /// Three replicas of a cache for just under 100 keys.
 fn cache(policy: &str, shards: u32) -> Cluster {

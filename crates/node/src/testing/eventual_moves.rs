@@ -4,12 +4,12 @@ use super::cluster::Cluster;
 use super::eventual::{
     SHARD, at_once, cluster_with, config, everywhere, map, settle, three, until,
 };
-use crate::cluster::Change;
-use crate::cluster::replica_sets::ReplicaSetChange;
 use crate::eventual::tokens::Token;
-use crate::protocol::event::Event;
-use crate::protocol::ids::ConnId;
 use quorate_base::ShardId;
+use quorate_cluster::Change;
+use quorate_cluster::replica_sets::ReplicaSetChange;
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
 
 /// The shards for which the connection is closed rather than go back in time.
 fn session_shards(cluster: &mut Cluster, at: usize, client: ConnId) -> Vec<ShardId> {

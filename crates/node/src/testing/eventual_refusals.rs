@@ -2,8 +2,8 @@
 
 use super::eventual::{ask, at_once, cluster_with, config, everywhere, settle, three};
 use super::layout::check;
-use crate::config::Config;
-use crate::protocol::event::Event;
+use quorate_cluster::config::Config;
+use quorate_protocol::event::Event;
 
 #[test]
 fn a_node_that_is_turned_away_refuses_writes_until_it_is_accepted() {

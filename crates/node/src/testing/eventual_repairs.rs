@@ -2,10 +2,10 @@
 
 use super::cluster::Cluster;
 use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, settle, until};
-use crate::config::Config;
-use crate::protocol::event::Event;
-use crate::protocol::shard_event::ShardEventKind;
+use quorate_cluster::config::Config;
 use quorate_data::table::{Flush, KeyRange, Table, TableError, TableOp};
+use quorate_protocol::event::Event;
+use quorate_protocol::shard_event::ShardEventKind;
 
 const NODES: [usize; 3] = [0, 1, 2];
 

@@ -5,11 +5,11 @@ use super::cluster::Cluster;
 use super::eventual::{
     SHARD, ask, at_once, cluster_with, config, everywhere, has_told, map, places, settle, until,
 };
-use crate::cluster::replica_sets::EventualState;
-use crate::cluster::replica_sets::ReplicaSetChange::Leave;
-use crate::cluster::{Change, Feature};
-use crate::config::Config;
-use crate::protocol::shard_event::ShardEventKind;
+use quorate_cluster::config::Config;
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::replica_sets::ReplicaSetChange::Leave;
+use quorate_cluster::{Change, Feature};
+use quorate_protocol::shard_event::ShardEventKind;
 
 fn three_with_small_backlog() -> Cluster {
     cluster_with(3, Config { backlog_bytes: 20_000, ..config(1) }, "SHARDS 1")

@@ -5,9 +5,9 @@ use super::Node;
 use super::cluster::Cluster;
 use super::eventual::{ask, cluster_with, config, everywhere, settle};
 use super::layout::check;
-use crate::cluster::{Change, Feature, SpaceKind};
-use crate::config::Space;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::Space;
+use quorate_cluster::{Change, Feature, SpaceKind};
 use quorate_data::place::{SpaceMap, SpaceShards};
 
 const TWO_SHARDS: [&str; 3] = ["MULTI", "INCR e:{a}", "INCRBY e:{b} 2"];

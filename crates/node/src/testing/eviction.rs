@@ -3,9 +3,9 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of, settle};
-use crate::cluster::Change;
-use crate::protocol::ids::ConnId;
 use quorate_base::ShardId;
+use quorate_cluster::Change;
+use quorate_protocol::ids::ConnId;
 
 const BYTES: usize = 200_000;
 

@@ -2,15 +2,15 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use crate::cluster::{Change, LEVEL, Member};
-use crate::config::Durability;
-use crate::protocol::event::Event;
-use crate::protocol::message::Message;
-use crate::protocol::peer::placement::Order;
-use crate::status::StuckCause;
 use quorate_base::rare::RarePath;
 use quorate_base::{Prng, ShardId};
+use quorate_cluster::config::Durability;
+use quorate_cluster::status::StuckCause;
+use quorate_cluster::{Change, LEVEL, Member};
 use quorate_placement::Action;
+use quorate_protocol::event::Event;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::placement::Order;
 
 const SHARDS: u32 = 4;
 

@@ -1,10 +1,10 @@
 //! Meetings of two rare things, each of which once left something waiting for ever.
 
 use super::Node;
-use crate::config::{Config, Durability, Space};
-use crate::protocol::event::{Effect, Event};
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability, Space};
 use quorate_data::place::{SpaceMap, SpaceShards};
+use quorate_protocol::event::{Effect, Event};
 
 /// An empty node of which all shards have this durability.
 fn node(workers: u16, durability: Durability) -> Node {
@@ -430,7 +430,7 @@ fn a_pipeline_stays_in_order_when_its_session_was_dropped() {
 #[test]
 fn a_static_cluster_answers_a_returned_script_that_was_resent() {
     let mut has_held = false;
-    let levels = [super::distributed_txn::GATEWAY_LEVEL, crate::cluster::LEVEL];
+    let levels = [super::distributed_txn::GATEWAY_LEVEL, quorate_cluster::LEVEL];
     for (level, batches) in levels.into_iter().flat_map(|level| (0..8).map(move |it| (level, it))) {
         let (mut cluster, clients) = super::distributed_txn::cluster_at(level, 1);
         let [key, other] = [0, 1].map(|shard| super::distributed_txn::key_in(&cluster, "k", shard));

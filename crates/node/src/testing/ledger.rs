@@ -3,12 +3,12 @@
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 use super::regions::{ask, join, until};
-use crate::cluster::{Change, MAP_KEY};
 use crate::ledger::store::WRITER_KEY;
 use crate::ledger::{GapKind, Report, Summary};
-use crate::protocol::event::Event;
-use crate::protocol::ids::Time;
+use quorate_cluster::{Change, MAP_KEY};
 use quorate_ledger::STATEMENT_INTERVAL_MS;
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::Time;
 
 /// Node 1, with two workers, is outside; node 2 is in eu.
 fn with_rule() -> Cluster {

@@ -2,12 +2,12 @@
 
 use super::cluster::Cluster;
 use super::{Node, eventual};
-use crate::config::{Config, Durability};
-use crate::protocol::event::Event;
-use crate::protocol::ids::ConnId;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability};
 use quorate_data::Keyspace;
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
 
 /// Ten times as many elements as are loaded in one go.
 const FIELDS: usize = 300;

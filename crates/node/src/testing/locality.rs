@@ -4,17 +4,17 @@ use super::Node;
 use super::cluster::Cluster;
 use super::layout::{SHARDS, check, cluster_of, settle};
 use super::regions::{ask, join, until};
-use crate::cluster::locality::{Leaders, Locality};
-use crate::cluster::{Change, ClusterMap, Feature, Member};
-use crate::config::Durability;
-use crate::protocol::event::Event;
-use crate::protocol::message::Message;
-use crate::protocol::peer::placement::Order;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, set};
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::config::Durability;
+use quorate_cluster::locality::{Leaders, Locality};
+use quorate_cluster::{Change, ClusterMap, Feature, Member};
 use quorate_log::Log;
 use quorate_placement::Action;
+use quorate_protocol::event::Event;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::placement::Order;
 
 const META: ShardId = SHARDS;
 

@@ -1,10 +1,10 @@
 //! Long entries and messages: in pieces, so that short ones pass them.
 
-use crate::cluster::Feature;
-use crate::config::{Config, Durability};
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
+use quorate_cluster::Feature;
+use quorate_cluster::config::{Config, Durability};
 
 const LONG_BYTES: usize = 1_000;
 const VALUE_BYTES: usize = 25_000;

@@ -2,12 +2,12 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use crate::cluster::change::BEING_REPAIRED;
-use crate::cluster::{Change, ClusterMap, MAP_KEY};
-use crate::config::{self, Durability};
-use crate::protocol::event::Event;
 use quorate_base::ShardId;
+use quorate_cluster::change::BEING_REPAIRED;
+use quorate_cluster::config::{self, Durability};
+use quorate_cluster::{Change, ClusterMap, MAP_KEY};
 use quorate_data::value::entry::Kind;
+use quorate_protocol::event::Event;
 
 const META: ShardId = 1;
 

@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::distributed_txn::key_in;
 use super::layout::{check, cluster_of, is_settled};
-use crate::cluster::Change;
+use quorate_cluster::Change;
 
 /// Delivers messages one by one until the client at node `at` has a reply.
 fn first_reply(cluster: &mut Cluster, at: usize, client: u64, line: &str) -> String {

@@ -4,13 +4,13 @@ use super::Node;
 use super::cluster::Cluster;
 use super::distributed_txn::{self, key_in};
 use super::layout::{SHARDS, check, cluster_of, settle};
-use crate::cluster::LEVEL;
-use crate::config::Durability;
-use crate::protocol::ids::ConnId;
-use crate::protocol::peer;
-use crate::protocol::peer::message::{Body, PeerMessage};
 use quorate_base::codec::Reader;
 use quorate_base::rare::RarePath;
+use quorate_cluster::LEVEL;
+use quorate_cluster::config::Durability;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::peer;
+use quorate_protocol::peer::message::{Body, PeerMessage};
 
 /// A client of a node that is not in the meta group.
 struct Client {

@@ -2,7 +2,7 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use crate::config::Durability;
+use quorate_cluster::config::Durability;
 use quorate_log::ElectionRule;
 
 const NODES: usize = 5;

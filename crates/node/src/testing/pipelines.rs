@@ -2,9 +2,9 @@
 
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of, is_settled, reached, settle};
-use crate::cluster::Change;
 use quorate_base::rare::RarePath;
 use quorate_base::slot::slot_of;
+use quorate_cluster::Change;
 use std::ops::Range;
 
 /// The first shard keeps these slots, and gives those away. The second has the others.

@@ -4,7 +4,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 use super::regions::{ask, join, until};
-use crate::cluster::Space;
+use quorate_cluster::Space;
 
 const OUTSIDE: usize = 0;
 const INSIDE: usize = 1;

@@ -3,10 +3,10 @@
 use super::distributed_txn::{
     GATEWAY_LEVEL, SHARDS, cast, cluster, cluster_at, is_at_rest, key_in, reached, shard_of,
 };
-use crate::protocol::ids::ConnId;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
+use quorate_protocol::ids::ConnId;
 
 /// Commands of each family, with keys in all shards.
 const LINES: &[&str] = &[
@@ -176,7 +176,7 @@ fn elements(cluster: &mut Cluster, at: usize, client: ConnId, lists: &[String; 2
 #[test]
 fn many_clients_on_the_same_keys_get_through() {
     contend(GATEWAY_LEVEL, RarePath::TogetherLocked);
-    contend(crate::cluster::LEVEL, RarePath::ScriptsTogether);
+    contend(quorate_cluster::LEVEL, RarePath::ScriptsTogether);
 }
 
 fn contend(level: u32, path: RarePath) {

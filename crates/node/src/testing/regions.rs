@@ -2,8 +2,8 @@
 
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
-use crate::cluster::{Change, Member};
 use quorate_base::ShardId;
+use quorate_cluster::{Change, Member};
 
 /// Node 1 has no region; the others have these. The default space has three replicas.
 fn cluster_in(regions: &[&str]) -> Cluster {

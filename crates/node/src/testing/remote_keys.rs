@@ -3,9 +3,9 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::distributed_txn::{cluster, is_at_rest, key_in, reached};
-use crate::protocol::ids::ConnId;
 use quorate_base::rare::RarePath;
 use quorate_data::db::READ_SET_BYTES_MAX;
+use quorate_protocol::ids::ConnId;
 
 /// A cluster beside a standalone node. `A`, `B` and `C` stand for keys in different shards.
 struct Pair {

@@ -1,14 +1,14 @@
 //! Unreadable key ranges are read again or fetched from a peer, and the rest of the table stays.
 
-use crate::config::{Config, Durability};
 use crate::maintenance::STOP_PATIENCE;
-use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::distributed_txn::key_in;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability};
 use quorate_data::keyspace::flush::TRANSACTIONS_KEY;
 use quorate_data::table::{KeyRange, Pair, TableError};
+use quorate_protocol::event::Event;
 
 const NODES: [usize; 3] = [0, 1, 2];
 

@@ -2,10 +2,10 @@
 
 use super::layout::{check, cluster_of};
 use crate::clients::key_names::RESERVED;
-use crate::cluster::MAP_KEY;
-use crate::protocol::ids::home;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::{Args, Origin};
+use quorate_cluster::MAP_KEY;
+use quorate_protocol::ids::home;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::{Args, Origin};
 use quorate_resp::Proto;
 
 #[test]

@@ -2,12 +2,12 @@
 
 use super::Node;
 use super::cluster::Cluster;
-use crate::cluster::ca::{CaChange, CaState, Phase, Step};
-use crate::cluster::{Change, Feature};
-use crate::config::Durability;
-use crate::protocol::event::Control;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::ca::{CaChange, CaState, Phase, Step};
+use quorate_cluster::config::Durability;
+use quorate_cluster::{Change, Feature};
+use quorate_protocol::event::Control;
 
 const META: ShardId = 1;
 

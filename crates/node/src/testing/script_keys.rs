@@ -5,12 +5,12 @@ use super::distributed_txn::{
 };
 use super::layout::cluster_of;
 use super::read_sets::check_as_on_one_node;
-use crate::cluster::Feature;
-use crate::protocol::ids::ConnId;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::Prng;
 use quorate_base::rare::RarePath;
+use quorate_cluster::Feature;
+use quorate_protocol::ids::ConnId;
 
 /// Adds a job as queues do: its number is in the name of its key.
 const ADD: &str = "local id = redis.call('INCR', KEYS[1]) redis.call('HSET', 'job:' .. id, 'id', id, \
@@ -322,7 +322,7 @@ fn a_script_whose_keys_always_change_gets_through() {
         (1..12).filter(|message_batches| gets_through(GATEWAY_LEVEL, *message_batches)).count();
     assert!(locked > 2, "{locked}");
     // A coordinator holds the keys from the start.
-    assert!((1..12).all(|message_batches| !gets_through(crate::cluster::LEVEL, message_batches)));
+    assert!((1..12).all(|message_batches| !gets_through(quorate_cluster::LEVEL, message_batches)));
 }
 
 /// Crashes one node after `message_batches` batches of a script. Returns whether it had ended.

@@ -3,9 +3,9 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{check, settle};
-use crate::cluster::{Change, Feature, LEVEL, SHARD_LOAD_MAX};
-use crate::config::{Config, Durability, WorkerClock};
 use quorate_base::Millis;
+use quorate_cluster::config::{Config, Durability, WorkerClock};
+use quorate_cluster::{Change, Feature, LEVEL, SHARD_LOAD_MAX};
 use std::cell::Cell;
 
 const WINDOW_MS: Millis = 500;

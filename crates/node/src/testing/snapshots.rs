@@ -1,13 +1,13 @@
 //! Snapshots that share a slow link, or arrive while a node stops.
 
-use crate::config::{Config, Durability};
-use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability};
 use quorate_data::table::Table as _;
+use quorate_protocol::event::Event;
 use std::collections::VecDeque;
 
 /// The node that falls behind.

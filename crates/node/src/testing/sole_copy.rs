@@ -1,11 +1,11 @@
 //! Damage to data that has no other copy.
 
-use crate::config::{Config, Durability};
-use crate::protocol::event::Event;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_archive::TableAnswer;
+use quorate_cluster::config::{Config, Durability};
 use quorate_data::table::{KeyRange, TableError};
+use quorate_protocol::event::Event;
 
 const FAILED: &str = "-ERR the store failed";
 const FILL: &str = "MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8";

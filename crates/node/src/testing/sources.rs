@@ -2,8 +2,8 @@
 
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
-use crate::protocol::event::Event;
-use crate::protocol::redis_sync::SourceFacts;
+use quorate_protocol::event::Event;
+use quorate_protocol::redis_sync::SourceFacts;
 
 const REFUSED: &str = "-READONLY You can't write against a read only replica.|";
 

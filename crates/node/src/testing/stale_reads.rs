@@ -13,9 +13,9 @@ mod settings;
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::cluster_of;
-use crate::protocol::ids::ConnId;
-use crate::status::{NodeStatus, StaleReadsStatus};
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::status::{NodeStatus, StaleReadsStatus};
+use quorate_protocol::ids::ConnId;
 
 fn spread(mut cluster: Cluster) -> Cluster {
     cluster.advance(10_000);

@@ -3,10 +3,10 @@
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 use super::regions::{ask, join, until};
-use crate::cluster::definitions::{self, Server};
-use crate::cluster::{Change, Member, Space};
 use quorate_base::ShardId;
 use quorate_base::mutation::{self, Mutation, ResidencyBug};
+use quorate_cluster::definitions::{self, Server};
+use quorate_cluster::{Change, Member, Space};
 
 const EU: usize = 1;
 const US: usize = 2;

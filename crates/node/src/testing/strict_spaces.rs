@@ -3,9 +3,9 @@
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 use super::regions::{ask, join, until};
-use crate::cluster::Space;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::{self, Address};
+use quorate_cluster::Space;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::{self, Address};
 
 /// The first node has no region and two workers.
 const OUTSIDE: usize = 0;
@@ -283,7 +283,7 @@ fn a_rule_on_a_pattern_needs_confirmation() {
 
 #[test]
 fn a_rule_on_a_pattern_from_an_older_release_can_be_inherited_and_lifted() {
-    let node = super::Node::with_durability(1, 1, crate::config::Durability::Sync);
+    let node = super::Node::with_durability(1, 1, quorate_cluster::config::Durability::Sync);
     let mut cluster = Cluster::grown_at(node, 16);
     join(&mut cluster, "eu");
     cluster.advance(3_000);

@@ -2,9 +2,9 @@
 
 use super::cluster::Cluster;
 use super::layout::{cluster_of, settle};
-use crate::cluster::Change;
-use crate::protocol::ids::ConnId;
 use quorate_base::Prng;
+use quorate_cluster::Change;
+use quorate_protocol::ids::ConnId;
 
 fn client_in(cluster: &mut Cluster, at: usize, database: u8) -> ConnId {
     let client = cluster.nodes[at].client();

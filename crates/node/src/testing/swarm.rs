@@ -4,8 +4,8 @@
 //! there after a crash; transactions and commands over several shards are atomic.
 
 use super::Node;
-use crate::protocol::ids::ConnId;
 use quorate_base::Prng;
+use quorate_protocol::ids::ConnId;
 use std::collections::BTreeMap;
 
 /// Accounts between which clients move a constant sum.

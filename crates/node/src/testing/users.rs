@@ -3,12 +3,12 @@
 use super::Node;
 use super::cluster::Cluster;
 use super::layout::{SHARDS, check, cluster_of, settle};
-use crate::cluster::change::NOT_YET;
-use crate::cluster::{Change, Feature, LEVEL, Member};
-use crate::config::Durability;
-use crate::status::PeerAbout;
-use crate::users::Admission;
 use crate::users::fetch::USERS_FETCH_MS;
+use quorate_cluster::change::NOT_YET;
+use quorate_cluster::config::Durability;
+use quorate_cluster::status::PeerAbout;
+use quorate_cluster::users::Admission;
+use quorate_cluster::{Change, Feature, LEVEL, Member};
 
 /// A node with a user becomes a cluster of three.
 fn cluster_at(level: u32) -> Cluster {

@@ -3,11 +3,11 @@
 //! A client's reply waits for the other nodes only briefly (`cluster/rollout.rs`). Worker 0 of every
 //! node that sees the change keeps asking with the same messages, until all have confirmed.
 
-use crate::cluster::definitions::Version;
-use crate::protocol::ids::WorkerId;
-use crate::status::UserChangeStatus;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_cluster::definitions::Version;
+use quorate_cluster::status::UserChangeStatus;
+use quorate_protocol::ids::WorkerId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The interval between requests to a node that has not confirmed.

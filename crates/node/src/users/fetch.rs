@@ -4,8 +4,8 @@
 //! the first peer that it reaches. The meta group's home worker therefore commits an empty change of
 //! the users, whose answer has the current ones. Releases of every level with users answer it.
 
-use crate::protocol::ids::WorkerId;
 use quorate_base::Millis;
+use quorate_protocol::ids::WorkerId;
 
 /// How long the clients of a starting node wait for the users; less than `quorate status` waits.
 /// At the bound: the node serves with the newest users that it knows, and logs a warning.

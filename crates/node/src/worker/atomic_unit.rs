@@ -6,12 +6,12 @@
 //! abort is the transaction's.
 
 use crate::clients::conn::Conn;
-use crate::protocol::request::Args;
 use crate::server_commands::ServerSpec;
 use crate::worker::Worker;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::Keys;
 use quorate_data::{Db, Error};
+use quorate_protocol::request::Args;
 
 /// A worker's atomic unit.
 #[derive(Debug, Default)]

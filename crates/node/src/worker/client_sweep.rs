@@ -3,12 +3,12 @@
 use super::Worker;
 use crate::clients::conn::{Blocking, Conn, Parked};
 use crate::clients::job::State;
-use crate::protocol::event::Effect;
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::Question;
-use crate::protocol::replies;
-use crate::protocol::request::Args;
 use quorate_base::Millis;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Question;
+use quorate_protocol::replies;
+use quorate_protocol::request::Args;
 
 const INTERVAL_MS: Millis = 250;
 

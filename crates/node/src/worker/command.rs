@@ -1,13 +1,13 @@
 //! The command table, and uniform access to the [`Spec`] of data and server commands.
 
 use crate::executor::keys_of;
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::Part;
-use crate::protocol::request::Args;
 use crate::server_commands::{self, ServerSpec, other_half};
 use quorate_base::Millis;
 use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, flag};
 use quorate_data::{Spec, database, timeout};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::Part;
+use quorate_protocol::request::Args;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 

@@ -1,17 +1,17 @@
 //! Drives the comparisons of strong replicas (`shards/comparison.rs`).
 
-use crate::cluster::{Feature, SpaceKind};
-use crate::protocol::event::{Effect, ReadAhead, ReadTask};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::comparison::{Comparing, ComparisonMessage, Verdict};
-use crate::protocol::peer::message::PeerMessage;
 use crate::shards::Shards;
 use crate::shards::comparison::{Comparison, Stage};
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::table::{Digest, TableError};
+use quorate_protocol::event::{Effect, ReadAhead, ReadTask};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::comparison::{Comparing, ComparisonMessage, Verdict};
+use quorate_protocol::peer::message::PeerMessage;
 use std::collections::BTreeSet;
 
 /// A worker's timer for comparisons.

@@ -22,17 +22,17 @@ use crate::distributed_txn::coordinator::batch::{
 };
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
-use crate::protocol::peer::answer::{HOLDS, LOOKED, PENDING};
-use crate::protocol::peer::message::{Body, Cancel};
-use crate::protocol::replies;
-use crate::protocol::request::{
-    Args, BatchClients, BatchId, InternalRequest, PendingRequest, ReplyTo,
-};
 use failure::{Failure, Fate};
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
+use quorate_protocol::peer::answer::{HOLDS, LOOKED, PENDING};
+use quorate_protocol::peer::message::{Body, Cancel};
+use quorate_protocol::replies;
+use quorate_protocol::request::{
+    Args, BatchClients, BatchId, InternalRequest, PendingRequest, ReplyTo,
+};
 use quorate_resp::Proto;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;

@@ -13,16 +13,16 @@ use super::command::Command;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{Job, State, Work};
 use crate::maintenance::STOP_PATIENCE;
-use crate::protocol::blocking::Cancellation;
-use crate::protocol::ids::{ConnId, JobId};
-use crate::protocol::message::Message;
-use crate::protocol::peer::message::Body;
-use crate::protocol::replies;
-use crate::protocol::request::{InternalRequest, Origin};
 use crate::worker::command::Commands;
 use quorate_base::Millis;
 use quorate_base::mutation::{self, Mutation};
 use quorate_data::timeout;
+use quorate_protocol::blocking::Cancellation;
+use quorate_protocol::ids::{ConnId, JobId};
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::replies;
+use quorate_protocol::request::{InternalRequest, Origin};
 
 /// The delay between a client's last command and the end of its input, if it sent both together.
 /// At the bound: the client has given up, and its blocking command gets no attempt.

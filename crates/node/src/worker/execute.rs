@@ -4,21 +4,22 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::Work;
 use crate::clients::output::Output;
-use crate::cluster::Feature;
 use crate::executor::{self, Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
-use crate::protocol::request::{Args, Origin};
+use crate::metrics::calls::Called;
 use crate::script::SINCE;
 use crate::server_commands::ServerSpec;
 use crate::shards::Trace;
-use crate::stats::calls::{Called, Caller};
 use crate::worker::Worker;
 use crate::worker::dispatch::{Command, ShardList};
 use quorate_base::{Index, ShardId};
+use quorate_cluster::Feature;
 use quorate_data::command::{Block, flag};
 use quorate_data::commands::in_database;
 use quorate_data::events::Classes;
 use quorate_data::keyspace::LookUps;
 use quorate_data::{Error, Spec, database};
+use quorate_protocol::calls::Caller;
+use quorate_protocol::request::{Args, Origin};
 use quorate_resp::Proto;
 use smallvec::SmallVec;
 

@@ -1,27 +1,27 @@
 //! Drives the gateways (`gateway.rs`): chooses each shard's target, sends requests to it, and
 //! delivers the replies.
 
-use crate::cluster::{Feature, SpaceKind};
 use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
 use crate::migration::target::redirect_target;
-use crate::protocol::blocking::Cancellation;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Answered, Message, Ordering, Requested, Withdrawal};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::answer::{self, ELSEWHERE, MORE_KEYS, MOVED, PENDING};
-use crate::protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
-use crate::protocol::replies::{forgotten, no_quorum};
-use crate::protocol::request::{Args, InternalRequest, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
-use crate::stats::calls::Caller;
 use crate::worker::command::Command;
 use crate::worker::{Worker, departure, ordered, script_digests, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Spec;
 use quorate_data::command::flag;
 use quorate_data::requests::RequestId;
+use quorate_protocol::blocking::Cancellation;
+use quorate_protocol::calls::Caller;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{Answered, Message, Ordering, Requested, Withdrawal};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::answer::{self, ELSEWHERE, MORE_KEYS, MOVED, PENDING};
+use quorate_protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
+use quorate_protocol::replies::{forgotten, no_quorum};
+use quorate_protocol::request::{Args, InternalRequest, Origin, PendingRequest, ReplyTo};
 use quorate_resp::Proto;
 
 /// An active log ticks within this time, well before a new request can time out.
@@ -78,7 +78,7 @@ impl Worker {
             && let Err(text) = rules.check_request(shard, &body)
         {
             id.into_iter().for_each(|id| self.shards.gateway(shard).drop_name(id));
-            return self.turn.replies.push((origin, crate::protocol::replies::error(&text)));
+            return self.turn.replies.push((origin, quorate_protocol::replies::error(&text)));
         }
         let body = match body {
             Body::Deliver(delivery) => match self.shards.kind(shard) {
@@ -468,7 +468,7 @@ pub(super) fn enqueue(
     is_admitted
 }
 
-/// Whether a leader below [`crate::cluster::Feature::Coordinators`] could not decode a request.
+/// Whether a leader below [`quorate_cluster::Feature::Coordinators`] could not decode a request.
 fn needs_coordinators(request: &Request) -> bool {
     request.sequence.is_some()
         || request.on_behalf_of.is_some()

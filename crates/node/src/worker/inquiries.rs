@@ -5,17 +5,17 @@
 
 use super::Worker;
 use crate::clients::conn::Conn;
-use crate::cluster::Feature;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Answer, ClientFilter, Message, Question};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::inquiry::{
-    FLUSH, InquiryMessage, KILL, LIST, LOAD, OFFER, RECEIVERS, SHARD_RECEIVERS, WANT,
-};
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::request::Args;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::inquiry::{
+    FLUSH, InquiryMessage, KILL, LIST, LOAD, OFFER, RECEIVERS, SHARD_RECEIVERS, WANT,
+};
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 

@@ -8,22 +8,13 @@ use crate::clients::conn::Conn;
 use crate::clients::job::{Job, Work};
 use crate::clients::key_names::RESERVED;
 use crate::clients::wait::COPIES;
-use crate::cluster::SpaceKind;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::gateway;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::answer::{BUSY, LOOKED, MOVED, TOKENS, is_returned};
-use crate::protocol::peer::message::{
-    Body, Cancel, Hold, PeerMessage, Place, Refusal, Request, Sequence,
-};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use crate::residency::admission::RuleCheck;
 use crate::scheduler::{meter, origins};
 use crate::script::functions;
-use crate::stats::calls::Caller;
 use crate::turn::Turn;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
@@ -35,9 +26,18 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
+use quorate_cluster::SpaceKind;
 use quorate_data::Error;
 use quorate_data::command::{Channels, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
+use quorate_protocol::calls::Caller;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::answer::{BUSY, LOOKED, MOVED, TOKENS, is_returned};
+use quorate_protocol::peer::message::{
+    Body, Cancel, Hold, PeerMessage, Place, Refusal, Request, Sequence,
+};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeSet;
 

@@ -3,15 +3,15 @@
 use super::Worker;
 use super::command::Command;
 use crate::clients::conn::Conn;
-use crate::cluster::SpaceKind;
 use crate::maintenance::loading::Awaited;
-use crate::protocol::message::Message;
-use crate::protocol::request::{Args, Origin};
 use crate::shards::Shards;
 use quorate_base::ShardId;
+use quorate_cluster::SpaceKind;
 use quorate_data::command::Spec;
 use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
+use quorate_protocol::message::Message;
+use quorate_protocol::request::{Args, Origin};
 use std::collections::BTreeSet;
 
 /// Returns whether a transaction has its data in memory, and otherwise requests it.

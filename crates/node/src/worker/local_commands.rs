@@ -7,13 +7,13 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::notify::tracking::worker::{changes_tracking, invalidate_after_reply};
-use crate::protocol::ids::ConnId;
-use crate::protocol::request::Args;
 use crate::server_commands::connection::{PING, SELECT};
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::Channels;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::request::Args;
 use quorate_resp::{Reply, take_value};
 
 /// The original commands of an in-flight transaction that has local commands.

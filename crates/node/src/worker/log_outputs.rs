@@ -2,21 +2,16 @@
 //! roles.
 
 use crate::clients::wait::ReplicaWaits;
-use crate::cluster::SpaceKind;
-use crate::cluster::rollout::{Rollouts, worker as rollout};
 use crate::distributed_txn::driver::Transactions;
 use crate::distributed_txn::holds::Holds;
 use crate::distributed_txn::hot_keys::HotKeys;
 use crate::distributed_txn::known_commits::KnownCommits;
 use crate::distributed_txn::locks::Waiting;
 use crate::distributed_txn::recovery::Duties;
+use crate::journal;
 use crate::membership::members::Dynamic;
+use crate::membership::rollout::{Rollouts, worker as rollout};
 use crate::notify::subscribers::Surveys;
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::Requested;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::{PeerMessage, Refusal, STEPPED_DOWN};
-use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::replica::{Phase, ReplicaView};
 use crate::replication::{catch_up, pace};
 use crate::residency::Residency;
@@ -25,14 +20,20 @@ use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
 use crate::worker::comparison;
 use crate::worker::{Worker, coordinator, handlers, ordered, replay, stale_reads};
-use crate::{config, journal};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::{RarePath, Reached};
 use quorate_base::{Millis, ShardId, mutation};
+use quorate_cluster::SpaceKind;
+use quorate_cluster::config;
 use quorate_data::Keyspace;
 use quorate_data::table::KeyRanges;
 use quorate_log::Outputs;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Requested;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::{PeerMessage, Refusal, STEPPED_DOWN};
+use quorate_protocol::shard_event::ShardEventKind;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Worker state that only a cluster uses.
@@ -65,7 +66,7 @@ pub(crate) struct ClusterParts {
     pub(crate) slowness: crate::scheduler::slow_node::Slowness,
     pub(crate) balance: crate::scheduler::leader_balance::Balance,
     /// The route of every shard, including those of other workers.
-    pub(crate) routes: BTreeMap<ShardId, crate::protocol::message::Route>,
+    pub(crate) routes: BTreeMap<ShardId, quorate_protocol::message::Route>,
     /// `None` in a static cluster.
     pub(crate) dynamic: Option<Box<crate::membership::members::Dynamic>>,
 }

@@ -1,24 +1,24 @@
 //! Dispatches messages from other nodes, and handles links going up and down.
 
 use super::inquiries;
-use crate::cluster::LEVEL;
-use crate::cluster::rollout::worker as rollout;
 use crate::links::VERY_LONG_BYTES;
-use crate::protocol::event::Effect;
-use crate::protocol::ids::{Time, WorkerId, home};
-use crate::protocol::message::{Asker, SizeReport};
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::{self, Address, BUSY_MS};
+use crate::membership::rollout::worker as rollout;
 use crate::replication::replica::LongEntry;
 use crate::replication::snapshot::note_queue_progress;
 use crate::server_commands::sentinel;
-use crate::status::PeerAbout;
 use crate::worker::comparison;
 use crate::worker::{Worker, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::LEVEL;
+use quorate_cluster::status::PeerAbout;
 use quorate_data::watchers::Changes;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{Time, WorkerId, home};
+use quorate_protocol::message::{Asker, SizeReport};
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::{self, Address, BUSY_MS};
 
 /// How often gateways are notified of a long entry's progress.
 const GOES_ON_MS: Millis = 500;

@@ -12,12 +12,12 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::in_flight::Writes;
 use crate::clients::shared_settings::PipelineOrder;
 use crate::home;
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::Message;
-use crate::protocol::request::Args;
 use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::{Channels, flag};
 use quorate_data::database;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Message;
+use quorate_protocol::request::Args;
 
 /// No reply has the id 0.
 const AT_BARRIER: Parked = Parked::Soon(0);

@@ -2,7 +2,6 @@
 //! (`quorate_data::db::prefetch`), and their disk reads. This affects only speed.
 
 use crate::clients::conn::Conn;
-use crate::protocol::ids::ConnId;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_data::command::Keys;
@@ -10,6 +9,7 @@ use quorate_data::commands::demand::key_positions;
 use quorate_data::db::prefetch::LookUps;
 use quorate_data::place::database;
 use quorate_data::value::WARM_MAX;
+use quorate_protocol::ids::ConnId;
 use quorate_resp::look_ahead;
 
 /// The minimum argument count for which key positions are looked up.

@@ -16,17 +16,17 @@
 //! command is forwarded.
 
 use crate::clients::conn::{Conn, Redirects};
-use crate::protocol::event::Effect;
-use crate::protocol::message::{Message, Route};
-use crate::status::PeerAbout;
 use crate::users::rights::is_local;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
+use quorate_cluster::status::PeerAbout;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::database::unescape;
+use quorate_protocol::event::Effect;
+use quorate_protocol::message::{Message, Route};
 
 impl Worker {
     /// Broadcasts a home shard's route to the other workers if it has changed.

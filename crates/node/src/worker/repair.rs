@@ -4,10 +4,6 @@ mod attempts;
 mod merging;
 mod source;
 
-use crate::cluster::{Feature, SpaceKind};
-use crate::protocol::event::{Effect, PatchRead};
-use crate::protocol::peer::repair::{RepairMessage, Repairing};
-use crate::protocol::replies;
 use crate::replication::replica::{Phase, Replica};
 use crate::shards::Shards;
 use crate::shards::damage::REMEDY;
@@ -17,11 +13,15 @@ use quorate_archive::STORE_FAILED;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::eventual::Supply;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::{Patch, TableError};
 use quorate_log::Outputs;
+use quorate_protocol::event::{Effect, PatchRead};
+use quorate_protocol::peer::repair::{RepairMessage, Repairing};
+use quorate_protocol::replies;
 
 /// How long a leader whose command has failed tries to transfer its leadership before it steps down.
 const RESIGN_MS: Millis = 1_000;

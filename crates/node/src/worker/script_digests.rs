@@ -3,13 +3,13 @@
 //! The gateway remembers what it has sent in its current round. A leader that has lost a script refuses
 //! the request, so the next round brings the text again.
 
-use crate::protocol::peer::message::Request;
-use crate::protocol::request::Args;
 use crate::script::own_args;
 use crate::worker::Worker;
 use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_data::command::flag;
+use quorate_protocol::peer::message::Request;
+use quorate_protocol::request::Args;
 
 /// Requests with fewer bytes are sent as they are.
 const SHORT_BYTES: usize = 256;

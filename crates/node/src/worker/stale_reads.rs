@@ -1,26 +1,27 @@
 //! Connects reads with bounded staleness (`stale_reads.rs`) to the gateway, the log and the executor.
 
-use crate::cluster::SpaceKind;
 use crate::executor::{Mode, keys_of};
-use crate::protocol::ids::home;
-use crate::protocol::message::Message;
-use crate::protocol::peer::MESSAGE_BATCH_BYTES_MAX;
-use crate::protocol::peer::message::Body;
-use crate::protocol::peer::stale::{Fallback, Needs, Served, Shown, StaleMessage};
-use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::stale_reads::handler::Step;
 use crate::stale_reads::queue::Queued;
 use crate::stale_reads::setting::is_eligible;
-use crate::stats::calls::Caller;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::forwarding::{caller, enqueue};
 use crate::worker::loading::data_calls;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, Term};
+use quorate_cluster::SpaceKind;
+use quorate_cluster::staleness::Fallback;
 use quorate_data::command::KeyPositions;
 use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
+use quorate_protocol::calls::Caller;
+use quorate_protocol::ids::home;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::MESSAGE_BATCH_BYTES_MAX;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::peer::stale::{Needs, Served, Shown, StaleMessage};
+use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::Proto;
 use std::collections::BTreeMap;
 

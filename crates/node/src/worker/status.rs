@@ -1,19 +1,19 @@
 //! A worker's part of the status report (`status.rs`).
 
 use super::Worker;
-use crate::cluster::SpaceKind;
-use crate::cluster::known::KnownMap;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::ids::Time;
 use crate::replication::replica::Phase;
 use crate::shards::shard::{Shard, log_kind};
-use crate::status::{
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_cluster::SpaceKind;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::status::{
     BackupStatus, BlockedMoveStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus,
     WorkerStatus,
 };
-use quorate_base::ShardId;
-use quorate_base::ids::NodeId;
 use quorate_log::Follower;
+use quorate_protocol::ids::Time;
 use std::sync::Arc;
 
 impl Worker {

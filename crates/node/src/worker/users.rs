@@ -1,19 +1,19 @@
 //! Keeps the users current across nodes: drives `users/fetch.rs` and `users/confirmations.rs`.
 
 use super::Worker;
-use crate::cluster::definitions::{self, Version};
-use crate::cluster::{Change, Feature};
-use crate::protocol::event::Effect;
-use crate::protocol::ids::home;
-use crate::protocol::message::Message;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::{Body, PeerMessage};
-use crate::protocol::request::InternalRequest;
 use crate::script::functions::{CHANGED, read_answer};
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::Step;
-use crate::users::{self, DEFAULT};
 use quorate_base::ids::NodeId;
+use quorate_cluster::definitions::{self, Version};
+use quorate_cluster::users::{self, DEFAULT};
+use quorate_cluster::{Change, Feature};
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::home;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::{Body, PeerMessage};
+use quorate_protocol::request::InternalRequest;
 
 /// Runs periodically in a dynamic cluster.
 pub(crate) fn tick(worker: &mut Worker) {

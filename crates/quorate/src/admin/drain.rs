@@ -6,7 +6,7 @@ use quorate_client::connection::ask_any;
 use quorate_client::health::kept_from_leaving;
 use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
-use quorate_node::cluster::reserved::STILL_A_MEMBER;
+use quorate_cluster::reserved::STILL_A_MEMBER;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use quorate_client::args::At;
 use quorate_client::connection::command;
 use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
-use quorate_node::cluster::replica_sets::EventualState;
+use quorate_cluster::replica_sets::EventualState;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Write as _};

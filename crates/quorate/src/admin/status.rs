@@ -11,7 +11,7 @@ use quorate_client::survey::{Asked, Led, Survey};
 use quorate_client::terminal::{
     Cell, Line, Style, age, bytes, cell, count, duration, folded, short,
 };
-use quorate_node::status::{Lag, MemberStatus, NodeStatus, ReplicaState, SpaceStatus};
+use quorate_cluster::status::{Lag, MemberStatus, NodeStatus, ReplicaState, SpaceStatus};
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -5,7 +5,7 @@ use quorate_client::args::At;
 use quorate_client::connection::{Session, ask_any, command};
 use quorate_client::residency::Rules;
 use quorate_client::survey::Survey;
-use quorate_node::status::MemberStatus;
+use quorate_cluster::status::MemberStatus;
 use quorate_resp::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@ use super::connection::{Connection, Node, check_stop, retry};
 use quorate_base::ShardId;
 use quorate_base::slot::slot_of;
 use quorate_client::residency::Rules;
-use quorate_node::cluster::{Space, SpaceKind};
+use quorate_cluster::{Space, SpaceKind};
 use quorate_resp::Value;
 use quorate_server::marks;
 use std::sync::atomic::AtomicBool;

@@ -4,7 +4,7 @@ use crate::cli::RestoreArgs;
 use quorate_backup::Contents;
 use quorate_backup::restore::RestorePoint;
 use quorate_client::residency::Rules;
-use quorate_node::cluster::Space;
+use quorate_cluster::Space;
 
 /// The rules of a restore point, and those of the newest backup: an earlier time escapes no rule.
 pub(super) struct Limits {

@@ -5,7 +5,7 @@ use crate::support::members::{Place, Token, joined, run, token, wait_until_healt
 use crate::support::node::run_to_end;
 use crate::support::{Node, PATIENCE, alone, eventually, free_address, seed};
 use quorate_base::codec::Reader;
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, PKCS_ED25519};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};

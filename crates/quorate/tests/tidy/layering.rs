@@ -75,9 +75,32 @@ const POLICIES: &[Policy] = &[
         rules: Rules::Pure,
     },
     Policy {
+        name: "cluster",
+        inner: &["base", "resp", "data", "ledger", "log", "placement"],
+        outer: &["ring", "serde"],
+        rules: Rules::Pure,
+    },
+    Policy {
+        name: "protocol",
+        inner: &["base", "resp", "data", "cluster", "log", "placement"],
+        outer: &["ring", "smallvec"],
+        rules: Rules::Pure,
+    },
+    Policy {
         name: "node",
-        inner: &["base", "resp", "log", "data", "placement", "archive", "script", "ledger"],
-        outer: &["ring", "rustc-hash", "serde", "smallvec"],
+        inner: &[
+            "base",
+            "archive",
+            "resp",
+            "data",
+            "ledger",
+            "log",
+            "placement",
+            "cluster",
+            "protocol",
+            "script",
+        ],
+        outer: &["rustc-hash", "serde", "smallvec"],
         rules: Rules::Pure,
     },
     Policy {
@@ -89,7 +112,7 @@ const POLICIES: &[Policy] = &[
     // Between the node and its files, which do not know each other.
     Policy {
         name: "drivers",
-        inner: &["base", "resp", "log", "data", "node", "storage", "byzantine"],
+        inner: &["base", "resp", "log", "data", "cluster", "node", "storage", "byzantine"],
         outer: &["thiserror"],
         rules: Rules::Pure,
     },
@@ -103,6 +126,8 @@ const POLICIES: &[Policy] = &[
             "log",
             "data",
             "archive",
+            "cluster",
+            "protocol",
             "node",
             "storage",
             "drivers",
@@ -114,7 +139,7 @@ const POLICIES: &[Policy] = &[
     },
     Policy {
         name: "client",
-        inner: &["base", "resp", "log", "data", "node", "plan"],
+        inner: &["base", "resp", "log", "data", "cluster", "plan"],
         outer: &[
             "clap",
             "rcgen",
@@ -129,7 +154,7 @@ const POLICIES: &[Policy] = &[
     },
     Policy {
         name: "dashboard",
-        inner: &["base", "node", "client", "plan"],
+        inner: &["base", "cluster", "client", "plan"],
         outer: &[
             "axum",
             "hyper",
@@ -146,7 +171,7 @@ const POLICIES: &[Policy] = &[
     },
     Policy {
         name: "backup",
-        inner: &["base", "resp", "data", "archive", "node", "storage", "client"],
+        inner: &["base", "resp", "data", "archive", "cluster", "storage", "client"],
         outer: &[
             "base64",
             "clap",
@@ -171,6 +196,8 @@ const POLICIES: &[Policy] = &[
             "resp",
             "data",
             "archive",
+            "cluster",
+            "protocol",
             "node",
             "storage",
             "drivers",
@@ -201,7 +228,7 @@ const POLICIES: &[Policy] = &[
     },
     Policy {
         name: "demo",
-        inner: &["base", "resp", "node", "sim", "client", "dashboard"],
+        inner: &["base", "resp", "cluster", "sim", "client", "dashboard"],
         outer: &["axum", "clap", "serde", "serde_json", "tokio"],
         rules: Rules::Anything,
     },
@@ -212,6 +239,7 @@ const POLICIES: &[Policy] = &[
             "resp",
             "data",
             "archive",
+            "cluster",
             "node",
             "sim",
             "client",

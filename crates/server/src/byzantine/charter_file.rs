@@ -6,7 +6,7 @@ use quorate_base::text::decode_file;
 use quorate_base::units::{duration_ms, size};
 use quorate_byzantine::{Access, Charter, Member, MemberId, Profile, PublicKey};
 use quorate_client::address::Address;
-use quorate_node::cluster::reserved::check_name;
+use quorate_cluster::reserved::check_name;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::Read as _;

@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate_base::testing::assert_released_bytes;
-use quorate_node::cluster::Space;
+use quorate_cluster::Space;
 
 #[test]
 fn calls_have_the_bytes_of_release_c345f54() {

@@ -1,6 +1,6 @@
 //! The processor time that a worker uses, and how much the process's control group lets it have.
 
-use quorate_node::config::WorkerClock;
+use quorate_cluster::config::WorkerClock;
 use rustix::time::{ClockId, clock_gettime};
 use std::path::Path;
 

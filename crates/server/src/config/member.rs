@@ -3,7 +3,7 @@
 use super::Config;
 use quorate_base::ids::NodeId;
 use quorate_client::address::{self, Address};
-use quorate_node::cluster::Member;
+use quorate_cluster::Member;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 /// The default peer port is the client port plus this offset.

@@ -8,11 +8,11 @@ mod eventual;
 mod locality;
 mod residency;
 
-use quorate_node::Histogram;
-use quorate_node::status::{
+use quorate_cluster::status::{
     BackupStatus, CertificateStatus, DiskStatus, JournalStatus, LoadStatus, NodeStatus,
     ReplicaState, Role,
 };
+use quorate_node::Histogram;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 

@@ -23,7 +23,7 @@ use crate::observed::Observed;
 use crate::peers::Roster;
 use crate::tls::Tls;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Sender, channel};

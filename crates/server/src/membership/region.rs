@@ -3,7 +3,7 @@
 
 use quorate_base::ids::NodeId;
 use quorate_base::text::printable;
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 
 pub(super) const ADVICE: &str = "If the machine has not moved, start it without --region. Otherwise \
      drain and remove the node, delete its data directory, and join it again";

@@ -1,12 +1,12 @@
 //! A node's part in a rotation of the cluster's authority: it starts one for a client, reports the
-//! progress, and confirms each phase that it has carried out. `quorate_node::cluster::ca` defines
+//! progress, and confirms each phase that it has carried out. `quorate_cluster::ca` defines
 //! the phases.
 
 use super::{Client, MembershipThread, State, Waiting, hex};
 use crate::tls::{Authority, Tls};
 use quorate_base::ids::NodeId;
+use quorate_cluster::ClusterMap;
 use quorate_drivers::membership::MembershipDriver;
-use quorate_node::cluster::ClusterMap;
 use quorate_resp::{Proto, Reply};
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use super::Outbox;
 use super::session::Broken;
 use crate::wire::Wire;
 use quorate_base::Millis;
-use quorate_node::peer_session::{Link, LinkError};
+use quorate_protocol::peer_session::{Link, LinkError};
 use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::rc::{Rc, Weak};

@@ -1,4 +1,4 @@
-//! Restarts a node whose volume was rolled back, so that it catches up (`quorate_node::process_identity`).
+//! Restarts a node whose volume was rolled back, so that it catches up (`quorate_protocol::process_identity`).
 //!
 //! The peers cannot tell such a node from a clone that runs while the original is down. So the process
 //! sends a random token to the address that the cluster has for the node. A clone never receives it.

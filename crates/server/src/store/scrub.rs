@@ -6,7 +6,7 @@ use crate::datadir::milliseconds_since_1970;
 use crate::inbox::Inboxes;
 use crate::observed::Observed;
 use quorate_base::ShardId;
-use quorate_node::status::ScrubStatus;
+use quorate_cluster::status::ScrubStatus;
 use quorate_storage::store::{ReadError, Store};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;

@@ -1,5 +1,5 @@
 //! The certificate that the cluster issued to this node and the authorities that the node trusts.
-//! Both change during a rotation of the authority (`quorate_node::cluster::ca`).
+//! Both change during a rotation of the authority (`quorate_cluster::ca`).
 //!
 //! Closing a link would cause elections and failed requests, so established links move to the new
 //! authority in place. Each end sends its new certificate and signs keying material exported from
@@ -13,8 +13,8 @@ use super::{Authority, NodeCredentials, PeerConfigs, has_name, is_signed_by};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::certificates::TlsError;
-use quorate_node::cluster::ClusterMap;
-use quorate_node::cluster::ca::Phase;
+use quorate_cluster::ClusterMap;
+use quorate_cluster::ca::Phase;
 use quorate_node::peer::proof::CertificateProof;
 use ring::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -183,7 +183,7 @@ mod tests {
     use super::super::tests::shake;
     use super::super::{Tls, newcomer};
     use super::*;
-    use quorate_node::cluster::ca::{CaState, Rotation};
+    use quorate_cluster::ca::{CaState, Rotation};
 
     /// Indexes into the result of [`maps`].
     const BEFORE: usize = 0;

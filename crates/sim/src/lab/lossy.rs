@@ -14,7 +14,7 @@ use crate::fault::Noise;
 use crate::html::diagram::{Arrow, Drawn, Mark, Party, Tone};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_node::peer::Says;
-use quorate_node::peer_session::LinkError;
+use quorate_protocol::peer_session::LinkError;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "lossy",

@@ -12,7 +12,7 @@ use crate::queue::{MILLISECOND, Micros};
 use quorate_base::{ShardId, Term};
 use quorate_node::ShardEventKind;
 use quorate_node::peer::Says;
-use quorate_node::peer_session::LinkError;
+use quorate_protocol::peer_session::LinkError;
 use std::collections::BTreeSet;
 use std::ops::Range;
 

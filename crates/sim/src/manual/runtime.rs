@@ -5,11 +5,11 @@ use super::{Happened, ManualCluster};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::LEVEL;
+use quorate_cluster::LEVEL;
+use quorate_cluster::status::{LinkFacts, NodeStatus, RuntimeFacts};
 use quorate_node::peer::ping;
-use quorate_node::peer_session::{LinkError, SILENCE_MS};
-use quorate_node::status::{LinkFacts, NodeStatus, RuntimeFacts};
 use quorate_node::{Effect, Histogram, WorkerId};
+use quorate_protocol::peer_session::{LinkError, SILENCE_MS};
 
 /// How often round trips are measured.
 const PING_US: Micros = SECOND;

@@ -2,13 +2,13 @@
 
 use crate::queue::{MILLISECOND, Micros};
 use crate::shape::{Knobs, Shape};
-use quorate_drivers::membership::{FOUNDER, first_map};
-use quorate_log::ElectionRule;
-use quorate_node::cluster::layout::REPLICAS_MAX;
-use quorate_node::cluster::{ClusterMap, LEVEL};
-use quorate_node::config::{
+use quorate_cluster::config::{
     BACKLOG_BYTES, LOAD_PAIRS, LOAD_WINDOW_MS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX,
 };
+use quorate_cluster::layout::REPLICAS_MAX;
+use quorate_cluster::{ClusterMap, LEVEL};
+use quorate_drivers::membership::{FOUNDER, first_map};
+use quorate_log::ElectionRule;
 use std::collections::BTreeSet;
 
 /// The nodes of a manual cluster, whose links grow with their square.
@@ -210,7 +210,7 @@ impl Setup {
             comparison_ms: None,
             piece_bytes: PIECE_BYTES,
             load_pairs: LOAD_PAIRS,
-            limits: quorate_node::config::Limits::default(),
+            limits: quorate_cluster::config::Limits::default(),
             long_bytes: LONG_BYTES,
             backlog_bytes: BACKLOG_BYTES,
         }

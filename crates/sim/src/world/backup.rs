@@ -8,8 +8,8 @@ use super::{What, World};
 use crate::load::{self, FinalView};
 use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_cluster::config::{LOAD_PAIRS, LONG_BYTES};
 use quorate_log::raft::RETAINED_BYTES_MAX;
-use quorate_node::config::{LOAD_PAIRS, LONG_BYTES};
 
 /// The number of cuts to choose from.
 const CUTS: u64 = 3;

@@ -5,9 +5,9 @@ use crate::EventualLoad;
 use crate::load::eventual::cache::CAPACITY_KEYS;
 use crate::queue::{Micros, SECOND};
 use quorate_base::ShardId;
+use quorate_cluster::LEVEL;
+use quorate_cluster::replica_sets::EventualState;
 use quorate_data::eventual::VersionVector;
-use quorate_node::cluster::LEVEL;
-use quorate_node::cluster::replica_sets::EventualState;
 use std::collections::BTreeMap;
 
 /// How long a healthy node may hold more than the limit. Replicas take over eviction one after the

@@ -11,10 +11,10 @@ use crate::trace::NoteKind;
 use crate::{EventualLoad, Kind, Shape};
 use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
-use quorate_node::cluster::layout::{AlteredSpace, NewSize, NewSpace};
-use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::cluster::{Change, ClusterMap, Feature, Space, SpaceKind};
-use quorate_node::status::EventualStatus;
+use quorate_cluster::layout::{AlteredSpace, NewSize, NewSpace};
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::status::EventualStatus;
+use quorate_cluster::{Change, ClusterMap, Feature, Space, SpaceKind};
 
 const NAME: &str = "eventual";
 

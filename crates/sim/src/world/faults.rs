@@ -7,8 +7,8 @@ use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::table::Outage;
 use crate::trace::NoteKind;
-use quorate_node::cluster::LEVEL;
-use quorate_node::cluster::elections::name_of;
+use quorate_cluster::LEVEL;
+use quorate_cluster::elections::name_of;
 
 /// By this time into a star partition, earlier requests are answered and Paxos has elected a
 /// leader.

@@ -14,10 +14,10 @@ use crate::trace::NoteKind;
 use locality::{holding_in, regions_of, space_with_locality};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
+use quorate_cluster::layout::{AlteredSpace, NewSpace};
+use quorate_cluster::{Change, ClusterMap, LEVEL, Member};
 use quorate_drivers::membership::Call;
 use quorate_log::ElectionRule;
-use quorate_node::cluster::layout::{AlteredSpace, NewSpace};
-use quorate_node::cluster::{Change, ClusterMap, LEVEL, Member};
 use quorate_node::home;
 use std::collections::BTreeSet;
 

@@ -9,8 +9,8 @@ use crate::trace::NoteKind;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_node::peer::split;
-use quorate_node::peer_session::{Hello, LINK_VERSION, Link, LinkError, LinkEvent};
-use quorate_node::process_identity::{Greeted, Greeting, Process, Starts, TurnedAway};
+use quorate_protocol::peer_session::{Hello, LINK_VERSION, Link, LinkError, LinkEvent};
+use quorate_protocol::process_identity::{Greeted, Greeting, Process, Starts, TurnedAway};
 
 /// The id of every simulated cluster.
 const CLUSTER: u64 = 0x5155_4f52_4154_4531;

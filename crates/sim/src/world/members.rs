@@ -7,8 +7,8 @@ use crate::manual::Cue;
 use crate::queue::{Micros, SECOND};
 use crate::trace::NoteKind;
 use quorate_base::ids::NodeId;
+use quorate_cluster::ClusterMap;
 use quorate_drivers::membership::{Answer, Call, Here, MembershipDriver, Notice};
-use quorate_node::cluster::ClusterMap;
 use quorate_node::home;
 
 /// Callers are identified by machine index.

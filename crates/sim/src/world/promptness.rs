@@ -8,8 +8,8 @@
 use super::World;
 use crate::load::eventual::TOKEN_MS_MAX;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use quorate_cluster::config::BACKLOG_BYTES;
 use quorate_node::Admission;
-use quorate_node::config::BACKLOG_BYTES;
 
 /// The time that a node gets to clear its queues after becoming able.
 const WARM_US: Micros = SECOND;

@@ -8,7 +8,7 @@ use crate::machine::{End, Input};
 use crate::queue::{Micros, SECOND};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::Change;
+use quorate_cluster::Change;
 use quorate_node::{ConnId, home};
 use std::collections::BTreeMap;
 

@@ -10,10 +10,10 @@ use crate::load::residency::MARKED;
 use crate::shape::RULE_NODES;
 use quorate_base::ids::NodeId;
 use quorate_base::prng::Prng;
-use quorate_node::cluster::layout::{AlteredSpace, NewSpace};
-use quorate_node::cluster::residency::{NewResidency, ResidencyChange};
-use quorate_node::cluster::undo::UndoChange;
-use quorate_node::cluster::{Change, ClusterMap, Space, SpaceKind};
+use quorate_cluster::layout::{AlteredSpace, NewSpace};
+use quorate_cluster::residency::{NewResidency, ResidencyChange};
+use quorate_cluster::undo::UndoChange;
+use quorate_cluster::{Change, ClusterMap, Space, SpaceKind};
 
 /// What the cluster has promised so far.
 #[derive(Debug, Default)]

@@ -7,8 +7,8 @@ use crate::machine::{End, Input};
 use crate::queue::Micros;
 use crate::table::SimTable;
 use quorate_base::{Index, Prng, ShardId};
+use quorate_cluster::replica_sets::EventualState;
 use quorate_data::table::Table as _;
-use quorate_node::cluster::replica_sets::EventualState;
 
 /// The inspections after which a node's scrub finds damage, on average.
 const SCRUB_INSPECTIONS: u64 = 40;

@@ -9,9 +9,9 @@ use crate::chance::{magnitude, part, ppm};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
 use quorate_base::Prng;
+use quorate_cluster::ca::Phase;
+use quorate_cluster::{ClusterMap, LEVEL};
 use quorate_drivers::membership::MembershipDriver;
-use quorate_node::cluster::ca::Phase;
-use quorate_node::cluster::{ClusterMap, LEVEL};
 
 /// The schedule of CA rotations.
 #[derive(Debug)]

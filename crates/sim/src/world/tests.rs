@@ -4,7 +4,7 @@ use super::World;
 use crate::machine::Input;
 use crate::trace::Trace;
 use crate::{EventualLoad, Fault, MILLISECOND, Options, Planned, SECOND, Shape, load};
-use quorate_node::cluster::{Change, LEVEL};
+use quorate_cluster::{Change, LEVEL};
 
 /// Two nodes with a replica each of one eventual shard. The operator changes nothing after that.
 fn two_replicas(clients: usize) -> World {

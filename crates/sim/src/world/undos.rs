@@ -8,9 +8,9 @@ use crate::chance::{between, ppm};
 use crate::load::undos::{CREATED, DROPPED};
 use crate::queue::{Micros, SECOND};
 use quorate_base::prng::Prng;
-use quorate_node::cluster::layout::NewSpace;
-use quorate_node::cluster::undo::UndoChange;
-use quorate_node::cluster::{Change, ClusterMap, Space, SpaceKind};
+use quorate_cluster::layout::NewSpace;
+use quorate_cluster::undo::UndoChange;
+use quorate_cluster::{Change, ClusterMap, Space, SpaceKind};
 
 /// The prefix of the eventual space that encloses [`DROPPED`].
 const ENCLOSING: &str = "e:";

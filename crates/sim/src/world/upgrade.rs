@@ -7,7 +7,7 @@ use crate::machine::{End, Input};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
 use quorate_base::Prng;
-use quorate_node::cluster::LEVEL;
+use quorate_cluster::LEVEL;
 
 /// The progress of the upgrade.
 #[derive(Debug)]

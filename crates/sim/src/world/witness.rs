@@ -6,10 +6,10 @@ use super::World;
 use crate::check::merged::Mishaps;
 use crate::load::eventual::writes_in;
 use quorate_base::ShardId;
+use quorate_cluster::config::BACKLOG_BYTES;
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::{ClusterMap, Feature};
 use quorate_log::Body;
-use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::cluster::{ClusterMap, Feature};
-use quorate_node::config::BACKLOG_BYTES;
 use quorate_node::{Effect, ShardEvent, ShardEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 

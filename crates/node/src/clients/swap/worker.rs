@@ -2,18 +2,18 @@
 
 use super::{Admission, CHECK_MS, END_MS, READY_MS, REPEAT_MS, Swapping, is_due};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::rollout::{Answer, worker as rollout};
-use crate::cluster::swaps::Swaps;
-use crate::cluster::{Change, definitions};
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::{Message, SwapReady};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::replies;
+use crate::membership::rollout::{Answer, worker as rollout};
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::Millis;
+use quorate_cluster::swaps::Swaps;
+use quorate_cluster::{Change, definitions};
 use quorate_data::command::{Keys, flag};
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::{Message, SwapReady};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::replies;
 
 impl Worker {
     /// Follows the agreed state of swaps, after the numbers of the databases.

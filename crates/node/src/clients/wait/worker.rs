@@ -2,12 +2,12 @@
 
 use super::{AGAIN_MS, AGAIN_MS_MAX, Answer, COPIES, FIRST, ReplicaWait, write};
 use crate::clients::conn::{Conn, Parked};
-use crate::protocol::parts::{bulks, members_of};
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::{Args, Origin, PendingRequest};
 use crate::worker::Worker;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::parse::integer;
+use quorate_protocol::parts::{bulks, members_of};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::{Args, Origin, PendingRequest};
 use quorate_resp::{Proto, Reply};
 
 impl Worker {

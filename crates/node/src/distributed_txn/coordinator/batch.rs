@@ -1,14 +1,14 @@
 //! A batch: requests that execute in sequence and commit as one distributed transaction.
 
 use crate::distributed_txn::known_commits::KnownCommits;
-use crate::protocol::peer::message::Hold;
-use crate::protocol::peer::stale::Shown;
-use crate::protocol::plan::{Division, Part, Replies};
-use crate::protocol::request::{Args, BatchClients, BatchId, PendingRequest};
 use crate::script::instances::ExecutionId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::watchers::Author;
+use quorate_protocol::peer::message::Hold;
+use quorate_protocol::peer::stale::Shown;
+use quorate_protocol::plan::{Division, Part, Replies};
+use quorate_protocol::request::{Args, BatchClients, BatchId, PendingRequest};
 use quorate_resp::Proto;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};

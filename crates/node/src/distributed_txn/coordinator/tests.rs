@@ -1,8 +1,8 @@
 use super::batch::Needs;
 use super::*;
-use crate::protocol::plan::Part;
-use crate::protocol::request::{BatchClients, PendingRequest};
 use quorate_data::prepared::TransactionId;
+use quorate_protocol::plan::Part;
+use quorate_protocol::request::{BatchClients, PendingRequest};
 use quorate_resp::Proto;
 
 const PATIENCE_MS: Millis = 5_000;

@@ -1,20 +1,20 @@
 //! Sends the parts of a transaction that runs shard by shard, and collects their replies.
 
 use super::{OneByOne, Target};
-use crate::cluster::SpaceKind;
 use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction};
 use crate::eventual::handler::ACROSS_SHARDS;
 use crate::executor::keys_of;
-use crate::protocol::message::Requested;
-use crate::protocol::peer::answer::MOVED;
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::{Division, Part, Step};
-use crate::protocol::replies;
-use crate::protocol::request::{InternalRequest, Origin};
 use crate::worker::command::Command;
 use quorate_base::ShardId;
+use quorate_cluster::SpaceKind;
 use quorate_data::command::Split;
 use quorate_data::place::HASH_BITS;
+use quorate_protocol::message::Requested;
+use quorate_protocol::peer::answer::MOVED;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::{Division, Part, Step};
+use quorate_protocol::replies;
+use quorate_protocol::request::{InternalRequest, Origin};
 use quorate_resp::Proto;
 
 const SEPARATED: &str =

@@ -4,11 +4,11 @@ use super::reply_slot;
 use crate::clients::conn::Conn;
 use crate::distributed_txn::driver::{Driver, Transactions};
 use crate::gateway::{REQUEST_MS, is_same_client};
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{Message, TransactionRequest};
-use crate::protocol::plan::Division;
-use crate::protocol::request::Origin;
 use crate::worker::Worker;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{Message, TransactionRequest};
+use quorate_protocol::plan::Division;
+use quorate_protocol::request::Origin;
 
 impl Worker {
     /// Begins the client's next queued transaction, unless an earlier one remains.
@@ -67,13 +67,13 @@ impl Driver<'_> {
         let line = self.line_of(what);
         let is_unordered = |other| line.is_none() || self.line_of(other) != line;
         self.transactions.departed.precedes(what.origin)
-            || self.not_begun().any(|other| other.precedes(what.origin))
-            || self.begun().any(|other| other.precedes(what.origin) && is_unordered(other))
+            || self.not_begun().any(|other| super::precedes(other, what.origin))
+            || self.begun().any(|other| super::precedes(other, what.origin) && is_unordered(other))
     }
 
     /// Whether the client has an earlier transaction at this worker.
     pub(crate) fn has_earlier(&self, origin: Origin) -> bool {
-        self.not_begun().chain(self.begun()).any(|other| other.precedes(origin))
+        self.not_begun().chain(self.begun()).any(|other| super::precedes(other, origin))
     }
 
     /// Records that a replanned transaction is leaving, so that later ones wait for its reply.

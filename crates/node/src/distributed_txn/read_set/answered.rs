@@ -3,13 +3,13 @@
 use crate::distributed_txn::driver::{Stage, Transaction, replies_of};
 use crate::distributed_txn::read_set::{COPY, INVALID};
 use crate::distributed_txn::remote_key::RemoteKey;
-use crate::protocol::plan::{Division, Whole};
-use crate::protocol::replies;
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Error;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::remote_key::{REMOTE, WHOLE};
+use quorate_protocol::plan::{Division, Whole};
+use quorate_protocol::replies;
 use std::collections::BTreeMap;
 
 /// A fetched read set.
@@ -35,7 +35,7 @@ impl FetchedKeys {
 impl Transaction {
     /// Returns the read set, or an error reply.
     pub(crate) fn copied(&self) -> Result<FetchedKeys, Vec<u8>> {
-        self.what.division.fetched(|shard| match &self.stage {
+        fetched_keys(&self.what.division, |shard| match &self.stage {
             Stage::Looking { seen, .. } => replies_of(&seen[&shard], true),
             Stage::Preparing(preparing) => preparing.replies[&shard].clone(),
             _ => unreachable!("a read set arrives only while reading or preparing"),
@@ -43,37 +43,35 @@ impl Transaction {
     }
 }
 
-impl Division {
-    /// Decodes the read set from each shard's replies, or returns an error reply.
-    pub(crate) fn fetched(
-        &self,
-        replies_of: impl Fn(ShardId) -> Vec<Vec<u8>>,
-    ) -> Result<FetchedKeys, Vec<u8>> {
-        let (mut copied, mut bytes) = (FetchedKeys::default(), 0);
-        for (&shard, part) in &self.parts {
-            // A shard may have nothing but watched keys.
-            for (args, reply) in part.commands.iter().zip(replies_of(shard)) {
-                if reply.starts_with(b"-") {
-                    return Err(reply);
-                }
-                let line = reply.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);
-                let answer = reply.get(line..reply.len().saturating_sub(2)).unwrap_or_default();
-                bytes += answer.len();
-                let taken = if args.first() == COPY {
-                    let items = answer.split_first_chunk();
-                    items.map(|(time, items)| copied.add(shard, *time, items))
-                } else {
-                    copied.take(shard, &args.slices(), answer)
-                };
-                taken.ok_or_else(|| replies::error(INVALID))?;
+/// Decodes the read set from each shard's replies, or returns an error reply.
+pub(crate) fn fetched_keys(
+    division: &Division,
+    replies_of: impl Fn(ShardId) -> Vec<Vec<u8>>,
+) -> Result<FetchedKeys, Vec<u8>> {
+    let (mut copied, mut bytes) = (FetchedKeys::default(), 0);
+    for (&shard, part) in &division.parts {
+        // A shard may have nothing but watched keys.
+        for (args, reply) in part.commands.iter().zip(replies_of(shard)) {
+            if reply.starts_with(b"-") {
+                return Err(reply);
             }
+            let line = reply.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);
+            let answer = reply.get(line..reply.len().saturating_sub(2)).unwrap_or_default();
+            bytes += answer.len();
+            let taken = if args.first() == COPY {
+                let items = answer.split_first_chunk();
+                items.map(|(time, items)| copied.add(shard, *time, items))
+            } else {
+                copied.take(shard, &args.slices(), answer)
+            };
+            taken.ok_or_else(|| replies::error(INVALID))?;
         }
-        let lacks = self.whole.as_ref().is_some_and(|whole| copied.lacks_bulky(whole));
-        if bytes > READ_SET_BYTES_MAX || lacks {
-            return Err(replies::error(READ_SET_TOO_LARGE));
-        }
-        Ok(copied)
     }
+    let lacks = division.whole.as_ref().is_some_and(|whole| copied.lacks_bulky(whole));
+    if bytes > READ_SET_BYTES_MAX || lacks {
+        return Err(replies::error(READ_SET_TOO_LARGE));
+    }
+    Ok(copied)
 }
 
 impl FetchedKeys {
@@ -115,10 +113,8 @@ fn tried_replies(reader: &mut Reader<'_>, count: usize) -> Option<Vec<Result<Vec
     Some(replies)
 }
 
-impl Division {
-    /// Returns a read set in which no key exists.
-    pub(crate) fn empty_read_set(&self) -> FetchedKeys {
-        let none = |shard: &ShardId| (*shard, Millis::MIN.to_le_bytes().to_vec());
-        FetchedKeys { items: self.parts.keys().map(none).collect(), ..FetchedKeys::default() }
-    }
+/// Returns a read set in which no key exists.
+pub(crate) fn empty_read_set(division: &Division) -> FetchedKeys {
+    let none = |shard: &ShardId| (*shard, Millis::MIN.to_le_bytes().to_vec());
+    FetchedKeys { items: division.parts.keys().map(none).collect(), ..FetchedKeys::default() }
 }

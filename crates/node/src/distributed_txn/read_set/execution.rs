@@ -3,19 +3,19 @@
 use super::answered::FetchedKeys;
 use super::trials::Trials;
 use super::{ActiveReadSet, Executed, MissingInputs};
-use crate::config::Limits;
 use crate::distributed_txn::remote_key::RemoteKey;
 use crate::distributed_txn::scouting::{Scouting, Step};
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::executor::{self, Call, Mode, owned};
-use crate::protocol::plan::{Chance, Whole};
-use crate::protocol::request::Args;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
 use quorate_base::limits::COMMAND_BYTES_MAX;
+use quorate_cluster::config::Limits;
 use quorate_data::Db;
 use quorate_data::command::flag;
+use quorate_protocol::plan::{Chance, Whole};
+use quorate_protocol::request::Args;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 

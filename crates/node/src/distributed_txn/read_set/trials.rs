@@ -4,11 +4,11 @@
 //! shard predicts them exactly, by trying the commands on the key while the script runs. The execution
 //! stays speculative: the next round asks the shard for all of these commands, as usual.
 
-use crate::protocol::plan::Chance;
 use quorate_base::ShardId;
 use quorate_data::Db;
 use quorate_data::remote_key::Trial;
 use quorate_data::settings::Settings;
+use quorate_protocol::plan::Chance;
 use std::collections::BTreeMap;
 
 /// The remote keys on which an execution tries its commands.

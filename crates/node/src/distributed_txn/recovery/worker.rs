@@ -1,19 +1,19 @@
 //! The worker's side of `recovery.rs`.
 
-use crate::cluster::Feature;
 use crate::distributed_txn::participant::Participant;
 use crate::distributed_txn::recovery::{AGAIN_MS, Duties, FORGET_MS, Grace, PATIENCE_MS};
 use crate::executor::Done;
 use crate::gateway::REQUEST_ROUND_TRIPS;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::{InternalRequest, PendingRequest};
 use crate::replication::proposer::Proposer;
 use crate::worker::{Worker, coordinator};
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::Feature;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::{RequestId, RequestState};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::{InternalRequest, PendingRequest};
 use std::collections::{BTreeSet, VecDeque};
 
 impl Worker {

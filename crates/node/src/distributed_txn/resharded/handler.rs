@@ -2,14 +2,14 @@
 
 use crate::distributed_txn::driver::Driver;
 use crate::gateway::REQUEST_MS;
-use crate::protocol::blocking::WaitLimits;
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::{Message, TransactionRequest};
-use crate::protocol::peer::message::Body;
-use crate::protocol::plan::{Division, Step};
-use crate::protocol::request::Origin;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
+use quorate_protocol::blocking::WaitLimits;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::{Message, TransactionRequest};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::plan::{Division, Step};
+use quorate_protocol::request::Origin;
 
 const OVERTAKEN: &str = "TRYAGAIN keys of this command migrated to another shard, and later \
      commands of its pipeline overtook it; it was not executed";
@@ -120,7 +120,10 @@ impl Driver<'_> {
         let is_hopeless =
             |slot: &u64, what: &mut TransactionRequest| Some(*slot) < answered || what.until <= now;
         for (_, what) in kept.extract_if(.., is_hopeless) {
-            self.turn.replies.push((what.origin, what.give_up(self.commands, now, OVERTAKEN)));
+            self.turn.replies.push((
+                what.origin,
+                crate::distributed_txn::driver::give_up(&what, self.commands, now, OVERTAKEN),
+            ));
         }
         if let Some(conn) = conn {
             conn.wait_for_all();

@@ -1,12 +1,12 @@
 //! The replicas of a cache exchange their reads and choose an evictor (`crate::eventual::cache`).
 
-use crate::cluster::Feature;
 use crate::eventual::handler::{EventualView, Replicator};
-use crate::protocol::peer::eventual::{CacheReport, EventualMessage};
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Feature;
 use quorate_data::eventual::ReplicaId;
+use quorate_protocol::peer::eventual::{CacheReport, EventualMessage};
 
 /// A sync that takes this long shows a stalled disk.
 const STALLED_SYNC_MS: Millis = 500;

@@ -15,26 +15,26 @@
 //! A listed replica that is beyond repair retires itself, so that its readable batches are adopted. One
 //! that the node no longer has is reported as gone.
 
-use crate::cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
-use crate::cluster::{Change, Feature, SpaceKind};
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::BATCHES_BYTES;
 use crate::eventual::{Leaving, LocalReplica};
 use crate::maintenance::read_ahead::Reader;
-use crate::protocol::event::Effect;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::eventual::{Batch, EventualMessage};
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
+use quorate_cluster::{Change, Feature, SpaceKind};
 use quorate_data::clock;
 use quorate_data::eventual::{Dot, ReplicaId, VersionVector, causal_prefix};
 use quorate_data::keyspace::fetching::Wait;
 use quorate_log::ReplicaName;
+use quorate_protocol::event::Effect;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::eventual::{Batch, EventualMessage};
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::shard_event::ShardEventKind;
 
 /// How long a leaving replica continues to serve, and then waits for all others to have its writes.
 const GRACE_MS: Millis = 2_000;

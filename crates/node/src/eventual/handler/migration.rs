@@ -15,24 +15,24 @@
 //! [`SEAL_MS_MAX`], which is safe because it has not opened them at the target. Only a replica that
 //! has merged the seal but not its removal blocks these keys, until it hears from the others.
 
-use crate::cluster::replica_sets::ReplicaSet;
-use crate::cluster::undo::CancelStage;
 use crate::eventual::delivery::PieceSender;
 use crate::eventual::handler::{EventualView, Replicator};
-use crate::protocol::event::Effect;
-use crate::protocol::peer::delivery::{Delivery, Piece};
-use crate::protocol::peer::eventual::EventualMessage;
-use crate::protocol::replies;
-use crate::protocol::request::Origin;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::replica_sets::ReplicaSet;
+use quorate_cluster::undo::CancelStage;
 use quorate_data::Keyspace;
 use quorate_data::db::migration::first_unmergeable;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::Migration;
+use quorate_protocol::event::Effect;
+use quorate_protocol::peer::delivery::{Delivery, Piece};
+use quorate_protocol::peer::eventual::EventualMessage;
+use quorate_protocol::replies;
+use quorate_protocol::request::Origin;
 
 /// How long keys stay sealed while a replica has not acknowledged the seal.
 /// At the bound: they are served again, and the migration restarts.

@@ -1,20 +1,20 @@
 //! Routes requests to the nearest replica (`crate::eventual::nearest`).
 
 use crate::clients::conn::Conn;
-use crate::cluster::SpaceKind;
-use crate::cluster::replica_sets::{EventualState, Listed};
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::nearest::{Old, Place, Step};
 use crate::gateway::Target;
-use crate::protocol::event::Effect;
-use crate::protocol::message::Message;
-use crate::protocol::peer::eventual::EventualMessage;
-use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
+use quorate_cluster::SpaceKind;
+use quorate_cluster::replica_sets::{EventualState, Listed};
 use quorate_data::eventual::VersionVector;
+use quorate_protocol::event::Effect;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::eventual::EventualMessage;
+use quorate_protocol::shard_event::ShardEventKind;
 
 impl Worker {
     /// Whether this node's requests for a shard go to a local replica that is not leaving.

@@ -1,18 +1,18 @@
 //! Rejects the commands that eventual spaces do not support.
 
-use crate::cluster::SpaceKind;
-use crate::config::{Config, Space};
 use crate::executor::keys_of;
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::Args;
 use crate::redis_sync::RedisSync;
 use crate::shards::repair::Repair;
 use crate::topology::Topology;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
+use quorate_cluster::SpaceKind;
+use quorate_cluster::config::{Config, Space};
 use quorate_data::command::{Keys, Merging, Split, flag};
 use quorate_data::{Error, Spec};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::Args;
 
 /// The error for a request that would have to be atomic across shards.
 pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: \

@@ -1,14 +1,14 @@
 //! Reports a replica's status, the lag of its peers, and its last-writer-wins conflicts.
 
-use crate::cluster::replica_sets::{EventualState, Listed};
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::Peer;
-use crate::protocol::request::PendingRequest;
-use crate::status::{EventualStatus, PeerReplicaStatus};
 use crate::worker::Worker;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::replica_sets::{EventualState, Listed};
+use quorate_cluster::status::{EventualStatus, PeerReplicaStatus};
 use quorate_data::database;
 use quorate_data::eventual::{CLOCK_AHEAD_MS_MAX, Dot, ReplicaId, VersionVector};
+use quorate_protocol::request::PendingRequest;
 use quorate_resp::{Proto, Reply};
 
 /// The internal command that asks a replica for its conflicts.

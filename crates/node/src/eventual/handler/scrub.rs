@@ -1,15 +1,15 @@
 //! Compares replicas in the background (`crate::eventual::scrub`).
 
-use crate::cluster::Feature;
-use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::scrub::{CHECK_KEYS, Question, Sequel};
-use crate::protocol::peer::eventual::EventualMessage;
-use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ShardId;
+use quorate_cluster::Feature;
+use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_data::eventual::{Comparison, ReplicaId, Window};
 use quorate_data::keyspace::fetching::Wait;
 use quorate_data::table::TableError;
+use quorate_protocol::peer::eventual::EventualMessage;
+use quorate_protocol::shard_event::ShardEventKind;
 
 impl Worker {
     /// At the primary: acts on the last check, and begins the next one.

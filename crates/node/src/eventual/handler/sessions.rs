@@ -4,12 +4,12 @@
 //! A shard that is missed here is missing from the connection's tokens, and the connection stays open
 //! when that shard fails over to a replica that is behind.
 
-use crate::cluster::SpaceKind;
 use crate::distributed_txn::driver::Driver;
-use crate::protocol::ids::ConnId;
-use crate::protocol::message::Message;
-use crate::protocol::request::{InternalRequest, Origin};
 use quorate_base::ShardId;
+use quorate_cluster::SpaceKind;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Message;
+use quorate_protocol::request::{InternalRequest, Origin};
 
 impl Driver<'_> {
     /// A request goes to `shard`. Notifies the worker of its client, if it has one.

@@ -1,17 +1,17 @@
 //! Sends and merges batches, and compacts stable changes.
 
-use crate::cluster::replica_sets::{EventualState, ReplicaSetChange};
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::maintenance::read_ahead::Reader;
-use crate::protocol::peer::eventual::Batch;
-use crate::protocol::shard_event::ShardEventKind;
 use crate::shards::repair::{Repair, Step};
 use crate::worker::Worker;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_data::Keyspace;
 use quorate_data::eventual::{Arrival, Dot, Duty, ReplicaId};
+use quorate_protocol::peer::eventual::Batch;
+use quorate_protocol::shard_event::ShardEventKind;
 
 /// Bytes of batches that a shard merges at a time.
 /// At the bound: the rest waits until clients are served.

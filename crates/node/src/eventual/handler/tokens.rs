@@ -1,18 +1,18 @@
 //! Creates session tokens and waits for them (`crate::eventual::tokens`).
 
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::SpaceKind;
 use crate::eventual::handler::EventualView;
 use crate::eventual::tokens::{Applied, SEEN, Token};
 use crate::gateway::REQUEST_MS;
-use crate::protocol::parts::bulks;
-use crate::protocol::peer::message::Body;
-use crate::protocol::replies;
-use crate::protocol::request::{Args, Origin, PendingRequest};
 use crate::worker::Worker;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::SpaceKind;
 use quorate_data::Keyspace;
 use quorate_data::eventual::VersionVector;
+use quorate_protocol::parts::bulks;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, Origin, PendingRequest};
 use quorate_resp::{Proto, Reply};
 
 const NOT_YET: &str =

@@ -1,15 +1,8 @@
 //! The worker's side of `hosting.rs`.
 
-use crate::cluster::SpaceKind;
-use crate::config::Durability;
 use crate::membership::Membership;
 use crate::membership::absent::NoLog;
 use crate::membership::hosting::names;
-use crate::protocol::event::Effect;
-use crate::protocol::ids::home;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::replica::{Phase, Replica};
 use crate::shards::damage::Damage;
 use crate::shards::shard::Shard;
@@ -17,12 +10,19 @@ use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, Term};
+use quorate_cluster::SpaceKind;
+use quorate_cluster::config::Durability;
 use quorate_data::Keyspace;
 use quorate_data::table::{NoTable, Table};
 use quorate_log::{
     Body, ElectionRule, Engine, LocalLog, Log, Members, Opening, Outputs, Record, ReplicaName,
     Restored,
 };
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::home;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::shard_event::ShardEventKind;
 
 impl Worker {
     /// Whether a majority of a strong shard's replicas is reachable, or any replica of an eventual

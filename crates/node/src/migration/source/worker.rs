@@ -2,8 +2,6 @@
 
 use super::{AGAIN, Blocker, Draft, LockDrain, OPENED, Pace, ParkedRequest, READY, TAKEN};
 use crate::clients::job::Work;
-use crate::cluster::undo::{CancelStage, UndoChange};
-use crate::cluster::{Change, Feature, SpaceKind};
 use crate::maintenance::read_ahead::Reader;
 use crate::membership::members::LOOK_MS;
 use crate::migration::Migrator;
@@ -11,22 +9,24 @@ use crate::migration::cancel::Fence;
 use crate::migration::source::{
     DROP_KEYS_MAX, NOTICE_MS, OutgoingMigration, REPEAT_MS, REST_MS, ROUNDS_MAX,
 };
-use crate::protocol::event::Effect;
-use crate::protocol::ids::{WorkerId, home};
-use crate::protocol::message::{Message, Requested};
-use crate::protocol::peer::delivery::{Delivery, Piece};
-use crate::protocol::peer::message::Body;
-use crate::protocol::request::{InternalRequest, Origin};
-use crate::protocol::shard_event::ShardEventKind;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
+use quorate_cluster::undo::{CancelStage, UndoChange};
+use quorate_cluster::{Change, Feature, SpaceKind};
 use quorate_data::Error;
 use quorate_data::db::migration::{Limits, first_unmergeable};
 use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
 use quorate_data::place::Migration;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{WorkerId, home};
+use quorate_protocol::message::{Message, Requested};
+use quorate_protocol::peer::delivery::{Delivery, Piece};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::{InternalRequest, Origin};
+use quorate_protocol::shard_event::ShardEventKind;
 use quorate_resp::Proto;
 
 impl Worker {

@@ -1,17 +1,17 @@
 //! Collects events from changed shards and publishes them after the commit.
 
 use super::{KeyNotifications, channel};
-use crate::cluster::Feature;
-use crate::cluster::definitions::Numbers;
 use crate::notify::Notifier;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
 use crate::replication::proposer::Proposer;
 use crate::worker::Worker;
 use quorate_base::{Index, ShardId};
+use quorate_cluster::Feature;
+use quorate_cluster::definitions::Numbers;
 use quorate_data::database;
 use quorate_data::events::{Classes, Event, Tags, Wanted};
 use quorate_data::watchers::Changes;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 
 impl Worker {
     /// Publishes the events and invalidations whose changes have committed.

@@ -1,13 +1,13 @@
 //! Records who subscribes to keyspace events, and announces it to other workers and nodes.
 
 use super::{ADDRESSES_MAX, EVENT_CHANNELS};
-use crate::cluster::Feature;
 use crate::notify::Notifier;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::{Kind, Listening, Message};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::{Kind, Listening, Message};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 use std::collections::BTreeSet;
 
 impl Notifier<'_> {

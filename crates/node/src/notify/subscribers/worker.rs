@@ -2,15 +2,15 @@
 
 use super::{ANSWER_MS, Shape, Survey, write};
 use crate::clients::conn::{Conn, Parked};
-use crate::cluster::Feature;
 use crate::notify::Notifier;
 use crate::notify::pubsub::PubSub;
-use crate::protocol::ids::WorkerId;
-use crate::protocol::message::{AskedSubscribers, SubscriberCounts};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::{AskedSubscribers, SubscriberCounts};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::Reply;
 use std::collections::BTreeSet;
 

@@ -5,18 +5,18 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
 use crate::executor::keys_of;
 use crate::notify::Notifier;
-use crate::protocol::ids::{ConnId, WorkerId};
-use crate::protocol::message::{
-    Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
-};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_data::database;
 use quorate_data::watchers::Changes;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{
+    Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
+};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeSet;
 

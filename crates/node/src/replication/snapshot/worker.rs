@@ -1,11 +1,6 @@
 //! The worker's side of `snapshot.rs`.
 
-use crate::cluster::SpaceKind;
 use crate::maintenance::read_ahead::Reader;
-use crate::protocol::event::Effect;
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::{Chunk, PeerMessage};
-use crate::protocol::shard_event::ShardEventKind;
 use crate::replication::replica::Phase;
 use crate::replication::snapshot::{
     ASK_MS, Installing, KEPT_BYTES_MAX, Sending, Tail, WINDOW, keep_tails, note_network_progress,
@@ -17,10 +12,15 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
+use quorate_cluster::SpaceKind;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::flush::REQUESTS_KEY;
 use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::ReplicaName;
+use quorate_protocol::event::Effect;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::{Chunk, PeerMessage};
+use quorate_protocol::shard_event::ShardEventKind;
 use std::collections::VecDeque;
 
 impl Worker {

@@ -3,12 +3,12 @@
 //! Each worker logs its own clients' denials. Repeats within a minute share an entry.
 
 use crate::clients::conn::Conn;
-use crate::protocol::message::{Denial, Question};
 use crate::server_commands::{ServerSpec, command, wrong_subcommand};
 use crate::users::rights::Denied;
 use crate::worker::Worker;
 use quorate_base::Millis;
 use quorate_data::parse::{integer, is_word};
+use quorate_protocol::message::{Denial, Question};
 use std::collections::VecDeque;
 
 /// The maximum `acllog-max-len`.
@@ -94,7 +94,7 @@ impl Worker {
             created: now,
             updated: now,
         };
-        let same = log.kept.iter().position(|old| denial.is_like(old));
+        let same = log.kept.iter().position(|old| is_like(&denial, old));
         match same.and_then(|at| log.kept.remove(at)) {
             Some(old) => {
                 (denial.count, denial.id, denial.created) = (old.count + 1, old.id, old.created);
@@ -110,12 +110,10 @@ impl Worker {
     }
 }
 
-impl Denial {
-    fn is_like(&self, old: &Self) -> bool {
-        self.updated.saturating_sub(old.updated) <= SAME_MS
-            && (self.reason, self.context) == (old.reason, old.context)
-            && (&self.object, &self.user) == (&old.object, &old.user)
-    }
+fn is_like(denial: &Denial, old: &Denial) -> bool {
+    denial.updated.saturating_sub(old.updated) <= SAME_MS
+        && (denial.reason, denial.context) == (old.reason, old.context)
+        && (&denial.object, &denial.user) == (&old.object, &old.user)
 }
 
 impl DenialLog {

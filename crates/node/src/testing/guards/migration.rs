@@ -2,12 +2,7 @@
 
 use super::network::{Lane, Network};
 use super::without;
-use crate::cluster::Change;
-use crate::cluster::undo::CancelStage;
 use crate::membership::members::LOOK_MS;
-use crate::protocol::event::Event;
-use crate::protocol::peer::delivery::Piece;
-use crate::protocol::peer::message::{Body, PeerMessage, Request};
 use crate::testing::blocked_moves::create_unchecked;
 use crate::testing::distributed_txn::key_in;
 use crate::testing::eventual::until;
@@ -15,7 +10,12 @@ use crate::testing::layout::{check, cluster_of, reached};
 use quorate_base::ShardId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
+use quorate_cluster::Change;
+use quorate_cluster::undo::CancelStage;
 use quorate_data::keyspace::slot_ownership::Role;
+use quorate_protocol::event::Event;
+use quorate_protocol::peer::delivery::Piece;
+use quorate_protocol::peer::message::{Body, PeerMessage, Request};
 
 const TARGET: ShardId = 0;
 const SOURCE: ShardId = 1;

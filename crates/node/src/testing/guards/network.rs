@@ -3,14 +3,14 @@
 //! Messages keep their order within a [`Lane`]. Lanes overtake each other as they can in
 //! production, where workers send independently and requests queue behind long messages.
 
-use crate::protocol::event::Event;
-use crate::protocol::ids::ConnId;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::{self, Address};
 use crate::testing::cluster::Cluster;
 use quorate_base::codec::Reader;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::{self, Address};
 use std::collections::{BTreeSet, VecDeque};
 
 const TICK_MS: Millis = 10;

@@ -2,15 +2,15 @@
 
 use super::network::{Lane, Network};
 use super::without;
-use crate::config::{Config, Durability};
-use crate::peer_session::{Hello, LINK_VERSION, Link, LinkEvent};
-use crate::protocol::peer::message::PeerMessage;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::distributed_txn::reached;
 use quorate_base::ShardId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability};
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer_session::{Hello, LINK_VERSION, Link, LinkEvent};
 
 const SHARD: ShardId = 0;
 

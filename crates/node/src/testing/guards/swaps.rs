@@ -1,11 +1,11 @@
 //! A keyspace event has the number that its database had at the write, whatever is delayed.
 
 use super::network::{Client, Lane, Network};
-use crate::protocol::peer::message::PeerMessage;
 use crate::testing::Node;
 use crate::testing::distributed_txn::key_in;
 use crate::testing::layout::{check, cluster_of, settle};
 use quorate_base::ShardId;
+use quorate_protocol::peer::message::PeerMessage;
 
 const PARTICIPANT: ShardId = 0;
 const COORDINATOR: ShardId = 1;

@@ -3,7 +3,6 @@
 
 use super::network::{Lane, Network};
 use super::without;
-use crate::config::{Config, Durability};
 use crate::distributed_txn::recovery::PATIENCE_MS;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
@@ -11,6 +10,7 @@ use crate::testing::distributed_txn::{GATEWAY_LEVEL, key_in, reached};
 use quorate_base::ShardId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
+use quorate_cluster::config::{Config, Durability};
 
 #[test]
 fn a_transaction_reported_as_not_committed_never_commits() {

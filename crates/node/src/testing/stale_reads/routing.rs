@@ -3,13 +3,13 @@
 use super::{
     counts, dynamic_cluster, is_local, leader_and_follower, reader, shard_of, static_regions,
 };
-use crate::cluster::Member;
-use crate::config::Config;
-use crate::status::Fallback;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::check;
 use quorate_base::Prng;
+use quorate_cluster::Member;
+use quorate_cluster::config::Config;
+use quorate_cluster::status::Fallback;
 
 #[test]
 fn every_node_answers_at_once_after_its_own_write_and_after_a_pause() {

@@ -1,11 +1,11 @@
 //! How connections, users and spaces opt in.
 
 use super::{counts, dynamic_cluster, is_local, leader_and_follower, reader, status};
-use crate::cluster::Feature;
-use crate::status::Fallback;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::check;
+use quorate_cluster::Feature;
+use quorate_cluster::status::Fallback;
 
 #[test]
 fn a_standalone_node_accepts_and_shows_the_settings() {

@@ -4,15 +4,15 @@
 use super::{decision, end, state};
 use crate::distributed_txn::coordinator::batch::{Access, Batch, Cohort, Member, Needs};
 use crate::executor::Done;
-use crate::protocol::peer::answer::{MORE_KEYS, MOVED, contended};
-use crate::protocol::peer::message::Hold;
-use crate::protocol::replies;
 use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
 use quorate_base::codec::put_bytes;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::requests::RequestState;
+use quorate_protocol::peer::answer::{MORE_KEYS, MOVED, contended};
+use quorate_protocol::peer::message::Hold;
+use quorate_protocol::replies;
 use std::collections::BTreeSet;
 
 /// Attempts that follow each other without a pause.

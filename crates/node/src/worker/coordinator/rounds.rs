@@ -10,22 +10,15 @@ use super::failure::{self, Failure, Fate};
 use super::{Step, state};
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
-use crate::distributed_txn::driver::{args_of, begins_with, replies_of, tokens_of, versions};
+use crate::distributed_txn::driver::{begins_with, replies_of, tokens_of, versions};
 use crate::distributed_txn::known_commits::split_commit;
 use crate::distributed_txn::read_set::answered::FetchedKeys;
+use crate::distributed_txn::read_set::answered::fetched_keys;
 use crate::distributed_txn::read_set::{
     ADOPT, Executed, Execution, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
 };
 use crate::distributed_txn::scouting::{FIRST_ROUND, Scouting};
 use crate::distributed_txn::script_batches::Stopwatch;
-use crate::protocol::blocking::CONTENTION_MS;
-use crate::protocol::message::Requested;
-use crate::protocol::peer::answer::{BUSY, CHANGED, HELD, HOLDS, LOOKED, MOVED, TOKENS, contender};
-use crate::protocol::peer::message::{Body, Hold};
-use crate::protocol::peer::stale::Shown;
-use crate::protocol::plan::{self, Division, Part, Whole};
-use crate::protocol::replies;
-use crate::protocol::request::{Args, InternalRequest, Origin};
 use crate::residency::admission::RuleCheck;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
@@ -36,6 +29,17 @@ use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
 use quorate_data::db::READ_SET_TOO_LARGE;
 use quorate_data::prepared::PREPARED_BYTES_MAX;
+use quorate_protocol::blocking::CONTENTION_MS;
+use quorate_protocol::message::Requested;
+use quorate_protocol::peer::answer::{
+    BUSY, CHANGED, HELD, HOLDS, LOOKED, MOVED, TOKENS, contender,
+};
+use quorate_protocol::peer::message::{Body, Hold};
+use quorate_protocol::peer::stale::Shown;
+use quorate_protocol::plan::args_of;
+use quorate_protocol::plan::{self, Division, Part, Whole};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, InternalRequest, Origin};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Rounds on remote keys of a batch with a script whose keys are all in one shard.
@@ -438,7 +442,7 @@ fn better_coordinator(worker: &Worker, batch: &Batch, lacked: &MissingInputs) ->
 }
 
 fn read_set_of(batch: &Batch) -> Result<FetchedKeys, Vec<u8>> {
-    batch.division.fetched(|shard| replies_of(&batch.fetched[&shard], true))
+    fetched_keys(&batch.division, |shard| replies_of(&batch.fetched[&shard], true))
 }
 
 /// Fetches what an execution has lacked.

@@ -4,14 +4,16 @@ use super::Step;
 use super::rounds::{ask_to_fetch, widen};
 use crate::distributed_txn::coordinator::batch::{Batch, Stage};
 use crate::distributed_txn::driver::replies_of;
+use crate::distributed_txn::read_set::answered::fetched_keys;
 use crate::distributed_txn::read_set::{Execution, MissingInputs};
+use crate::distributed_txn::remote_key::ask_to_try;
 use crate::distributed_txn::script_batches::Stopwatch;
-use crate::protocol::plan::Division;
 use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::prepared::TransactionId;
+use quorate_protocol::plan::Division;
 use std::collections::BTreeMap;
 
 /// The scouting executions of a worker's batches. Unlike a shard, they cannot move to another thread.
@@ -43,7 +45,8 @@ impl Scouts {
         let steps = self.0.get_mut(&id).expect("it is scouting");
         steps.answers.insert(shard, answer);
         if steps.answers.len() == steps.asked.parts.len() {
-            let fetched = steps.asked.fetched(|shard| replies_of(&steps.answers[&shard], true));
+            let fetched =
+                fetched_keys(&steps.asked, |shard| replies_of(&steps.answers[&shard], true));
             let keys = steps.asked.parts.values().flat_map(|part| &part.commands);
             let keys = keys.map(|args| args.slices()[1].to_vec());
             if fetched.ok().and_then(|fetched| steps.execution.add(keys, fetched)).is_none() {
@@ -73,7 +76,7 @@ pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
         for (key, commands) in &awaited {
             asked.add(
                 worker.shards.db.map().place(key).shard,
-                whole.ask_to_try(&worker.config.limits, key, commands),
+                ask_to_try(whole, &worker.config.limits, key, commands),
             );
         }
     } else {

@@ -1,18 +1,18 @@
 //! Drives the attempts of a replica to make its table readable (`shards/repair.rs`).
 
 use super::{Worker, merging};
-use crate::cluster::{Feature, SpaceKind};
-use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::repair::{RepairMessage, Repairing};
 use crate::replication::replica::Phase;
 use crate::shards::repair::{Repair, Source, Step};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::table::{KeyRanges, Patch};
+use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::repair::{RepairMessage, Repairing};
 
 /// How long a replica that can still replay waits for its peers to be upgraded, so that they can send ranges.
 /// At the bound: it is given up, and waits for a snapshot.

@@ -12,15 +12,12 @@
 
 use super::Worker;
 use super::attempts::{advance, enter, fail, post, repair};
-use crate::cluster::SpaceKind;
-use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
-use crate::protocol::peer::eventual::Batch;
-use crate::protocol::peer::repair::Repairing;
 use crate::replication::replica::Phase;
 use crate::shards::repair::Step;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::SpaceKind;
 use quorate_data::Keyspace;
 use quorate_data::eventual::{
     Arrival, Elements, Excerpt, ReplicaId, Request, Supply, places_in, wanted_elements,
@@ -28,6 +25,9 @@ use quorate_data::eventual::{
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::keyspace::flush::EVENTUAL_KEY;
 use quorate_data::table::KeyRanges;
+use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
+use quorate_protocol::peer::eventual::Batch;
+use quorate_protocol::peer::repair::Repairing;
 
 /// How long a replica that an intact peer cannot repair retries its own disk, before it is replaced.
 const REPLACE_AFTER_MS: Millis = 10_000;

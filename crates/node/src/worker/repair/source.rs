@@ -1,14 +1,14 @@
 //! Supplies a damaged peer with key ranges (`shards/repair.rs`).
 
 use super::Worker;
-use crate::cluster::SpaceKind;
-use crate::protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
-use crate::protocol::peer::Address;
-use crate::protocol::peer::message::PeerMessage;
-use crate::protocol::peer::repair::{RepairMessage, Repairing};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId};
+use quorate_cluster::SpaceKind;
 use quorate_data::table::{KeyRange, Patch};
+use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::repair::{RepairMessage, Repairing};
 
 pub(super) fn answer(worker: &mut Worker, to: (ShardId, NodeId), attempt: u64, says: Repairing) {
     let message = PeerMessage::Repair(RepairMessage { attempt, says });

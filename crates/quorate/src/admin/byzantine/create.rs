@@ -9,8 +9,8 @@ use quorate_byzantine::{Access, Charter, Member, Profile, RULES};
 use quorate_client::args::At;
 use quorate_client::os::random;
 use quorate_client::survey::{Asked, Survey};
-use quorate_node::cluster::regions;
-use quorate_node::cluster::reserved::check_name;
+use quorate_cluster::regions;
+use quorate_cluster::reserved::check_name;
 use quorate_placement::spread;
 use quorate_server::byzantine::charter_file::{
     self, by_id, format_member, parse_key, parse_members, read_text,

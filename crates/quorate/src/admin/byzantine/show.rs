@@ -6,7 +6,7 @@ use quorate_client::health::byzantine_problems;
 use quorate_client::survey::Survey;
 use quorate_client::survey::byzantine::ByzantineSpace;
 use quorate_client::terminal::{Line, Style, bytes, cell, count, fitted, table};
-use quorate_node::status::ByzantineStatus;
+use quorate_cluster::status::ByzantineStatus;
 
 pub(in crate::admin) fn show(at: &At, name: &str) -> String {
     let Some(space) = Survey::take(at).byzantine().into_iter().find(|it| it.status.name == name)

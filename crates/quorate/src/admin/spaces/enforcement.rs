@@ -6,7 +6,7 @@ use quorate_backup::call;
 use quorate_base::text::prefix_pattern;
 use quorate_client::connection::Session;
 use quorate_client::residency::Rules;
-use quorate_node::cluster::regions;
+use quorate_cluster::regions;
 use quorate_resp::Value as Reply;
 use serde_json::Value;
 use std::thread::sleep;

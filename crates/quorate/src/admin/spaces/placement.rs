@@ -2,8 +2,8 @@
 
 use quorate_base::text::printable;
 use quorate_client::survey::{Led, Survey, numbers};
-use quorate_node::cluster::locality::Leaders;
-use quorate_node::cluster::regions::{allows, parse};
+use quorate_cluster::locality::Leaders;
+use quorate_cluster::regions::{allows, parse};
 use serde_json::Value;
 use std::collections::BTreeMap;
 

@@ -6,8 +6,8 @@ use quorate_client::health::LAG_MS_MAX;
 use quorate_client::survey::Survey;
 use quorate_client::survey::eventual::Lack;
 use quorate_client::terminal::{Cell, Line, Style, age, bytes, cell, duration, folded, short};
-use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::status::{EventualShardStatus, EventualStatus, ListedReplicaStatus};
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::status::{EventualShardStatus, EventualStatus, ListedReplicaStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A line for each eventual space.

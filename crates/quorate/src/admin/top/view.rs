@@ -5,7 +5,7 @@ use quorate_base::ShardId;
 use quorate_client::health::{Problem, problems};
 use quorate_client::survey::{Asked, Led, Survey};
 use quorate_client::terminal::{Cell, Line, Style, cell, duration, fitted, short, short_bytes};
-use quorate_node::status::{Latency, NodeStatus, ShardStatus};
+use quorate_cluster::status::{Latency, NodeStatus, ShardStatus};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

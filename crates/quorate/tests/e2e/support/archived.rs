@@ -5,7 +5,7 @@ use quorate_archive::{About, Checkpoint, Cut, Entry, Record, SpaceAbout};
 use quorate_base::codec::Reader;
 use quorate_base::hash::checksum;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_node::cluster::ClusterMap;
+use quorate_cluster::ClusterMap;
 use quorate_storage::journal::{FileDisk, Journal, Options};
 use quorate_storage::store::{Store, StoreOptions};
 use std::collections::BTreeMap;

@@ -1,5 +1,4 @@
-//! The parts of a node: `node/src/protocol/` knows none of them, and they do not know the worker,
-//! which owns and connects them.
+//! The parts of a node do not know the worker, which owns and connects them.
 
 use super::source::{expand, visit};
 use super::tokens::Token;
@@ -26,7 +25,6 @@ const KNOW_THE_WORKER: &[&str] = &[
     "clients::transaction",
     "clients::unread",
     "clients::wait::worker",
-    "cluster::rollout::worker",
     "distributed_txn::driver",
     "distributed_txn::locks::worker",
     "distributed_txn::multi_pop",
@@ -55,6 +53,7 @@ const KNOW_THE_WORKER: &[&str] = &[
     "membership::hosting::worker",
     "membership::members",
     "membership::recovery",
+    "membership::rollout::worker",
     "migration::source::worker",
     "migration::target",
     "notify::events::worker",
@@ -91,16 +90,13 @@ const SHARE_TYPES: &[&str] = &[
     "eventual::handler::memory",
     "eventual::handler::sessions",
     "membership",
+    "metrics",
     "migration",
     "residency::admission",
     "scheduler::eventual",
     "scheduler::input",
     "script::cache",
-    "stats::metrics",
 ];
-
-/// Allowed imports of `protocol`: values, and a shard in transit between workers.
-const VALUES: &[&str] = &["cluster", "config", "protocol", "shards::shard", "stats", "status"];
 
 /// The modules of its own crate that each module imports.
 pub(super) type Imports = BTreeMap<String, BTreeSet<String>>;
@@ -132,10 +128,6 @@ fn check(imports: &Imports) -> Vec<String> {
         is_within(module, "worker") || is_listed && knows(module)
     };
     for (module, others) in imports.iter().filter(|(module, _)| *module != "lib") {
-        if is_within(module, "protocol") {
-            let parts = others.iter().filter(|o| !VALUES.iter().any(|value| is_within(o, value)));
-            wrong.extend(parts.map(|part| format!("{module} imports the part {part}")));
-        }
         if may_know(module) {
             continue;
         }
@@ -235,7 +227,6 @@ fn parts_that_know_too_much_are_found() {
         of("journal::worker", "use crate::worker::Worker;"),
         of("maintenance::new", "use crate::worker::Worker;"),
         of("worker", "use crate::journal::Journal;"),
-        of("protocol::event", "use crate::journal::Journal;"),
     ]
     .into();
     assert_eq!(modules["journal"], ["protocol::event", "turn"].map(str::to_owned).into());
@@ -247,7 +238,6 @@ fn parts_that_know_too_much_are_found() {
             "gateway imports maintenance, which knows the worker",
             "journal::worker knows the worker",
             "maintenance::new knows the worker",
-            "protocol::event imports the part journal",
             "turn knows the worker",
         ]
     );

@@ -1,7 +1,7 @@
 //! The metrics of the byzantine spaces that a node hosts.
 
 use super::Metrics;
-use quorate_node::status::{ByzantineReplica, ByzantineStatus};
+use quorate_cluster::status::{ByzantineReplica, ByzantineStatus};
 
 type Gauge = (&'static str, &'static str, fn(&ByzantineStatus) -> u64);
 

@@ -5,8 +5,8 @@
 
 use super::Metrics;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::replica_sets::EventualState;
-use quorate_node::status::{EventualStatus, NodeStatus, PeerReplicaStatus};
+use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::status::{EventualStatus, NodeStatus, PeerReplicaStatus};
 use std::collections::BTreeMap;
 use std::ops::Add;
 

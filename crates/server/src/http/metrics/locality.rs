@@ -1,8 +1,8 @@
 //! The metrics of regions and bounded reads. They have samples only where those are in use.
 
 use super::Metrics;
-use quorate_node::cluster::locality::Leaders;
-use quorate_node::status::{Fallback, NodeStatus, Role, ShardStatus, SpaceStatus};
+use quorate_cluster::locality::Leaders;
+use quorate_cluster::status::{Fallback, NodeStatus, Role, ShardStatus, SpaceStatus};
 
 pub(super) fn all(status: &NodeStatus, out: &mut Metrics) {
     placement(status, out);

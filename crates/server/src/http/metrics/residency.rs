@@ -1,8 +1,8 @@
 //! The metrics of strict spaces. They have samples only in a cluster that has had one.
 
 use super::Metrics;
-use quorate_node::cluster::residency::Stage;
-use quorate_node::status::ResidencyStatus;
+use quorate_cluster::residency::Stage;
+use quorate_cluster::status::ResidencyStatus;
 
 pub(super) fn all(status: Option<&ResidencyStatus>, out: &mut Metrics) {
     let rules = status.map_or(&[][..], |it| &it.rules);

@@ -6,10 +6,10 @@ use crate::chance::{one, ppm};
 use crate::queue::{Micros, SECOND};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_node::cluster::layout::AlteredSpace;
-use quorate_node::cluster::locality::{Leaders, NewLocality};
-use quorate_node::cluster::regions::allows;
-use quorate_node::cluster::{Change, ClusterMap, Feature, Space};
+use quorate_cluster::layout::AlteredSpace;
+use quorate_cluster::locality::{Leaders, NewLocality};
+use quorate_cluster::regions::allows;
+use quorate_cluster::{Change, ClusterMap, Feature, Space};
 use std::collections::BTreeSet;
 
 /// A node that lost a leadership is avoided for 30 s, and for up to 16 minutes if that recurs. The

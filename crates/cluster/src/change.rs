@@ -1,0 +1,870 @@
+//! Changes to the cluster map, and how the meta group's leader applies them.
+
+use super::ca::{self, CaChange};
+use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
+use super::ledger::LedgerRequest;
+use super::locality::NewLocality;
+use super::replica_sets::ReplicaSetChange;
+use super::residency::{self, Disposal, NewResidency, ResidencyChange};
+use super::undo::UndoChange;
+use super::{ClusterMap, Member, Token, elections};
+use crate::Feature;
+use crate::definitions;
+use crate::definitions::Definitions;
+use crate::users::is_action_rule;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_base::text::shell_quote;
+use quorate_base::{Millis, ShardId};
+use quorate_data::database::DATABASES;
+use quorate_log::ElectionRule;
+
+/// Join tokens that are valid at one time.
+const TOKENS_MAX: usize = 64;
+
+/// Nodes of a cluster.
+pub const NODES_MAX: usize = 1024;
+
+/// Bytes of a name or an address.
+const TEXT_BYTES_MAX: usize = 255;
+
+/// Tags the election rule that may precede an encoded space change.
+const OF_ELECTIONS: u8 = 42;
+
+/// Tags the size limit that may precede an encoded space change.
+const OF_SIZE: u8 = 43;
+
+/// Tags the consistency options that may precede an encoded space change.
+const OF_CONSISTENCY: u8 = 47;
+
+/// Tags the split-transactions flag that may precede an encoded space change.
+const OF_TRANSACTIONS: u8 = 51;
+
+/// Tags the locality settings that may precede an encoded space change.
+const OF_LOCALITY: u8 = 53;
+
+/// Precedes a change of a space that has residency options.
+const OF_RESIDENCY: u8 = 55;
+
+/// Precedes a change of a space that confirms a `*` in its prefix.
+const OF_LITERAL_PREFIX: u8 = 70;
+
+/// Tags the minimum of shards that may precede an altered space.
+const OF_SHARDS_MIN: u8 = 72;
+
+/// The reply to a change that arrives before the first map exists.
+pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
+
+/// The start of the reply to a change that arrives while the meta group has lost the map.
+pub const BEING_REPAIRED: &str = "TRYAGAIN the cluster map is being repaired";
+
+/// The reply to a change that needs a higher feature level.
+pub const NOT_YET: &str = "ERR this is not available before all nodes are upgraded; `quorate node list` shows each \
+     node's release";
+
+/// A change to the cluster map. It takes effect when the meta group commits it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Installs the first map.
+    Found(Box<ClusterMap>),
+    /// Admits a new node, and replies with its id.
+    Admit {
+        /// The hash of the token that the node presented.
+        hash: Vec<u8>,
+        /// The new node.
+        candidate: Box<Candidate>,
+        /// The candidate has no id up to this one. If a later node was removed, that may have been the
+        /// candidate, and a delayed request must not bring it back.
+        newer_than: Option<NodeId>,
+    },
+    /// Updates the entry of a node that has started, possibly with new addresses or another
+    /// release.
+    Introduce {
+        /// The node's id.
+        node: NodeId,
+        /// Its current description.
+        candidate: Box<Candidate>,
+    },
+    /// Adds a join token.
+    AddToken {
+        /// The hash of its secret.
+        hash: Vec<u8>,
+        /// Its TTL.
+        lasts: Millis,
+        /// See [`Token::region`].
+        region: String,
+    },
+    /// Starts or cancels draining a node.
+    Drain {
+        /// Its name or id.
+        node: String,
+        /// True to start, false to cancel.
+        on: bool,
+    },
+    /// Removes a drained node.
+    Remove {
+        /// Its name or id.
+        node: String,
+    },
+    /// Removes a permanently lost node, giving up its replicas.
+    Forget {
+        /// Its name or id.
+        node: String,
+    },
+    /// Sets [`ClusterMap::secrets`].
+    KeepSecrets(Vec<u8>),
+    /// Sets how long a node must be unreachable before its replicas are replaced.
+    SetRepairAfter(Millis),
+    /// Creates a space, and replies with its id.
+    CreateSpace(Box<NewSpace>),
+    /// Changes the settings of a space.
+    AlterSpace(Box<AlteredSpace>),
+    /// Sets the size limit of the default space, for `CONFIG SET` with Redis' setting names.
+    SizeDefault(NewSize),
+    /// Creates the shards of a database on its first use.
+    UseDatabase(u8),
+    /// Marks a database as usable: its shards have all their replicas.
+    DatabaseReady(u8),
+    /// Drops a space, migrating its keys to the enclosing space.
+    DropSpace(String),
+    /// Like `DropSpace`, but an eventual space deletes its keys, including those that replicas
+    /// deliver late.
+    DiscardSpace(String),
+    /// Splits a shard in two.
+    Split {
+        /// The shard to split.
+        shard: ShardId,
+        /// The first slot of the new shard.
+        at: u16,
+        /// The node that founds the new shard.
+        founder: NodeId,
+    },
+    /// Merges two adjacent shards.
+    Merge {
+        /// The surviving shard.
+        left: ShardId,
+        /// The shard whose slots follow those of `left`.
+        right: ShardId,
+    },
+    /// Records that the migration with this id is complete.
+    MigrationComplete(u64),
+    /// A node asks whether it may found a shard.
+    MayFound(ShardId, NodeId),
+    /// Records that a node has founded a shard.
+    Founded(ShardId, NodeId),
+    /// Replaces a shard whose founder is gone with a new shard that this node founds.
+    FoundElsewhere(ShardId, NodeId),
+    /// Changes the replica set of an eventual shard.
+    ReplicaSet {
+        /// The shard.
+        shard: ShardId,
+        /// The epoch of the replica set, as the sender knows it.
+        epoch: u64,
+        /// The change.
+        change: ReplicaSetChange,
+    },
+    /// Sets the size above which shards are split; 0 means never.
+    SetShardBytes(u64),
+    /// Sets [`ClusterMap::shard_load_max`].
+    SetShardLoad(u64),
+    /// Changes function libraries, users or settings; see `cluster/definitions.rs`.
+    Functions(Vec<u8>),
+    /// Turns the cluster into a drill; see [`ClusterMap::become_drill`].
+    BecomeDrill {
+        /// The drill's cluster id.
+        id: u64,
+        /// The suffix that is appended to the cluster's name.
+        name: String,
+    },
+    /// Starts or advances a rotation of the certificate authority.
+    Ca(CaChange),
+    /// Concerns residency rules.
+    Residency(ResidencyChange),
+    /// Concerns the undo of a change of spaces.
+    Undo(UndoChange),
+    /// Reads or extends the residency ledger; `ledger/store.rs` executes it.
+    Ledger(LedgerRequest),
+    /// Reserves the name and prefix of a byzantine space.
+    Reserve(String, Vec<u8>),
+    /// Ends a reservation.
+    Unreserve(String),
+    /// Records whether a node is a member of any byzantine space.
+    SetByzantineMember(NodeId, bool),
+    /// Records where the requests for a shard come from, if its leader follows them.
+    SetOrigin {
+        /// The shard.
+        shard: ShardId,
+        /// The region.
+        region: String,
+    },
+}
+
+/// A node that asks to join the cluster.
+pub type Candidate = Member;
+
+impl Change {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(rule) = self.elections() {
+            // Older releases never receive this: see `Change::level`.
+            out.extend([OF_ELECTIONS, elections::number_of(rule)]);
+        }
+        if let (Self::CreateSpace(_) | Self::AlterSpace(_), Some(size)) = (self, self.size()) {
+            out.push(OF_SIZE);
+            size.encode(out);
+        }
+        if let Some(consistency) = self.consistency() {
+            out.push(OF_CONSISTENCY);
+            consistency.encode(out);
+            if let Some(splits) = consistency.splits_transactions {
+                out.extend([OF_TRANSACTIONS, u8::from(splits)]);
+            }
+        }
+        if let Some(locality) = self.locality() {
+            out.push(OF_LOCALITY);
+            locality.encode(out);
+        }
+        if let Some(residency) = self.residency() {
+            out.push(OF_RESIDENCY);
+            residency.encode(out);
+        }
+        out.extend(self.confirms_prefix().then_some(OF_LITERAL_PREFIX));
+        if let Some(shards) = self.shards_min() {
+            put_numbers(out, OF_SHARDS_MIN, [u64::from(shards)]);
+        }
+        match self {
+            Self::Residency(change) => {
+                out.push(56);
+                change.encode(out);
+            }
+            Self::ReplicaSet { shard, epoch, change } => {
+                put_numbers(out, 48, [u64::from(*shard), *epoch]);
+                change.encode(out);
+            }
+            Self::Undo(change) => {
+                out.push(71);
+                change.encode(out);
+            }
+            Self::Ledger(request) => {
+                out.push(60);
+                request.encode(out);
+            }
+            Self::Reserve(name, prefix) => {
+                out.push(61);
+                put_bytes(out, name.as_bytes());
+                put_bytes(out, prefix);
+            }
+            Self::SetByzantineMember(node, is_member) => {
+                out.push(63);
+                put_varint(out, *node);
+                out.push(u8::from(*is_member));
+            }
+            Self::Unreserve(name) => {
+                out.push(62);
+                put_bytes(out, name.as_bytes());
+            }
+            Self::Ca(change) => {
+                out.push(49);
+                change.encode(out);
+            }
+            Self::SetOrigin { shard, region } => {
+                put_numbers(out, 54, [u64::from(*shard)]);
+                put_bytes(out, region.as_bytes());
+            }
+            Self::Found(map) => {
+                out.push(1);
+                put_bytes(out, &map.encode());
+            }
+            Self::Admit { hash, candidate, newer_than } => {
+                out.push(if newer_than.is_some() { 52 } else { 2 });
+                put_bytes(out, hash);
+                put_member(out, candidate);
+                newer_than.iter().for_each(|node| put_varint(out, *node));
+            }
+            Self::Introduce { node, candidate } => {
+                out.push(3);
+                put_varint(out, *node);
+                put_member(out, candidate);
+            }
+            Self::AddToken { hash, lasts, region } => {
+                out.push(if region.is_empty() { 4 } else { 58 });
+                put_bytes(out, hash);
+                put_varint(out, *lasts);
+                if !region.is_empty() {
+                    put_bytes(out, region.as_bytes());
+                }
+            }
+            Self::Drain { node, on } => {
+                out.push(5);
+                put_bytes(out, node.as_bytes());
+                out.push(u8::from(*on));
+            }
+            Self::Remove { node } => {
+                out.push(6);
+                put_bytes(out, node.as_bytes());
+            }
+            Self::KeepSecrets(bytes) => {
+                out.push(7);
+                put_bytes(out, bytes);
+            }
+            Self::AlterSpace(altered) => {
+                out.push(8);
+                altered.encode(out);
+            }
+            Self::Forget { node } => {
+                out.push(20);
+                put_bytes(out, node.as_bytes());
+            }
+            Self::SetRepairAfter(ms) => {
+                out.push(9);
+                put_varint(out, *ms);
+            }
+            Self::CreateSpace(new) => {
+                out.push(10);
+                new.encode(out);
+            }
+            Self::DropSpace(name) => {
+                out.push(11);
+                put_bytes(out, name.as_bytes());
+            }
+            Self::DiscardSpace(name) => {
+                out.push(50);
+                put_bytes(out, name.as_bytes());
+            }
+            Self::Split { shard, at, founder } => {
+                put_numbers(out, 12, [u64::from(*shard), u64::from(*at), *founder]);
+            }
+            Self::Merge { left, right } => {
+                put_numbers(out, 13, [u64::from(*left), u64::from(*right)]);
+            }
+            Self::MigrationComplete(id) => put_numbers(out, 14, [*id]),
+            Self::MayFound(shard, node) => put_numbers(out, 15, [u64::from(*shard), *node]),
+            Self::Founded(shard, node) => put_numbers(out, 16, [u64::from(*shard), *node]),
+            Self::FoundElsewhere(shard, node) => put_numbers(out, 17, [u64::from(*shard), *node]),
+            Self::SetShardBytes(bytes) => put_numbers(out, 18, [*bytes]),
+            Self::SetShardLoad(load) => put_numbers(out, 19, [*load]),
+            Self::Functions(change) => {
+                out.push(40);
+                put_bytes(out, change);
+            }
+            Self::SizeDefault(size) => {
+                out.push(44);
+                size.encode(out);
+            }
+            Self::UseDatabase(database) => put_numbers(out, 45, [u64::from(*database)]),
+            Self::DatabaseReady(database) => put_numbers(out, 46, [u64::from(*database)]),
+            Self::BecomeDrill { id, name } => {
+                put_numbers(out, 41, [*id]);
+                put_bytes(out, name.as_bytes());
+            }
+        }
+    }
+
+    /// Returns `None` if the change is malformed.
+    pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let (mut elections, mut size, mut kind) = (None, NewSize::default(), reader.u8()?);
+        if kind == OF_ELECTIONS {
+            elections = Some(elections::numbered(reader.u8()?)?);
+            kind = reader.u8()?;
+        }
+        if kind == OF_SIZE {
+            size = NewSize::decode(reader)?;
+            kind = reader.u8()?;
+        }
+        let mut consistency = NewConsistency::default();
+        if kind == OF_CONSISTENCY {
+            consistency = NewConsistency::decode(reader)?;
+            kind = reader.u8()?;
+        }
+        if kind == OF_TRANSACTIONS {
+            consistency.splits_transactions = Some(reader.u8()? != 0);
+            kind = reader.u8()?;
+        }
+        let mut locality = NewLocality::default();
+        if kind == OF_LOCALITY {
+            locality = NewLocality::decode(reader)?;
+            kind = reader.u8()?;
+        }
+        let mut residency = NewResidency::default();
+        if kind == OF_RESIDENCY {
+            residency = NewResidency::decode(reader)?;
+            kind = reader.u8()?;
+        }
+        let is_literal = kind == OF_LITERAL_PREFIX;
+        if is_literal {
+            kind = reader.u8()?;
+        }
+        let mut shards_min = None;
+        if kind == OF_SHARDS_MIN {
+            shards_min = Some(reader.varint()?.try_into().ok()?);
+            kind = reader.u8()?;
+        }
+        let mut change = match kind {
+            1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
+            kind @ (2 | 52) => Self::Admit {
+                hash: reader.bytes()?.to_vec(),
+                candidate: member(reader)?,
+                newer_than: if kind == 2 { None } else { Some(reader.varint()?) },
+            },
+            3 => Self::Introduce { node: reader.varint()?, candidate: member(reader)? },
+            kind @ (4 | 58) => Self::AddToken {
+                hash: reader.bytes()?.to_vec(),
+                lasts: reader.varint()?,
+                region: if kind == 4 { String::new() } else { text(reader)? },
+            },
+            5 => Self::Drain { node: text(reader)?, on: reader.u8()? == 1 },
+            6 => Self::Remove { node: text(reader)? },
+            7 => Self::KeepSecrets(reader.bytes()?.to_vec()),
+            8 => Self::AlterSpace(Box::new(AlteredSpace::decode(reader)?)),
+            9 => Self::SetRepairAfter(reader.varint()?),
+            10 => Self::CreateSpace(Box::new(NewSpace::decode(reader)?)),
+            11 => Self::DropSpace(text(reader)?),
+            12 => Self::Split {
+                shard: id(reader)?,
+                at: reader.varint()?.try_into().ok()?,
+                founder: reader.varint()?,
+            },
+            13 => Self::Merge { left: id(reader)?, right: id(reader)? },
+            14 => Self::MigrationComplete(reader.varint()?),
+            15 => Self::MayFound(id(reader)?, reader.varint()?),
+            16 => Self::Founded(id(reader)?, reader.varint()?),
+            17 => Self::FoundElsewhere(id(reader)?, reader.varint()?),
+            18 => Self::SetShardBytes(reader.varint()?),
+            19 => Self::SetShardLoad(reader.varint()?),
+            40 => Self::Functions(reader.bytes()?.to_vec()),
+            20 => Self::Forget { node: text(reader)? },
+            45 => Self::UseDatabase(database(reader)?),
+            46 => Self::DatabaseReady(database(reader)?),
+            41 => Self::BecomeDrill { id: reader.varint()?, name: text(reader)? },
+            44 => Self::SizeDefault(NewSize::decode(reader)?),
+            48 => Self::ReplicaSet {
+                shard: id(reader)?,
+                epoch: reader.varint()?,
+                change: ReplicaSetChange::decode(reader)?,
+            },
+            49 => Self::Ca(CaChange::decode(reader)?),
+            50 => Self::DiscardSpace(text(reader)?),
+            54 => Self::SetOrigin { shard: id(reader)?, region: text(reader)? },
+            56 => Self::Residency(ResidencyChange::decode(reader)?),
+            71 => Self::Undo(UndoChange::decode(reader)?),
+            60 => Self::Ledger(LedgerRequest::decode(reader)?),
+            61 => Self::Reserve(text(reader)?, reader.bytes()?.to_vec()),
+            62 => Self::Unreserve(text(reader)?),
+            63 => Self::SetByzantineMember(reader.varint()?, reader.u8()? != 0),
+            _ => return None,
+        };
+        let said = (elections, size, consistency, locality, residency);
+        match &mut change {
+            Self::AlterSpace(it) => {
+                (it.has_literal_prefix, it.shards) = (is_literal, shards_min);
+                (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
+            }
+            _ if shards_min.is_some() => return None,
+            Self::CreateSpace(it) => {
+                it.has_literal_prefix = is_literal;
+                (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
+            }
+            _ if is_literal || said != Default::default() => return None,
+            _ => {}
+        }
+        Some(change)
+    }
+
+    /// Returns the election rule that the change sets, if any.
+    fn elections(&self) -> Option<ElectionRule> {
+        match self {
+            Self::CreateSpace(new) => new.elections,
+            Self::AlterSpace(altered) => altered.elections,
+            _ => None,
+        }
+    }
+
+    /// Returns the size limit that the change sets, if any.
+    fn size(&self) -> Option<NewSize> {
+        let size = match self {
+            Self::CreateSpace(new) => new.size,
+            Self::AlterSpace(altered) => altered.size,
+            Self::SizeDefault(size) => *size,
+            _ => return None,
+        };
+        (size != NewSize::default()).then_some(size)
+    }
+
+    /// Returns the consistency options that the change sets, if any.
+    fn consistency(&self) -> Option<NewConsistency> {
+        let consistency = match self {
+            Self::CreateSpace(new) => new.consistency,
+            Self::AlterSpace(altered) => altered.consistency,
+            _ => return None,
+        };
+        (consistency != NewConsistency::default()).then_some(consistency)
+    }
+
+    /// Returns the locality settings that the change sets, if any.
+    fn locality(&self) -> Option<&NewLocality> {
+        let locality = match self {
+            Self::CreateSpace(new) => &new.locality,
+            Self::AlterSpace(altered) => &altered.locality,
+            _ => return None,
+        };
+        (*locality != NewLocality::default()).then_some(locality)
+    }
+
+    fn residency(&self) -> Option<NewResidency> {
+        let residency = match self {
+            Self::CreateSpace(new) => new.residency,
+            Self::AlterSpace(altered) => altered.residency,
+            _ => return None,
+        };
+        (residency != NewResidency::default()).then_some(residency)
+    }
+
+    fn shards_min(&self) -> Option<u32> {
+        if let Self::AlterSpace(altered) = self { altered.shards } else { None }
+    }
+
+    /// Returns the feature level that the change requires.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Ca(_) => Feature::CaRotation.level(),
+            Self::Undo(_) => Feature::UndoMigration.level(),
+            Self::Reserve(..) | Self::Unreserve(_) | Self::SetByzantineMember(..) => {
+                Feature::ByzantineSpaces.level()
+            }
+            Self::Ledger(_) => Feature::Residency.level(),
+            Self::AddToken { region, .. } if !region.is_empty() => Feature::Residency.level(),
+            Self::SetOrigin { .. } => Feature::Locality.level(),
+            Self::DiscardSpace(_) => Feature::DiscardSpace.level(),
+            Self::ReplicaSet { .. } => Feature::EventualSpaces.level(),
+            Self::Residency(_) => Feature::Residency.level(),
+            _ if self.shards_min().is_some() => Feature::ShardsMin.level(),
+            _ if self.confirms_prefix() => Feature::LiteralPrefix.level(),
+            _ if self.residency().is_some() => Feature::Residency.level(),
+            _ if self.locality().is_some() => Feature::Locality.level(),
+            _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
+                Feature::SplitTransactions.level()
+            }
+            _ if self.consistency().is_some() => Feature::EventualSpaces.level(),
+            _ if self.size().is_some() => Feature::SizeLimits.level(),
+            _ if self.elections().is_some() => Feature::PaxosElections.level(),
+            Self::CreateSpace(_)
+            | Self::AlterSpace(_)
+            | Self::DropSpace(_)
+            | Self::Split { .. }
+            | Self::Merge { .. }
+            | Self::SetShardBytes(_)
+            | Self::SetShardLoad(_) => Feature::ReadSets.level(),
+            Self::Functions(change) => definitions::Change::level(change),
+            Self::UseDatabase(_) | Self::DatabaseReady(_) => Feature::Databases.level(),
+            _ => 1,
+        }
+    }
+
+    /// Applies the change to `map` at Unix time `now` and returns the reply. An error leaves the
+    /// map unchanged.
+    pub fn apply(&self, map: &mut Option<ClusterMap>, now: Millis) -> Result<i64, String> {
+        if let Self::Found(first) = self {
+            return match map {
+                Some(map) if map.id != first.id => Err("ERR the cluster already exists".into()),
+                Some(_) => Ok(0),
+                None => {
+                    *map = Some((**first).clone());
+                    Ok(0)
+                }
+            };
+        }
+        let Some(old) = map else { return Err(BEING_FOUNDED.into()) };
+        if old.level < self.level() {
+            return Err(NOT_YET.into());
+        } else if old.has(Feature::LiteralPrefix) {
+            self.check_rule_prefix(old)?;
+        }
+        let mut new = old.clone();
+        let mut answer = self.change(&mut new, now)?;
+        if let Some(instead) = residency::isolate_released(old, &new) {
+            (new, answer) = (instead, residency::POSTPONED);
+        }
+        new.advance_undos();
+        new.check_follower()?;
+        new.check_reserved()?;
+        ca::advance(&mut new);
+        residency::advance(old, &mut new, now)?;
+        new.tokens.retain(|token| token.expires > now);
+        // The level never decreases, because its formats may already be on disk.
+        let all_can = new.nodes.values().map(|member| member.level).min().unwrap_or(0);
+        new.level = new.level.max(all_can);
+        if new != *old {
+            new.version += 1;
+            *old = new;
+        }
+        Ok(answer)
+    }
+
+    fn change(&self, map: &mut ClusterMap, now: Millis) -> Result<i64, String> {
+        match self {
+            Self::Found(_) | Self::Ledger(_) => {}
+            Self::Reserve(name, prefix) => map.reserve(name, prefix)?,
+            Self::Unreserve(name) => drop(map.reserved.remove(name)),
+            Self::SetByzantineMember(node, is_member) => {
+                map.byzantine_members.retain(|it| it != node && map.nodes.contains_key(it));
+                map.byzantine_members.extend(is_member.then_some(*node));
+            }
+            Self::Admit { hash, candidate, newer_than } => {
+                return admit(map, hash, candidate, *newer_than, now);
+            }
+            Self::Introduce { node, candidate } => introduce(map, *node, candidate)?,
+            Self::AddToken { hash, lasts, region } => {
+                map.tokens.retain(|token| token.expires > now && token.hash != *hash);
+                if map.tokens.len() >= TOKENS_MAX {
+                    return Err(format!(
+                        "ERR a cluster has at most {TOKENS_MAX} valid join \
+                         tokens; reuse one, or wait until one expires"
+                    ));
+                }
+                let expires = now.saturating_add(*lasts);
+                map.tokens.push(Token { hash: hash.clone(), expires, region: region.clone() });
+            }
+            Self::Drain { node, on } => {
+                let node = find(map, node)?;
+                if map.nodes[&node].weight == 0 {
+                    let text = "ERR the node is a gateway and has no data to drain: stop it, \
+                         then run `quorate node remove`";
+                    return Err(text.into());
+                }
+                let stays = |(id, member): (&NodeId, &Member)| {
+                    *id != node && member.weight > 0 && !member.draining
+                };
+                if *on && !map.nodes.iter().any(stays) {
+                    return Err(
+                        "ERR no other node can take this node's replicas; add a node first".into(),
+                    );
+                }
+                map.nodes.get_mut(&node).expect("it was just found").draining = *on;
+            }
+            Self::Remove { node } => {
+                let node = find(map, node)?;
+                let member = &map.nodes[&node];
+                if member.weight > 0 && !member.draining {
+                    return Err(format!(
+                        "ERR node '{}' is a data node; drain it first: quorate node drain {}",
+                        member.name,
+                        shell_quote(&member.name)
+                    ));
+                }
+                if let copies @ 1.. = map.copies_on(node) {
+                    return Err(format!(
+                        "ERR node '{}' is draining and still has replicas of {copies} shards; \
+                         retry when it has none",
+                        member.name
+                    ));
+                }
+                map.nodes.remove(&node);
+            }
+            Self::Functions(change) => {
+                let newer = "ERR The libraries and users were written by a newer release";
+                let mut definitions = Definitions::decode(&map.functions.1).ok_or(newer)?;
+                let before = definitions.clone();
+                definitions::Change::decode(change).ok_or(newer)?.apply(&mut definitions)?;
+                if definitions != before {
+                    map.functions = (map.version + 1, definitions.encode());
+                }
+            }
+            Self::Forget { node } => {
+                let node = find(map, node)?;
+                if map.nodes.len() == 1 {
+                    return Err("ERR the only node of a cluster cannot be forgotten".into());
+                }
+                map.nodes.remove(&node);
+                map.copies.values_mut().for_each(|copies| copies.forget(node));
+                map.forgotten += 1;
+            }
+            Self::Ca(change) => return Ok(change.apply(map) as i64),
+            Self::KeepSecrets(bytes) => map.secrets.clone_from(bytes),
+            Self::BecomeDrill { id, name } => map.become_drill(*id, name),
+            Self::SetRepairAfter(ms) => map.repair_after_ms = *ms,
+            Self::CreateSpace(new) => return map.create_space(new),
+            Self::UseDatabase(database) => return map.use_database(*database),
+            Self::DatabaseReady(database) => map.database_is_ready(*database),
+            Self::AlterSpace(altered) => return map.alter_space(altered),
+            Self::SizeDefault(size) => map.size_default(*size),
+            Self::DropSpace(name) => return map.drop_space(name, Disposal::Keep),
+            Self::DiscardSpace(name) => return map.drop_space(name, Disposal::Discard),
+            Self::Residency(change) => return change.apply(map),
+            Self::Undo(change) => change.apply(map)?,
+            Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
+            Self::Merge { left, right } => return map.merge(*left, *right),
+            Self::MigrationComplete(id) => {
+                map.complete_migration(*id);
+                map.forget_ended_replica_sets();
+            }
+            Self::ReplicaSet { shard, epoch, change } => {
+                map.change_replica_set(*shard, *epoch, *change)?;
+            }
+            Self::MayFound(shard, node) => return map.may_found(*shard, *node),
+            Self::Founded(shard, node) => return map.founded(*shard, *node),
+            Self::FoundElsewhere(shard, node) => return map.found_elsewhere(*shard, *node),
+            Self::SetShardBytes(bytes) => map.shard_bytes_max = *bytes,
+            Self::SetShardLoad(load) => map.shard_load_max = *load,
+            Self::SetOrigin { shard, region } => map.set_origin(*shard, region),
+        }
+        Ok(0)
+    }
+}
+
+fn admit(
+    map: &mut ClusterMap,
+    hash: &[u8],
+    candidate: &Candidate,
+    newer_than: Option<NodeId>,
+    now: Millis,
+) -> Result<i64, String> {
+    let Some(token) = map.tokens.iter().find(|it| it.hash == hash && it.expires > now) else {
+        return Err(
+            "ERR the token is not valid or has expired; run `quorate cluster token` on a node \
+             of the cluster to get a new one"
+                .into(),
+        );
+    };
+    let mut candidate = candidate.clone();
+    let (newer_than, candidate) = (candidate.take_fence().or(newer_than), &candidate);
+    check(candidate)?;
+    if !token.region.is_empty() && token.region != candidate.region {
+        return Err(format!(
+            "ERR the token admits only nodes with --region {}",
+            shell_quote(&token.region)
+        ));
+    }
+    // A candidate retries if the reply was lost.
+    let again = map.nodes.iter().find(|(_, member)| member.directory == candidate.directory);
+    let replaced = map.predecessor(candidate);
+    let node = match (again, map.named(&candidate.name).filter(|_| replaced.is_none())) {
+        (Some((id, _)), other) if other.is_none_or(|other| other == *id) => *id,
+        (_, Some(other)) => {
+            return Err(format!(
+                "ERR node {other} has the name '{}'; choose another with --name, or, if that \
+                 node is permanently gone, drain it first, then remove it: quorate node drain {}",
+                candidate.name,
+                shell_quote(&candidate.name)
+            ));
+        }
+        _ if map.nodes.len() >= NODES_MAX => {
+            return Err(format!("ERR a cluster has at most {NODES_MAX} nodes"));
+        }
+        _ if newer_than.is_some_and(|node| has_removed_after(map, node)) => {
+            return Err(
+                "ERR a node was removed while this request to join was pending; try again".into()
+            );
+        }
+        _ => {
+            map.last_node += 1;
+            map.last_node
+        }
+    };
+    check_level(map, candidate)?;
+    // A standalone node may have had such rules before it founded a cluster of a lower level.
+    if candidate.level < Feature::ActionRules.level()
+        && let Some(definitions) = Definitions::decode(&map.functions.1)
+        && let Some(user) =
+            definitions.users.iter().find(|user| user.rules().iter().any(|it| is_action_rule(it)))
+    {
+        return Err(format!(
+            "ERR the ACL rules of user '{}' need feature level {level}; install a \
+             newer release on this machine",
+            user.name.escape_ascii(),
+            level = Feature::ActionRules.level()
+        ));
+    }
+    replaced.into_iter().for_each(|old| map.mark_lost(old));
+    map.nodes.insert(node, candidate.clone());
+    Ok(node as i64)
+}
+
+fn has_removed_after(map: &ClusterMap, node: NodeId) -> bool {
+    (node..map.last_node).any(|before| !map.nodes.contains_key(&(before + 1)))
+}
+
+fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), String> {
+    check(now)?;
+    check_level(map, now)?;
+    if let Some(other) = map.named(&now.name).filter(|other| *other != node) {
+        return Err(format!("ERR node {other} has the name '{}'", now.name));
+    }
+    let Some(member) = map.nodes.get_mut(&node) else {
+        return Err(format!("ERR node {node} was removed from the cluster"));
+    };
+    let (weight, draining, other) = (member.weight, member.draining, member.other.clone());
+    *member = Member { weight, draining, other, ..now.clone() };
+    Ok(())
+}
+
+/// Rejects a node below the cluster's feature level: rolling back is possible only until all nodes
+/// are upgraded.
+fn check_level(map: &ClusterMap, candidate: &Candidate) -> Result<(), String> {
+    if candidate.level < map.level {
+        return Err(format!(
+            "ERR this cluster uses features that release {} does not support; install a newer \
+             release on this machine",
+            candidate.version
+        ));
+    }
+    Ok(())
+}
+
+fn check(candidate: &Candidate) -> Result<(), String> {
+    let texts = [
+        ("name", &candidate.name),
+        ("peer address", &candidate.peer_address),
+        ("client address", &candidate.client_address),
+        ("region", &candidate.region),
+        ("zone", &candidate.zone),
+        ("release", &candidate.version),
+    ];
+    for (what, text) in texts {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(format!("ERR the {what} is longer than {TEXT_BYTES_MAX} bytes"));
+        }
+        if text.chars().any(char::is_control) {
+            return Err(format!("ERR the {what} contains a control character"));
+        }
+    }
+    if candidate.name.is_empty() || candidate.name.parse::<NodeId>().is_ok() {
+        return Err("ERR a node needs a name that is not a number".into());
+    }
+    if candidate.peer_address.is_empty() {
+        return Err("ERR a node needs a peer address that other nodes can reach".into());
+    }
+    Ok(())
+}
+
+/// Looks up a node by name or id.
+fn find(map: &ClusterMap, node: &str) -> Result<NodeId, String> {
+    let by_id = || node.parse().ok().filter(|id| map.nodes.contains_key(id));
+    map.named(node).or_else(by_id).ok_or_else(|| format!("ERR no node '{node}'"))
+}
+
+fn put_numbers<const N: usize>(out: &mut Vec<u8>, kind: u8, numbers: [u64; N]) {
+    out.push(kind);
+    numbers.into_iter().for_each(|number| put_varint(out, number));
+}
+
+/// Reads the number of a database other than 0.
+fn database(reader: &mut Reader<'_>) -> Option<u8> {
+    reader.varint()?.try_into().ok().filter(|number| (1..DATABASES).contains(number))
+}
+
+fn id(reader: &mut Reader<'_>) -> Option<ShardId> {
+    reader.varint()?.try_into().ok()
+}
+
+fn put_member(out: &mut Vec<u8>, member: &Member) {
+    let mut bytes = Vec::new();
+    member.encode(&mut bytes);
+    put_bytes(out, &bytes);
+}
+
+fn member(reader: &mut Reader<'_>) -> Option<Box<Member>> {
+    Member::decode(&mut Reader::new(reader.bytes()?)).map(Box::new)
+}
+
+fn text(reader: &mut Reader<'_>) -> Option<String> {
+    String::from_utf8(reader.bytes()?.to_vec()).ok()
+}

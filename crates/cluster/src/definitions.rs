@@ -1,0 +1,442 @@
+//! Cluster-wide state other than keys: function libraries, users and settings.
+//!
+//! ```text
+//! state    libraries, or nothing                     while users and settings are at their defaults
+//!          2 │ users with a varint length │ libraries
+//!          3 │ users with a varint length │ count │ count × (setting │ value) │ libraries
+//! change   1, 2, 3 …                                 of the libraries, see `script/libraries.rs`
+//!          4 │ change of the users, see `users.rs`
+//!          5 │ setting │ value
+//!          6 │ number u8 │ number u8                 two databases are swapped: one more setting
+//!          7 │ server, or nothing                    the cluster follows it: one more setting
+//!          8 │ number u8 │ number u8                 a swap begins, see `clients/swap.rs`: one more setting
+//!          9 │ id varint │ commit u8                 the swaps up to this one end
+//!          10 │ number u8 │ database u8 │ 6 or 8 …   a swap, if the number still names that database
+//! server   node │ port │ host                        numbers are varints
+//! ```
+
+use crate::Feature;
+use crate::libraries::{self, Libraries};
+use crate::swaps::Swaps;
+use crate::users::{self, Users};
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_data::database::DATABASES;
+use quorate_resp::{Proto, Reply};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const WITH_USERS: u8 = 2;
+const WITH_SETTINGS: u8 = 3;
+const OF_USERS: u8 = 4;
+const OF_SETTINGS: u8 = 5;
+const SWAP: u8 = 6;
+const FOLLOW: u8 = 7;
+const BEGIN_SWAP: u8 = 8;
+const END_SWAPS: u8 = 9;
+const CHECKED_SWAP: u8 = 10;
+
+const RENUMBERED: &str = "TRYAGAIN another SWAPDB has renumbered this database during the search \
+    for keys with a byzantine prefix; nothing was swapped";
+
+/// The placeholder reply to a `SWAPDB` that has begun. Its client waits until the swap ends.
+pub const SWAP_BEGUN: &[u8] = b"+BEGUN\r\n";
+
+/// Cluster-wide settings by name, in `CONFIG SET` syntax. An unset or empty setting falls back to
+/// each node's configuration.
+pub type SharedSettings = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The setting that holds the database numbering, one byte per database.
+const NUMBERS: &[u8] = b"databases";
+
+/// The setting that holds the state of swaps.
+const SWAPS: &[u8] = b"swaps";
+
+/// The setting that holds the encoded [`Authority`].
+const SOURCE: &[u8] = b"source";
+
+/// The source of a cluster's writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Authority {
+    /// Incremented by each change.
+    pub number: u64,
+    /// The Redis server that the cluster follows, or `None` if clients write.
+    pub server: Option<Server>,
+}
+
+/// A Redis server that a cluster follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Server {
+    /// The node that holds the connection and applies the replication stream.
+    pub node: NodeId,
+    pub host: String,
+    pub port: u16,
+}
+
+impl Server {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_varint(&mut out, self.node);
+        put_varint(&mut out, u64::from(self.port));
+        out.extend_from_slice(self.host.as_bytes());
+        out
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let (node, port) = (reader.varint()?, reader.varint()?.try_into().ok()?);
+        Some(Self { node, port, host: String::from_utf8(reader.rest().to_vec()).ok()? })
+    }
+}
+
+/// Maps client-visible database numbers to internal ones. It is the identity until a `SWAPDB`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Numbers([u8; DATABASES as usize]);
+
+impl Default for Numbers {
+    fn default() -> Self {
+        Self(std::array::from_fn(|number| number as u8))
+    }
+}
+
+impl Numbers {
+    /// Returns the internal database for a client-visible number.
+    #[inline]
+    pub fn inside(&self, number: u8) -> u8 {
+        self.0[usize::from(number)]
+    }
+
+    /// Returns `None` unless `all` is a permutation of the databases.
+    fn of(all: [u8; DATABASES as usize]) -> Option<Self> {
+        (0..DATABASES).all(|database| all.contains(&database)).then_some(Self(all))
+    }
+
+    /// Formats the mapping as one hexadecimal digit per database.
+    pub fn show(&self) -> String {
+        self.0.iter().map(|inside| format!("{inside:x}")).collect()
+    }
+
+    /// Parses the output of [`Numbers::show`].
+    pub fn parse(text: &str) -> Option<Self> {
+        let digits = text.chars().map(|digit| digit.to_digit(16).map(|inside| inside as u8));
+        Self::of(digits.collect::<Option<Vec<u8>>>()?.try_into().ok()?)
+    }
+
+    /// Returns the client-visible number of an internal database.
+    pub fn number_of(&self, inside: u8) -> u8 {
+        let found = self.0.iter().position(|other| *other == inside);
+        found.expect("each database has a number") as u8
+    }
+}
+
+/// The function libraries, users and settings that all nodes share.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Definitions {
+    pub libraries: Arc<Libraries>,
+    pub users: Arc<Users>,
+    pub settings: Arc<SharedSettings>,
+}
+
+/// A change to the [`Definitions`]. It takes effect when committed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    Libraries(libraries::Change),
+    Users(users::Change),
+    /// Sets a setting's value.
+    Setting(Vec<u8>, Vec<u8>),
+    /// Swaps the numbers of two databases immediately.
+    SwapDatabases(u8, u8),
+    /// Two databases are to be swapped once all nodes have paused them.
+    BeginSwap(u8, u8),
+    /// One of those two, unless `number` has stopped naming the database `inside`, or is about to.
+    CheckedSwap {
+        number: u8,
+        inside: u8,
+        swap: Box<Self>,
+    },
+    /// Commits or aborts the pending swaps, unless a swap later than `through` has begun.
+    EndSwaps {
+        through: u64,
+        commit: bool,
+    },
+    /// Starts following a Redis server, or stops.
+    Follow(Option<Server>),
+}
+
+impl Definitions {
+    /// Returns the database numbering.
+    pub fn numbers(&self) -> Numbers {
+        let set = self.settings.get(NUMBERS).and_then(|set| set.as_slice().try_into().ok());
+        set.and_then(Numbers::of).unwrap_or_default()
+    }
+
+    pub fn swaps(&self) -> Swaps {
+        self.settings.get(SWAPS).and_then(|set| Swaps::decode(set)).unwrap_or_default()
+    }
+
+    /// Returns definitions that hold only the state of swaps.
+    pub fn only_swaps(&self) -> Self {
+        let mut definitions = Self::default();
+        definitions.set_swaps(&self.swaps());
+        definitions
+    }
+
+    fn set_swaps(&mut self, swaps: &Swaps) {
+        Arc::make_mut(&mut self.settings).insert(SWAPS.to_vec(), swaps.encode());
+    }
+
+    /// Returns the source of the cluster's writes.
+    pub fn authority(&self) -> Authority {
+        let Some(set) = self.settings.get(SOURCE) else { return Authority::default() };
+        let mut reader = Reader::new(set);
+        let number = reader.varint().unwrap_or_default();
+        Authority { number, server: Server::decode(reader.rest()) }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        // Use the oldest layout that can represent the state.
+        let has_settings = !self.settings.is_empty();
+        if *self.users == Users::default() && !has_settings {
+            return self.libraries.encode();
+        }
+        let mut out = vec![if has_settings { WITH_SETTINGS } else { WITH_USERS }];
+        put_bytes(&mut out, &self.users.encode());
+        if has_settings {
+            put_varint(&mut out, self.settings.len() as u64);
+            for (name, value) in self.settings.iter() {
+                put_bytes(&mut out, name);
+                put_bytes(&mut out, value);
+            }
+        }
+        out.extend(self.libraries.encode());
+        out
+    }
+
+    /// Returns `None` if a newer release wrote the bytes.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut users, mut settings, mut libraries) =
+            (Users::default(), SharedSettings::default(), bytes);
+        if let [layout @ (WITH_USERS | WITH_SETTINGS), rest @ ..] = bytes {
+            let mut reader = Reader::new(rest);
+            users = Users::decode(reader.bytes()?)?;
+            let count = if *layout == WITH_SETTINGS { reader.varint()? } else { 0 };
+            for _ in 0..count {
+                settings.insert(reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+            }
+            libraries = reader.rest();
+        }
+        Some(Self {
+            libraries: Arc::new(Libraries::decode(libraries)?),
+            users: Arc::new(users),
+            settings: Arc::new(settings),
+        })
+    }
+}
+
+impl Change {
+    pub fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Libraries(change) => change.encode(),
+            Self::Users(change) => [vec![OF_USERS], change.encode()].concat(),
+            Self::Setting(name, value) => {
+                let mut out = vec![OF_SETTINGS];
+                put_bytes(&mut out, name);
+                put_bytes(&mut out, value);
+                out
+            }
+            Self::SwapDatabases(one, other) => vec![SWAP, *one, *other],
+            Self::BeginSwap(one, other) => vec![BEGIN_SWAP, *one, *other],
+            Self::CheckedSwap { number, inside, swap } => {
+                [vec![CHECKED_SWAP, *number, *inside], swap.encode()].concat()
+            }
+            Self::EndSwaps { through, commit } => {
+                let mut out = vec![END_SWAPS];
+                put_varint(&mut out, *through);
+                out.push(u8::from(*commit));
+                out
+            }
+            Self::Follow(server) => {
+                [vec![FOLLOW], server.as_ref().map_or_else(Vec::new, Server::encode)].concat()
+            }
+        }
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        match bytes {
+            &[SWAP, one, other] => {
+                (one.max(other) < DATABASES).then_some(Self::SwapDatabases(one, other))
+            }
+            &[BEGIN_SWAP, one, other] => {
+                (one.max(other) < DATABASES).then_some(Self::BeginSwap(one, other))
+            }
+            &[CHECKED_SWAP, number, inside, kind @ (SWAP | BEGIN_SWAP), one, other] => {
+                let swap = Box::new(Self::decode(&[kind, one, other])?);
+                (number < DATABASES).then_some(Self::CheckedSwap { number, inside, swap })
+            }
+            [END_SWAPS, rest @ ..] => {
+                let mut reader = Reader::new(rest);
+                Some(Self::EndSwaps { through: reader.varint()?, commit: reader.u8()? == 1 })
+            }
+            [FOLLOW] => Some(Self::Follow(None)),
+            [FOLLOW, rest @ ..] => Server::decode(rest).map(|server| Self::Follow(Some(server))),
+            [OF_USERS, rest @ ..] => users::Change::decode(rest).map(Self::Users),
+            [OF_SETTINGS, rest @ ..] => {
+                let mut reader = Reader::new(rest);
+                let setting = Self::Setting(reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+                reader.is_empty().then_some(setting)
+            }
+            _ => libraries::Change::decode(bytes).map(Self::Libraries),
+        }
+    }
+
+    /// Returns the feature level that an encoded change requires.
+    pub fn level(bytes: &[u8]) -> u32 {
+        match bytes.first() {
+            Some(&OF_SETTINGS) => Feature::KeyspaceEvents.level(),
+            Some(&SWAP) => Feature::Databases.level(),
+            Some(&(BEGIN_SWAP | END_SWAPS)) => Feature::PausedSwap.level(),
+            Some(&CHECKED_SWAP) => Feature::CheckedSwap.level(),
+            Some(&FOLLOW) => Feature::RedisSource.level(),
+            Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
+                Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
+                Some(change) if change.sets_staleness() => Feature::Locality.level(),
+                _ => Feature::Users.level(),
+            },
+            _ => Feature::ReadSets.level(),
+        }
+    }
+
+    /// Applies the change. On failure, returns Redis' error text and changes nothing.
+    pub fn apply(self, definitions: &mut Definitions) -> Result<(), String> {
+        match self {
+            Self::Libraries(change) => change.apply(Arc::make_mut(&mut definitions.libraries)),
+            Self::Users(change) => change.apply(Arc::make_mut(&mut definitions.users)),
+            Self::Setting(name, value) => {
+                let settings = Arc::make_mut(&mut definitions.settings);
+                if value.is_empty() {
+                    settings.remove(&name);
+                } else {
+                    settings.insert(name, value);
+                }
+                Ok(())
+            }
+            Self::SwapDatabases(one, other) => {
+                let Numbers(mut numbers) = definitions.numbers();
+                numbers.swap(usize::from(one), usize::from(other));
+                let settings = Arc::make_mut(&mut definitions.settings);
+                if numbers == Numbers::default().0 {
+                    settings.remove(NUMBERS);
+                } else {
+                    settings.insert(NUMBERS.to_vec(), numbers.to_vec());
+                }
+                Ok(())
+            }
+            Self::BeginSwap(one, other) => {
+                let mut swaps = definitions.swaps();
+                swaps.begin(one, other);
+                definitions.set_swaps(&swaps);
+                Ok(())
+            }
+            Self::CheckedSwap { number, inside, swap } => {
+                let is_pending = definitions.swaps().pending_numbers().any(|it| it == number);
+                if is_pending || definitions.numbers().inside(number) != inside {
+                    return Err(RENUMBERED.into());
+                }
+                swap.apply(definitions)
+            }
+            Self::EndSwaps { through, commit } => {
+                let mut swaps = definitions.swaps();
+                let committed = swaps.end(through, commit, definitions.numbers());
+                definitions.set_swaps(&swaps);
+                let mut changes = committed.into_iter().map(|(a, b)| Self::SwapDatabases(a, b));
+                changes.try_for_each(|change| change.apply(definitions))
+            }
+            Self::Follow(server) => {
+                let mut value = Vec::new();
+                put_varint(&mut value, definitions.authority().number + 1);
+                value.extend(server.as_ref().map_or_else(Vec::new, Server::encode));
+                Arc::make_mut(&mut definitions.settings).insert(SOURCE.to_vec(), value);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the reply for the client that requested the change.
+    pub fn reply(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, Proto::Resp2);
+        match self {
+            Self::Libraries(change) => change.reply(&mut reply),
+            Self::Users(users::Change::Set(..))
+            | Self::Setting(..)
+            | Self::SwapDatabases(..)
+            | Self::EndSwaps { .. }
+            | Self::Follow(_) => reply.ok(),
+            Self::BeginSwap(..) => reply.raw(SWAP_BEGUN),
+            Self::CheckedSwap { swap, .. } => reply.raw(&swap.reply()),
+            Self::Users(users::Change::Remove(names)) => reply.int(names.len() as i64),
+        }
+        out
+    }
+}
+
+/// Committed definitions and their version.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Known {
+    pub version: Version,
+    pub definitions: Definitions,
+}
+
+impl Known {
+    /// Decodes stored definitions. If a newer release wrote them, no user can log in and there are
+    /// no functions.
+    pub fn read(version: Version, bytes: &[u8]) -> Self {
+        let unreadable =
+            || Definitions { users: Arc::new(Users::unknown()), ..Definitions::default() };
+        Self { version, definitions: Definitions::decode(bytes).unwrap_or_else(unreadable) }
+    }
+}
+
+/// The version of the definitions: `(0, log index)` or `(1, cluster map version)` of the last
+/// change. Later versions compare greater.
+pub type Version = (u8, u64);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_change_of_who_changes_the_data_has_a_number() {
+        let mut definitions = Definitions::default();
+        let server = Server { node: 300, host: "old".into(), port: 6379 };
+        for (number, server) in [(1, Some(server.clone())), (2, None), (3, Some(server))] {
+            let bytes = Change::Follow(server.clone()).encode();
+            assert_eq!(Change::level(&bytes), Feature::RedisSource.level());
+            assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions), Ok(()));
+            definitions = Definitions::decode(&definitions.encode()).unwrap();
+            assert_eq!(definitions.authority(), Authority { number, server });
+        }
+    }
+
+    #[test]
+    fn settings_are_kept_beside_what_older_releases_wrote() {
+        let mut definitions = Definitions::default();
+        let oldest = definitions.encode();
+        let set = |value: &[u8]| Change::Setting(b"setting".to_vec(), value.to_vec());
+        for change in [set(b"value"), set(b"")] {
+            assert_eq!(Change::decode(&change.encode()), Some(change.clone()));
+            assert_eq!(Change::level(&change.encode()), Feature::KeyspaceEvents.level());
+        }
+        assert_eq!(set(b"value").apply(&mut definitions), Ok(()));
+        let bytes = definitions.encode();
+        assert_eq!(bytes[0], WITH_SETTINGS);
+        assert_eq!(Definitions::decode(&bytes), Some(definitions.clone()));
+        // Without settings the layout is the one that older nodes read.
+        assert_eq!(set(b"").apply(&mut definitions), Ok(()));
+        assert_eq!((definitions.encode(), definitions.clone()), (oldest, Definitions::default()));
+        let mut with_users = vec![WITH_USERS];
+        put_bytes(&mut with_users, &definitions.users.encode());
+        with_users.extend(definitions.libraries.encode());
+        assert_eq!(Definitions::decode(&with_users), Some(definitions));
+    }
+}

@@ -1,0 +1,152 @@
+//! The cluster map's part of the residency ledger, and requests to the ledger.
+//!
+//! ```text
+//! mark     length │ head │ request │ request at │ count │ count × node
+//! request  1 HEAD │ 2 READ index │ 3 ATTEST │ 4 DAILY │ 5 STATEMENT json │ 6 BACKUP region, location
+//! ```
+
+use super::layout::text;
+use super::residency::Stage;
+use super::{ClusterMap, Space};
+use quorate_base::Millis;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_ledger::{Backup, Cluster, Node, Rule, RuleState, STATEMENT_INTERVAL_MS, Signed, View};
+
+/// The end of the ledger. Every node stores it, so the meta group notices if it loses records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LedgerMark {
+    /// The number of records.
+    pub length: u64,
+    /// The hash of the last.
+    pub head: String,
+    /// The hash of the latest request for statements.
+    pub request: String,
+    /// The Unix time at which the next is due.
+    pub request_at_ms: Millis,
+    /// The nodes that have not answered the latest.
+    pub awaited: Vec<NodeId>,
+}
+
+/// A request to the ledger. Even a read can append, because it first records any loss.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LedgerRequest {
+    /// Returns the ledger's extent, its head, and the nodes that owe a statement.
+    Head,
+    /// Returns a page of records from this index.
+    Read(u64),
+    /// Asks every node for a statement.
+    Attest,
+    /// Does so only if a day has passed.
+    Daily,
+    /// Records a node's statement.
+    Statement(Box<Signed>),
+    /// Records a backup target.
+    Backup(Backup),
+}
+
+impl LedgerMark {
+    /// Whether a day has passed, or the last request was timed by a clock that was far ahead.
+    pub fn is_request_due(&self, now: Millis) -> bool {
+        !(now + 1..now + 2 * STATEMENT_INTERVAL_MS).contains(&self.request_at_ms)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_varint(&mut out, self.length);
+        put_bytes(&mut out, self.head.as_bytes());
+        put_bytes(&mut out, self.request.as_bytes());
+        put_varint(&mut out, self.request_at_ms);
+        put_varint(&mut out, self.awaited.len() as u64);
+        self.awaited.iter().for_each(|node| put_varint(&mut out, *node));
+        out
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(Self {
+            length: reader.varint()?,
+            head: text(reader)?,
+            request: text(reader)?,
+            request_at_ms: reader.varint()?,
+            awaited: (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl LedgerRequest {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Head => out.push(1),
+            Self::Read(index) => {
+                out.push(2);
+                put_varint(out, *index);
+            }
+            Self::Attest => out.push(3),
+            Self::Daily => out.push(4),
+            Self::Statement(signed) => {
+                out.push(5);
+                put_bytes(out, &signed.encode());
+            }
+            Self::Backup(backup) => {
+                out.push(6);
+                put_bytes(out, backup.region.as_bytes());
+                put_bytes(out, backup.location.as_bytes());
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(match reader.u8()? {
+            1 => Self::Head,
+            2 => Self::Read(reader.varint()?),
+            3 => Self::Attest,
+            4 => Self::Daily,
+            5 => Self::Statement(Box::new(Signed::decode(reader.bytes()?)?)),
+            6 => Self::Backup(Backup { region: text(reader)?, location: text(reader)? }),
+            _ => return None,
+        })
+    }
+}
+
+impl ClusterMap {
+    /// Returns what the ledger records of this map.
+    pub fn ledger_view(&self) -> View {
+        let nodes = self.nodes.iter();
+        let nodes =
+            nodes.map(|(&id, it)| Node { id, name: it.name.clone(), region: it.region.clone() });
+        let rules = self.rules().map(|(space, rule)| Rule {
+            space: space.id,
+            name: space.name.clone(),
+            prefix: shown_prefix(space),
+            regions: space.regions.clone(),
+            state: match rule.stage {
+                Stage::Moving => RuleState::Moving,
+                Stage::Purging | Stage::Wiping => RuleState::Wiping,
+                Stage::Enforced => RuleState::Enforced,
+            },
+            exempt: self.exempt_from(space),
+            not_wiped: rule.not_wiped.iter().cloned().collect(),
+            dropping: space.leaving,
+        });
+        View {
+            cluster: Cluster { id: format!("{:016x}", self.id), name: self.name.clone() },
+            nodes: nodes.collect(),
+            rules: rules.collect(),
+            forgotten: self.forgotten,
+        }
+    }
+
+    /// Describes the spaces that take keys with the prefix of `space` out of its rule.
+    pub(crate) fn exempt_from(&self, space: &Space) -> Vec<String> {
+        let exempt = self.uncovered_by(space).into_iter();
+        exempt.map(|it| format!("'{}' (prefix {})", it.name, shown_prefix(it))).collect()
+    }
+}
+
+fn shown_prefix(space: &Space) -> String {
+    match (space.database(), std::str::from_utf8(&space.prefix)) {
+        (0, Ok(text)) => text.into(),
+        (0, Err(_)) => space.prefix.escape_ascii().to_string(),
+        (number, _) => format!("(database {number})"),
+    }
+}

@@ -1,0 +1,48 @@
+//! A node that lost its data directory returns as a new member, with its old name and address.
+//!
+//! The old member has forgotten its votes, so it cannot be reused. It is renamed and drained, and the
+//! meta group's leader removes it once its replicas are rebuilt.
+
+use super::{ClusterMap, Member};
+use crate::Feature;
+use quorate_base::ids::NodeId;
+
+/// Room for the suffix of a lost member's name.
+const KEPT_NAME_BYTES: usize = 200;
+
+/// The start of the error while the old member still has a link.
+pub const STILL_LINKED: &str = "ERR a running node has the name and the address";
+
+impl ClusterMap {
+    /// Returns the member whose place a candidate with another directory claims.
+    pub fn predecessor(&self, candidate: &Member) -> Option<NodeId> {
+        let is_new = self.nodes.values().all(|it| it.directory != candidate.directory);
+        let (name, address) = (&candidate.name, &candidate.peer_address);
+        // `--members` derives the name from the address, but the member may predate that flag.
+        let is_derived = name == address || address.split(['.', ':']).next() == Some(name);
+        let at_address = self.nodes.iter().rfind(|it| is_derived && it.1.peer_address == *address);
+        let old = self.named(name).or(at_address.map(|it| *it.0))?;
+        (is_new && self.has(Feature::NodeReplacement) && self.nodes[&old].peer_address == *address)
+            .then_some(old)
+    }
+
+    /// Frees the name and address of a member. Eventual writes that only it had are lost already.
+    pub(super) fn mark_lost(&mut self, node: NodeId) {
+        let old = self.nodes.get_mut(&node).expect("it is a member");
+        let kept = old.name.char_indices().take_while(|it| it.0 < KEPT_NAME_BYTES).map(|it| it.1);
+        old.name = String::from_iter(kept) + &suffix(node);
+        (old.peer_address, old.client_address, old.draining) = (String::new(), String::new(), true);
+        self.copies.values_mut().for_each(|copies| copies.forget(node));
+    }
+
+    /// Returns the members that have been replaced.
+    pub fn lost(&self) -> impl Iterator<Item = &Member> {
+        let draining =
+            self.nodes.iter().filter(|(_, it)| it.draining && it.peer_address.is_empty());
+        draining.filter(|(node, it)| it.name.ends_with(&suffix(**node))).map(|it| it.1)
+    }
+}
+
+fn suffix(node: NodeId) -> String {
+    format!("-lost-{node}")
+}

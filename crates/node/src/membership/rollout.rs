@@ -1,0 +1,53 @@
+//! Delays the reply to a change of users, functions, settings or database numbers until the other
+//! nodes use it.
+//!
+//! Nodes learn of a committed change by themselves, but a client that is answered first could be faster
+//! at another node. So the client's worker asks every linked node to confirm, and each of its workers
+//! does once it knows that version.
+
+pub(crate) mod worker;
+
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_cluster::definitions::Version;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::Asker;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long a reply waits for the other nodes.
+/// At the bound: the client is answered, and those nodes follow later.
+const CONFIRM_MS: Millis = 1_000;
+
+/// A worker's part in rollouts. A client waits for at most one, and each ends within [`CONFIRM_MS`].
+#[derive(Debug, Default)]
+pub(crate) struct Rollouts {
+    replies: Vec<HeldReply>,
+    /// Workers of other nodes that wait for this one, and until when.
+    askers: Vec<(Asker, Millis)>,
+}
+
+/// What a client is answered with.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// The meta group's answer to a change.
+    Change(Vec<u8>),
+    /// `OK` to `SWAPDB`. A node that lags would publish later events under the old database number.
+    Swapped,
+}
+
+#[derive(Debug)]
+struct HeldReply {
+    conn: ConnId,
+    slot: u64,
+    answer: Answer,
+    version: Version,
+    /// The nodes that have not confirmed, each with those of its workers that have.
+    missing: BTreeMap<NodeId, BTreeSet<WorkerId>>,
+    until: Millis,
+}
+
+impl Rollouts {
+    pub(crate) fn deadline(&self) -> Option<Millis> {
+        self.replies.iter().map(|reply| reply.until).min()
+    }
+}

@@ -1,0 +1,89 @@
+//! The worker's entry points for rollouts.
+
+use super::{Answer, CONFIRM_MS, HeldReply};
+use crate::script::functions::reply_to_change;
+use crate::worker::Worker;
+use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_cluster::definitions::Version;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{Asker, Message};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Answers a client when all linked nodes know `version`.
+pub(crate) fn begin(
+    worker: &mut Worker,
+    conn: ConnId,
+    slot: u64,
+    answer: Answer,
+    version: Version,
+) {
+    let confirms = |node: &NodeId| {
+        worker.links.supports(*node, Feature::Rollouts, worker.topology.cluster_map()) == Some(true)
+    };
+    let nodes = worker.links.reachable().filter(confirms);
+    let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();
+    for node in missing.keys() {
+        let message = PeerMessage::AwaitVersion { worker: worker.id, version };
+        worker.links.post_in_order(*node, Address::Worker(0), message);
+    }
+    let until = worker.turn.now.mono + CONFIRM_MS;
+    worker.cluster.rollouts.replies.push(HeldReply { conn, slot, answer, version, missing, until });
+    release_replies(worker);
+}
+
+/// Handles another node's request to confirm a version. Worker 0 receives and broadcasts it.
+pub(crate) fn on_asked(worker: &mut Worker, asker: Asker) {
+    if worker.id == 0 {
+        worker.turn.broadcast(&worker.topology, &|| Message::AwaitVersion(asker));
+    }
+    worker.cluster.rollouts.askers.push((asker, worker.turn.now.mono + CONFIRM_MS));
+    confirm_known(worker);
+}
+
+/// Confirms the versions that this worker knows by now.
+pub(crate) fn confirm_known(worker: &mut Worker) {
+    let (known, now) = (worker.functions.known.version, worker.turn.now.mono);
+    let (by, of) = (worker.id, worker.config.workers);
+    worker.cluster.rollouts.askers.retain(|(asker, until)| {
+        if asker.version <= known {
+            let message = PeerMessage::KnowsVersion { version: known, by, of };
+            worker.links.post_in_order(asker.node, Address::Worker(asker.worker), message);
+        }
+        asker.version > known && now < *until
+    });
+}
+
+/// Worker `by` of the `of` workers of a node knows `version`.
+pub(crate) fn on_confirmed(
+    worker: &mut Worker,
+    node: NodeId,
+    version: Version,
+    (by, of): (WorkerId, WorkerId),
+) {
+    for reply in worker.cluster.rollouts.replies.iter_mut().filter(|it| it.version <= version) {
+        let Some(confirmed) = reply.missing.get_mut(&node) else { continue };
+        confirmed.insert(by);
+        if confirmed.len() >= usize::from(of) {
+            reply.missing.remove(&node);
+        }
+    }
+    release_replies(worker);
+}
+
+/// Answers the clients that need not wait any longer.
+pub(crate) fn release_replies(worker: &mut Worker) {
+    let (links, now) = (&worker.links, worker.turn.now.mono);
+    let is_due = |reply: &mut HeldReply| {
+        now >= reply.until || reply.missing.keys().all(|node| links.session(*node).is_none())
+    };
+    let due: Vec<_> = worker.cluster.rollouts.replies.extract_if(.., is_due).collect();
+    for HeldReply { conn, slot, answer, .. } in due {
+        match answer {
+            Answer::Change(answer) => reply_to_change(worker, conn, slot, &answer),
+            Answer::Swapped => worker.on_reply(conn, slot, b"+OK\r\n".to_vec()),
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The wire format between nodes.
+//!
+//! A worker's messages to one node in one turn form a *message batch*. Each message carries the
+//! address of its receiver within that node.
+//!
+//! ```text
+//! batch    message …
+//! message  shard varint + 1, or 0 │ [worker varint, when 0] │ body: varint length, bytes
+//! ```
+//!
+//! Nodes may have different numbers of workers, so most messages are addressed to a shard, which
+//! the receiving node maps to its home; answers are addressed to the worker that asked. [`split`]
+//! divides a batch among the workers, and gives backup markers (`archive.rs`) to all of them. The
+//! runtime frames, checksums and transports batches, and preserves their order while a link lasts;
+//! only urgent messages ([`split_urgent`]) may overtake others.
+
+pub mod answer;
+pub mod comparison;
+pub mod delivery;
+pub mod eventual;
+mod gist;
+pub mod inquiry;
+pub mod message;
+pub mod placement;
+pub mod proof;
+#[cfg(test)]
+mod released;
+pub mod repair;
+pub mod scope;
+pub mod stale;
+
+pub use gist::{Gist, Says, gists};
+
+use crate::ids::{WorkerId, home};
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::{Millis, ShardId};
+
+/// The initial capacity of a message batch, enough for a few short messages.
+const MESSAGE_BATCH_BYTES_USUAL: usize = 512;
+
+/// The receiver of a message within a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Address {
+    /// The home of this shard.
+    Shard(ShardId),
+    /// This worker.
+    Worker(WorkerId),
+}
+
+/// Appends a message to a message batch.
+pub fn put(message_batch: &mut Vec<u8>, address: Address, body: &[u8]) {
+    put_address(message_batch, address);
+    put_bytes(message_batch, body);
+}
+
+/// Encodes a message directly into a message batch.
+pub fn put_message(message_batch: &mut Vec<u8>, address: Address, message: &message::PeerMessage) {
+    if message_batch.is_empty() {
+        message_batch.reserve(MESSAGE_BATCH_BYTES_USUAL);
+    }
+    put_address(message_batch, address);
+    let start = message_batch.len();
+    message.encode_into(message_batch);
+    // The length is known only now, so rotate it in front of the body.
+    let end = message_batch.len();
+    put_varint(message_batch, (end - start) as u64);
+    let length_bytes = message_batch.len() - end;
+    message_batch[start..].rotate_right(length_bytes);
+}
+
+fn put_address(message_batch: &mut Vec<u8>, address: Address) {
+    match address {
+        Address::Shard(shard) => put_varint(message_batch, u64::from(shard) + 1),
+        Address::Worker(worker) => {
+            message_batch.push(0);
+            put_varint(message_batch, u64::from(worker));
+        }
+    }
+}
+
+/// Returns a ping batch. The peer's reply produces an [`crate::Effect::RoundTrip`] on this node.
+/// Releases without pings ignore it.
+pub fn ping(stamp: u64) -> Vec<u8> {
+    let mut message_batch = Vec::new();
+    put_message(&mut message_batch, Address::Worker(0), &message::PeerMessage::Ping { stamp });
+    message_batch
+}
+
+/// Returns the batch with which a worker says that it is alive, but inside a script.
+pub fn running_script(worker: WorkerId, workers: WorkerId) -> Vec<u8> {
+    let mut message_batch = Vec::new();
+    let running = message::PeerMessage::RunningScript { worker, workers };
+    for message in [message::PeerMessage::Busy, running] {
+        put_message(&mut message_batch, Address::Worker(0), &message);
+    }
+    message_batch
+}
+
+/// Whether the sender of a message batch says that it may be silent for [`BUSY_MS`].
+pub fn says_busy(message_batch: &[u8]) -> bool {
+    let mut reader = Reader::new(message_batch);
+    std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == [message::BUSY])
+}
+
+/// Splits a message batch into the messages that may overtake earlier ones, and the rest.
+pub(crate) fn split_urgent(message_batch: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let (mut urgent, mut bulk) = (Vec::new(), Vec::with_capacity(message_batch.len()));
+    let (mut reader, mut rest) = (Reader::new(message_batch), message_batch);
+    while let Some((_, body)) = next(&mut reader) {
+        let is_urgent = match body {
+            [message::LOG, bytes @ ..] => quorate_log::raft::is_urgent(bytes),
+            [message::RUNNING_SCRIPT, ..] => true,
+            _ => body == [message::BUSY],
+        };
+        let (message, after) = rest.split_at(rest.len() - reader.rest().len());
+        if is_urgent { &mut urgent } else { &mut bulk }.extend_from_slice(message);
+        rest = after;
+    }
+    bulk.extend_from_slice(rest);
+    (urgent, bulk)
+}
+
+/// Reads the next message of a batch. Returns `None` at the end or on malformed input.
+pub fn next<'a>(reader: &mut Reader<'a>) -> Option<(Address, &'a [u8])> {
+    let address = match reader.varint()? {
+        0 => Address::Worker(WorkerId::try_from(reader.varint()?).ok()?),
+        shard => Address::Shard(ShardId::try_from(shard - 1).ok()?),
+    };
+    Some((address, reader.bytes()?))
+}
+
+/// Splits a message batch by receiving worker, preserving order and omitting workers without
+/// messages. Returns `None` if the batch is malformed.
+pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)>> {
+    let mut parts: Vec<(WorkerId, Vec<u8>)> = Vec::new();
+    let share = message_batch.len() / usize::from(workers);
+    let mut reader = Reader::new(message_batch);
+    while !reader.is_empty() {
+        let before = reader.rest();
+        let (address, body) = next(&mut reader)?;
+        let message = &before[..before.len() - reader.rest().len()];
+        if matches!(body, [message::MARKER | message::RUNNING_SCRIPT, ..]) {
+            // Every worker must see these, and a marker before any later message.
+            for worker in 0..workers {
+                add(&mut parts, worker, message, share);
+            }
+            continue;
+        }
+        let worker = match address {
+            Address::Shard(shard) => home(shard, workers),
+            Address::Worker(worker) if worker < workers => worker,
+            Address::Worker(_) => return None,
+        };
+        add(&mut parts, worker, message, share);
+    }
+    Some(parts)
+}
+
+/// Appends a message to a worker's part, whose initial capacity is `share` bytes.
+fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8], share: usize) {
+    let at = parts.iter().position(|(id, _)| *id == worker).unwrap_or_else(|| {
+        parts.push((worker, Vec::with_capacity(share)));
+        parts.len() - 1
+    });
+    parts[at].1.extend_from_slice(message);
+}
+
+/// How long a node may stay silent after warning that it is busy.
+/// At the bound: it is considered down.
+pub const BUSY_MS: Millis = 2_000;
+
+pub use quorate_base::limits::MESSAGE_BATCH_BYTES_MAX;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::marker::Marker;
+
+    #[test]
+    fn a_message_that_is_encoded_in_place_is_the_same_whatever_its_length() {
+        let (mut in_place, mut copied) = (Vec::new(), Vec::new());
+        for len in [0, 126, 127, 16_382, 16_383] {
+            let message = message::PeerMessage::Log((0..len).map(|n| n as u8).collect());
+            put_message(&mut in_place, Address::Shard(200), &message);
+            put(&mut copied, Address::Shard(200), &message.encode());
+        }
+        assert_eq!(in_place, copied);
+    }
+
+    #[test]
+    fn a_message_batch_is_split_by_worker_in_order() {
+        let mut message_batch = Vec::new();
+        put(&mut message_batch, Address::Shard(0), b"a");
+        put(&mut message_batch, Address::Worker(1), b"b");
+        put(&mut message_batch, Address::Shard(2), b"c");
+        let parts = split(&message_batch, 2).unwrap();
+        assert_eq!(parts.iter().map(|(worker, _)| *worker).collect::<Vec<_>>(), [0, 1]);
+        let mut reader = Reader::new(&parts[0].1);
+        assert_eq!(next(&mut reader), Some((Address::Shard(0), &b"a"[..])));
+        assert_eq!(next(&mut reader), Some((Address::Shard(2), &b"c"[..])));
+        assert!(reader.is_empty());
+        let moment = message::PeerMessage::Marker(Marker { time: 7, ..Marker::default() }).encode();
+        let mut news = Vec::new();
+        put(&mut news, Address::Worker(0), &moment);
+        news.extend_from_slice(&message_batch);
+        for (worker, part) in split(&news, 3).unwrap() {
+            let first = next(&mut Reader::new(&part));
+            assert_eq!(first, Some((Address::Worker(0), &moment[..])), "worker {worker}");
+        }
+        assert_eq!(split(&message_batch, 1), None, "worker 1 does not exist there");
+        assert_eq!(split(&message_batch[..message_batch.len() - 1], 2), None);
+    }
+}

@@ -1,0 +1,100 @@
+//! Questions to all nodes about their clients and scripts (`worker/inquiries.rs`).
+//!
+//! ```text
+//! 0 ASK     ticket │ worker │ args      ticket 0 needs no answer
+//! 1 ANSWER  ticket │ of │ count │ text  from one of `of` workers
+//! ```
+
+use super::message::{args, put_args};
+use crate::ids::WorkerId;
+use crate::message::ClientFilter;
+use crate::request::Args;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+
+/// The first word of a question: counts the receivers of a channel, or of a sharded one.
+pub const RECEIVERS: &[u8] = b"receivers";
+pub const SHARD_RECEIVERS: &[u8] = b"shard-receivers";
+/// Followed by a client filter.
+pub const LIST: &[u8] = b"list";
+pub const KILL: &[u8] = b"kill";
+/// Followed by a script's source.
+pub const LOAD: &[u8] = b"load";
+pub const FLUSH: &[u8] = b"flush";
+/// Followed by the digests of scripts that the sender has, or lacks.
+pub const OFFER: &[u8] = b"offer";
+pub const WANT: &[u8] = b"want";
+
+/// A question or an answer.
+#[derive(Clone, Debug, PartialEq)]
+pub enum InquiryMessage {
+    Ask { ticket: u64, worker: WorkerId, words: Args },
+    Answer { ticket: u64, of: WorkerId, count: u64, text: Vec<u8> },
+}
+
+impl InquiryMessage {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Ask { ticket, worker, words } => {
+                [0, *ticket, (*worker).into()].into_iter().for_each(|it| put_varint(out, it));
+                put_args(out, words);
+            }
+            Self::Answer { ticket, of, count, text } => {
+                [1, *ticket, (*of).into(), *count].into_iter().for_each(|it| put_varint(out, it));
+                put_bytes(out, text);
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let (kind, ticket, worker) =
+            (reader.u8()?, reader.varint()?, reader.varint()?.try_into().ok()?);
+        match kind {
+            0 => Some(Self::Ask { ticket, worker, words: args(reader, 1)? }),
+            1 => Some(Self::Answer {
+                ticket,
+                of: worker,
+                count: reader.varint()?,
+                text: reader.bytes()?.to_vec(),
+            }),
+            _ => None,
+        }
+    }
+
+    pub(super) fn content_bytes(&self) -> usize {
+        match self {
+            Self::Ask { words, .. } => words.memory_bytes(),
+            Self::Answer { text, .. } => text.len(),
+        }
+    }
+
+    /// Returns a question without its channel, if the receiver may not learn that.
+    pub(super) fn redacted(&self, permits: impl Fn(&[u8]) -> bool) -> Option<Self> {
+        let &Self::Ask { ticket, worker, ref words } = self else { return None };
+        let is_secret = matches!(words.slices()[..], [RECEIVERS | SHARD_RECEIVERS, channel] if !permits(channel));
+        is_secret.then(|| Self::Ask { ticket, worker, words: Args::new(&[RECEIVERS]) })
+    }
+}
+
+impl ClientFilter {
+    /// Returns `type u8 │ age │ 3 × ( given u8 │ text ) │ id …`.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![self.subscriber.map_or(3, |it| it.map_or(2, u8::from))];
+        put_varint(&mut out, self.age_s);
+        for text in [&self.peer, &self.local, &self.user] {
+            out.push(text.is_some().into());
+            put_bytes(&mut out, text.as_deref().unwrap_or_default());
+        }
+        self.ids.iter().flatten().for_each(|id| put_varint(&mut out, *id));
+        out
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let (kind, age_s) = (reader.u8()?, reader.varint()?);
+        let subscriber = (kind < 3).then_some((kind < 2).then_some(kind == 1));
+        let mut text = || Some((reader.u8()? == 1).then_some(reader.bytes()?.to_vec()));
+        let (peer, local, user) = (text()?, text()?, text()?);
+        let ids = (!reader.is_empty()).then(|| std::iter::from_fn(|| reader.varint()).collect());
+        Some(Self { ids, subscriber, peer, local, user, skip_asker: false, age_s })
+    }
+}

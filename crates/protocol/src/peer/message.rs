@@ -1,0 +1,900 @@
+//! The messages between nodes.
+//!
+//! ```text
+//! 1 RAFT      bytes of the shard's log
+//! 2 REQUEST   ticket │ round │ what follows u8: the sum of 1 to 128 │ [1: session u64 │ number │ floor]
+//!             │ [2: the client, if it tracks with NOLOOP] │ [4: authority]
+//!             │ [8: swaps known] │ [16: client │ place u8] │ [32: the clients' node]
+//!             │ [128: count │ count × ( session u64 │ number )] │ proto u8 │ body; 64: scripts are digests
+//! 3 ANSWER    ticket │ reply
+//! 4 REFUSED   round │ ticket │ why u8: 0 the whole round, 1 the session is not known
+//! 5 CANCEL    ticket │ how u8: 0 the client is gone, 1 as a timeout, 2 with an error
+//! 6 PUBLISH   sharded u8 │ channel │ payload
+//! 7 CHUNK     transfer u64 │ number │ applied │ term │ keys │ last u8 │ ( key │ value ) …
+//! 8 RECEIVED  transfer u64 │ number
+//! 9 WANT      a snapshot of the shard
+//! 10 ABOUT    ( field │ value ) …: 1 client address, 2 version, 3 free bytes of its disk, 4 level; of the
+//!             sender
+//! 11 PING     stamp
+//! 12 PONG     stamp
+//! 13 LEADS    term │ index │ members      14 HOST  index │ members      15 MEMBER  here u8
+//! 16 REMOVED  index      17 MAP  bytes    18 REPORT, 19 ORDER, members: see `placement.rs`
+//! 20 CLAIM    count │ count × node: those that the sender reaches
+//! 21 PIECE    worker │ bytes left │ bytes of a longer message     22 TAKEN  shard + 1, or 0: such a piece
+//! 23 GOES-ON  a long entry is on its way into the shard's log     24 BUSY  the sender may be, soon
+//! 25 SUBSCRIBERS? ticket │ worker │ kind u8 │ exact u8 │ name …: see `notify/subscribers.rs`
+//! 26 SUBSCRIBERS  ticket │ ( name │ number ) …
+//! 27 EVENTS    ( event │ key ) …: what happened to keys of the sender's shards
+//! 28 SIZES    worker │ ( space │ bytes ) …: its shards' sizes in spaces with a size limit
+//! 30 to 32 are not for workers: see `process_identity.rs`
+//! 33 TRACK    ticket │ worker: subscribes to invalidations; ticket 0 unsubscribes
+//! 34 TRACKED  ticket │ by │ of: worker `by` of `of` confirms     35 CHANGED  all u8 │ key …
+//! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `notify/listeners.rs`
+//! 37 MARKER   time │ backed up │ verified: for every worker, see `archive.rs`
+//! 38 OWN      ( client │ key ) …: like CHANGED, but not for the client that wrote the key
+//! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `redis_sync.rs`. From level 14 on
+//!              optionally: │ incomplete │ count │ (address │ up u8 │ offset) …
+//! 40 EVENTUAL  see `eventual.rs`
+//! 41 and 42 are not for workers: see `status/query.rs`
+//! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
+//! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `notify/tracking.rs`
+//! 46 AWAIT VERSION  source u8 │ number │ worker     47 KNOWS VERSION  source u8 │ number │ by │ of:
+//!             see `cluster/rollout.rs`
+//! 50 STALE    see `stale.rs`     55 INQUIRY  see `inquiry.rs`
+//! 56 RUNNING SCRIPT  worker │ workers: for every worker     57 REPAIR  see `repair.rs`
+//! 60 to 63 are not for workers: see `proof.rs` and `peer_session/flow.rs`
+//!
+//! body        1 COMMAND args │ 2 PART map │ args │ 3 EXEC count × ( key │ live u8 │ token ), count × args
+//!             │ 4 WATCH args │ 5 OPEN session u64 │ 6 OUTCOME session u64 │ number
+//!             │ 7 CHANGE of the cluster map, see `cluster/change.rs` │ 8 EXPLAIN shard
+//!             │ 9 LOOK args │ commands │ 10 PREPARE transaction │ patient u8 │ exec u8 │ part
+//!             │ 11 DECIDE patient u8 │ part │ plan, see `plan.rs` │ count × ( shard │ replies )
+//!             │ 12 SETTLE transaction │ committed u8 │ 13 FATE session u64 │ number
+//!             │ 14 DELIVER, see `delivery.rs` │ 15 PROBE │ 16 TRANSACT exec u8 │ part
+//!             │ 17 FETCH hold u8 │ transaction │ part │ 18 RELEASE transaction │ args
+//! transaction coordinator │ session u64 │ number
+//! part        count × ( key │ live u8 │ token ) │ commands
+//! commands    count │ count × args
+//! args        count │ count × argument
+//! ```
+//!
+//! A node ignores unknown messages and unknown fields of ABOUT, so later releases can add more.
+//!
+//! Numbers without a type are varints; byte strings carry a varint length.
+
+mod request;
+#[cfg(test)]
+pub(super) mod tests;
+
+pub use request::{Body, Hold, Place, Request, Sequence, args, put_args};
+
+use crate::ids::{ConnId, WorkerId};
+use crate::marker::Marker;
+use crate::message::{
+    AskedSubscribers, Kind, Listening, ShardSizes, Sizes, SubscriberCounts, SwapReady, UnnamedReads,
+};
+use crate::peer::comparison::ComparisonMessage;
+use crate::peer::eventual::EventualMessage;
+use crate::peer::inquiry::InquiryMessage;
+use crate::peer::placement::{Order, Report};
+use crate::peer::repair::RepairMessage;
+use crate::peer::stale::StaleMessage;
+use crate::peer::{MESSAGE_BATCH_BYTES_MAX, placement};
+use crate::redis_sync::{PrimaryFacts, SourceFacts};
+use crate::request::Args;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_base::{Index, ShardId, Term};
+use quorate_cluster::definitions::Version;
+use quorate_cluster::known::MigrationEpoch;
+use quorate_cluster::status::PeerAbout;
+use quorate_data::table::Checkpoint;
+use quorate_log::Members;
+use quorate_resp::Proto;
+
+/// The ticket with which a leader that steps down ends a round. Unlike a rejection, this does not say
+/// that the round's requests were skipped: their entries may yet commit.
+pub const STEPPED_DOWN: u64 = 0;
+
+pub(super) const LOG: u8 = 1;
+pub const CHUNK: u8 = 7;
+pub(super) const BUSY: u8 = 24;
+pub(super) const MARKER: u8 = 37;
+pub(super) const RUNNING_SCRIPT: u8 = 56;
+
+/// A message between nodes.
+#[derive(Debug, PartialEq)]
+pub enum PeerMessage {
+    Log(Vec<u8>),
+    Request(Request),
+    Answer {
+        ticket: u64,
+        reply: Vec<u8>,
+    },
+    Refused {
+        round: u64,
+        ticket: u64,
+        why: Refusal,
+    },
+    Cancel {
+        ticket: u64,
+        how: Cancel,
+    },
+    Publish {
+        sharded: bool,
+        channel: Vec<u8>,
+        payload: Vec<u8>,
+    },
+    Chunk(Chunk),
+    Received {
+        transfer: u64,
+        number: u64,
+    },
+    Want,
+    About(PeerAbout),
+    Ping {
+        stamp: u64,
+    },
+    Pong {
+        stamp: u64,
+    },
+    /// The sender leads the shard.
+    Leads {
+        term: Term,
+        index: Index,
+        members: Members,
+    },
+    /// The receiver is a member and should have a replica.
+    Host {
+        index: Index,
+        members: Members,
+    },
+    /// Asks for the shard's leader. `here` is true if the sender has a replica.
+    Member {
+        here: bool,
+    },
+    /// The receiver is not a member, as of an index.
+    Removed {
+        index: Index,
+    },
+    /// The newest cluster map.
+    Map(Vec<u8>),
+    /// A shard's report for the meta group's leader.
+    Report(Box<Report>),
+    /// The planner's order for a shard's leader.
+    Order(Order),
+    /// The sender, which reaches these other nodes, wants to lead the shard.
+    Claim {
+        reaches: Vec<NodeId>,
+    },
+    /// A part of a message that is too long to be sent at once.
+    Piece {
+        /// The sending worker, which has at most one long message in flight to this node.
+        worker: WorkerId,
+        /// How many bytes are still to follow.
+        left: usize,
+        bytes: Vec<u8>,
+    },
+    /// Acknowledges a `Piece` for this shard.
+    Taken {
+        shard: Option<ShardId>,
+    },
+    /// A long entry is being replicated, so requests that wait for it should not time out.
+    GoesOn,
+    /// The sender, which leads the shard, is about to do long work and may be silent for a while.
+    Busy,
+    /// The same for all shards at home in one of the sender's workers, which is inside a script.
+    RunningScript {
+        worker: WorkerId,
+        workers: WorkerId,
+    },
+    /// How many subscribers does the receiver have?
+    Subscribers {
+        ticket: u64,
+        /// The worker that receives the answer.
+        worker: WorkerId,
+        asked: AskedSubscribers,
+    },
+    /// The sender's shard sizes, summed by space, for nodes below level 13.
+    Sizes {
+        worker: WorkerId,
+        sizes: Sizes,
+    },
+    /// The sender's sizes by shard. Older nodes ignore it.
+    ShardSizes {
+        worker: WorkerId,
+        sizes: ShardSizes,
+    },
+    /// The answer to `Subscribers`.
+    Subscribed {
+        ticket: u64,
+        found: SubscriberCounts,
+    },
+    /// Keyspace events; see `notify/events.rs`.
+    Events(Vec<(Vec<u8>, Vec<u8>)>),
+    /// Subscribes to invalidations; see `notify/tracking.rs`.
+    Track {
+        ticket: u64,
+        worker: WorkerId,
+    },
+    Tracked {
+        ticket: u64,
+        by: WorkerId,
+        of: WorkerId,
+    },
+    Changed {
+        all: bool,
+        keys: Vec<Vec<u8>>,
+    },
+    /// Keys written by NOLOOP clients of the receiver, each with its writer.
+    ChangedOwn(Vec<(ConnId, Vec<u8>)>),
+    /// Asks every worker of the receiver to confirm once it has this version of the definitions.
+    AwaitVersion {
+        worker: WorkerId,
+        version: Version,
+    },
+    /// The confirmation of worker `by` out of `of` workers.
+    KnowsVersion {
+        version: Version,
+        by: WorkerId,
+        of: WorkerId,
+    },
+    /// For the leader of the meta group.
+    SwapReady(SwapReady),
+    /// For a worker whose clients track keys.
+    UnnamedReads(UnnamedReads),
+    /// The status of the Redis server that the cluster follows through the sender, without its
+    /// address.
+    Source(Box<SourceFacts>),
+    /// The keyspace event subscribers of one of the sender's workers.
+    Listening {
+        worker: WorkerId,
+        listening: Listening,
+    },
+    /// An archiver has issued a marker.
+    Marker(Marker),
+    /// About an eventual shard.
+    Eventual(EventualMessage),
+    /// About reads with bounded staleness.
+    Stale(StaleMessage),
+    Repair(RepairMessage),
+    Comparison(ComparisonMessage),
+    /// About the clients and scripts of all nodes.
+    Inquiry(InquiryMessage),
+}
+
+/// Why a request was not executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The receiver is not the leader, and rejects the rest of this round too.
+    NotLeader,
+    /// The session of this request is not known.
+    NoSession,
+}
+
+/// How a blocked request is cancelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cancel {
+    /// Without a reply: the client is gone.
+    Gone,
+    /// As if it had timed out.
+    TimeOut,
+    /// With the error of CLIENT UNBLOCK.
+    Error,
+}
+
+/// A piece of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Chunk {
+    pub transfer: u64,
+    /// From 0.
+    pub number: u64,
+    /// The checkpoint of the snapshot.
+    pub mark: Checkpoint,
+    pub last: bool,
+    /// Ascending.
+    pub pairs: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl PeerMessage {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.encode_into(&mut out);
+        out
+    }
+
+    pub(crate) fn encode_into(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Log(bytes) => {
+                out.reserve(bytes.len() + 1);
+                out.push(LOG);
+                out.extend_from_slice(bytes);
+            }
+            Self::Request(request) => {
+                out.reserve(request.body.content_bytes() + 64);
+                out.push(2);
+                put_varint(out, request.ticket);
+                put_varint(out, request.round);
+                let (named, signed) = (request.name.is_some(), request.author.is_some());
+                let (ruled, swapped) = (request.authority > 0, request.swaps_known > 0);
+                let (ordered, proxied) =
+                    (request.sequence.is_some(), request.on_behalf_of.is_some());
+                let (digests, guarded) = (request.has_digests, !request.later_writes.is_empty());
+                let present = [named, signed, ruled, swapped, ordered, proxied, digests, guarded];
+                let present = present.into_iter().zip(0..);
+                out.push(present.map(|(is_present, bit)| u8::from(is_present) << bit).sum());
+                if let Some((id, floor)) = request.name {
+                    out.extend_from_slice(&id.session.to_le_bytes());
+                    put_varint(out, id.number);
+                    put_varint(out, floor);
+                }
+                if let Some(author) = request.author {
+                    put_varint(out, author);
+                }
+                if ruled {
+                    put_varint(out, request.authority);
+                }
+                if swapped {
+                    put_varint(out, request.swaps_known);
+                }
+                if let Some(Sequence { client, place }) = request.sequence {
+                    put_varint(out, client);
+                    out.push(place as u8);
+                }
+                if let Some(node) = request.on_behalf_of {
+                    put_varint(out, node);
+                }
+                if guarded {
+                    put_varint(out, request.later_writes.len() as u64);
+                }
+                for id in &request.later_writes {
+                    out.extend_from_slice(&id.session.to_le_bytes());
+                    put_varint(out, id.number);
+                }
+                out.push(if request.proto == Proto::Resp3 { 3 } else { 2 });
+                request.body.encode(out);
+            }
+            Self::Answer { ticket, reply } => {
+                out.push(3);
+                put_varint(out, *ticket);
+                put_bytes(out, reply);
+            }
+            Self::Refused { round, ticket, why } => {
+                out.push(4);
+                put_varint(out, *round);
+                put_varint(out, *ticket);
+                out.push(match why {
+                    Refusal::NotLeader => 0,
+                    Refusal::NoSession => 1,
+                });
+            }
+            Self::Cancel { ticket, how } => {
+                out.push(5);
+                put_varint(out, *ticket);
+                out.push(match how {
+                    Cancel::Gone => 0,
+                    Cancel::TimeOut => 1,
+                    Cancel::Error => 2,
+                });
+            }
+            Self::Publish { sharded, channel, payload } => {
+                out.extend([6, u8::from(*sharded)]);
+                put_bytes(out, channel);
+                put_bytes(out, payload);
+            }
+            Self::Chunk(chunk) => {
+                out.push(CHUNK);
+                out.extend_from_slice(&chunk.transfer.to_le_bytes());
+                for number in [chunk.number, chunk.mark.applied, chunk.mark.term, chunk.mark.keys] {
+                    put_varint(out, number);
+                }
+                out.push(u8::from(chunk.last));
+                for (key, value) in &chunk.pairs {
+                    put_bytes(out, key);
+                    put_bytes(out, value);
+                }
+            }
+            Self::Received { transfer, number } => {
+                out.push(8);
+                out.extend_from_slice(&transfer.to_le_bytes());
+                put_varint(out, *number);
+            }
+            Self::Want => out.push(9),
+            Self::About(about) => {
+                out.push(10);
+                for (field, value) in [(1, &about.client_address), (2, &about.version)] {
+                    put_varint(out, field);
+                    put_bytes(out, value.as_bytes());
+                }
+                if let Some(bytes) = about.disk_free_bytes {
+                    put_varint(out, 3);
+                    put_bytes(out, &bytes.to_le_bytes());
+                }
+                put_varint(out, 4);
+                put_bytes(out, &about.level.to_le_bytes());
+            }
+            Self::Ping { stamp } => {
+                out.push(11);
+                put_varint(out, *stamp);
+            }
+            Self::Pong { stamp } => {
+                out.push(12);
+                put_varint(out, *stamp);
+            }
+            Self::Leads { term, index, members } => {
+                out.push(13);
+                put_varint(out, *term);
+                put_varint(out, *index);
+                placement::put_members(out, members);
+            }
+            Self::Host { index, members } => {
+                out.push(14);
+                put_varint(out, *index);
+                placement::put_members(out, members);
+            }
+            Self::Member { here } => out.extend([15, u8::from(*here)]),
+            Self::Removed { index } => {
+                out.push(16);
+                put_varint(out, *index);
+            }
+            Self::Map(bytes) => {
+                out.push(17);
+                out.extend_from_slice(bytes);
+            }
+            Self::Report(report) => {
+                out.push(18);
+                placement::put_report(out, report);
+            }
+            Self::Order(order) => {
+                out.push(19);
+                placement::put_order(out, order);
+            }
+            Self::Claim { reaches } => {
+                out.push(20);
+                placement::put_nodes(out, reaches);
+            }
+            Self::Piece { worker, left, bytes } => {
+                out.reserve(bytes.len() + 16);
+                out.push(21);
+                put_varint(out, u64::from(*worker));
+                put_varint(out, *left as u64);
+                out.extend_from_slice(bytes);
+            }
+            Self::Marker(moment) => {
+                out.push(MARKER);
+                for time in [moment.time, moment.backed_up, moment.verified] {
+                    put_varint(out, time);
+                }
+            }
+            Self::Taken { shard } => {
+                out.push(22);
+                put_varint(out, shard.map_or(0, |shard| u64::from(shard) + 1));
+            }
+            Self::Eventual(message) => {
+                out.push(40);
+                message.encode(out);
+            }
+            Self::Inquiry(message) => {
+                out.push(55);
+                message.encode(out);
+            }
+            Self::Stale(message) => {
+                out.push(50);
+                message.encode(out);
+            }
+            Self::Comparison(message) => {
+                out.push(58);
+                message.encode(out);
+            }
+            Self::Repair(message) => {
+                out.push(57);
+                message.encode(out);
+            }
+            Self::GoesOn => out.push(23),
+            Self::Busy => out.push(BUSY),
+            Self::RunningScript { worker, workers } => {
+                out.push(RUNNING_SCRIPT);
+                put_varint(out, u64::from(*worker));
+                put_varint(out, u64::from(*workers));
+            }
+            Self::Subscribers { ticket, worker, asked } => {
+                out.push(25);
+                put_varint(out, *ticket);
+                put_varint(out, u64::from(*worker));
+                out.extend([asked.kind as u8, u8::from(asked.exact)]);
+                asked.names.iter().for_each(|name| put_bytes(out, name));
+            }
+            Self::Subscribed { ticket, found } => {
+                out.push(26);
+                put_varint(out, *ticket);
+                for (name, count) in found {
+                    put_bytes(out, name);
+                    put_varint(out, *count);
+                }
+            }
+            Self::Events(events) => {
+                out.push(27);
+                for (event, key) in events {
+                    put_bytes(out, event);
+                    put_bytes(out, key);
+                }
+            }
+            Self::Sizes { worker, sizes } => {
+                out.push(28);
+                put_varint(out, u64::from(*worker));
+                for (space, bytes) in sizes {
+                    put_varint(out, u64::from(*space));
+                    put_varint(out, *bytes);
+                }
+            }
+            Self::ShardSizes { worker, sizes: ShardSizes { epoch, bytes } } => {
+                out.push(45);
+                for number in [u64::from(*worker), epoch.last, epoch.pending, bytes.len() as u64] {
+                    put_varint(out, number);
+                }
+                for (shard, bytes) in bytes {
+                    put_varint(out, u64::from(*shard));
+                    put_varint(out, *bytes);
+                }
+            }
+            Self::Track { ticket, worker } => {
+                out.push(33);
+                put_varint(out, *ticket);
+                put_varint(out, u64::from(*worker));
+            }
+            Self::Tracked { ticket, by, of } => {
+                out.push(34);
+                for number in [*ticket, u64::from(*by), u64::from(*of)] {
+                    put_varint(out, number);
+                }
+            }
+            Self::Changed { all, keys } => {
+                out.extend([35, u8::from(*all)]);
+                keys.iter().for_each(|key| put_bytes(out, key));
+            }
+            Self::SwapReady(SwapReady { through, worker, workers, linked }) => {
+                out.push(43);
+                let head = [*through, u64::from(*worker), u64::from(*workers), linked.len() as u64];
+                head.iter().chain(linked).for_each(|number| put_varint(out, *number));
+            }
+            Self::AwaitVersion { worker, version } => {
+                out.extend([46, version.0]);
+                [version.1, u64::from(*worker)].iter().for_each(|number| put_varint(out, *number));
+            }
+            Self::KnowsVersion { version, by, of } => {
+                out.extend([47, version.0]);
+                let numbers = [version.1, u64::from(*by), u64::from(*of)];
+                numbers.iter().for_each(|number| put_varint(out, *number));
+            }
+            Self::UnnamedReads(UnnamedReads { keys, may_be_stale }) => {
+                out.extend([44, u8::from(*may_be_stale)]);
+                put_varint(out, keys.len() as u64);
+                keys.iter().for_each(|key| put_bytes(out, key));
+            }
+            Self::ChangedOwn(own) => {
+                out.push(38);
+                for (client, key) in own {
+                    put_varint(out, *client);
+                    put_bytes(out, key);
+                }
+            }
+            Self::Listening { worker, listening } => {
+                out.push(36);
+                put_varint(out, u64::from(*worker));
+                put_varint(out, listening.readers.len() as u64);
+                listening.readers.iter().for_each(|address| put_bytes(out, address));
+                for (address, names) in &listening.subscriptions {
+                    for (name, count) in names {
+                        put_bytes(out, address);
+                        put_bytes(out, name);
+                        put_varint(out, u64::from(*count));
+                    }
+                }
+            }
+            Self::Source(facts) => {
+                out.extend([39, u8::from(facts.is_up), u8::from(facts.is_syncing)]);
+                for number in [facts.offset, facts.heard_s, facts.left_out] {
+                    put_varint(out, number);
+                }
+                put_bytes(out, facts.id.as_bytes());
+                if facts.has_details() {
+                    put_bytes(out, facts.incomplete.as_bytes());
+                    put_varint(out, facts.primaries.len() as u64);
+                    for primary in &facts.primaries {
+                        put_bytes(out, primary.address.as_bytes());
+                        out.push(u8::from(primary.is_up));
+                        put_varint(out, primary.offset);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the approximate size of the user data in the message.
+    pub fn content_bytes(&self) -> usize {
+        match self {
+            Self::Request(request) => request.body.content_bytes(),
+            Self::Answer { reply: bytes, .. } | Self::Publish { payload: bytes, .. } => bytes.len(),
+            Self::Chunk(chunk) => chunk.pairs.iter().map(|(key, val)| key.len() + val.len()).sum(),
+            Self::Eventual(message) => message.content_bytes(),
+            Self::Stale(message) => message.content_bytes(),
+            Self::Repair(message) => message.content_bytes(),
+            Self::Inquiry(message) => message.content_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// Like [`PeerMessage::decode`], but reuses the buffer for a command's arguments.
+    pub fn decode_long(bytes: Vec<u8>) -> Option<Self> {
+        let mut places = Vec::new();
+        let command = |reader: &mut Reader<'_>| {
+            if reader.u8()? != 1 {
+                return None;
+            }
+            for _ in 0..reader.varint()? {
+                let arg = reader.bytes()?;
+                let end = bytes.len() - reader.rest().len();
+                places.push(end - arg.len()..end);
+            }
+            Some(Body::Watch(Args::default()))
+        };
+        let mut reader = Reader::new(&bytes);
+        let request = match reader.u8()? {
+            2 => Request::decode(&mut reader, command),
+            _ => None,
+        };
+        match request {
+            Some(request) if reader.is_empty() && !places.is_empty() => {
+                let body = Body::Command(Args::within(bytes, &places));
+                Some(Self::Request(Request { body, ..request }))
+            }
+            _ => Self::decode(&bytes),
+        }
+    }
+
+    /// Returns `None` if the message is malformed or unknown.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let message = match reader.u8()? {
+            LOG => return Some(Self::Log(reader.rest().to_vec())),
+            2 => Self::Request(Request::decode(&mut reader, Body::decode)?),
+            3 => Self::Answer { ticket: reader.varint()?, reply: reader.bytes()?.to_vec() },
+            4 => {
+                let (round, ticket) = (reader.varint()?, reader.varint()?);
+                let why = match reader.u8()? {
+                    0 => Refusal::NotLeader,
+                    1 => Refusal::NoSession,
+                    _ => return None,
+                };
+                Self::Refused { round, ticket, why }
+            }
+            5 => {
+                let ticket = reader.varint()?;
+                let how = match reader.u8()? {
+                    0 => Cancel::Gone,
+                    1 => Cancel::TimeOut,
+                    2 => Cancel::Error,
+                    _ => return None,
+                };
+                Self::Cancel { ticket, how }
+            }
+            6 => {
+                let sharded = flag(&mut reader)?;
+                let (channel, payload) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+                Self::Publish { sharded, channel, payload }
+            }
+            7 => {
+                let (transfer, number) = (reader.u64()?, reader.varint()?);
+                let (applied, term, keys): (Index, Term, u64) =
+                    (reader.varint()?, reader.varint()?, reader.varint()?);
+                let last = flag(&mut reader)?;
+                let mut pairs = Vec::new();
+                while !reader.is_empty() {
+                    pairs.push((reader.bytes()?.to_vec(), reader.bytes()?.to_vec()));
+                }
+                let mark = Checkpoint { applied, term, keys };
+                Self::Chunk(Chunk { transfer, number, mark, last, pairs })
+            }
+            8 => Self::Received { transfer: reader.u64()?, number: reader.varint()? },
+            9 => Self::Want,
+            10 => Self::About(about(&mut reader)?),
+            11 => Self::Ping { stamp: reader.varint()? },
+            12 => Self::Pong { stamp: reader.varint()? },
+            13 => Self::Leads {
+                term: reader.varint()?,
+                index: reader.varint()?,
+                members: placement::members(&mut reader)?,
+            },
+            14 => Self::Host { index: reader.varint()?, members: placement::members(&mut reader)? },
+            15 => Self::Member { here: flag(&mut reader)? },
+            16 => Self::Removed { index: reader.varint()? },
+            17 => return Some(Self::Map(reader.rest().to_vec())),
+            18 => Self::Report(Box::new(placement::report(&mut reader)?)),
+            19 => Self::Order(placement::order(&mut reader)?),
+            20 => Self::Claim { reaches: placement::nodes(&mut reader)? },
+            21 => {
+                let worker = reader.varint()?.try_into().ok()?;
+                let left = usize::try_from(reader.varint()?).ok()?;
+                let fits = left <= MESSAGE_BATCH_BYTES_MAX;
+                return fits.then(|| Self::Piece { worker, left, bytes: reader.rest().to_vec() });
+            }
+            22 => {
+                let shard = reader.varint()?.checked_sub(1).map(ShardId::try_from);
+                Self::Taken { shard: shard.transpose().ok()? }
+            }
+            23 => Self::GoesOn,
+            40 => Self::Eventual(EventualMessage::decode(&mut reader)?),
+            50 => Self::Stale(StaleMessage::decode(&mut reader)?),
+            55 => Self::Inquiry(InquiryMessage::decode(&mut reader)?),
+            57 => Self::Repair(RepairMessage::decode(&mut reader)?),
+            58 => Self::Comparison(ComparisonMessage::decode(&mut reader)?),
+            BUSY => Self::Busy,
+            RUNNING_SCRIPT => Self::RunningScript {
+                worker: reader.varint()?.try_into().ok()?,
+                workers: reader.varint()?.try_into().ok().filter(|count| *count > 0)?,
+            },
+            MARKER => Self::Marker(Marker {
+                time: reader.varint()?,
+                backed_up: reader.varint()?,
+                verified: reader.varint()?,
+            }),
+            39 => Self::Source(Box::new(source_facts(&mut reader)?)),
+            25 => Self::Subscribers {
+                ticket: reader.varint()?,
+                worker: reader.varint()?.try_into().ok()?,
+                asked: asked(&mut reader)?,
+            },
+            26 => {
+                let (ticket, mut found) = (reader.varint()?, SubscriberCounts::new());
+                while !reader.is_empty() {
+                    found.insert(reader.bytes()?.to_vec(), reader.varint()?);
+                }
+                Self::Subscribed { ticket, found }
+            }
+            27 => {
+                let mut events = Vec::new();
+                while !reader.is_empty() {
+                    events.push((reader.bytes()?.to_vec(), reader.bytes()?.to_vec()));
+                }
+                Self::Events(events)
+            }
+            28 => {
+                let (worker, mut sizes) = (reader.varint()?.try_into().ok()?, Sizes::new());
+                while !reader.is_empty() {
+                    sizes.push((reader.varint()?.try_into().ok()?, reader.varint()?));
+                }
+                Self::Sizes { worker, sizes }
+            }
+            45 => {
+                let worker = reader.varint()?.try_into().ok()?;
+                let epoch = MigrationEpoch { last: reader.varint()?, pending: reader.varint()? };
+                let mut bytes = Vec::new();
+                for _ in 0..reader.varint()? {
+                    bytes.push((reader.varint()?.try_into().ok()?, reader.varint()?));
+                }
+                Self::ShardSizes { worker, sizes: ShardSizes { epoch, bytes } }
+            }
+            33 => Self::Track {
+                ticket: reader.varint()?,
+                worker: WorkerId::try_from(reader.varint()?).ok()?,
+            },
+            34 => Self::Tracked {
+                ticket: reader.varint()?,
+                by: WorkerId::try_from(reader.varint()?).ok()?,
+                of: WorkerId::try_from(reader.varint()?).ok()?,
+            },
+            35 => {
+                let (all, mut keys) = (flag(&mut reader)?, Vec::new());
+                while !reader.is_empty() {
+                    keys.push(reader.bytes()?.to_vec());
+                }
+                Self::Changed { all, keys }
+            }
+            43 => Self::SwapReady(SwapReady {
+                through: reader.varint()?,
+                worker: WorkerId::try_from(reader.varint()?).ok()?,
+                workers: WorkerId::try_from(reader.varint()?).ok()?,
+                linked: (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<_>>()?,
+            }),
+            46 => Self::AwaitVersion {
+                version: (reader.u8()?, reader.varint()?),
+                worker: WorkerId::try_from(reader.varint()?).ok()?,
+            },
+            47 => Self::KnowsVersion {
+                version: (reader.u8()?, reader.varint()?),
+                by: WorkerId::try_from(reader.varint()?).ok()?,
+                of: WorkerId::try_from(reader.varint()?).ok()?,
+            },
+            44 => {
+                let may_be_stale = flag(&mut reader)?;
+                let keys = (0..reader.varint()?).map(|_| reader.bytes().map(<[u8]>::to_vec));
+                Self::UnnamedReads(UnnamedReads {
+                    keys: keys.collect::<Option<_>>()?,
+                    may_be_stale,
+                })
+            }
+            38 => {
+                let mut own = Vec::new();
+                while !reader.is_empty() {
+                    own.push((reader.varint()?, reader.bytes()?.to_vec()));
+                }
+                Self::ChangedOwn(own)
+            }
+            36 => {
+                let worker = WorkerId::try_from(reader.varint()?).ok()?;
+                let mut listening = Listening::default();
+                for _ in 0..reader.varint()? {
+                    listening.readers.insert(reader.bytes()?.to_vec());
+                }
+                while !reader.is_empty() {
+                    let names = listening.subscriptions.entry(reader.bytes()?.to_vec());
+                    let name = reader.bytes()?.to_vec();
+                    names.or_default().insert(name, reader.varint()?.try_into().ok()?);
+                }
+                Self::Listening { worker, listening }
+            }
+            _ => return None,
+        };
+        reader.is_empty().then_some(message)
+    }
+}
+
+fn about(reader: &mut Reader<'_>) -> Option<PeerAbout> {
+    let mut about = PeerAbout::default();
+    while !reader.is_empty() {
+        let (field, value) = (reader.varint()?, reader.bytes()?);
+        let text = || String::from_utf8(value.to_vec()).ok();
+        match field {
+            1 => about.client_address = text()?,
+            2 => about.version = text()?,
+            3 => about.disk_free_bytes = Some(u64::from_le_bytes(value.try_into().ok()?)),
+            4 => about.level = u32::from_le_bytes(value.try_into().ok()?),
+            _ => {}
+        }
+    }
+    Some(about)
+}
+
+fn asked(reader: &mut Reader<'_>) -> Option<AskedSubscribers> {
+    let kind = match reader.u8()? {
+        0 => Kind::Channel,
+        1 => Kind::Pattern,
+        2 => Kind::Sharded,
+        _ => return None,
+    };
+    let (exact, mut names) = (flag(reader)?, Vec::new());
+    while !reader.is_empty() {
+        names.push(reader.bytes()?.to_vec());
+    }
+    Some(AskedSubscribers { kind, exact, names })
+}
+
+pub(super) fn flag(reader: &mut Reader<'_>) -> Option<bool> {
+    match reader.u8()? {
+        0 => Some(false),
+        1 => Some(true),
+        _ => None,
+    }
+}
+
+fn source_facts(reader: &mut Reader<'_>) -> Option<SourceFacts> {
+    let text = |reader: &mut Reader<'_>| String::from_utf8(reader.bytes()?.to_vec()).ok();
+    let mut facts = SourceFacts {
+        is_up: flag(reader)?,
+        is_syncing: flag(reader)?,
+        offset: reader.varint()?,
+        heard_s: reader.varint()?,
+        left_out: reader.varint()?,
+        id: text(reader)?,
+        ..SourceFacts::default()
+    };
+    if reader.is_empty() {
+        return Some(facts);
+    }
+    facts.incomplete = text(reader)?;
+    for _ in 0..reader.varint()? {
+        let (address, is_up, offset) = (text(reader)?, flag(reader)?, reader.varint()?);
+        facts.primaries.push(PrimaryFacts { address, is_up, offset });
+    }
+    facts.has_details().then_some(facts)
+}

@@ -1,0 +1,446 @@
+//! Requests to a shard's leader. `message.rs` describes their encoding.
+
+use super::flag;
+use crate::ids::ConnId;
+use crate::peer::delivery::Delivery;
+use crate::peer::stale::StaleRead;
+use crate::plan::{Part, Plan, Replies};
+use crate::request::Args;
+use quorate_base::ShardId;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
+use quorate_cluster::Change;
+use quorate_data::prepared::TransactionId;
+use quorate_data::requests::RequestId;
+use quorate_resp::Proto;
+
+/// A request on its way to the leader of its shard.
+#[derive(Debug, PartialEq)]
+pub struct Request {
+    /// Identifies the request at its gateway.
+    pub ticket: u64,
+    /// A gateway's in-flight requests share a round. Rejected requests are resent in the next.
+    pub round: u64,
+    /// A write's request id, and the number up to which its session has been answered.
+    pub name: Option<(RequestId, u64)>,
+    /// The requesting client, if it tracks with NOLOOP.
+    pub author: Option<ConnId>,
+    /// See [`PendingRequest`](crate::request::PendingRequest).
+    pub authority: u64,
+    pub swaps_known: u64,
+    /// Set if the request must take effect in the order of its connection.
+    pub sequence: Option<Sequence>,
+    /// For a coordinator's request, the node of the clients that it serves.
+    pub on_behalf_of: Option<NodeId>,
+    /// Each script's text is replaced by its digest (`worker/script_digests.rs`).
+    pub has_digests: bool,
+    /// For a resent read, writes that followed it. It must fail if one of them has executed.
+    pub later_writes: Vec<RequestId>,
+    pub proto: Proto,
+    pub body: Body,
+}
+
+/// A request's connection, and its place among that connection's unanswered requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sequence {
+    pub client: ConnId,
+    pub place: Place,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    First,
+    Next,
+    /// An earlier request was returned without executing, so this one must be returned too.
+    Recalled,
+}
+
+/// What a [`Body::Fetch`] keeps writers away from until it is released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Hold {
+    Nothing,
+    Keys,
+    Shard,
+}
+
+/// The operation of a request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Body {
+    /// A command whose keys are all in the shard.
+    Command(Args),
+    /// A read with a staleness bound. The leader receives it as a `Command`, if at all.
+    Stale(StaleRead),
+    /// A linearizable read of no key, which is answered with the leader's position.
+    Probe,
+    /// The shard's part of a command over the whole keyspace, which was divided by the cluster map
+    /// of this version.
+    Part { map: u64, args: Args },
+    /// A transaction: what was watched, and the queued commands.
+    Exec { watched: Vec<(Vec<u8>, bool, u64)>, commands: Vec<Args> },
+    /// Returns the tokens of the keys to watch.
+    Watch(Args),
+    /// Opens a request session.
+    Open(u64),
+    /// Queries the outcome of a request.
+    Outcome(RequestId),
+    /// A change of the cluster map, for the meta group.
+    Change(Box<Change>),
+    /// Asks the meta group's leader to explain a shard's placement.
+    Explain(ShardId),
+    /// A migration piece.
+    Deliver(Box<Delivery>),
+    /// Reads, and returns the versions of `keys`. This and the following variants belong to
+    /// distributed transactions.
+    Look { keys: Args, commands: Vec<Args> },
+    /// Locks the keys of a part and stages its changes.
+    Prepare { id: TransactionId, patient: bool, exec: bool, part: Part },
+    /// Executes the coordinator's part and commits, given the other shards' `replies`.
+    Decide { patient: bool, part: Part, plan: Plan, replies: Replies },
+    /// Commits or aborts a prepared part.
+    Settle { id: TransactionId, committed: bool },
+    /// Queries the coordinator's decision.
+    RequestState(RequestId),
+    /// A command or `EXEC` with keys in any shards, which the receiver coordinates.
+    Transact { exec: bool, part: Part },
+    /// Reads for a coordinator, and returns the versions of the part's keys.
+    Fetch { id: TransactionId, hold: Hold, part: Part },
+    /// Ends a hold, and returns the versions of `keys` if it has lasted.
+    Release { id: TransactionId, keys: Args },
+}
+
+impl Request {
+    pub(super) fn decode(
+        reader: &mut Reader<'_>,
+        body: impl FnOnce(&mut Reader<'_>) -> Option<Body>,
+    ) -> Option<Self> {
+        let (ticket, round) = (reader.varint()?, reader.varint()?);
+        let follows = reader.u8()?;
+        let name = if follows & 1 != 0 {
+            let id = RequestId { session: reader.u64()?, number: reader.varint()? };
+            Some((id, reader.varint()?))
+        } else {
+            None
+        };
+        let author = if follows & 2 != 0 { Some(reader.varint()?) } else { None };
+        let authority = if follows & 4 != 0 { reader.varint()? } else { 0 };
+        let swaps_known = if follows & 8 != 0 { reader.varint()? } else { 0 };
+        let sequence = if follows & 16 != 0 {
+            let (client, places) = (reader.varint()?, [Place::First, Place::Next, Place::Recalled]);
+            Some(Sequence { client, place: *places.get(usize::from(reader.u8()?))? })
+        } else {
+            None
+        };
+        let on_behalf_of = if follows & 32 != 0 { Some(reader.varint()?) } else { None };
+        let count = if follows & 128 != 0 { reader.varint()? } else { 0 };
+        let later_writes = (0..count)
+            .map(|_| Some(RequestId { session: reader.u64()?, number: reader.varint()? }))
+            .collect::<Option<_>>()?;
+        let proto = match reader.u8()? {
+            2 => Proto::Resp2,
+            3 => Proto::Resp3,
+            _ => return None,
+        };
+        Some(Self {
+            ticket,
+            round,
+            name,
+            author,
+            authority,
+            swaps_known,
+            sequence,
+            on_behalf_of,
+            has_digests: follows & 64 != 0,
+            later_writes,
+            proto,
+            body: body(reader)?,
+        })
+    }
+}
+
+impl Body {
+    /// Returns the commands that the request executes.
+    pub fn commands(&self) -> &[Args] {
+        match self {
+            Self::Command(args) | Self::Part { args, .. } | Self::Stale(StaleRead { args, .. }) => {
+                std::slice::from_ref(args)
+            }
+            Self::Exec { commands, .. } | Self::Look { commands, .. } => commands,
+            Self::Prepare { part, .. }
+            | Self::Decide { part, .. }
+            | Self::Transact { part, .. }
+            | Self::Fetch { part, .. } => &part.commands,
+            _ => &[],
+        }
+    }
+
+    /// Returns the commands of a client's request.
+    pub fn client_commands_mut(&mut self) -> &mut [Args] {
+        match self {
+            Self::Command(args) => std::slice::from_mut(args),
+            Self::Exec { commands, .. } | Self::Transact { part: Part { commands, .. }, .. } => {
+                commands
+            }
+            _ => &mut [],
+        }
+    }
+
+    /// Visits the keys whose versions the request reads or checks.
+    pub fn for_each_watched(&self, mut visit: impl FnMut(&[u8])) {
+        match self {
+            Self::Watch(keys) | Self::Look { keys, .. } | Self::Release { keys, .. } => {
+                keys.slices().into_iter().for_each(visit);
+            }
+            Self::Exec { watched, .. }
+            | Self::Prepare { part: Part { watched, .. }, .. }
+            | Self::Decide { part: Part { watched, .. }, .. }
+            | Self::Transact { part: Part { watched, .. }, .. }
+            | Self::Fetch { part: Part { watched, .. }, .. } => {
+                watched.iter().for_each(|(key, ..)| visit(key));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether a client's request is an `EXEC`, and its content.
+    pub fn into_unit(self) -> (bool, Part) {
+        match self {
+            Self::Command(args) => (false, Part { watched: Vec::new(), commands: vec![args] }),
+            Self::Exec { watched, commands } => (true, Part { watched, commands }),
+            Self::Transact { exec, part } => (exec, part),
+            other => unreachable!("{other:?} is neither a command nor a transaction"),
+        }
+    }
+
+    /// Converts a client's request to the form for any coordinator.
+    pub fn into_transact(self) -> Self {
+        let (exec, part) = self.into_unit();
+        Self::Transact { exec, part }
+    }
+
+    /// Converts a client's request to the form for the shard that has all its keys.
+    pub fn into_local(self) -> Self {
+        match self {
+            Self::Transact { exec: true, part: Part { watched, commands } } => {
+                Self::Exec { watched, commands }
+            }
+            Self::Transact { mut part, .. } => Self::Command(part.commands.swap_remove(0)),
+            local => local,
+        }
+    }
+
+    pub fn content_bytes(&self) -> usize {
+        let of = |commands: &[Args]| commands.iter().map(Args::len_bytes).sum::<usize>();
+        match self {
+            Self::Command(args) | Self::Part { args, .. } | Self::Watch(args) => args.len_bytes(),
+            Self::Exec { commands, .. } | Self::Look { commands, .. } => of(commands),
+            Self::Prepare { part, .. } | Self::Transact { part, .. } | Self::Fetch { part, .. } => {
+                of(&part.commands)
+            }
+            Self::Decide { part, replies, .. } => {
+                let replies = replies.values().flatten().map(Vec::len).sum::<usize>();
+                of(&part.commands) + replies
+            }
+            Self::Deliver(delivery) => delivery.piece.items().map_or(0, <[u8]>::len),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Probe => out.push(15),
+            Self::Command(args) | Self::Stale(StaleRead { args, .. }) => {
+                out.push(1);
+                put_args(out, args);
+            }
+            Self::Part { map, args } => {
+                out.push(2);
+                put_varint(out, *map);
+                put_args(out, args);
+            }
+            Self::Exec { watched, commands } => {
+                out.push(3);
+                put_watched(out, watched);
+                put_commands(out, commands);
+            }
+            Self::Watch(keys) => {
+                out.push(4);
+                put_args(out, keys);
+            }
+            Self::Open(session) => {
+                out.push(5);
+                out.extend_from_slice(&session.to_le_bytes());
+            }
+            Self::Outcome(id) => {
+                out.push(6);
+                out.extend_from_slice(&id.session.to_le_bytes());
+                put_varint(out, id.number);
+            }
+            Self::Change(change) => {
+                out.push(7);
+                change.encode(out);
+            }
+            Self::Explain(shard) => {
+                out.push(8);
+                put_varint(out, u64::from(*shard));
+            }
+            Self::Deliver(delivery) => {
+                out.push(14);
+                delivery.encode(out);
+            }
+            Self::Look { keys, commands } => {
+                out.push(9);
+                put_args(out, keys);
+                put_commands(out, commands);
+            }
+            Self::Prepare { id, patient, exec, part } => {
+                out.push(10);
+                put_transaction(out, *id);
+                out.extend([u8::from(*patient), u8::from(*exec)]);
+                put_watched(out, &part.watched);
+                put_commands(out, &part.commands);
+            }
+            Self::Decide { patient, part, plan, replies } => {
+                out.extend([11, u8::from(*patient)]);
+                put_watched(out, &part.watched);
+                put_commands(out, &part.commands);
+                plan.encode(out);
+                put_varint(out, replies.len() as u64);
+                for (shard, replies) in replies {
+                    put_varint(out, u64::from(*shard));
+                    put_varint(out, replies.len() as u64);
+                    replies.iter().for_each(|reply| put_bytes(out, reply));
+                }
+            }
+            Self::Settle { id, committed } => {
+                out.push(12);
+                put_transaction(out, *id);
+                out.push(u8::from(*committed));
+            }
+            Self::RequestState(id) => {
+                out.push(13);
+                out.extend_from_slice(&id.session.to_le_bytes());
+                put_varint(out, id.number);
+            }
+            Self::Transact { exec, part } => {
+                out.extend([16, u8::from(*exec)]);
+                put_watched(out, &part.watched);
+                put_commands(out, &part.commands);
+            }
+            Self::Fetch { id, hold, part } => {
+                out.extend([17, *hold as u8]);
+                put_transaction(out, *id);
+                put_watched(out, &part.watched);
+                put_commands(out, &part.commands);
+            }
+            Self::Release { id, keys } => {
+                out.push(18);
+                put_transaction(out, *id);
+                put_args(out, keys);
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(match reader.u8()? {
+            1 => Self::Command(args(reader, 1)?),
+            2 => Self::Part { map: reader.varint()?, args: args(reader, 1)? },
+            3 => {
+                let Part { watched, commands } = part(reader)?;
+                Self::Exec { watched, commands }
+            }
+            4 => Self::Watch(args(reader, 1)?),
+            5 => Self::Open(reader.u64()?),
+            6 => Self::Outcome(RequestId { session: reader.u64()?, number: reader.varint()? }),
+            7 => Self::Change(Box::new(Change::decode(reader)?)),
+            8 => Self::Explain(reader.varint()?.try_into().ok()?),
+            14 => Self::Deliver(Box::new(Delivery::decode(reader)?)),
+            15 => Self::Probe,
+            9 => Self::Look { keys: args(reader, 0)?, commands: commands(reader)? },
+            10 => Self::Prepare {
+                id: transaction(reader)?,
+                patient: flag(reader)?,
+                exec: flag(reader)?,
+                part: part(reader)?,
+            },
+            11 => {
+                let (patient, part) = (flag(reader)?, part(reader)?);
+                let (plan, mut replies) = (Plan::decode(reader)?, Replies::new());
+                for _ in 0..reader.varint()? {
+                    let shard = reader.varint()?.try_into().ok()?;
+                    let of = (0..reader.varint()?).map(|_| reader.bytes().map(<[u8]>::to_vec));
+                    replies.insert(shard, of.collect::<Option<_>>()?);
+                }
+                Self::Decide { patient, part, plan, replies }
+            }
+            12 => Self::Settle { id: transaction(reader)?, committed: flag(reader)? },
+            13 => {
+                Self::RequestState(RequestId { session: reader.u64()?, number: reader.varint()? })
+            }
+            16 => {
+                let (exec, part) = (flag(reader)?, part(reader)?);
+                let is_one_command = part.commands.len() == 1 && part.watched.is_empty();
+                (exec || is_one_command).then_some(Self::Transact { exec, part })?
+            }
+            17 => {
+                let hold =
+                    *[Hold::Nothing, Hold::Keys, Hold::Shard].get(usize::from(reader.u8()?))?;
+                Self::Fetch { hold, id: transaction(reader)?, part: part(reader)? }
+            }
+            18 => Self::Release { id: transaction(reader)?, keys: args(reader, 0)? },
+            _ => return None,
+        })
+    }
+}
+
+pub fn put_args(out: &mut Vec<u8>, args: &Args) {
+    let slices = args.slices();
+    put_varint(out, slices.len() as u64);
+    slices.iter().for_each(|arg| put_bytes(out, arg));
+}
+
+fn put_commands(out: &mut Vec<u8>, commands: &[Args]) {
+    put_varint(out, commands.len() as u64);
+    commands.iter().for_each(|args| put_args(out, args));
+}
+
+fn put_watched(out: &mut Vec<u8>, watched: &[(Vec<u8>, bool, u64)]) {
+    put_varint(out, watched.len() as u64);
+    for (key, live, token) in watched {
+        put_bytes(out, key);
+        out.push(u8::from(*live));
+        put_varint(out, *token);
+    }
+}
+
+fn put_transaction(out: &mut Vec<u8>, id: TransactionId) {
+    put_varint(out, u64::from(id.coordinator));
+    out.extend_from_slice(&id.request.session.to_le_bytes());
+    put_varint(out, id.request.number);
+}
+
+fn transaction(reader: &mut Reader<'_>) -> Option<TransactionId> {
+    let coordinator = reader.varint()?.try_into().ok()?;
+    let request = RequestId { session: reader.u64()?, number: reader.varint()? };
+    Some(TransactionId { coordinator, request })
+}
+
+fn part(reader: &mut Reader<'_>) -> Option<Part> {
+    let mut watched = Vec::new();
+    for _ in 0..reader.varint()? {
+        watched.push((reader.bytes()?.to_vec(), flag(reader)?, reader.varint()?));
+    }
+    Some(Part { watched, commands: commands(reader)? })
+}
+
+fn commands(reader: &mut Reader<'_>) -> Option<Vec<Args>> {
+    (0..reader.varint()?).map(|_| args(reader, 1)).collect()
+}
+
+/// Reads an argument list with at least `least` elements.
+pub fn args(reader: &mut Reader<'_>, least: usize) -> Option<Args> {
+    let mut slices = Vec::new();
+    for _ in 0..reader.varint()? {
+        slices.push(reader.bytes()?);
+    }
+    (slices.len() >= least).then(|| Args::new(&slices))
+}

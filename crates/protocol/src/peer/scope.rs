@@ -1,0 +1,152 @@
+//! Says what user data each peer message carries. Residency rules depend on it.
+//!
+//! The compiler keeps this honest. The matches here name every variant, and a message without user data
+//! passes all its fields to [`control`], which accepts no bytes or text.
+
+use crate::marker::Marker;
+use crate::message::{AskedSubscribers, ShardSizes, Sizes, SwapReady, UnnamedReads};
+use crate::peer::eventual::EventualMessage;
+use crate::peer::message::{Cancel, PeerMessage, Refusal};
+use crate::peer::placement::{Order, Report};
+use crate::redis_sync::SourceFacts;
+use quorate_base::mutation::ResidencyBug;
+use quorate_cluster::definitions::Version;
+use quorate_cluster::status::PeerAbout;
+use quorate_data::eventual::VersionVector;
+use quorate_log::Members;
+
+/// The user data of a message, relative to the names that its receiver may learn.
+#[derive(Debug, PartialEq)]
+pub enum Scope<'a> {
+    /// No keys or values.
+    Control,
+    /// Data for or from the shard that the message is addressed to.
+    Shard,
+    /// That shard's reply, which may be no more than a status or a count.
+    Reply(&'a [u8]),
+    /// A message on this channel.
+    Channel(&'a [u8]),
+    /// A list of names. This is the same message with only the permitted ones.
+    Filtered(Box<PeerMessage>),
+}
+
+impl Scope<'_> {
+    fn filtered(part: PeerMessage) -> Self {
+        Self::Filtered(Box::new(part))
+    }
+}
+
+/// A name in a message.
+#[derive(Clone, Copy, Debug)]
+pub enum Name<'a> {
+    /// The internal name of a key.
+    Key(&'a [u8]),
+    /// A channel or a pattern.
+    Channel(&'a [u8]),
+}
+
+/// A type that cannot hold keys, values or channel names.
+trait Metadata {}
+
+macro_rules! metadata {
+    ($($kind:ty),*) => { $(impl Metadata for $kind {})* };
+}
+
+metadata!(bool, u16, u32, u64, usize, Option<u32>, Vec<u64>, Version, VersionVector, Members);
+metadata!(Cancel, Refusal, Marker, Order, Box<Report>, Sizes, ShardSizes, SwapReady);
+metadata!(PeerAbout, Box<SourceFacts>);
+
+fn control(_fields: &[&dyn Metadata]) -> Scope<'static> {
+    Scope::Control
+}
+
+impl PeerMessage {
+    /// Returns the scope of this message for a receiver that may learn the names that `permits` accepts.
+    pub fn scope(&self, permits: impl Fn(Name<'_>) -> bool) -> Scope<'_> {
+        let key = |key: &Vec<u8>| permits(Name::Key(key));
+        let channel = |name: &[u8]| permits(Name::Channel(name));
+        match self {
+            Self::Answer { ticket: _, reply }
+            | Self::Eventual(EventualMessage::Delivered { ticket: _, reply }) => {
+                Scope::Reply(reply)
+            }
+            Self::Eventual(EventualMessage::Await(seen) | EventualMessage::Seen(seen)) => {
+                control(&[seen])
+            }
+            Self::Log(_)
+            | Self::Request(_)
+            | Self::Chunk(_)
+            | Self::Repair(_)
+            | Self::Comparison(_)
+            | Self::Stale(_)
+            | Self::Eventual(_) => Scope::Shard,
+            Self::Publish { sharded: _, channel, payload: _ } => Scope::Channel(channel),
+
+            Self::Events(_) if ResidencyBug::UnfilteredEvents.is_active() => Scope::Control,
+            Self::Events(events) => Scope::filtered(Self::Events(only(events, |it| key(&it.1)))),
+            Self::Changed { all, keys } => {
+                Scope::filtered(Self::Changed { all: *all, keys: only(keys, key) })
+            }
+            Self::ChangedOwn(own) => Scope::filtered(Self::ChangedOwn(only(own, |it| key(&it.1)))),
+            Self::UnnamedReads(reads) => Scope::filtered(Self::UnnamedReads(UnnamedReads {
+                keys: only(&reads.keys, key),
+                ..*reads
+            })),
+            &Self::Subscribers { ticket, worker, ref asked } => {
+                let names = only(&asked.names, |name| channel(name));
+                // An empty list of exact names matches nothing.
+                let exact = asked.exact || names.len() < asked.names.len();
+                let asked = AskedSubscribers { names, exact, ..*asked };
+                Scope::filtered(Self::Subscribers { ticket, worker, asked })
+            }
+            Self::Subscribed { ticket, found } => {
+                let mut found = found.clone();
+                found.retain(|name, _| channel(name));
+                Scope::filtered(Self::Subscribed { ticket: *ticket, found })
+            }
+            Self::Inquiry(message) => message
+                .redacted(channel)
+                .map_or(Scope::Control, |it| Scope::filtered(Self::Inquiry(it))),
+            Self::Listening { worker, listening } => {
+                let mut listening = listening.clone();
+                for names in listening.subscriptions.values_mut() {
+                    // The first byte is the kind of subscription.
+                    names.retain(|name, _| channel(name.get(1..).unwrap_or_default()));
+                }
+                Scope::filtered(Self::Listening { worker: *worker, listening })
+            }
+
+            // Every node needs the map's prefixes, functions and ACL patterns. The message in a piece is
+            // checked before it is split, and again after it is reassembled.
+            Self::Map(_) | Self::Piece { .. } => Scope::Control,
+            Self::Want | Self::GoesOn | Self::Busy => control(&[]),
+            Self::Refused { round, ticket, why } => control(&[round, ticket, why]),
+            Self::Cancel { ticket, how } => control(&[ticket, how]),
+            Self::Received { transfer, number } => control(&[transfer, number]),
+            Self::About(about) => control(&[about]),
+            Self::RunningScript { worker, workers } => control(&[worker, workers]),
+            Self::Ping { stamp } | Self::Pong { stamp } => control(&[stamp]),
+            Self::Leads { term, index, members } => control(&[term, index, members]),
+            Self::Host { index, members } => control(&[index, members]),
+            Self::Member { here } => control(&[here]),
+            Self::Removed { index } => control(&[index]),
+            Self::Report(report) => control(&[report]),
+            Self::Order(order) => control(&[order]),
+            Self::Claim { reaches } => control(&[reaches]),
+            Self::Taken { shard } => control(&[shard]),
+            Self::Sizes { worker, sizes } => control(&[worker, sizes]),
+            Self::ShardSizes { worker, sizes } => control(&[worker, sizes]),
+            Self::Track { ticket, worker } => control(&[ticket, worker]),
+            Self::Tracked { ticket, by, of } => control(&[ticket, by, of]),
+            Self::AwaitVersion { worker, version } => control(&[worker, version]),
+            Self::KnowsVersion { version, by, of } => control(&[version, by, of]),
+            Self::SwapReady(ready) => control(&[ready]),
+            Self::Source(facts) => control(&[facts]),
+            Self::Marker(marker) => control(&[marker]),
+        }
+    }
+}
+
+fn only<T: Clone>(items: &[T], keeps: impl Fn(&T) -> bool) -> Vec<T> {
+    items.iter().filter(|item| keeps(item)).cloned().collect()
+}

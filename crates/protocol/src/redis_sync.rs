@@ -1,0 +1,131 @@
+//! Types that the node and the runtime exchange for Redis sync: following a server and writing RDB
+//! files.
+
+use quorate_base::ShardId;
+use quorate_data::table::Table;
+
+/// A Redis sync task that the runtime executes for a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SyncTask {
+    /// `REPLICAOF`: follow another server.
+    Follow(Source),
+    /// `REPLICAOF NO ONE`.
+    Unfollow {
+        /// Accept missing data.
+        force: bool,
+        /// What is missing according to the last report of the node that follows.
+        missing: Option<String>,
+    },
+    /// `SAVE` and `BGSAVE`: write an RDB file.
+    Save {
+        /// The reply waits until the file is complete.
+        waits: bool,
+    },
+}
+
+/// A Redis server to follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Its name or address.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// Existing keys may be deleted.
+    pub replaces: bool,
+}
+
+/// The replication status of the followed server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceFacts {
+    /// Its name or address.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// The link is connected, and its full sync is complete.
+    pub is_up: bool,
+    /// A full sync is in progress.
+    pub is_syncing: bool,
+    /// Its replication id.
+    pub id: String,
+    /// The replication offset that has been applied.
+    pub offset: u64,
+    /// When it last sent data, in Unix seconds.
+    pub heard_s: u64,
+    /// The number of keys and commands that could not be imported.
+    pub left_out: u64,
+    /// Why the data here is not a full copy, apart from `left_out`; otherwise empty.
+    pub incomplete: String,
+    /// The primaries, if the source is a Redis Cluster. `offset` is then the sum of theirs.
+    pub primaries: Vec<PrimaryFacts>,
+}
+
+/// The replication link to one primary of a Redis Cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrimaryFacts {
+    /// `host:port`.
+    pub address: String,
+    /// It is connected, and its full sync is complete.
+    pub is_up: bool,
+    /// The replication offset that has been applied.
+    pub offset: u64,
+}
+
+impl SourceFacts {
+    /// The data that is known to be missing here, for an error message.
+    pub fn missing(&self) -> Option<String> {
+        if !self.incomplete.is_empty() {
+            Some(self.incomplete.clone())
+        } else if self.is_syncing {
+            Some("a full sync is in progress".into())
+        } else if self.left_out > 0 {
+            Some(format!("{} keys or commands were left out (see the log)", self.left_out))
+        } else {
+            None
+        }
+    }
+
+    /// Whether it has fields that nodes below level 14 cannot decode.
+    pub(crate) fn has_details(&self) -> bool {
+        !self.incomplete.is_empty() || !self.primaries.is_empty()
+    }
+
+    /// Returns Redis' name for the link state.
+    pub fn state(&self) -> &'static str {
+        match (self.is_up, self.is_syncing) {
+            (true, _) => "connected",
+            (false, true) => "sync",
+            (false, false) => "connect",
+        }
+    }
+}
+
+/// The status of this node's RDB file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SaveFacts {
+    /// When the save in progress began, in Unix seconds.
+    pub begun_s: Option<u64>,
+    /// When the last save completed, in Unix seconds.
+    pub last_s: Option<u64>,
+    /// The duration of the last save.
+    pub took_s: Option<u64>,
+    /// The last attempt failed.
+    pub has_failed: bool,
+}
+
+/// A shard's table as of a consistent cut.
+pub struct CutTable {
+    /// The shard.
+    pub shard: ShardId,
+    /// The database of its keys, as clients number it.
+    pub database: u8,
+    /// The internal database number, which determines how its keys are encoded.
+    pub inside: u8,
+    /// An immutable snapshot of the table.
+    pub table: Box<dyn Table>,
+}
+
+impl std::fmt::Debug for CutTable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CutTable").field("shard", &self.shard).finish_non_exhaustive()
+    }
+}
