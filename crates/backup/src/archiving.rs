@@ -167,7 +167,7 @@ struct Archiving<'a> {
     inherited: Series,
     session: Option<Session>,
     /// Requests in flight and their send times; `None` is a marker without a cut.
-    asked: VecDeque<(Option<Ask>, Instant)>,
+    requested: VecDeque<(Option<Ask>, Instant)>,
     /// The last two markers. The older one has had time to reach the disks of all nodes.
     markers: [Millis; 2],
     marked_at: Instant,
@@ -218,7 +218,7 @@ pub(crate) fn write_series(
         contents: plan.caller.region().and_then(|_| Contents::latest(repository, &inherited)),
         inherited,
         session: None,
-        asked: VecDeque::new(),
+        requested: VecDeque::new(),
         markers: [0; 2],
         marked_at: begun,
         away_since: Some(begun),
@@ -273,9 +273,9 @@ impl Archiving<'_> {
                 return self.end(cut);
             }
             if self.plan.stop.load(Ordering::Relaxed) {
-                let asked = *self.stopped.get_or_insert_with(now);
-                if self.archiver.progress().cut >= Some(asked) || now() > asked + STOP_MS {
-                    return self.stop(asked);
+                let requested = *self.stopped.get_or_insert_with(now);
+                if self.archiver.progress().cut >= Some(requested) || now() > requested + STOP_MS {
+                    return self.stop(requested);
                 }
             }
             if self.archiver.progress().is_other {
@@ -311,16 +311,16 @@ impl Archiving<'_> {
 
     fn next_requests(&mut self) -> Vec<u8> {
         let mut requests = Vec::new();
-        if self.marked_at.elapsed() > MARKER_EVERY && self.asked.len() < ASKED_MAX {
+        if self.marked_at.elapsed() > MARKER_EVERY && self.requested.len() < ASKED_MAX {
             self.marked_at = Instant::now();
             write_request(&mut requests, &Ask::Moment { time: now(), backed_up: 0 }.command(0));
-            self.asked.push_back((None, self.marked_at));
+            self.requested.push_back((None, self.marked_at));
         }
-        while self.asked.len() < ASKED_MAX && !self.uploader.is_full() {
+        while self.requested.len() < ASKED_MAX && !self.uploader.is_full() {
             let copies = Instant::now() >= self.copies_at() && !self.uploader.is_busy();
             let Some(ask) = self.archiver.next(now(), copies) else { break };
             write_request(&mut requests, &self.replicas.command(&ask, self.id));
-            self.asked.push_back((Some(ask), Instant::now()));
+            self.requested.push_back((Some(ask), Instant::now()));
         }
         requests
     }
@@ -330,7 +330,7 @@ impl Archiving<'_> {
         if !requests.is_empty() {
             session.send(&requests)?;
         }
-        let Some((ask, asked_at)) = self.asked.front().cloned() else {
+        let Some((ask, requested_at)) = self.requested.front().cloned() else {
             let wait = Duration::from_millis(self.archiver.next_at().saturating_sub(now()));
             // A pause between two pieces may be over sooner.
             let pause = self.copies_at().checked_duration_since(Instant::now());
@@ -367,7 +367,7 @@ impl Archiving<'_> {
             }
             _ => None,
         };
-        self.asked.pop_front();
+        self.requested.pop_front();
         let Some(ask) = ask else { return Ok(()) };
         if let Some(source) = source_of(&ask).filter(|_| answer.is_some()) {
             self.damaged.0.remove(&source);
@@ -375,7 +375,7 @@ impl Archiving<'_> {
         let mut records = Vec::new();
         self.archiver.on_answer(now(), &ask, answer.as_deref(), &mut records);
         if let (Some(Record::Table { .. }), Some(answer)) = (records.first(), &answer) {
-            self.pace.on_piece(asked_at, answer.len(), self.archiver.progress().is_busy);
+            self.pace.on_piece(requested_at, answer.len(), self.archiver.progress().is_busy);
         }
         if !records.is_empty() {
             self.keep(records);
@@ -462,7 +462,8 @@ impl Archiving<'_> {
 
     /// Returns when the next piece of a table may be requested.
     fn copies_at(&self) -> Instant {
-        let pieces = self.asked.iter().filter(|(ask, _)| matches!(ask, Some(Ask::Table { .. })));
+        let pieces =
+            self.requested.iter().filter(|(ask, _)| matches!(ask, Some(Ask::Table { .. })));
         self.pace.next_at(pieces.count())
     }
 
@@ -534,15 +535,15 @@ impl Archiving<'_> {
         Ok(self.writer.last_cut())
     }
 
-    /// Ends `follow`. Fails unless everything up to the time `asked` is stored.
-    fn stop(&mut self, asked: Millis) -> Result<Millis, Ended> {
+    /// Ends `follow`. Fails unless everything up to the time `requested` is stored.
+    fn stop(&mut self, requested: Millis) -> Result<Millis, Ended> {
         self.uploader.finish();
         let state = match self.poll_uploads()? {
-            Some(cut) if cut >= asked => {
+            Some(cut) if cut >= requested => {
                 self.check_at_stop().map_err(|error| error.to_string())?;
                 return Ok(cut);
             }
-            Some(cut) => format!("with the last {} not backed up", age(asked - cut)),
+            Some(cut) => format!("with the last {} not backed up", age(requested - cut)),
             None => "before there was anything to restore".into(),
         };
         let why = match &self.last_error {
@@ -581,7 +582,7 @@ impl Archiving<'_> {
         self.session = None;
         let now = now();
         let mut records = Vec::new();
-        for ask in self.asked.drain(..).filter_map(|(ask, _)| ask) {
+        for ask in self.requested.drain(..).filter_map(|(ask, _)| ask) {
             self.archiver.on_answer(now, &ask, None, &mut records);
         }
         self.away_since = Some(Instant::now());

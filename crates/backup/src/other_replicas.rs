@@ -138,8 +138,8 @@ pub(crate) fn unreachable_nodes(at: &At, about: &About) -> Vec<String> {
             session.send(b"PING\r\n").and_then(|()| session.receive_value()).is_ok()
         })
     };
-    let is_asked = |id| map.copies.values().any(|copies| is_one_of_several(copies, id));
-    let silent = map.nodes.iter().filter(|(id, member)| is_asked(**id) && !answers(member));
+    let is_requested = |id| map.copies.values().any(|copies| is_one_of_several(copies, id));
+    let silent = map.nodes.iter().filter(|(id, member)| is_requested(**id) && !answers(member));
     silent.map(|(_, member)| member.name.clone()).collect()
 }
 

@@ -30,11 +30,11 @@ impl Pace {
 
     /// Accounts for a received piece. Its round trip counts toward the pause, so requests to
     /// distant nodes are pipelined.
-    pub(crate) fn on_piece(&mut self, asked_at: Instant, bytes: usize, is_busy: bool) {
+    pub(crate) fn on_piece(&mut self, requested_at: Instant, bytes: usize, is_busy: bool) {
         let rate = self.rate.or(is_busy.then_some(BUSY_BYTES_MAX));
         let us = rate.map_or(0, |rate| bytes as u64 * 1_000_000 / rate.max(1));
         self.piece = Duration::from_micros(us);
-        self.until = self.until.max(asked_at) + self.piece;
+        self.until = self.until.max(requested_at) + self.piece;
     }
 }
 

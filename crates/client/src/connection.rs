@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeouts for connecting, and for each read of a reply.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
-const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The wait for the reply to `HELLO`, however long the commands after it may take.
 /// At the bound: the next address is tried.
@@ -28,14 +28,14 @@ const READ_BYTES: usize = 64 << 10;
 
 /// Why a server gave no usable reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Silence {
+pub struct StatusError {
     /// The reason, worded for the user.
     pub why: String,
     /// The kind of failure.
     pub cause: Cause,
 }
 
-/// The kinds of [`Silence`].
+/// The kinds of [`StatusError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// Nothing accepts the connection, or nothing replies in time.
@@ -50,7 +50,7 @@ pub enum Cause {
     Refused,
 }
 
-impl Silence {
+impl StatusError {
     pub(crate) fn new(cause: Cause, why: impl Into<String>) -> Self {
         Self { why: why.into(), cause }
     }
@@ -61,21 +61,21 @@ impl Silence {
     }
 }
 
-impl std::fmt::Display for Silence {
+impl std::fmt::Display for StatusError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.why)
     }
 }
 
-impl From<Silence> for String {
-    fn from(silence: Silence) -> Self {
+impl From<StatusError> for String {
+    fn from(silence: StatusError) -> Self {
         silence.why
     }
 }
 
 /// Fetches the status of the node at `address` (`HOST:PORT`).
-pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
-    let why = match request(at, address, &["QUORATE", "STATUS"], ANSWER_PATIENCE)? {
+pub(crate) fn ask(at: &At, address: &str) -> Result<Value, StatusError> {
+    let why = match request(at, address, &["QUORATE", "STATUS"], ANSWER_TIMEOUT)? {
         Ok(status @ Value::Object(_)) => return Ok(status),
         Ok(_) => "invalid answer".into(),
         Err(error) if error.starts_with("NOPERM") => {
@@ -83,12 +83,12 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, Silence> {
         }
         Err(error) => format!("QUORATE STATUS failed: {error}"),
     };
-    Err(Silence::new(Cause::Refused, why))
+    Err(StatusError::new(Cause::Refused, why))
 }
 
 /// Sends a command to each node of `at` until one replies.
-pub fn ask_any(at: &At, args: &[&str], patience: Duration) -> Result<Value, String> {
-    try_each(at, |address| request(at, address, args, patience))?
+pub fn ask_any(at: &At, args: &[&str], timeout: Duration) -> Result<Value, String> {
+    try_each(at, |address| request(at, address, args, timeout))?
         .map_err(|error| error.trim_start_matches("ERR ").to_owned())
 }
 
@@ -98,26 +98,26 @@ pub fn command(
     at: &At,
     address: &str,
     args: &[&str],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Result<Value, String>, String> {
-    Ok(request(at, address, args, patience)?)
+    Ok(request(at, address, args, timeout)?)
 }
 
 fn request(
     at: &At,
     address: &str,
     args: &[&str],
-    patience: Duration,
-) -> Result<Result<Value, String>, Silence> {
-    Session::log_in(at, address, patience)?.call(args).map(to_json)
+    timeout: Duration,
+) -> Result<Result<Value, String>, StatusError> {
+    Session::log_in(at, address, timeout)?.call(args).map(to_json)
 }
 
 /// Returns the first success among the addresses of `at`, or the failure at each. A node that
 /// rejects the login is running, so `--at` is suggested only if none did.
-fn try_each<T>(at: &At, attempt: impl Fn(&str) -> Result<T, Silence>) -> Result<T, String> {
+fn try_each<T>(at: &At, attempt: impl Fn(&str) -> Result<T, StatusError>) -> Result<T, String> {
     let (mut parts, mut has_found_node) = (Vec::new(), false);
     for address in &at.nodes {
-        let Silence { why, cause } = match attempt(address) {
+        let StatusError { why, cause } = match attempt(address) {
             Ok(result) => return Ok(result),
             Err(silence) => silence,
         };
@@ -144,25 +144,25 @@ impl<S: Read + Write + Send> Stream for S {}
 pub struct Session {
     stream: Box<dyn Stream>,
     replies: ReplyDecoder,
-    patience: Duration,
+    timeout: Duration,
     server: Server,
 }
 
 impl Session {
     /// Connects to the first node of `at` that answers, with a timeout for each reply.
-    pub fn open(at: &At, patience: Duration) -> Result<Self, String> {
-        try_each(at, |address| Self::log_in(at, address, patience))
+    pub fn open(at: &At, timeout: Duration) -> Result<Self, String> {
+        try_each(at, |address| Self::log_in(at, address, timeout))
     }
 
     /// Connects to `address` with the TLS options of `at`.
-    pub fn connect(at: &At, address: &str, patience: Duration) -> Result<Self, String> {
-        Ok(Self::log_in(at, address, patience)?)
+    pub fn connect(at: &At, address: &str, timeout: Duration) -> Result<Self, String> {
+        Ok(Self::log_in(at, address, timeout)?)
     }
 
     /// Wraps a socket that needs neither TLS nor a login.
-    pub fn over(socket: TcpStream, patience: Duration) -> Result<Self, String> {
-        socket.set_read_timeout(Some(patience)).map_err(|error| error.to_string())?;
-        Ok(Self::new(Box::new(socket), "this node", patience))
+    pub fn over(socket: TcpStream, timeout: Duration) -> Result<Self, String> {
+        socket.set_read_timeout(Some(timeout)).map_err(|error| error.to_string())?;
+        Ok(Self::new(Box::new(socket), "this node", timeout))
     }
 
     /// Asks the server what it is. Requests that are not `QUORATE` commands work on Redis too, so
@@ -194,22 +194,22 @@ impl Session {
         self.receive_value().map(to_json)
     }
 
-    fn new(stream: Box<dyn Stream>, address: &str, patience: Duration) -> Self {
+    fn new(stream: Box<dyn Stream>, address: &str, timeout: Duration) -> Self {
         let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
-        Self { stream, replies, patience, server: Server::at(address) }
+        Self { stream, replies, timeout, server: Server::at(address) }
     }
 
     /// Waits for the reply to `HELLO`: a command sent behind a failed login would run as the
     /// default user.
-    fn log_in(at: &At, address: &str, patience: Duration) -> Result<Self, Silence> {
-        let socket = connect(address).map_err(|why| Silence::new(Cause::Unreachable, why))?;
-        let refused = |why| Silence::new(Cause::Refused, why);
-        let patience = ANSWER_PATIENCE.max(patience);
+    fn log_in(at: &At, address: &str, timeout: Duration) -> Result<Self, StatusError> {
+        let socket = connect(address).map_err(|why| StatusError::new(Cause::Unreachable, why))?;
+        let refused = |why| StatusError::new(Cause::Refused, why);
+        let timeout = ANSWER_TIMEOUT.max(timeout);
         let failed = |error: Error| refused(error.to_string());
-        let login_timeout = patience.min(LOGIN_TIMEOUT);
+        let login_timeout = timeout.min(LOGIN_TIMEOUT);
         socket
             .set_read_timeout(Some(login_timeout))
-            .and_then(|()| socket.set_write_timeout(Some(patience)))
+            .and_then(|()| socket.set_write_timeout(Some(timeout)))
             .and_then(|()| socket.set_nodelay(true))
             .map_err(failed)?;
         let options = socket.try_clone().map_err(failed)?;
@@ -223,30 +223,30 @@ impl Session {
         hello.extend(login.iter().flat_map(|(user, password)| ["AUTH", user, password]));
         let reply = to_json(session.call(&hello)?).map_err(|error| describe_rejection(&error))?;
         session.server.on_hello(&reply);
-        options.set_read_timeout(Some(patience)).map_err(failed)?;
-        session.patience = patience;
+        options.set_read_timeout(Some(timeout)).map_err(failed)?;
+        session.timeout = timeout;
         Ok(session)
     }
 
-    fn call(&mut self, args: &[&str]) -> Result<Reply, Silence> {
+    fn call(&mut self, args: &[&str]) -> Result<Reply, StatusError> {
         let mut request = Vec::new();
         write_request(&mut request, args);
         self.write(&request)?;
         self.read()
     }
 
-    fn write(&mut self, requests: &[u8]) -> Result<(), Silence> {
+    fn write(&mut self, requests: &[u8]) -> Result<(), StatusError> {
         let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
-        sent.map_err(|error| describe_io_error(&error, self.patience))
+        sent.map_err(|error| describe_io_error(&error, self.timeout))
     }
 
-    fn read(&mut self) -> Result<Reply, Silence> {
+    fn read(&mut self) -> Result<Reply, StatusError> {
         let reply = read_value(&mut self.stream, &mut self.replies)
-            .map_err(|error| describe_io_error(&error, self.patience))?;
+            .map_err(|error| describe_io_error(&error, self.timeout))?;
         match &reply {
             Reply::Error(error) if server::rules_out_quorate(error) => {
                 self.server.mark_foreign();
-                Err(Silence::new(Cause::NotQuorate, self.server.to_string()))
+                Err(StatusError::new(Cause::NotQuorate, self.server.to_string()))
             }
             _ => Ok(reply),
         }
@@ -254,15 +254,15 @@ impl Session {
 }
 
 /// Describes an error reply to `HELLO`.
-fn describe_rejection(error: &str) -> Silence {
+fn describe_rejection(error: &str) -> StatusError {
     if error.starts_with("NOAUTH") || error.starts_with("WRONGPASS") {
         let why = "authentication failed: check QUORATE_PASSWORD, and QUORATE_USER unless you use \
                    the default user";
-        Silence::new(Cause::LoginRejected, why)
+        StatusError::new(Cause::LoginRejected, why)
     } else if error.contains("only TLS") {
-        Silence::new(Cause::Refused, "it accepts only TLS: use --tls, or --cacert FILE")
+        StatusError::new(Cause::Refused, "it accepts only TLS: use --tls, or --cacert FILE")
     } else {
-        Silence::new(Cause::Refused, format!("it rejected the connection: {error}"))
+        StatusError::new(Cause::Refused, format!("it rejected the connection: {error}"))
     }
 }
 
@@ -281,9 +281,9 @@ fn connect(address: &str) -> Result<TcpStream, String> {
     if address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
         return Err("expected HOST:PORT".into());
     }
-    connect_now(address, CONNECT_PATIENCE).map_err(|error| match error.kind() {
+    connect_now(address, CONNECT_TIMEOUT).map_err(|error| match error.kind() {
         ErrorKind::ConnectionRefused => "connection refused".into(),
-        ErrorKind::TimedOut => format!("no connection in {} s", CONNECT_PATIENCE.as_secs()),
+        ErrorKind::TimedOut => format!("no connection in {} s", CONNECT_TIMEOUT.as_secs()),
         _ => error.to_string(),
     })
 }
@@ -316,7 +316,7 @@ fn tls(at: &At, address: &str) -> Result<Option<ClientConnection>, String> {
 }
 
 /// Describes an I/O error for the user.
-fn describe_io_error(error: &Error, patience: Duration) -> Silence {
+fn describe_io_error(error: &Error, timeout: Duration) -> StatusError {
     use rustls::{AlertDescription, CertificateError, Error as Tls};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Tls>());
     let text = match (cause, error.kind()) {
@@ -334,18 +334,18 @@ fn describe_io_error(error: &Error, patience: Duration) -> Silence {
         }
         (Some(_), _) => &format!("TLS failed: {error}"),
         (None, ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-            let seconds = patience.as_secs();
+            let seconds = timeout.as_secs();
             let why = format!("it accepted the connection but did not answer in {seconds} s");
-            return Silence::new(Cause::Unreachable, why);
+            return StatusError::new(Cause::Unreachable, why);
         }
         (None, ErrorKind::UnexpectedEof) => "it closed the connection without an answer",
         (None, ErrorKind::InvalidData) => {
             let why = format!("the port does not speak the Redis protocol: {error}");
-            return Silence::new(Cause::NotResp, why);
+            return StatusError::new(Cause::NotResp, why);
         }
         (None, _) => &error.to_string(),
     };
-    Silence::new(Cause::Refused, text)
+    StatusError::new(Cause::Refused, text)
 }
 
 fn read_value(stream: &mut impl Read, replies: &mut ReplyDecoder) -> Result<Reply, Error> {

@@ -11,7 +11,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 /// Duration of a DNS lookup; resolvers usually try the next name server after five seconds.
 /// At the bound: the lookup fails and is retried.
-const LOOK_UP_PATIENCE: Duration = Duration::from_secs(12);
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The delay before the next address is tried in parallel (RFC 8305, section 8).
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -45,8 +45,8 @@ impl Name {
         let text = &self.text;
         let ask = || tokio::spawn(look_up(text.clone()));
         let asking = self.asking.get_or_insert_with(ask);
-        let patience = if self.found.is_empty() { Duration::MAX } else { HEAD_START };
-        if let Ok(answer) = tokio::time::timeout(patience, asking).await {
+        let timeout = if self.found.is_empty() { Duration::MAX } else { HEAD_START };
+        if let Ok(answer) = tokio::time::timeout(timeout, asking).await {
             self.asking = None;
             match answer.map_err(Error::other)? {
                 Ok(found) => self.found = found,
@@ -60,7 +60,7 @@ impl Name {
 
 /// Resolves a `HOST:PORT`, alternating between address families.
 async fn look_up(name: String) -> std::io::Result<Vec<SocketAddr>> {
-    let found = tokio::time::timeout(LOOK_UP_PATIENCE, tokio::net::lookup_host(name)).await;
+    let found = tokio::time::timeout(LOOK_UP_TIMEOUT, tokio::net::lookup_host(name)).await;
     let addresses = match found {
         Ok(Ok(found)) => interleave(found.collect()),
         Ok(Err(error)) => {
@@ -72,14 +72,14 @@ async fn look_up(name: String) -> std::io::Result<Vec<SocketAddr>> {
 }
 
 /// Connects to the first address that accepts. The timeout applies to each attempt.
-pub async fn connect(addresses: &[SocketAddr], patience: Duration) -> std::io::Result<TcpStream> {
+pub async fn connect(addresses: &[SocketAddr], timeout: Duration) -> std::io::Result<TcpStream> {
     let mut waiting = addresses.iter().copied();
     let mut trying = JoinSet::new();
     let mut failed = None;
     loop {
         if let Some(address) = waiting.next() {
             trying.spawn(async move {
-                let connecting = tokio::time::timeout(patience, TcpStream::connect(address)).await;
+                let connecting = tokio::time::timeout(timeout, TcpStream::connect(address)).await;
                 connecting.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
             });
         }
@@ -98,11 +98,11 @@ pub async fn connect(addresses: &[SocketAddr], patience: Duration) -> std::io::R
 }
 
 /// Resolves `name` and connects to it, blocking the thread.
-pub fn connect_now(name: &str, patience: Duration) -> std::io::Result<std::net::TcpStream> {
+pub fn connect_now(name: &str, timeout: Duration) -> std::io::Result<std::net::TcpStream> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stream = runtime.block_on(async {
         let addresses = look_up(name.to_owned()).await?;
-        connect(&addresses, patience).await?.into_std()
+        connect(&addresses, timeout).await?.into_std()
     });
     // Do not wait for a lookup that hangs.
     runtime.shutdown_background();
@@ -177,8 +177,8 @@ mod tests {
         let addresses = [deaf, open.local_addr().unwrap()];
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let patience = Duration::from_secs(600);
-            let stream = connect(&addresses, patience).await.unwrap();
+            let timeout = Duration::from_secs(600);
+            let stream = connect(&addresses, timeout).await.unwrap();
             assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
             let error = connect(&addresses[..1], Duration::from_millis(1)).await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::TimedOut);

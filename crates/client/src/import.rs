@@ -47,9 +47,9 @@ pub fn import(args: &ImportArgs) -> ExitCode {
         Err(why) => return failed(&why),
     };
     let done = run(args, &mut report);
-    let told = report.finish();
+    let reported = report.finish();
     print!("{}", report.text(args.check));
-    match done.and(told) {
+    match done.and(reported) {
         Err(why) => failed(&why),
         Ok(()) if report.has_left() => ExitCode::from(LEFT_OUT),
         Ok(()) => ExitCode::SUCCESS,

@@ -10,7 +10,7 @@ pub mod testing;
 pub mod tolerance;
 
 use crate::args::At;
-use crate::connection::{self, Silence};
+use crate::connection::{self, StatusError};
 use crate::survey::eventual::ReplicaReport;
 use quorate_base::{ShardId, SpaceId};
 use quorate_cluster::replica_sets::EventualState;
@@ -29,13 +29,13 @@ const FAILOVER_ROUND_TRIPS: u64 = 12;
 
 /// The result of querying one node.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct SurveyedNode {
     /// The node's number; 0 if it is standalone or the number is unknown.
     pub node: u64,
     /// The node's client address, if known.
     pub address: Option<String>,
     /// The status, or why it is unavailable.
-    pub answer: Result<Answer, Silence>,
+    pub answer: Result<Answer, StatusError>,
 }
 
 /// A node's status reply.
@@ -51,12 +51,12 @@ pub struct Answer {
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// Every known node, including those that did not answer.
-    pub nodes: Vec<Asked>,
+    pub nodes: Vec<SurveyedNode>,
     /// The node that took the survey over its peer links; `None` for a client.
     pub(crate) by: Option<u64>,
 }
 
-impl Asked {
+impl SurveyedNode {
     /// Returns the node's status, if it answered.
     pub fn facts(&self) -> Option<&NodeStatus> {
         self.answer.as_ref().ok().map(|answer| &answer.facts)
@@ -68,7 +68,8 @@ impl Survey {
     pub fn take(at: &At) -> Self {
         let first = at.nodes.iter().map(|address| ask(at, 0, Some(address.clone())));
         let mut failed = Vec::new();
-        let Some(first) = first.inspect(|asked| failed.push(asked.clone())).find(has_answered)
+        let Some(first) =
+            first.inspect(|surveyed| failed.push(surveyed.clone())).find(has_answered)
         else {
             return Self { nodes: failed, by: None };
         };
@@ -80,15 +81,15 @@ impl Survey {
             if wanted.is_empty() {
                 break;
             }
-            let asked: Vec<Asked> = std::thread::scope(|scope| {
+            let surveyed: Vec<SurveyedNode> = std::thread::scope(|scope| {
                 let ask = |(node, address)| scope.spawn(move || ask(at, node, address));
                 let threads: Vec<_> = wanted.into_iter().map(ask).collect();
-                let join = |thread: std::thread::ScopedJoinHandle<'_, Asked>| {
+                let join = |thread: std::thread::ScopedJoinHandle<'_, SurveyedNode>| {
                     thread.join().expect("asking does not panic")
                 };
                 threads.into_iter().map(join).collect()
             });
-            nodes.extend(asked.into_iter().map(|asked| (asked.node, asked)));
+            nodes.extend(surveyed.into_iter().map(|surveyed| (surveyed.node, surveyed)));
         }
         Self { nodes: nodes.into_values().collect(), by: None }
     }
@@ -101,21 +102,24 @@ impl Survey {
                 Some(reason) => reason,
                 None => "its link is down",
             };
-            (peer.node, Asked { node: peer.node, address: None, answer: Err(silence(why.into())) })
+            (
+                peer.node,
+                SurveyedNode { node: peer.node, address: None, answer: Err(silence(why.into())) },
+            )
         };
         let mut nodes: BTreeMap<_, _> = own.peers.iter().map(silent).collect();
         let by = Some(own.node);
         for facts in others.chain([own]) {
             let (node, address) = (facts.node, Some(facts.client_address.clone()));
             let answer = Ok(Answer { facts, raw: Value::Null });
-            nodes.insert(node, Asked { node, address, answer });
+            nodes.insert(node, SurveyedNode { node, address, answer });
         }
         Self { nodes: nodes.into_values().collect(), by }
     }
 
     /// Returns the statuses of the nodes that answered.
     pub fn answers(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.nodes.iter().filter_map(Asked::facts)
+        self.nodes.iter().filter_map(SurveyedNode::facts)
     }
 
     /// Returns whether the nodes belong to a cluster.
@@ -268,7 +272,7 @@ impl Led<'_> {
         if !self.is_eventual() {
             return self.shard.lag.iter().map(|lag| lag.entries).max().unwrap_or(0);
         }
-        let copies = survey.copies().filter(|told| told.shard.shard == self.shard.shard);
+        let copies = survey.copies().filter(|reported| reported.shard.shard == self.shard.shard);
         copies.flat_map(ReplicaReport::others).map(|other| other.lag_changes).max().unwrap_or(0)
     }
 }
@@ -289,14 +293,14 @@ fn is_led(shard: &ShardStatus) -> bool {
     !matches!(shard.role, Role::Follower | Role::Copy)
 }
 
-fn has_answered(asked: &Asked) -> bool {
-    asked.answer.is_ok()
+fn has_answered(surveyed: &SurveyedNode) -> bool {
+    surveyed.answer.is_ok()
 }
 
 /// Returns the nodes still to query: new ones, and those whose address has just become known.
-fn wanted(nodes: &BTreeMap<u64, Asked>, host: &str) -> BTreeMap<u64, Option<String>> {
+fn wanted(nodes: &BTreeMap<u64, SurveyedNode>, host: &str) -> BTreeMap<u64, Option<String>> {
     let mut wanted: BTreeMap<u64, Option<String>> = BTreeMap::new();
-    for facts in nodes.values().filter_map(Asked::facts) {
+    for facts in nodes.values().filter_map(SurveyedNode::facts) {
         for peer in &facts.peers {
             let address = peer.client_address.clone();
             let known = wanted.entry(peer.node).or_default();
@@ -305,7 +309,7 @@ fn wanted(nodes: &BTreeMap<u64, Asked>, host: &str) -> BTreeMap<u64, Option<Stri
     }
     let news = |node: &u64, address: &Option<String>| match nodes.get(node) {
         None => true,
-        Some(asked) => asked.address.is_none() && address.is_some(),
+        Some(surveyed) => surveyed.address.is_none() && address.is_some(),
     };
     wanted.retain(|node, address| news(node, address));
     for address in wanted.values_mut().flatten() {
@@ -317,7 +321,7 @@ fn wanted(nodes: &BTreeMap<u64, Asked>, host: &str) -> BTreeMap<u64, Option<Stri
     wanted
 }
 
-fn ask(at: &At, node: u64, address: Option<String>) -> Asked {
+fn ask(at: &At, node: u64, address: Option<String>) -> SurveyedNode {
     let answer = match &address {
         None => Err(silence("no reachable node knows its client address".into())),
         Some(address) => connection::ask(at, address).and_then(|raw| {
@@ -326,17 +330,17 @@ fn ask(at: &At, node: u64, address: Option<String>) -> Asked {
             Ok(Answer { facts, raw })
         }),
     };
-    let told = answer.as_ref().map_or(node, |answer| answer.facts.node);
+    let reported = answer.as_ref().map_or(node, |answer| answer.facts.node);
     // The address belongs to a different node.
-    if node != 0 && told != node {
-        let answer = Err(silence(format!("node {told} answers there")));
-        return Asked { node, address, answer };
+    if node != 0 && reported != node {
+        let answer = Err(silence(format!("node {reported} answers there")));
+        return SurveyedNode { node, address, answer };
     }
-    Asked { node: told, address, answer }
+    SurveyedNode { node: reported, address, answer }
 }
 
-fn silence(why: String) -> Silence {
-    Silence::new(connection::Cause::Unreachable, why)
+fn silence(why: String) -> StatusError {
+    StatusError::new(connection::Cause::Unreachable, why)
 }
 
 /// Returns the numbers of the nodes that answered.
@@ -373,15 +377,15 @@ mod tests {
             {"node": 4, "client_address": "d:1"}
         ]);
         let seen = survey(&answers[..1]);
-        let mut nodes: BTreeMap<u64, Asked> =
-            seen.nodes.into_iter().map(|asked| (asked.node, asked)).collect();
+        let mut nodes: BTreeMap<u64, SurveyedNode> =
+            seen.nodes.into_iter().map(|surveyed| (surveyed.node, surveyed)).collect();
         let address = |text: &str| Some(text.to_owned());
         let expected = [(2, address("h:7002")), (3, None), (4, address("d:1"))];
         assert_eq!(wanted(&nodes, "h"), expected.clone().into());
         // A node is queried once its address is known.
         for (node, address) in expected {
             let answer = Err(silence("no".into()));
-            nodes.insert(node, Asked { node, address, answer });
+            nodes.insert(node, SurveyedNode { node, address, answer });
         }
         assert_eq!(wanted(&nodes, "h"), BTreeMap::new());
         let mut second = answers[1].clone();

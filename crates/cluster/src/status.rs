@@ -400,10 +400,10 @@ impl PeerFacts {
 
     /// Returns the peer's client address, replacing a wildcard host with that of its peer address.
     fn client_address(&self, link: Option<&LinkFacts>) -> Option<String> {
-        let told = &self.about.as_ref()?.client_address;
-        let (host, port) = told.rsplit_once(':')?;
+        let advertised = &self.about.as_ref()?.client_address;
+        let (host, port) = advertised.rsplit_once(':')?;
         if !matches!(host, "0.0.0.0" | "[::]") {
-            return Some(told.clone());
+            return Some(advertised.clone());
         }
         let (host, _) = link?.address.rsplit_once(':')?;
         Some(format!("{host}:{port}"))

@@ -130,7 +130,7 @@ fn news(scene: &Scene, grouping: Grouping, columns: &[Column]) -> News {
         return News { headline, advice, ..News::default() };
     };
     let news = in_short(scene, worst);
-    let nodes = scene.survey.nodes.iter().map(|asked| asked.node);
+    let nodes = scene.survey.nodes.iter().map(|surveyed| surveyed.node);
     let away: Vec<NodeId> = nodes.filter(|node| !scene.runs(*node)).collect();
     let names = named(away.iter().map(|node| scene.name(*node)).collect(), "node");
     let since_ms = away.iter().filter_map(|node| scene.unlinked_since(*node)).max();

@@ -5,7 +5,7 @@ use crate::scene::Scene;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::health::{Health, has_slow_disk};
-use quorate_client::survey::Asked;
+use quorate_client::survey::SurveyedNode;
 use quorate_cluster::status::NodeStatus;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -96,28 +96,28 @@ pub(crate) fn columns(scene: &Scene) -> (Grouping, Vec<Column>) {
     };
     let shards = scene.survey.shards();
     let mut columns: Vec<Column> = Vec::new();
-    for asked in &scene.survey.nodes {
-        let place = scene.survey.member(asked.node).and_then(|member| match grouping {
+    for surveyed in &scene.survey.nodes {
+        let place = scene.survey.member(surveyed.node).and_then(|member| match grouping {
             Grouping::Region => Some(member.region.clone()),
             Grouping::Zone => Some(member.zone.clone()),
             Grouping::Node => None,
         });
-        let name = place.filter(|it| !it.is_empty()).unwrap_or_else(|| scene.name(asked.node));
+        let name = place.filter(|it| !it.is_empty()).unwrap_or_else(|| scene.name(surveyed.node));
         let at = columns.iter().position(|column| column.name == name).unwrap_or_else(|| {
             columns.push(Column { name, side: 1, nodes: Vec::new() });
             columns.len() - 1
         });
-        if scene.runs(asked.node) {
+        if scene.runs(surveyed.node) {
             columns[at].side = 0;
         }
-        let leads = shards.iter().filter(|led| led.leader == Some(asked.node)).count();
-        columns[at].nodes.push(node(scene, asked, leads));
+        let leads = shards.iter().filter(|led| led.leader == Some(surveyed.node)).count();
+        columns[at].nodes.push(node(scene, surveyed, leads));
     }
     (grouping, columns)
 }
 
-fn node(scene: &Scene, asked: &Asked, leads: usize) -> Node {
-    let (node, status) = (asked.node, asked.facts());
+fn node(scene: &Scene, surveyed: &SurveyedNode, leads: usize) -> Node {
+    let (node, status) = (surveyed.node, surveyed.facts());
     let (level, state) = match status {
         Some(status) => state(scene, status, leads),
         None if scene.runs(node) => (Level::Warn, "not seen".into()),
@@ -131,7 +131,7 @@ fn node(scene: &Scene, asked: &Asked, leads: usize) -> Node {
         seen: status.is_some(),
         level,
         state,
-        reason: asked.answer.as_ref().err().map(ToString::to_string),
+        reason: surveyed.answer.as_ref().err().map(ToString::to_string),
         since_ms: scene.unlinked_since(node),
         requests_per_second: scene.reports.get(&node).map(|report| report.requests_per_second),
         sync_us: syncs.and_then(|syncs| syncs.sum_us.checked_div(syncs.count)),

@@ -60,7 +60,7 @@ impl Scene {
     }
 
     pub(crate) fn all_run(&self) -> bool {
-        self.survey.nodes.iter().all(|asked| self.runs(asked.node))
+        self.survey.nodes.iter().all(|surveyed| self.runs(surveyed.node))
     }
 
     /// Returns whether two nodes are connected, or `None` if neither reported.

@@ -31,11 +31,11 @@ const GRACE: Duration = Duration::from_millis(100);
 
 /// Time to idle or send request headers, chosen not to race with polls every 5, 10 or 15 seconds.
 /// At the bound: the connection is closed.
-const IDLE_PATIENCE: Duration = Duration::from_secs(12);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Duration of a request, including a slow client's reads.
 /// At the bound: the connection is closed.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bytes of a request's headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -139,10 +139,10 @@ impl Server {
         let _ = stream.set_nodelay(true);
         if let Some(tls) = &self.tls {
             let mut first = [0];
-            timeout(IDLE_PATIENCE, stream.peek(&mut first)).await.ok()?.ok()?;
+            timeout(IDLE_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
             if first == [HANDSHAKE] {
                 let handshake = TlsAcceptor::from(tls()).accept(stream);
-                let stream = timeout(IDLE_PATIENCE, handshake).await.ok()?.ok()?;
+                let stream = timeout(IDLE_TIMEOUT, handshake).await.ok()?.ok()?;
                 return self.converse(stream, Caller { address, has_tls: true }, activity).await;
             }
         }
@@ -177,11 +177,11 @@ impl Server {
         });
         let connection = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_PATIENCE)
+            .header_read_timeout(IDLE_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
         // Each request extends the deadline. Between requests the shorter idle timeout applies.
-        let deadline = || *activity.begun() + REQUEST_PATIENCE;
+        let deadline = || *activity.begun() + REQUEST_TIMEOUT;
         let takes_too_long = async {
             while Instant::now() < deadline() {
                 sleep_until(deadline()).await;

@@ -110,7 +110,7 @@ fn shard(scene: &Scene, led: &Led<'_>) -> Shard {
 fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
     let is_eventual = status.is_eventual();
     // If all nodes answered, an unreported shard is still being created.
-    let is_complete = scene.survey.nodes.iter().all(|asked| asked.answer.is_ok());
+    let is_complete = scene.survey.nodes.iter().all(|surveyed| surveyed.answer.is_ok());
     let shard_count =
         if is_complete { shards.len() } else { shards.len().max(status.shards as usize) };
     let served = shards.iter().filter(|shard| shard.is_served).count();

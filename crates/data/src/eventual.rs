@@ -117,7 +117,7 @@ mod timestamps;
 
 pub use adopt::causal_prefix;
 pub(crate) use amount::Amount;
-pub use backlog::{Backlog, Lack, Stretch};
+pub use backlog::{Backlog, Lag, Stretch};
 pub use backup::Unshared;
 pub(crate) use batch::Format as BatchFormat;
 pub use conflicts::{Conflict, Conflicts};
@@ -177,7 +177,7 @@ pub struct Eventual {
     retained_until: Option<(Millis, u64)>,
     duty: Duty,
     /// The last batch in which this replica asked for statements.
-    asked: Option<Dot>,
+    statements_requested: Option<Dot>,
 }
 
 /// How urgently a replica must report what it has applied.
@@ -389,13 +389,16 @@ impl Keyspace {
     /// local time.
     pub fn needs_statements(&self, now: Millis) -> bool {
         let Some(eventual) = self.eventual() else { return false };
-        if eventual.asked.is_some_and(|asked| !eventual.stable().has(asked)) {
+        if eventual
+            .statements_requested
+            .is_some_and(|statements_requested| !eventual.stable().has(statements_requested))
+        {
             return false;
         }
         let lacks_clocks = || {
-            let told = eventual.roster.clocks(eventual.me);
-            let is_due = self.first_expiry().is_some_and(|at| told < at && at <= now);
-            is_due || !self.resident && told.saturating_add(CLOCKS_MS_MAX) < now
+            let clocks = eventual.roster.clocks(eventual.me);
+            let is_due = self.first_expiry().is_some_and(|at| clocks < at && at <= now);
+            is_due || !self.resident && clocks.saturating_add(CLOCKS_MS_MAX) < now
         };
         eventual.histories.len() > 0
             || eventual.backlog.changes() > 0
@@ -485,7 +488,7 @@ impl Keyspace {
             } else if matches!(operation, Operation::Clear) {
                 eventual.histories = Histories::default();
             } else if matches!(operation, Operation::Ask) {
-                eventual.asked = Some(batch.dot);
+                eventual.statements_requested = Some(batch.dot);
             }
         }
         eventual.applied(self.recorder.index(), &batch);

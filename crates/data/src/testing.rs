@@ -12,7 +12,7 @@ use crate::keyspace::loading::Parts;
 use crate::keyspace::prepared::TransactionId;
 use crate::keyspace::requests::RequestId;
 use crate::keyspace::sweep::Swept;
-use crate::keyspace::{Keyspace, Tombs};
+use crate::keyspace::{Keyspace, Tombstones};
 use crate::place::database::DATABASES;
 use crate::place::{SpaceMap, SpaceShards, place_hash};
 use crate::settings::Settings;
@@ -287,7 +287,7 @@ pub fn dump(keyspace: &mut Keyspace) -> Dump {
     let place = |entry: &Entry| place_hash(keyspace.index.seed(), entry.key());
     let bytes: usize = keyspace.index.iter().map(Entry::bytes).sum();
     assert_eq!(keyspace.entry_bytes, bytes, "the bytes of all entries");
-    let mut tombs = Tombs::default();
+    let mut tombs = Tombstones::default();
     keyspace.index.iter().for_each(|entry| tombs.add(entry));
     assert_eq!(keyspace.tombs, tombs, "the deleted keys");
     assert_eq!(keyspace.parts, Parts::default(), "what lacks elements");

@@ -200,7 +200,7 @@ pub struct JournalDriver<W> {
     /// Append, sync and close requests, in arrival order.
     waiting: VecDeque<Request<W>>,
     batch: Batch<W>,
-    doing: Doing,
+    doing: Operation,
     /// The last durable index of each shard's table.
     durable: BTreeMap<ShardId, Index>,
     /// `durable` has changed since the last trim.
@@ -227,7 +227,7 @@ pub struct JournalDriver<W> {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Doing {
+enum Operation {
     /// Waiting for requests.
     Nothing,
     /// Batching requests until this time, or until an awaited one arrives.
@@ -269,7 +269,7 @@ impl<W> JournalDriver<W> {
             bounds,
             waiting: VecDeque::new(),
             batch: Batch::default(),
-            doing: Doing::Nothing,
+            doing: Operation::Nothing,
             durable,
             needs_trim: false,
             needs_space_check: false,
@@ -290,8 +290,8 @@ impl<W> JournalDriver<W> {
 
     /// Queues a request for [`JournalDriver::next`].
     pub fn ask(&mut self, now: Micros, request: Request<W>) {
-        if request.is_awaited() && matches!(self.doing, Doing::Gathering(_)) {
-            self.doing = Doing::Nothing;
+        if request.is_awaited() && matches!(self.doing, Operation::Gathering(_)) {
+            self.doing = Operation::Nothing;
         }
         match request {
             Request::Durable { shard, applied } => {
@@ -336,9 +336,11 @@ impl<W> JournalDriver<W> {
         notices: &mut Vec<Notice<W>>,
     ) -> Result<Next, JournalError> {
         match self.doing {
-            Doing::Ended => return Ok(Next::End),
-            Doing::Appending(_) => unreachable!("the result of the last append was not reported"),
-            Doing::Full(until) => {
+            Operation::Ended => return Ok(Next::End),
+            Operation::Appending(_) => {
+                unreachable!("the result of the last append was not reported")
+            }
+            Operation::Full(until) => {
                 // Until the batch is written, only trim, which frees space.
                 let needs_trim = self.needs_trim;
                 self.serve_catch_ups(journal, notices)?;
@@ -349,7 +351,7 @@ impl<W> JournalDriver<W> {
                     Next::Wait(self.wait())
                 });
             }
-            Doing::Nothing | Doing::Gathering(_) | Doing::Pausing(_) => {}
+            Operation::Nothing | Operation::Gathering(_) | Operation::Pausing(_) => {}
         }
         if self.reported.free_bytes.is_none() {
             self.free_bytes = self.limit_retained(journal)?;
@@ -365,10 +367,10 @@ impl<W> JournalDriver<W> {
             self.check_space(now, journal, notices)?;
         }
         match self.doing {
-            Doing::Gathering(until) | Doing::Pausing(until) if now < until => {
+            Operation::Gathering(until) | Operation::Pausing(until) if now < until => {
                 return Ok(Next::Wait(self.wait()));
             }
-            _ => self.doing = Doing::Nothing,
+            _ => self.doing = Operation::Nothing,
         }
         self.gather(now);
         if self.batch.sync || !self.batch.records.is_empty() {
@@ -386,19 +388,19 @@ impl<W> JournalDriver<W> {
     /// Returns how long to wait before the next step, unless another request arrives.
     pub fn wait(&self) -> Wait {
         let (until, ends_with) = match self.doing {
-            Doing::Appending(_) | Doing::Ended => (Micros::MAX, EndsWith::Nothing),
+            Operation::Appending(_) | Operation::Ended => (Micros::MAX, EndsWith::Nothing),
             _ if self.has_catch_up_work() => (0, EndsWith::Request),
-            Doing::Full(until) => (if self.needs_trim { 0 } else { until }, EndsWith::Request),
+            Operation::Full(until) => (if self.needs_trim { 0 } else { until }, EndsWith::Request),
             _ if self.needs_trim
                 || self.needs_space_check
                 || self.reported.free_bytes.is_none() =>
             {
                 (0, EndsWith::Request)
             }
-            Doing::Gathering(until) => (until, EndsWith::Awaited),
-            Doing::Pausing(until) => (until, EndsWith::Nothing),
-            Doing::Nothing if !self.waiting.is_empty() => (0, EndsWith::Request),
-            Doing::Nothing => (self.idle_until().min(self.wipe_due_at()), EndsWith::Request),
+            Operation::Gathering(until) => (until, EndsWith::Awaited),
+            Operation::Pausing(until) => (until, EndsWith::Nothing),
+            Operation::Nothing if !self.waiting.is_empty() => (0, EndsWith::Request),
+            Operation::Nothing => (self.idle_until().min(self.wipe_due_at()), EndsWith::Request),
         };
         Wait { until, ends_with }
     }
@@ -411,7 +413,9 @@ impl<W> JournalDriver<W> {
         journal: &mut Journal<D>,
         notices: &mut Vec<Notice<W>>,
     ) -> Result<(), JournalError> {
-        let Doing::Appending(began) = self.doing else { unreachable!("no append is in progress") };
+        let Operation::Appending(began) = self.doing else {
+            unreachable!("no append is in progress")
+        };
         match done {
             Err(JournalError::Full { .. }) => return self.on_full(now, journal, notices),
             done => done?,
@@ -429,24 +433,24 @@ impl<W> JournalDriver<W> {
         let records = std::mem::take(&mut self.batch.records).len();
         self.batch.bytes = 0;
         if self.batch.closes {
-            self.doing = Doing::Ended;
+            self.doing = Operation::Ended;
             return journal.close();
         }
         self.is_end_marked &= records == 0;
-        self.doing = Doing::Nothing;
+        self.doing = Operation::Nothing;
         if std::mem::take(&mut self.batch.is_awaited) && records > 0 {
             self.pace.took(began, now - began);
             if records > RECORDS_FEW {
-                self.doing = Doing::Pausing(began + self.pace.pause());
+                self.doing = Operation::Pausing(began + self.pace.pause());
             }
         } else if records > 0 && self.waiting.is_empty() {
-            self.doing = Doing::Gathering(now + GATHER);
+            self.doing = Operation::Gathering(now + GATHER);
         }
         Ok(())
     }
 
     fn append(&mut self, now: Micros) -> Next {
-        self.doing = Doing::Appending(now);
+        self.doing = Operation::Appending(now);
         Next::Append
     }
 
@@ -463,10 +467,10 @@ impl<W> JournalDriver<W> {
         let had_spares =
             journal.keep_prepared(0)? > 0 && !std::mem::replace(&mut self.has_no_spares, true);
         if had_retained || had_spares {
-            self.doing = Doing::Full(now);
+            self.doing = Operation::Full(now);
             return Ok(());
         }
-        self.doing = Doing::Full(now + FULL_RETRY);
+        self.doing = Operation::Full(now + FULL_RETRY);
         // Even writes that free space would queue behind this batch.
         self.report(DiskState { full: true, reserve_used: true, ..self.reported }, notices);
         Ok(())

@@ -165,7 +165,7 @@ pub struct MembershipDriver<W> {
 #[derive(Debug)]
 struct Pending<W> {
     change: Change,
-    then: Then<W>,
+    then: Continuation<W>,
     until: Micros,
     /// When to retry.
     again: Option<Micros>,
@@ -173,7 +173,7 @@ struct Pending<W> {
 
 /// What to do with the meta group's reply.
 #[derive(Debug)]
-enum Then<W> {
+enum Continuation<W> {
     /// A client gets the token.
     Token(W),
     /// A joining node is admitted.
@@ -333,7 +333,7 @@ impl<W> MembershipDriver<W> {
         region: String,
         notices: &mut Vec<Notice<W>>,
     ) {
-        self.ask(now, Change::AddToken { hash, lasts, region }, Then::Token(who), notices);
+        self.ask(now, Change::AddToken { hash, lasts, region }, Continuation::Token(who), notices);
     }
 
     /// Starts a rotation to `authority`, unless one is in progress.
@@ -345,7 +345,7 @@ impl<W> MembershipDriver<W> {
         notices: &mut Vec<Notice<W>>,
     ) {
         let change = CaChange::Start { generation: self.map.ca.generation, authority };
-        self.ask(now, Change::Ca(change), Then::Rotation(who), notices);
+        self.ask(now, Change::Ca(change), Continuation::Rotation(who), notices);
     }
 
     /// Whether a CA rotation waits for this node.
@@ -362,7 +362,7 @@ impl<W> MembershipDriver<W> {
             self.confirmed.is_some_and(|(last, at)| last == step && now < at + CONFIRM_AGAIN);
         if !is_recent && self.pending.values().all(|pending| pending.change != change) {
             self.confirmed = Some((step, now));
-            self.ask(now, change, Then::Confirmed, notices);
+            self.ask(now, change, Continuation::Confirmed, notices);
         }
     }
 
@@ -424,7 +424,7 @@ impl<W> MembershipDriver<W> {
         ];
         let is_transient =
             result.as_ref().is_err_and(|e| transient.iter().any(|p| e.starts_with(p)));
-        let is_own = matches!(pending.then, Then::Introduced | Then::NewIdentity);
+        let is_own = matches!(pending.then, Continuation::Introduced | Continuation::NewIdentity);
         if is_transient && (is_own || now < pending.until) {
             pending.again = Some(now + RETRY_DELAY);
             self.pending.insert(ticket, pending);
@@ -432,7 +432,7 @@ impl<W> MembershipDriver<W> {
         }
         if let (
             Change::Admit { hash, candidate, newer_than },
-            Then::Welcome { any_name: true, .. },
+            Continuation::Welcome { any_name: true, .. },
             Err(why),
         ) = (&pending.change, &pending.then, &result)
             && why.contains("has the name")
@@ -457,7 +457,7 @@ impl<W> MembershipDriver<W> {
                     candidate.set_fence(before);
                 }
                 let change = Change::Admit { hash, candidate, newer_than };
-                return self.ask(now, change, Then::Welcome { who, any_name }, notices);
+                return self.ask(now, change, Continuation::Welcome { who, any_name }, notices);
             }
             // The caller belongs to another cluster with the same CA.
             Call::Here(Here { cluster: Some(cluster), .. }) if cluster != self.link_id() => return,
@@ -499,7 +499,7 @@ impl<W> MembershipDriver<W> {
             // The meta group may still have the original cluster's map, whatever is on this node's
             // disk.
             if !std::mem::replace(&mut self.introducing, true) {
-                self.ask(now, Change::BecomeDrill { id, name }, Then::NewIdentity, notices);
+                self.ask(now, Change::BecomeDrill { id, name }, Continuation::NewIdentity, notices);
             }
             return;
         }
@@ -513,10 +513,16 @@ impl<W> MembershipDriver<W> {
         }
         self.introducing = true;
         let change = Change::Introduce { node: self.node, candidate: Box::new(own) };
-        self.ask(now, change, Then::Introduced, notices);
+        self.ask(now, change, Continuation::Introduced, notices);
     }
 
-    fn ask(&mut self, now: Micros, change: Change, then: Then<W>, notices: &mut Vec<Notice<W>>) {
+    fn ask(
+        &mut self,
+        now: Micros,
+        change: Change,
+        then: Continuation<W>,
+        notices: &mut Vec<Notice<W>>,
+    ) {
         if self.pending.len() >= ASKED_MAX {
             let why = "ERR too many pending cluster changes; try again later".into();
             return self.answered(now, then, Err(why), notices);
@@ -530,30 +536,32 @@ impl<W> MembershipDriver<W> {
     fn answered(
         &mut self,
         now: Micros,
-        then: Then<W>,
+        then: Continuation<W>,
         result: Result<u64, String>,
         notices: &mut Vec<Notice<W>>,
     ) {
         match (then, result) {
-            (Then::Token(who), result) => notices.push(Notice::Token(who, result.map(drop))),
-            (Then::Rotation(who), result) => notices.push(Notice::Rotation(who, result)),
-            (Then::Confirmed, _) => {}
-            (Then::Welcome { who, .. }, Ok(node)) => {
+            (Continuation::Token(who), result) => {
+                notices.push(Notice::Token(who, result.map(drop)))
+            }
+            (Continuation::Rotation(who), result) => notices.push(Notice::Rotation(who, result)),
+            (Continuation::Confirmed, _) => {}
+            (Continuation::Welcome { who, .. }, Ok(node)) => {
                 if self.map.nodes.contains_key(&node) {
                     notices.push(Notice::Answer(who, Answer::Welcome(node)));
                 } else {
                     self.welcomed.push((node, who, now + TIMEOUT));
                 }
             }
-            (Then::Welcome { who, .. }, Err(why)) => {
+            (Continuation::Welcome { who, .. }, Err(why)) => {
                 let why = why.trim_start_matches("ERR ").to_owned();
                 notices.push(Notice::Answer(who, Answer::Refused(why)));
             }
-            (Then::NewIdentity, Ok(_)) => {
+            (Continuation::NewIdentity, Ok(_)) => {
                 (self.has_new_identity, self.introducing) = (true, false);
                 self.introduce(now, notices);
             }
-            (Then::Introduced | Then::NewIdentity, result) => {
+            (Continuation::Introduced | Continuation::NewIdentity, result) => {
                 self.introducing = false;
                 notices.extend(result.err().map(Notice::NotIntroduced));
             }

@@ -41,11 +41,11 @@ const PERSIST_MARGIN_BYTES: u64 = 8 << 20;
 
 /// How long a persist that cannot read back its file is retried while writes continue.
 /// At the bound: writes are rejected as on a full disk, until a retry succeeds.
-const UNREADABLE_PATIENCE: Micros = 30 * SECOND;
+const UNREADABLE_TIMEOUT: Micros = 30 * SECOND;
 
 /// Time spent persisting tables at shutdown.
 /// At the bound: the journal keeps what the tables lack.
-const CLOSE_PATIENCE: Micros = 5 * SECOND;
+const CLOSE_TIMEOUT: Micros = 5 * SECOND;
 
 /// A request to the store.
 #[derive(Debug)]
@@ -163,7 +163,7 @@ pub struct StoreDriver {
     requests: VecDeque<Request>,
     /// Served before the next request.
     jobs: VecDeque<Job>,
-    doing: Doing,
+    doing: Operation,
     /// Unpersisted bytes by shard.
     unpersisted: BTreeMap<ShardId, u64>,
     /// When the total exceeds this, the largest shard is persisted. One shard may use the whole
@@ -189,7 +189,7 @@ pub struct StoreDriver {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Doing {
+enum Operation {
     Nothing,
     /// Writing a flush. With `durable`, it is reported only after the table is persisted.
     Writing {
@@ -226,7 +226,7 @@ impl StoreDriver {
         Self {
             requests: VecDeque::new(),
             jobs: VecDeque::new(),
-            doing: Doing::Nothing,
+            doing: Operation::Nothing,
             unpersisted: BTreeMap::new(),
             unpersisted_bytes_max,
             undurable: VecDeque::new(),
@@ -253,13 +253,13 @@ impl StoreDriver {
     /// Returns when the next step is due; `None` if only a request or a result can trigger one.
     pub fn wait(&self) -> Option<Micros> {
         match self.doing {
-            Doing::Nothing if !self.jobs.is_empty() || !self.requests.is_empty() => Some(0),
-            Doing::Nothing => {
+            Operation::Nothing if !self.jobs.is_empty() || !self.requests.is_empty() => Some(0),
+            Operation::Nothing => {
                 let idle = (!self.unpersisted.is_empty()).then_some(self.active_at + IDLE);
                 let retry = (!self.short.is_empty()).then_some(self.retried_at + IDLE);
                 idle.into_iter().chain(retry).min()
             }
-            Doing::Synced(_) => Some(0),
+            Operation::Synced(_) => Some(0),
             _ => None,
         }
     }
@@ -272,12 +272,12 @@ impl StoreDriver {
         notices: &mut Vec<Notice>,
     ) -> Result<Next, StoreError> {
         match self.doing {
-            Doing::Nothing => {}
-            Doing::Synced(shard) => {
-                self.doing = Doing::Persisting(shard);
+            Operation::Nothing => {}
+            Operation::Synced(shard) => {
+                self.doing = Operation::Persisting(shard);
                 return Ok(Next::Persist(shard));
             }
-            Doing::Ended => return Ok(Next::End),
+            Operation::Ended => return Ok(Next::End),
             doing => unreachable!("the result of {doing:?} was not reported"),
         }
         // Retry even when busy: replicated writes keep arriving while this disk is full.
@@ -289,11 +289,11 @@ impl StoreDriver {
                 self.active_at = now;
                 if self.has_space_for(shard, tables)? {
                     self.unpersisted.remove(&shard);
-                    self.doing = Doing::Syncing(shard);
+                    self.doing = Operation::Syncing(shard);
                     return Ok(Next::Sync);
                 }
                 self.on_disk_full(shard, tables, notices);
-            } else if matches!(self.doing, Doing::Ended) {
+            } else if matches!(self.doing, Operation::Ended) {
                 return Ok(Next::End);
             } else if let Some(request) = self.requests.pop_front() {
                 self.active_at = now;
@@ -315,10 +315,10 @@ impl StoreDriver {
 
     /// Handles the completion of [`Next::Write`].
     pub fn on_written(&mut self, tables: &dyn Tables, notices: &mut Vec<Notice>) {
-        let Doing::Writing { shard, mark, durable } = self.doing else {
+        let Operation::Writing { shard, mark, durable } = self.doing else {
             unreachable!("no flush is being written")
         };
-        self.doing = Doing::Nothing;
+        self.doing = Operation::Nothing;
         if durable {
             self.undurable.push_back((shard, mark));
             return self.jobs.push_back(Job::Undurable);
@@ -333,8 +333,8 @@ impl StoreDriver {
 
     /// Handles the completion of [`Next::Sync`].
     pub fn on_synced(&mut self) {
-        let Doing::Syncing(shard) = self.doing else { unreachable!("no sync is in progress") };
-        self.doing = Doing::Synced(shard);
+        let Operation::Syncing(shard) = self.doing else { unreachable!("no sync is in progress") };
+        self.doing = Operation::Synced(shard);
     }
 
     /// Handles the result of [`Next::Persist`]. An error is fatal to the node.
@@ -344,10 +344,10 @@ impl StoreDriver {
         tables: &dyn Tables,
         notices: &mut Vec<Notice>,
     ) -> Result<(), StoreError> {
-        let Doing::Persisting(shard) = self.doing else {
+        let Operation::Persisting(shard) = self.doing else {
             unreachable!("no table is being persisted")
         };
-        self.doing = Doing::Nothing;
+        self.doing = Operation::Nothing;
         if matches!(done, Err(StoreError::Unreadable(_))) {
             self.unreadable.entry(shard).or_insert(self.active_at);
         } else {
@@ -398,7 +398,7 @@ impl StoreDriver {
                 Job::Last(shards, until) => {
                     let shard = shards.pop_front().filter(|_| now < *until);
                     if shard.is_none() {
-                        self.doing = Doing::Ended;
+                        self.doing = Operation::Ended;
                         return None;
                     }
                     shard
@@ -459,7 +459,7 @@ impl StoreDriver {
             Request::Wipe(Wipe::Journal) => notices.push(Notice::Wiped),
             Request::Wipe(Wipe::AllFiles) => notices.push(Notice::RewriteWanted),
             Request::Close => {
-                self.jobs.push_back(Job::Last(tables.shards().into(), now + CLOSE_PATIENCE));
+                self.jobs.push_back(Job::Last(tables.shards().into(), now + CLOSE_TIMEOUT));
             }
         }
         Ok(None)
@@ -487,7 +487,7 @@ impl StoreDriver {
             // The old files are deleted only once the new table is persisted.
             self.hurried.insert(shard);
         }
-        self.doing = Doing::Writing { shard, mark, durable };
+        self.doing = Operation::Writing { shard, mark, durable };
         Ok(Some(flush))
     }
 
@@ -531,7 +531,7 @@ impl StoreDriver {
         } else {
             self.short.insert(shard);
         }
-        let is_overdue = |since: &Micros| self.active_at >= since + UNREADABLE_PATIENCE;
+        let is_overdue = |since: &Micros| self.active_at >= since + UNREADABLE_TIMEOUT;
         let waits =
             self.short.iter().any(|shard| self.unreadable.get(shard).is_none_or(is_overdue));
         if std::mem::replace(&mut self.waits, waits) != waits {

@@ -68,7 +68,7 @@ struct Archiver {
     id: u64,
     /// The last index that the archiver has.
     after: Index,
-    asked_at: Millis,
+    requested_at: Millis,
     /// The table snapshot being copied.
     table: Option<Box<dyn Table>>,
     /// The worker's command count at the start of the copy or at its last piece.
@@ -84,24 +84,24 @@ impl std::fmt::Debug for Archiver {
 impl Archived {
     /// Records the log position of the worker's newest marker. Everything that the shard has
     /// executed must already be proposed.
-    fn hear(&mut self, moment: Millis, log: &dyn Log) {
-        if moment <= self.heard {
+    fn hear(&mut self, marker: Millis, log: &dyn Log) {
+        if marker <= self.heard {
             return;
         }
-        self.heard = moment;
+        self.heard = marker;
         // Another replica may lead by now, or is about to.
         if log.accepts() {
             if self.moments.len() == MOMENTS_MAX {
                 self.moments.pop_front();
             }
-            self.moments.push_back((log.term(), moment, log.next_index() - 1));
+            self.moments.push_back((log.term(), marker, log.next_index() - 1));
         }
     }
 
     /// Returns the markers seen in `term`, each with the last index before it.
     fn moments_in(&self, term: Term) -> Vec<(Millis, Index)> {
         let of_term = self.moments.iter().filter(|(of, ..)| *of == term);
-        of_term.map(|&(_, moment, index)| (moment, index)).collect()
+        of_term.map(|&(_, marker, index)| (marker, index)).collect()
     }
 
     /// Whether an archiver is waiting for a flush beyond `durable`.
@@ -114,15 +114,22 @@ impl Archived {
     fn archiver(&mut self, id: u64, now: Millis) -> &mut Archiver {
         let at = self.archivers.iter().position(|one| one.id == id).unwrap_or_else(|| {
             if self.archivers.len() == ARCHIVERS_MAX {
-                let silent = self.archivers.iter().enumerate().min_by_key(|(_, one)| one.asked_at);
+                let silent =
+                    self.archivers.iter().enumerate().min_by_key(|(_, one)| one.requested_at);
                 let silent = silent.expect("the list is full").0;
                 self.archivers.remove(silent);
             }
             let after = Index::MAX;
-            self.archivers.push(Archiver { id, after, asked_at: now, table: None, commands: 0 });
+            self.archivers.push(Archiver {
+                id,
+                after,
+                requested_at: now,
+                table: None,
+                commands: 0,
+            });
             self.archivers.len() - 1
         });
-        self.archivers[at].asked_at = now;
+        self.archivers[at].requested_at = now;
         &mut self.archivers[at]
     }
 
@@ -151,7 +158,7 @@ impl Archived {
     /// Drops idle archivers. Returns whether there were any.
     fn forget_silent(&mut self, now: Millis) -> bool {
         let before = self.archivers.len();
-        self.archivers.retain(|one| now < one.asked_at + SILENT_MS);
+        self.archivers.retain(|one| now < one.requested_at + SILENT_MS);
         self.archivers.len() < before
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct EventualShard {
     /// The streams of a replica that is suspended. Its peers cannot tell, and keep their ends.
     pub(crate) suspended: Option<(ReplicaId, Streams)>,
     /// The epoch and time of the last change requested from the meta group.
-    pub(crate) asked: Option<(u64, Millis)>,
+    pub(crate) last_request: Option<(u64, Millis)>,
 }
 
 /// The state of the local replica, other than its log and data.
@@ -99,7 +99,7 @@ pub(crate) struct LocalReplica {
     /// The version vectors that gateways on other nodes wait for.
     pub(crate) awaited: BTreeMap<NodeId, VersionVector>,
     /// The link and log index of the last version vector sent to each gateway.
-    pub(crate) told: BTreeMap<NodeId, (u64, Index)>,
+    pub(crate) announced: BTreeMap<NodeId, (u64, Index)>,
 }
 
 /// The phase of a leaving replica.

@@ -55,11 +55,11 @@ const FLUSHES_MAX: usize = 2;
 /// How long shutdown waits for peers, which may also be stopping, to commit the entries of a flush
 /// and to answer blocking commands.
 /// At the bound: unflushed entries stay in the journal, and the clients are disconnected.
-pub(crate) const STOP_PATIENCE: Millis = 5_000;
+pub(crate) const STOP_TIMEOUT: Millis = 5_000;
 
 /// How long shutdown spends flushing shards.
 /// At the bound: unflushed entries stay in the journal.
-const FLUSH_PATIENCE: Millis = 10_000;
+const FLUSH_TIMEOUT: Millis = 10_000;
 
 /// Entries added to a flush per turn, plus one for each command of the turn.
 /// At the bound: the next turn continues.
@@ -129,7 +129,7 @@ impl Worker {
             return Some(self.turn.now.mono);
         }
         if let Some(since) = self.maintenance.stopping_since {
-            let ends = [STOP_PATIENCE, FLUSH_PATIENCE].map(|patience| since + patience);
+            let ends = [STOP_TIMEOUT, FLUSH_TIMEOUT].map(|timeout| since + timeout);
             if let Some(end) = ends.into_iter().find(|&end| self.turn.now.mono < end) {
                 return Some(end);
             }
@@ -296,11 +296,11 @@ impl Worker {
         if self.on_chunk_written(shard) {
             return;
         }
-        let Some(slot) = self.shards.get_mut(shard) else {
+        let Some(local) = self.shards.get_mut(shard) else {
             self.maintenance.flushed_late.push((shard, mark));
             return;
         };
-        let is_cut = std::mem::take(&mut slot.is_cut);
+        let is_cut = std::mem::take(&mut local.is_cut);
         self.shards.db.shard(shard).flushed(mark);
         self.maintenance.hurry |= self.shards.db.shard(shard).has_garbage();
         self.maintenance.flushes -= 1;
@@ -341,13 +341,13 @@ impl Worker {
             return;
         };
         // One at a time: all that a turn writes is one frame.
-        if let Some(slot) = self.shards.get_mut(shard)
-            && slot.persists == 0
-            && slot.log.last_index() > durable
+        if let Some(local) = self.shards.get_mut(shard)
+            && local.persists == 0
+            && local.log.last_index() > durable
             && self.maintenance.written_again != Some(self.turn.now.mono)
         {
             self.maintenance.written_again = Some(self.turn.now.mono);
-            slot.log.write_again(durable);
+            local.log.write_again(durable);
             self.turn.mark(RarePath::WrittenAgain);
             if self.topology.in_cluster() {
                 self.shards.mark_ready(shard);
@@ -448,8 +448,8 @@ impl Maintainer<'_> {
             let parts = if self.disk.is_full { FULL_FLUSH_PARTS } else { 1 };
             let is_dropped = || self.disk.is_full && (k.is_cleared() || k.is_emptied());
             let is_wanted = || {
-                let slot = self.shards.get(shard);
-                slot.is_some_and(|it| it.archived.wants_flush(k.durable().applied))
+                let local = self.shards.get(shard);
+                local.is_some_and(|it| it.archived.wants_flush(k.durable().applied))
             };
             let is_due = k.dirty_bytes() >= self.config.flush_bytes / parts;
             !k.is_flushing() && (is_due || is_dropped() || is_wanted())
@@ -465,8 +465,8 @@ impl Maintainer<'_> {
             return;
         }
         let (is_impatient, may_flush) = (self.flush_view().is_impatient(), self.may_flush());
-        let Some(slot) = self.shards.logs.get_mut(shard) else { return };
-        if is_impatient && slot.applied_index() > self.shards.commits[shard as usize] {
+        let Some(local) = self.shards.logs.get_mut(shard) else { return };
+        if is_impatient && local.applied_index() > self.shards.commits[shard as usize] {
             return;
         }
         let keyspace = self.shards.db.shard(shard);
@@ -474,7 +474,7 @@ impl Maintainer<'_> {
             return;
         }
         self.maintenance.flushes += 1;
-        let (index, term) = slot.applied();
+        let (index, term) = local.applied();
         keyspace.begin_flush(index, term);
         self.maintenance.cutting.push_back(shard);
     }
@@ -482,7 +482,7 @@ impl Maintainer<'_> {
     /// Whether another flush may begin.
     fn may_flush(&self) -> bool {
         // A node that stops does not wait for flushes of entries that may never commit.
-        let uncommitted = || self.shards.iter().filter(|slot| slot.flush.is_some()).count();
+        let uncommitted = || self.shards.iter().filter(|local| local.flush.is_some()).count();
         let ignored = if self.flush_view().is_impatient() { uncommitted() } else { 0 };
         self.maintenance.flushes < FLUSHES_MAX + ignored
             && (!self.redis_sync.holds_flushes() || self.stopping)
@@ -496,7 +496,7 @@ impl Maintainer<'_> {
 
     /// Takes over a flush that another worker's job began, when the shard is returned.
     pub(crate) fn take_over_flush(&mut self, shard: ShardId) {
-        let is_cut = self.shards.get(shard).is_some_and(|slot| slot.is_cut);
+        let is_cut = self.shards.get(shard).is_some_and(|local| local.is_cut);
         if is_cut
             && self.shards.db.shard(shard).is_building_flush()
             && !self.maintenance.cutting.contains(&shard)
@@ -510,12 +510,12 @@ impl Maintainer<'_> {
         let commands = std::mem::replace(&mut self.maintenance.commands, self.stats.commands);
         let Some(&shard) = self.maintenance.cutting.front() else { return };
         let limit = CUT_ENTRIES_MIN + self.stats.commands.saturating_sub(commands);
-        let Some(slot) = self.shards.logs.get_mut(shard) else {
+        let Some(local) = self.shards.logs.get_mut(shard) else {
             // It is lent; the others go first.
             return self.maintenance.cutting.rotate_left(1);
         };
         if let Some(flush) = self.shards.db.shard(shard).build_flush(limit as usize) {
-            slot.flush = Some(flush);
+            local.flush = Some(flush);
             self.maintenance.cutting.pop_front();
             self.release_flush(shard);
         }
@@ -524,17 +524,17 @@ impl Maintainer<'_> {
     /// Submits a flush once its last entry is committed: a table must hold nothing that can be
     /// rolled back.
     pub(crate) fn release_flush(&mut self, shard: ShardId) {
-        let slot = &mut self.shards.logs[shard];
+        let local = &mut self.shards.logs[shard];
         let commit = self.shards.commits[shard as usize];
-        if let Some(flush) = slot.flush.take_if(|f| f.mark.applied <= commit) {
+        if let Some(flush) = local.flush.take_if(|f| f.mark.applied <= commit) {
             self.turn.effects.push(Effect::Flush(flush));
         }
     }
 
     /// Abandons a shard's flush if it has not been submitted yet. Its keyspace must be reopened.
     pub(crate) fn abort_flush(&mut self, shard: ShardId) {
-        let slot = &mut self.shards[shard];
-        let cut = slot.flush.take().is_some();
+        let local = &mut self.shards[shard];
+        let cut = local.flush.take().is_some();
         if cut || self.shards.db.shard(shard).is_building_flush() {
             self.maintenance.cutting.retain(|other| *other != shard);
             self.maintenance.flushes -= 1;
@@ -653,7 +653,7 @@ pub(crate) struct FlushView<'a> {
 impl FlushView<'_> {
     /// Whether shutdown has stopped waiting for peers.
     pub(crate) fn is_impatient(&self) -> bool {
-        self.topology.in_cluster() && self.stops_for(STOP_PATIENCE)
+        self.topology.in_cluster() && self.stops_for(STOP_TIMEOUT)
     }
 
     fn stops_for(&self, time: Millis) -> bool {
@@ -664,17 +664,17 @@ impl FlushView<'_> {
     fn is_contained(&self, shard: ShardId) -> bool {
         match (self.shards.get(shard), self.shards.db.get(shard)) {
             // A corrupt table is never flushed to.
-            (Some(slot), _) if slot.damage.is_unserved() && !self.topology.in_cluster() => true,
-            (Some(slot), Some(keyspace)) => {
-                if let Some(replica) = slot.replica.as_ref().filter(|_| self.stopping) {
+            (Some(local), _) if local.damage.is_unserved() && !self.topology.in_cluster() => true,
+            (Some(local), Some(keyspace)) => {
+                if let Some(replica) = local.replica.as_ref().filter(|_| self.stopping) {
                     let waits_for_others = !self.shards.is_serving(shard)
-                        || slot.applied_index() > self.shards.commits[shard as usize];
+                        || local.applied_index() > self.shards.commits[shard as usize];
                     return keyspace.durable().applied >= replica.stop_at
                         || self.is_impatient() && waits_for_others;
                 }
                 keyspace.batch().is_empty()
                     && !keyspace.is_flushing()
-                    && keyspace.durable().applied == slot.applied_index()
+                    && keyspace.durable().applied == local.applied_index()
             }
             _ => self.topology.in_cluster() || home(shard, self.config.workers) != self.id,
         }
@@ -682,6 +682,6 @@ impl FlushView<'_> {
 
     /// Whether all shards are flushed, or the shutdown deadline has passed.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.stops_for(FLUSH_PATIENCE) || self.shards.ids().all(|shard| self.is_contained(shard))
+        self.stops_for(FLUSH_TIMEOUT) || self.shards.ids().all(|shard| self.is_contained(shard))
     }
 }

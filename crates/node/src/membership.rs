@@ -17,7 +17,7 @@ pub(crate) mod recovery;
 pub(crate) mod rollout;
 
 use crate::links::Links;
-use crate::membership::members::Dynamic;
+use crate::membership::members::MembershipState;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
@@ -32,5 +32,5 @@ pub(crate) struct Membership<'a> {
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
     pub(crate) links: &'a mut Links,
-    pub(crate) dynamic: &'a mut Option<Box<Dynamic>>,
+    pub(crate) dynamic: &'a mut Option<Box<MembershipState>>,
 }

@@ -14,7 +14,7 @@ pub(crate) mod target;
 
 use crate::disk::Disk;
 use crate::links::Links;
-use crate::membership::members::Dynamic;
+use crate::membership::members::MembershipState;
 use crate::notify::events::Events;
 use crate::shards::Shards;
 use crate::topology::Topology;
@@ -32,5 +32,5 @@ pub(crate) struct Migrator<'a> {
     pub(crate) shards: &'a mut Shards,
     pub(crate) links: &'a Links,
     pub(crate) events: &'a mut Events,
-    pub(crate) dynamic: &'a mut Option<Box<Dynamic>>,
+    pub(crate) dynamic: &'a mut Option<Box<MembershipState>>,
 }

@@ -32,11 +32,11 @@ pub(crate) use input::{Reports, state};
 use crate::disk::Disk;
 use crate::executor::Done;
 use crate::links::Links;
-use crate::membership::members::Dynamic;
+use crate::membership::members::MembershipState;
 use crate::scheduler::catch_up::near;
-use crate::scheduler::leader_balance::{Balance, Wary};
-use crate::scheduler::meta_group::{Standing, next_members, wanted_voters};
-use crate::scheduler::sizing::{Calm, limits};
+use crate::scheduler::leader_balance::{Balance, LeadershipBackoff};
+use crate::scheduler::meta_group::{Suitability, next_members, wanted_voters};
+use crate::scheduler::sizing::{SizeHistory, limits};
 use crate::scheduler::slow_node::Slowness;
 use crate::shards::Shards;
 use crate::topology::Topology;
@@ -100,15 +100,15 @@ pub(crate) struct Moving {
     /// Unreachable nodes, and since when.
     pub(crate) gone: BTreeMap<NodeId, Millis>,
     /// Nodes that gave up a leadership unasked, or failed to accept one.
-    resigned: BTreeMap<NodeId, Wary>,
+    resigned: BTreeMap<NodeId, LeadershipBackoff>,
     /// Shards whose leader was moved for balance.
-    rebalanced: BTreeMap<ShardId, Wary>,
+    rebalanced: BTreeMap<ShardId, LeadershipBackoff>,
     /// When this node became the meta group's leader. `next` is the time of its next plan.
     since: Option<Millis>,
     next: Millis,
     /// The time of an early plan, after a relevant report.
     soon: Option<Millis>,
-    calm: Calm,
+    calm: SizeHistory,
     /// Why the last plan failed.
     failure: Option<String>,
     /// Replicas that the last plan had nowhere to move to. `planned_by` is that plan's map version.
@@ -195,8 +195,9 @@ impl Moving {
                 return;
             }
             let from = known.leader;
-            let was_asked = step.is_some_and(|order| order.moves_leader_from(from));
-            if has_leader && from != report.leader && !was_asked && !self.gone.contains_key(&from) {
+            let was_ordered = step.is_some_and(|order| order.moves_leader_from(from));
+            if has_leader && from != report.leader && !was_ordered && !self.gone.contains_key(&from)
+            {
                 self.resigned.entry(from).or_default().begin(now);
             }
             // Keep the old values for what a new leader has not measured yet.
@@ -255,11 +256,11 @@ impl Worker {
     fn carry_out_order(&mut self, order: Order, until: Millis) {
         let Order { shard, epoch, action } = order;
         self.proposer().propose_one(shard);
-        let Some(slot) = self.shards.get_mut(shard) else { return };
-        if !slot.log.is_leader() || slot.log.members_index() != epoch {
+        let Some(local) = self.shards.get_mut(shard) else { return };
+        if !local.log.is_leader() || local.log.members_index() != epoch {
             return;
         }
-        let mut members = slot.log.members();
+        let mut members = local.log.members();
         let Members { voters, learners, .. } = &mut members;
         let Some(map) = self.topology.cluster_map() else { return };
         match action {
@@ -294,7 +295,7 @@ impl Worker {
                 voters.retain(|voter| *voter != node);
             }
             Action::Transfer { to, .. } => {
-                slot.log.transfer(to);
+                local.log.transfer(to);
                 return self.drain(shard);
             }
             // The meta group's leader executes these by changing the map.
@@ -305,7 +306,7 @@ impl Worker {
         }
         // The log rejects this early in a leadership or during another change. The order is then
         // retried.
-        let is_refused = !matches!(slot.log.reconfigure(&members), Ok(Some(_)));
+        let is_refused = !matches!(local.log.reconfigure(&members), Ok(Some(_)));
         self.drain(shard);
         if let Some(dynamic) = &mut self.cluster.dynamic {
             dynamic.ordered.insert(shard, (until, is_refused.then_some(order)));
@@ -467,13 +468,13 @@ impl Worker {
     fn plan_meta(&mut self, meta: ShardId, map: &ClusterMap) {
         // Propose this turn's map changes first, because the steps below may end this leadership.
         self.proposer().propose_one(meta);
-        let slot = &mut self.shards[meta];
-        let members = slot.log.members();
+        let local = &mut self.shards[meta];
+        let members = local.log.members();
         if !members.outgoing.is_empty() {
             return;
         }
-        let near = near(slot, &self.links, self.turn.now.mono);
-        let (epoch, now) = (slot.log.members_index(), self.turn.now.mono);
+        let near = near(local, &self.links, self.turn.now.mono);
+        let (epoch, now) = (local.log.members_index(), self.turn.now.mono);
         let Some(dynamic) = &self.cluster.dynamic else { return };
         let gone = |node: NodeId, ms: Millis| {
             dynamic.moving.gone.get(&node).is_some_and(|since| now >= since + ms)
@@ -483,8 +484,10 @@ impl Worker {
         };
         let stays = |node: NodeId| may(node) && !gone(node, map.repair_after_ms);
         // Draining must not shrink the group, unless the spaces ask for fewer replicas too.
-        let asked = map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
-        let wanted = wanted_voters(map, stays, asked).max(members.voters.len().min(asked).min(3));
+        let replicas =
+            map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
+        let wanted =
+            wanted_voters(map, stays, replicas).max(members.voters.len().min(replicas).min(3));
         let voting = Vec::from_iter(members.voters.iter().copied().filter(|node| stays(*node)));
         let is_spare = |node: &NodeId| may(*node) && !voting.contains(node) && !gone(*node, 0);
         let spare = Vec::from_iter(map.nodes.keys().copied().filter(is_spare));
@@ -496,7 +499,7 @@ impl Worker {
             let crowded = meta_group::crowded_voter(map, &voting, &spare, self.links.node);
             Vec::from_iter(crowded.filter(|_| voting.len() == wanted))
         };
-        let standing = |node: NodeId| Standing {
+        let standing = |node: NodeId| Suitability {
             stays: stays(node) && !yields.contains(&node),
             here: node == self.links.node || !gone(node, 0),
             near: node == self.links.node || near.contains(&node),
@@ -505,17 +508,17 @@ impl Worker {
         let next =
             next_members(&members, wanted, standing, meta_group::newcomers(map, kept, &spare));
         let Some(next) = next else { return };
-        let slot = &mut self.shards[meta];
+        let local = &mut self.shards[meta];
         if !next.voters.contains(&self.links.node) {
             // A remaining voter completes the change.
             let heir = next.voters.iter().find(|voter| members.voters.contains(voter));
             if let Some(heir) = heir {
-                slot.log.transfer(*heir);
+                local.log.transfer(*heir);
                 return self.drain(meta);
             }
         }
-        if slot.log.members_index() == epoch {
-            let _ = slot.log.reconfigure(&next);
+        if local.log.members_index() == epoch {
+            let _ = local.log.reconfigure(&next);
             self.drain(meta);
         }
     }
@@ -610,7 +613,7 @@ pub(crate) struct Scheduler<'a> {
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
     pub(crate) links: &'a mut Links,
-    pub(crate) dynamic: &'a mut Option<Box<Dynamic>>,
+    pub(crate) dynamic: &'a mut Option<Box<MembershipState>>,
     pub(crate) balance: &'a mut Balance,
     pub(crate) slowness: &'a mut Slowness,
 }
@@ -642,14 +645,14 @@ impl Scheduler<'_> {
         let Some((meta, meta_home)) = self.shards.meta_home() else { return };
         let Some(to) = self.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
         let replica_set = self.replica_set_to_report(shard);
-        let Some(slot) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
+        let Some(local) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
             return;
         };
-        let reading = self.shards.usage.read(self.config.worker_clock, now, slot.commands);
-        let mut near = near(slot, self.links, now);
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let reading = self.shards.usage.read(self.config.worker_clock, now, local.commands);
+        let mut near = near(local, self.links, now);
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         let reported = &mut replica.reported;
-        if !slot.log.is_leader() && replica_set.is_none() {
+        if !local.log.is_leader() && replica_set.is_none() {
             replica.meter.restart(reading);
             return *reported = None;
         }
@@ -668,7 +671,7 @@ impl Scheduler<'_> {
         let bytes = bytes.unwrap_or(0);
         let (term, epoch, members) = match replica_set {
             Some((epoch, members)) => (epoch, epoch, members),
-            None => (slot.log.term(), slot.log.members_index(), slot.log.members()),
+            None => (local.log.term(), local.log.members_index(), local.log.members()),
         };
         let mut report = Report {
             shard,
@@ -692,8 +695,8 @@ impl Scheduler<'_> {
             return;
         }
         report.cut = self.best_split_point(&report);
-        let slot = &mut self.shards[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let local = &mut self.shards[shard];
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         replica.reported = Some((to, now, report.clone()));
         if to != self.links.node {
             self.links.post(to, Address::Shard(meta), &PeerMessage::Report(Box::new(report)));

@@ -182,7 +182,7 @@ pub enum Event<'a> {
     /// The answer to [`Effect::Wipe`].
     Wiped,
     /// The answer to [`Effect::ReadAhead`].
-    WasRead(WasRead),
+    ReadAheadResult(ReadAheadResult),
     /// Pauses the clients of a standalone node that is about to found a cluster. Answered by
     /// [`Effect::Quiet`] once nothing is in flight. Sent to every worker, and again when all are
     /// quiet, to drain the messages between them.
@@ -209,7 +209,7 @@ pub enum Event<'a> {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
         /// The reply in RESP.
         reply: Vec<u8>,
     },
@@ -218,7 +218,7 @@ pub enum Event<'a> {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
         /// The reply in RESP.
         reply: Vec<u8>,
     },
@@ -331,7 +331,7 @@ pub enum Effect {
         /// The shard.
         shard: ShardId,
     },
-    /// Read from tables on another thread; answered by [`Event::WasRead`].
+    /// Read from tables on another thread; answered by [`Event::ReadAheadResult`].
     ReadAhead(ReadAhead),
     /// Delete the table of a replica whose removal is durable in the journal. The shard no longer
     /// holds back journal trimming.
@@ -349,7 +349,7 @@ pub enum Effect {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
         /// The task.
         task: SyncTask,
     },
@@ -394,7 +394,7 @@ pub enum Effect {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
         /// The command.
         task: Box<byzantine::Task>,
     },
@@ -403,7 +403,7 @@ pub enum Effect {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
         /// The command.
         control: Control,
     },
@@ -490,8 +490,8 @@ impl ReadAhead {
     }
 
     /// Blocks on the disk, so call it on a background thread. Several may run at once.
-    pub fn read(self) -> WasRead {
-        let mut done = WasRead {
+    pub fn read(self) -> ReadAheadResult {
+        let mut done = ReadAheadResult {
             ticket: self.ticket,
             stretch: Stretch::default(),
             fetched: Vec::new(),
@@ -536,7 +536,7 @@ type Hashed = ((ShardId, u64), Result<Digest, TableError>);
 
 /// The results of a [`ReadAhead`].
 #[derive(Debug)]
-pub struct WasRead {
+pub struct ReadAheadResult {
     /// Identifies the request within its worker.
     pub ticket: u64,
     pub stretch: Stretch,

@@ -37,7 +37,7 @@ pub enum Message {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
         /// The reply in RESP.
         bytes: Vec<u8>,
     },
@@ -54,7 +54,7 @@ pub enum Message {
     /// The reply to an internal request of the receiver.
     InternalRequest(Box<Answered>),
     /// Cancels an internal request of the sender.
-    CancelInternal(Unneeded),
+    CancelInternal(CancelledRequest),
     /// Stops an internal request of the sender from waiting. It is still answered.
     Withdraw(Box<Withdrawal>),
     /// To a client's worker: a shard returned this request, because its keys now span several
@@ -65,21 +65,21 @@ pub enum Message {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
     },
     /// The client has that reply, or is gone.
     Replied {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
     },
     /// A client's command has blocked on keys.
     Waits {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        slot: u64,
+        reply_id: u64,
     },
     /// A shard's part of the reply to a command over the whole keyspace.
     Part {
@@ -137,12 +137,12 @@ pub enum Message {
         /// The receiver's job that needs them.
         job: JobId,
         /// The shards.
-        shards: Vec<Travelling>,
+        shards: Vec<LentShard>,
     },
     /// Returns borrowed shards, with all changes to them submitted to the journal.
     Return {
         /// The shards.
-        shards: Vec<Travelling>,
+        shards: Vec<LentShard>,
     },
     /// A key that the receiver's job waits for has changed.
     Wake {
@@ -404,7 +404,7 @@ pub struct Forwarded {
     /// The client.
     pub conn: ConnId,
     /// The reply id.
-    pub slot: u64,
+    pub reply_id: u64,
     /// The command.
     pub args: Args,
     /// The protocol version of the reply.
@@ -431,7 +431,7 @@ pub struct Answered {
 
 /// A cancelled internal request.
 #[derive(Debug)]
-pub struct Unneeded {
+pub struct CancelledRequest {
     pub shard: ShardId,
     pub internal: InternalRequest,
 }
@@ -445,13 +445,13 @@ pub struct Withdrawal {
 }
 
 /// A shard on its way between workers.
-pub struct Travelling {
+pub struct LentShard {
     /// Its log and the worker's state for it, whose type only the node knows.
     pub shard: Box<dyn Any + Send>,
     pub keyspace: Box<Keyspace>,
 }
 
-impl std::fmt::Debug for Travelling {
+impl std::fmt::Debug for LentShard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "shard {}", self.keyspace.shard())
     }
@@ -756,7 +756,7 @@ impl TransactionRequest {
 
     /// Whether this is a batch of scripts.
     pub fn is_shared(&self) -> bool {
-        self.division.whole.as_ref().is_some_and(|whole| !whole.riders.is_empty())
+        self.division.whole.as_ref().is_some_and(|whole| !whole.members.is_empty())
     }
 }
 
@@ -813,7 +813,7 @@ pub type SubscriberCounts = BTreeMap<Vec<u8>, u64>;
 
 /// A query for subscriber counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AskedSubscribers {
+pub struct SubscriberQuery {
     pub kind: Kind,
     /// If true, `names` are literal. Otherwise it holds one pattern.
     pub exact: bool,

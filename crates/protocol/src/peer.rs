@@ -29,7 +29,7 @@ pub mod repair;
 pub mod scope;
 pub mod stale;
 
-pub use gist::{Gist, Says, gists};
+pub use gist::{MessageKind, MessageSummary, gists};
 
 use crate::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -199,13 +199,13 @@ mod tests {
         assert_eq!(next(&mut reader), Some((Address::Shard(0), &b"a"[..])));
         assert_eq!(next(&mut reader), Some((Address::Shard(2), &b"c"[..])));
         assert!(reader.is_empty());
-        let moment = message::PeerMessage::Marker(Marker { time: 7, ..Marker::default() }).encode();
+        let marker = message::PeerMessage::Marker(Marker { time: 7, ..Marker::default() }).encode();
         let mut news = Vec::new();
-        put(&mut news, Address::Worker(0), &moment);
+        put(&mut news, Address::Worker(0), &marker);
         news.extend_from_slice(&message_batch);
         for (worker, part) in split(&news, 3).unwrap() {
             let first = next(&mut Reader::new(&part));
-            assert_eq!(first, Some((Address::Worker(0), &moment[..])), "worker {worker}");
+            assert_eq!(first, Some((Address::Worker(0), &marker[..])), "worker {worker}");
         }
         assert_eq!(split(&message_batch, 1), None, "worker 1 does not exist there");
         assert_eq!(split(&message_batch[..message_batch.len() - 1], 2), None);

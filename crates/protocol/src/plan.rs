@@ -171,7 +171,7 @@ impl Part {
 
 /// Commands that need keys of several shards at once, and so execute on a read set.
 #[derive(Clone, Debug, Default)]
-pub struct Whole {
+pub struct ReadSetCommands {
     /// The commands belong to an EXEC.
     pub exec: bool,
     pub watched: Vec<(Vec<u8>, bool, u64)>,
@@ -182,7 +182,7 @@ pub struct Whole {
     /// shard is chosen.
     pub coordinator: Option<ShardId>,
     /// The time and seed for scripts, fixed across re-executions so that they use the same keys.
-    pub chance: Option<Chance>,
+    pub chance: Option<ScriptInputs>,
     /// The commands executed on remote keys, which are too big to fetch.
     pub remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     /// How many executions have changed those commands.
@@ -193,7 +193,7 @@ pub struct Whole {
     /// so none of their commands reaches the shards of remote keys.
     pub ended: BTreeMap<usize, Vec<u8>>,
     /// The client of each script, in order, if several clients share the transaction.
-    pub riders: Vec<Rider>,
+    pub members: Vec<BatchMember>,
     /// The commands must not share a transaction with those of other clients.
     pub is_alone: bool,
     pub listings: Listings,
@@ -210,7 +210,7 @@ pub type Listings = BTreeMap<Vec<Vec<u8>>, Option<std::sync::Arc<[u8]>>>;
 
 /// The nondeterministic inputs of a script.
 #[derive(Clone, Copy, Debug)]
-pub struct Chance {
+pub struct ScriptInputs {
     /// Wall-clock time.
     pub time_us: u64,
     /// The time that commands see.
@@ -220,11 +220,11 @@ pub struct Chance {
 
 /// The client of a script that shares a transaction with others.
 #[derive(Clone, Debug)]
-pub struct Rider {
+pub struct BatchMember {
     pub origin: Origin,
     pub proto: Proto,
     pub until: Millis,
-    /// The part of [`Whole::more`] that its script had before it joined.
+    /// The part of [`ReadSetCommands::more`] that its script had before it joined.
     pub more: BTreeSet<Vec<u8>>,
 }
 
@@ -241,7 +241,7 @@ pub struct Division {
     /// For WATCH, the shard of each key, in order.
     pub watching: Vec<ShardId>,
     /// The commands to execute on the read set that `parts` fetch.
-    pub whole: Option<Whole>,
+    pub whole: Option<ReadSetCommands>,
 }
 
 impl Division {
@@ -281,7 +281,7 @@ impl Division {
 
     /// Whether its reply is an array of the replies to its commands.
     pub fn has_many_replies(&self) -> bool {
-        self.is_exec() || self.whole.as_ref().is_some_and(|whole| !whole.riders.is_empty())
+        self.is_exec() || self.whole.as_ref().is_some_and(|whole| !whole.members.is_empty())
     }
 
     fn command(&self, step: &Step) -> Args {
@@ -354,7 +354,7 @@ impl Division {
     }
 }
 
-impl Whole {
+impl ReadSetCommands {
     /// Converts to a plain request, for keys that all lie in one shard.
     pub fn into_request(mut self) -> Body {
         if self.exec {

@@ -390,10 +390,10 @@ impl Greeting {
         let theirs = Process { directory: self.directory, start };
         (self.theirs, self.named) = (Some(theirs), met.unwrap_or(0));
         let is_forgiven = starts.unmet.get_mut(&self.node).map(|start| *start = met).is_some();
-        let is_ours = is_forgiven || met.is_none_or(|met| starts.own.contains(&met));
+        let is_own = is_forgiven || met.is_none_or(|met| starts.own.contains(&met));
         let at = starts.answers(self.node, theirs).map(|at| if at == 0 { self.me } else { at });
         let node = self.node;
-        let witness = if is_ours { starts.objections().find(|it| *it != node) } else { Some(node) };
+        let witness = if is_own { starts.objections().find(|it| *it != node) } else { Some(node) };
         let is_stranger = starts.is_abandoned() && !starts.met.contains_key(&node);
         let witness = witness.or(starts.forked().next().filter(|_| is_stranger));
         self.found =

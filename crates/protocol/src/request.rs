@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// The owned arguments of a command. Clones share the bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Args(Arc<Kept>);
+pub struct Args(Arc<ArgsBuffer>);
 
 impl Args {
     /// Copies `args`.
@@ -24,7 +24,7 @@ impl Args {
             bytes.extend_from_slice(arg);
             ends.push(bytes.len());
         }
-        Self(Arc::new(Kept { bytes, ends }))
+        Self(Arc::new(ArgsBuffer { bytes, ends }))
     }
 
     /// Builds the arguments in place from ascending, disjoint ranges of `bytes`.
@@ -37,13 +37,13 @@ impl Args {
             ends.push(end);
         }
         bytes.truncate(end);
-        Self(Arc::new(Kept { bytes, ends }))
+        Self(Arc::new(ArgsBuffer { bytes, ends }))
     }
 
     /// Returns the arguments as slices.
     pub fn slices(&self) -> SmallVec<[&[u8]; 8]> {
         let mut start = 0;
-        let Kept { bytes, ends } = &*self.0;
+        let ArgsBuffer { bytes, ends } = &*self.0;
         ends.iter()
             .map(|&end| {
                 let arg = &bytes[start..end];
@@ -59,7 +59,7 @@ impl Args {
 
     /// Returns the approximate memory used.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Kept>() + self.0.bytes.len() + self.0.ends.len() * size_of::<usize>()
+        size_of::<ArgsBuffer>() + self.0.bytes.len() + self.0.ends.len() * size_of::<usize>()
     }
 
     /// Returns the total length of the arguments.
@@ -69,7 +69,7 @@ impl Args {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Kept {
+struct ArgsBuffer {
     bytes: Vec<u8>,
     ends: SmallVec<[usize; 4]>,
 }
@@ -80,9 +80,9 @@ pub enum Origin {
     /// A client of this worker.
     Local(ConnId),
     /// A reserved reply of a client of this worker.
-    Slot { conn: ConnId, slot: u64 },
+    Reply { conn: ConnId, reply_id: u64 },
     /// A reserved reply of a client of another worker.
-    Remote { worker: WorkerId, conn: ConnId, slot: u64 },
+    Remote { worker: WorkerId, conn: ConnId, reply_id: u64 },
     /// A shard's part of a command over the whole keyspace.
     Gather { worker: WorkerId, gather: u64, shard: ShardId },
     /// A gateway of the cluster.
@@ -97,7 +97,7 @@ impl Origin {
     /// Returns the local client on whose behalf the request runs, if any.
     pub fn client(self) -> Option<ConnId> {
         match self {
-            Self::Local(conn) | Self::Slot { conn, .. } | Self::Remote { conn, .. } => Some(conn),
+            Self::Local(conn) | Self::Reply { conn, .. } | Self::Remote { conn, .. } => Some(conn),
             Self::InternalRequest {
                 internal:
                     InternalRequest::Part { client, .. } | InternalRequest::Taken { client, .. },
@@ -110,22 +110,24 @@ impl Origin {
     /// Returns the client and the reply id of a request that comes directly from a client.
     pub fn reply_id(self) -> Option<(ConnId, u64)> {
         match self {
-            Self::Slot { conn, slot } | Self::Remote { conn, slot, .. } => Some((conn, slot)),
+            Self::Reply { conn, reply_id } | Self::Remote { conn, reply_id, .. } => {
+                Some((conn, reply_id))
+            }
             _ => None,
         }
     }
 
     /// Translates an origin on worker `one` to its equivalent on worker `other`.
     pub fn seen_from(self, one: WorkerId, other: WorkerId) -> Self {
-        let (worker, conn, slot) = match self {
-            Self::Slot { conn, slot } => (one, conn, slot),
-            Self::Remote { worker, conn, slot } => (worker, conn, slot),
+        let (worker, conn, reply_id) = match self {
+            Self::Reply { conn, reply_id } => (one, conn, reply_id),
+            Self::Remote { worker, conn, reply_id } => (worker, conn, reply_id),
             _ => return self,
         };
         if worker == other {
-            Self::Slot { conn, slot }
+            Self::Reply { conn, reply_id }
         } else {
-            Self::Remote { worker, conn, slot }
+            Self::Remote { worker, conn, reply_id }
         }
     }
 }

@@ -136,13 +136,13 @@ fn find(name: &str) -> Result<&'static Experiment, String> {
         return Ok(experiment);
     }
     // People also ask by a concept, such as "paxos", or by a word of the title.
-    let asked = name.to_lowercase().replace([' ', '_'], "-");
+    let wanted = name.to_lowercase().replace([' ', '_'], "-");
     let alike = |experiment: &Experiment| {
         let title = experiment.title.to_lowercase();
         let mut words = title.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 3);
-        let is_in_title = words.any(|word| asked.split('-').any(|part| part == word));
+        let is_in_title = words.any(|word| wanted.split('-').any(|part| part == word));
         let names = experiment.topics.iter().chain([&experiment.name]);
-        let similarities = names.map(|name| strsim::jaro_winkler(&asked, name));
+        let similarities = names.map(|name| strsim::jaro_winkler(&wanted, name));
         similarities.fold(if is_in_title { ALIKE } else { 0.0 }, f64::max)
     };
     let ranked = experiments().map(|it| (alike(it), it.name));

@@ -101,15 +101,15 @@ fn read(path: &Path) -> Result<(String, String), String> {
 fn survey(at: &At) -> Result<Survey, Error> {
     let survey = Survey::take(at);
     let is_incomplete = survey.map().is_some_and(|map| map.shards > survey.shards().len());
-    for asked in &survey.nodes {
-        if let Err(silence) = &asked.answer
-            && (survey.answers().next().is_none() || is_incomplete && survey.runs(asked.node))
+    for surveyed in &survey.nodes {
+        if let Err(silence) = &surveyed.answer
+            && (survey.answers().next().is_none() || is_incomplete && survey.runs(surveyed.node))
         {
             return Err(Error(
                 1,
                 format!(
                     "cannot ask {}: {}",
-                    asked.address.as_deref().unwrap_or("a node"),
+                    surveyed.address.as_deref().unwrap_or("a node"),
                     silence.why
                 ),
             ));

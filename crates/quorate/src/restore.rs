@@ -60,25 +60,25 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         return Ok(([vec![source.list(now)], problems].concat().join("\n"), code));
     }
     let time = time.map(|time| source.resolve(time, now)).transpose()?;
-    let moment = source.at(time)?;
-    let early_ms = time.map_or(0, |time| time.saturating_sub(moment.cut().time));
+    let point = source.at(time)?;
+    let early_ms = time.map_or(0, |time| time.saturating_sub(point.cut().time));
     if early_ms > EARLY_MS {
         eprintln!("quorate: the closest backup is {} before the requested time", age(early_ms));
     }
-    let limits = residency::Limits::of(&moment)?;
+    let limits = residency::Limits::of(&point)?;
     let notes = limits.check(args)?;
-    let what = describe(&moment, now) + &notes;
+    let what = describe(&point, now) + &notes;
     if let Some(path) = &args.rdb {
-        let text = format!("{}: {what}", rdb::write(&moment, path)?);
+        let text = format!("{}: {what}", rdb::write(&point, path)?);
         return Ok((text, ExitCode::SUCCESS));
     }
     match (&args.data, &args.into) {
         (Some(dir), _) => {
-            let mut progress = show_progress(moment.bytes());
+            let mut progress = show_progress(point.bytes());
             let restoring = Restoring::begin(dir).map_err(|error| error.to_string())?;
             let (restored, keys) =
-                restore_to(&moment, restoring.at(args.destination.clone()), &mut progress)?;
-            let next = what_next(dir, &moment.cut().about, &restored);
+                restore_to(&point, restoring.at(args.destination.clone()), &mut progress)?;
+            let next = what_next(dir, &point.cut().about, &restored);
             Ok((
                 format!("restored {}: {what}\n\n{next}", count(keys as usize, "key")),
                 ExitCode::SUCCESS,
@@ -86,10 +86,10 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         }
         (None, Some(address)) => {
             eprintln!("{what}");
-            into::copy_keys(&moment, &limits, address, args)
+            into::copy_keys(&point, &limits, address, args)
         }
         // clap's required group leaves only `--check`.
-        (None, None) => Ok((try_out(&moment)? + &notes, ExitCode::SUCCESS)),
+        (None, None) => Ok((try_out(&point)? + &notes, ExitCode::SUCCESS)),
     }
 }
 
@@ -100,14 +100,14 @@ pub(crate) fn try_last(place: &Place) -> Result<String, String> {
     Ok(found?.join("\n"))
 }
 
-fn try_out(moment: &RestorePoint) -> Result<String, String> {
-    let keys = count(trial::try_out(moment)? as usize, "key");
-    Ok(format!("a node restored from the backup serves {keys}: {}", describe(moment, now())))
+fn try_out(point: &RestorePoint) -> Result<String, String> {
+    let keys = count(trial::try_out(point)? as usize, "key");
+    Ok(format!("a node restored from the backup serves {keys}: {}", describe(point, now())))
 }
 
 /// Describes a restore point's origin, time and age.
-fn describe(moment: &RestorePoint, now: Millis) -> String {
-    let cut = moment.cut();
+fn describe(point: &RestorePoint, now: Millis) -> String {
+    let cut = point.cut();
     let name = match &*cut.about.name {
         "" => "the node".to_owned(),
         name => format!("the cluster '{}'", printable(name)),
@@ -120,14 +120,14 @@ type Watch<'a> = dyn FnMut(u64) -> Result<(), String> + 'a;
 
 /// Builds a data directory, and returns its description and key count.
 fn restore_to(
-    moment: &RestorePoint,
+    point: &RestorePoint,
     restoring: Restoring,
     watch: &mut Watch<'_>,
 ) -> Result<(Restored, u64), String> {
-    let about = &moment.cut().about;
+    let about = &point.cut().about;
     let store = restoring.store().map_err(|error| error.to_string())?;
-    let mut tables = Tables::new(&store, moment.cut());
-    for records in moment.records() {
+    let mut tables = Tables::new(&store, point.cut());
+    for records in point.records() {
         let (records, bytes) = records?;
         records.into_iter().try_for_each(|record| tables.add(record))?;
         watch(bytes)?;

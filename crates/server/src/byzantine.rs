@@ -114,8 +114,10 @@ impl Spaces {
     fn reply(&self, client: Client, write: impl FnOnce(&mut Reply<'_>)) {
         let mut reply = Vec::new();
         write(&mut Reply::new(&mut reply, Proto::Resp2));
-        self.inboxes
-            .send(client.worker, Input::ByzantineReplies(vec![(client.conn, client.slot, reply)]));
+        self.inboxes.send(
+            client.worker,
+            Input::ByzantineReplies(vec![(client.conn, client.reply_id, reply)]),
+        );
     }
 }
 

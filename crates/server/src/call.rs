@@ -33,14 +33,14 @@ use tokio::sync::oneshot;
 const BODY_BYTES_MAX: usize = 4 << 20;
 
 /// Timeout for sending a request.
-const CALL_PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeouts for connecting and for the response.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for a join, which may have to wait for an election in the meta group.
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub(crate) enum Call {
         /// The id of the caller's data directory. Older releases omit it.
         directory: Option<u64>,
         /// The caller understands [`Answer::Elsewhere`].
-        is_told: bool,
+        knows_elsewhere: bool,
     },
     /// Delivers the caller's cluster map.
     Map {
@@ -116,8 +116,8 @@ impl Call {
     }
 
     /// Returns the response timeout.
-    fn patience(&self) -> Duration {
-        if matches!(self, Self::Join { .. }) { JOIN_PATIENCE } else { ANSWER_PATIENCE }
+    fn timeout(&self) -> Duration {
+        if matches!(self, Self::Join { .. }) { JOIN_TIMEOUT } else { ANSWER_TIMEOUT }
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -130,7 +130,7 @@ impl Call {
                 body.push(u8::from(*any_name));
                 put_bytes(&mut body, public_key);
             }
-            Self::Here { node, address, cluster, directory, is_told } => {
+            Self::Here { node, address, cluster, directory, knows_elsewhere } => {
                 body.push(2);
                 put_varint(&mut body, *node);
                 put_bytes(&mut body, address.as_bytes());
@@ -138,7 +138,7 @@ impl Call {
                     put_varint(&mut body, number);
                 }
                 if directory.is_some() {
-                    body.push(u8::from(*is_told));
+                    body.push(u8::from(*knows_elsewhere));
                 }
             }
             Self::Map { node, map } => {
@@ -168,7 +168,7 @@ impl Call {
                 address: text(reader.bytes()?)?,
                 cluster: if reader.is_empty() { None } else { Some(reader.varint()?) },
                 directory: if reader.is_empty() { None } else { Some(reader.varint()?) },
-                is_told: reader.u8() == Some(1),
+                knows_elsewhere: reader.u8() == Some(1),
             },
             3 => Self::Map {
                 node: reader.varint()?,
@@ -247,20 +247,20 @@ fn malformed() -> std::io::Error {
 /// Forwards a call to the membership thread and sends back its response.
 pub(crate) async fn answer(mut wire: Wire, calls: &Sender<membership::Request>) {
     // Drop malformed and slow calls silently.
-    let Ok(Ok(call)) = tokio::time::timeout(CALL_PATIENCE, read_call(&mut wire)).await else {
+    let Ok(Ok(call)) = tokio::time::timeout(CALL_TIMEOUT, read_call(&mut wire)).await else {
         return;
     };
     if call.caller().is_some_and(|node| !wire.may_be(node)) {
         return;
     }
     let (sender, receiver) = oneshot::channel();
-    let patience = call.patience();
+    let timeout = call.timeout();
     if calls.send(membership::Request::Call { call, answer: sender }).is_err() {
         return;
     }
-    let Ok(Ok(answer)) = tokio::time::timeout(patience, receiver).await else { return };
+    let Ok(Ok(answer)) = tokio::time::timeout(timeout, receiver).await else { return };
     let bytes = framed(&answer.encode());
-    let _ = tokio::time::timeout(CALL_PATIENCE, wire.write_all(&bytes)).await;
+    let _ = tokio::time::timeout(CALL_TIMEOUT, wire.write_all(&bytes)).await;
 }
 
 async fn read_call(wire: &mut Wire) -> std::io::Result<Call> {
@@ -275,7 +275,7 @@ async fn read_call(wire: &mut Wire) -> std::io::Result<Call> {
 
 /// Connects to a peer address.
 pub(crate) fn connect(address: &str) -> std::io::Result<TcpStream> {
-    connect_now(address, CONNECT_PATIENCE)
+    connect_now(address, CONNECT_TIMEOUT)
 }
 
 /// Sends a call over TLS and waits for the response.
@@ -284,13 +284,13 @@ pub(crate) fn ask(
     mut tls: ClientConnection,
     call: &Call,
 ) -> std::io::Result<Answer> {
-    stream.set_write_timeout(Some(CALL_PATIENCE))?;
+    stream.set_write_timeout(Some(CALL_TIMEOUT))?;
     // A server without TLS may never answer the handshake.
-    stream.set_read_timeout(Some(CALL_PATIENCE))?;
+    stream.set_read_timeout(Some(CALL_TIMEOUT))?;
     while tls.is_handshaking() {
         tls.complete_io(&mut stream)?;
     }
-    stream.set_read_timeout(Some(call.patience()))?;
+    stream.set_read_timeout(Some(call.timeout()))?;
     let mut stream = StreamOwned::new(tls, stream);
     stream.write_all(&framed(&call.encode()))?;
     stream.flush()?;

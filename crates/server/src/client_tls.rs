@@ -26,7 +26,7 @@ const TLS_ONLY: &[u8] =
 
 /// Time for a client's handshake on a TLS-only node, so that it cannot crowd out others.
 /// At the bound: the connection is closed.
-pub(crate) const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Plaintext bytes per TLS record.
 const RECORD_BYTES: usize = 16 << 10;

@@ -6,7 +6,7 @@
 //! suffices; none is borrowed across an await.
 
 use crate::backup_history::HistoryFile;
-use crate::client_tls::{ClientAcceptor, HANDSHAKE_PATIENCE, Next, Transport};
+use crate::client_tls::{ClientAcceptor, HANDSHAKE_TIMEOUT, Next, Transport};
 use crate::clock::Clock;
 use crate::inbox::{Inboxes, Input};
 use crate::input_batch::InputBatch;
@@ -43,7 +43,7 @@ use tokio::sync::{Notify, oneshot};
 const READ_BYTES: usize = 64 << 10;
 
 /// How long a closing client may stall its remaining replies before it is disconnected.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Longest sleep before the clock is checked again, since tokio's timers stop during suspend.
 const CHECK_CLOCK: Duration = Duration::from_secs(1);
@@ -354,16 +354,16 @@ impl Shared {
             Effect::Changed { ticket, reply } => {
                 self.ask_membership(membership::Request::Changed { ticket, reply });
             }
-            Effect::Control { conn, slot, control } => {
-                let client = membership::Client { worker: self.id, conn, slot };
+            Effect::Control { conn, reply_id, control } => {
+                let client = membership::Client { worker: self.id, conn, reply_id };
                 self.ask_membership(membership::Request::Control { client, control });
             }
-            Effect::Byzantine { conn, slot, task } => {
-                let client = membership::Client { worker: self.id, conn, slot };
+            Effect::Byzantine { conn, reply_id, task } => {
+                let client = membership::Client { worker: self.id, conn, reply_id };
                 self.outlets.byzantine.submit(client, *task);
             }
-            Effect::RedisSync { conn, slot, task } => {
-                let client = membership::Client { worker: self.id, conn, slot };
+            Effect::RedisSync { conn, reply_id, task } => {
+                let client = membership::Client { worker: self.id, conn, reply_id };
                 self.ask_redis_sync(redis_sync::Request::SyncTask { client, task });
             }
             Effect::Cut(table) => self.ask_redis_sync(redis_sync::Request::Table(table)),
@@ -532,14 +532,14 @@ impl Shared {
                 let _ = told.send(self.worker.borrow_mut().admission(who.as_ref()));
             }
             Input::TableOpened { shard, table } => self.step(Event::TableOpened { shard, table }),
-            Input::WasRead(stretch) => self.step(Event::WasRead(stretch)),
+            Input::ReadAheadResult(stretch) => self.step(Event::ReadAheadResult(stretch)),
             Input::Quiesce => self.step(Event::Quiesce),
             Input::Convert(cluster) => self.step(Event::Convert { cluster }),
             Input::Links(links) => drop(tokio::task::spawn_local(links.run())),
             Input::Change { ticket, change } => self.step(Event::Change { ticket, change }),
             Input::Map(map) => self.step(Event::Map(map)),
-            Input::Controlled { conn, slot, reply } => {
-                self.step(Event::Controlled { conn, slot, reply });
+            Input::Controlled { conn, reply_id, reply } => {
+                self.step(Event::Controlled { conn, reply_id, reply });
             }
             Input::ByzantineSpaces(hosted) => {
                 if self.id == 0 {
@@ -548,8 +548,8 @@ impl Shared {
                 self.step(Event::ByzantineSpaces(hosted));
             }
             Input::ByzantineReplies(replies) => {
-                for (conn, slot, reply) in replies {
-                    self.step(Event::ByzantineReply { conn, slot, reply });
+                for (conn, reply_id, reply) in replies {
+                    self.step(Event::ByzantineReply { conn, reply_id, reply });
                 }
             }
             Input::Shutdown => self.step(Event::Shutdown),
@@ -644,7 +644,7 @@ impl Shared {
             let alive = if client.closing.get() {
                 tokio::select! {
                     ready = client.writer.writable() => ready.is_ok() && self.write(conn, &client),
-                    () = tokio::time::sleep(CLOSE_PATIENCE) => false,
+                    () = tokio::time::sleep(CLOSE_TIMEOUT) => false,
                 }
             } else {
                 tokio::select! {
@@ -755,7 +755,7 @@ impl Shared {
 
 /// Disconnects a client that does not complete its TLS handshake in time.
 async fn cut_off_unless_open(client: Rc<Client>) {
-    tokio::time::sleep(HANDSHAKE_PATIENCE).await;
+    tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
     if !client.transport.borrow().is_open() {
         client.closing.set(true);
         client.wake.notify_one();

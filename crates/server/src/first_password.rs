@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// How long a node waits for its cluster to accept the password.
 /// At the bound: the start fails, without having served a client.
-const PASSWORD_PATIENCE: Duration = Duration::from_secs(60);
+const PASSWORD_TIMEOUT: Duration = Duration::from_secs(60);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -32,8 +32,8 @@ enum Login {
 pub(crate) fn apply(password: &Password, inboxes: &Inboxes) -> Result<(), ServeError> {
     let failed = |why| ServeError::Config(format!("requirepass cannot be applied: {why}"));
     let mut node = Trusted::connect(inboxes).map_err(failed)?;
-    let deadline = Instant::now() + PASSWORD_PATIENCE;
-    let mut is_told = false;
+    let deadline = Instant::now() + PASSWORD_TIMEOUT;
+    let mut is_logged = false;
     loop {
         match set_if_missing(password, &mut |words| node.ask(words)) {
             Ok(Login::Nothing) => {
@@ -45,7 +45,7 @@ pub(crate) fn apply(password: &Password, inboxes: &Inboxes) -> Result<(), ServeE
                  Change that with CONFIG SET requirepass (docs/users.md)"
             ),
             Err(why) if is_transient(&why) && Instant::now() < deadline => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut is_logged, true) {
                     tracing::info!("requirepass: clients wait until the cluster has the password");
                 }
                 std::thread::sleep(RETRY_PAUSE);

@@ -6,19 +6,19 @@ use quorate_cluster::ClusterMap;
 
 /// Returns the warnings for a cluster node. `map` is `None` in a static cluster.
 pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String> {
-    let mut told = Vec::new();
+    let mut warnings = Vec::new();
     let is_relaxed = |durability| durability == Durability::Relaxed;
     let spaces = config.spaces.iter().map(|space| space.durability);
     if map.is_none() && spaces.chain([config.durability]).any(is_relaxed)
         || map.is_some() && is_relaxed(config.durability)
     {
-        told.push(
+        warnings.push(
             "durability = relaxed is not available in a cluster yet: every write is on disk before its \
              reply (sync)"
                 .into(),
         );
     }
-    let Some(map) = map else { return told };
+    let Some(map) = map else { return warnings };
     for space in &config.spaces {
         let name = &space.name;
         let known = map.spaces.iter().find(|known| known.name == *name);
@@ -28,12 +28,12 @@ pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String>
             Some(known) if known.kind != space.kind => "gives it another consistency",
             Some(_) => continue,
         };
-        told.push(format!(
+        warnings.push(format!(
             "[[space]] '{name}' of the configuration is ignored: the cluster {what}; `quorate space` \
              shows and changes its spaces"
         ));
     }
-    told
+    warnings
 }
 
 #[cfg(test)]
@@ -65,9 +65,15 @@ mod tests {
         };
         let spaces = vec![known("a", "a:"), known("b", "x:")];
         let map = ClusterMap { spaces, ..ClusterMap::default() };
-        let told = settings(&config, Some(&map));
-        assert!(told[0].contains("'b'") && told[0].contains("another prefix"), "{told:?}");
-        assert!(told[1].contains("'c'") && told[1].contains("no such space"), "{told:?}");
+        let warnings = settings(&config, Some(&map));
+        assert!(
+            warnings[0].contains("'b'") && warnings[0].contains("another prefix"),
+            "{warnings:?}"
+        );
+        assert!(
+            warnings[1].contains("'c'") && warnings[1].contains("no such space"),
+            "{warnings:?}"
+        );
         config.spaces[0].kind = SpaceKind::Eventual;
         assert!(settings(&config, Some(&map))[0].contains("another consistency"));
         config.spaces.clear();

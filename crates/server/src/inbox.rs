@@ -8,7 +8,8 @@ use quorate_cluster::status::WorkerStatus;
 use quorate_cluster::{Change, ClusterMap};
 use quorate_data::table::{Checkpoint, Table, TableError};
 use quorate_node::{
-    Admission, Config, ConnId, Credentials, Message, SaveFacts, SourceFacts, WasRead, WorkerId,
+    Admission, Config, ConnId, Credentials, Message, ReadAheadResult, SaveFacts, SourceFacts,
+    WorkerId,
 };
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ pub(crate) enum Input {
         table: Box<dyn Table>,
     },
     /// A read-ahead has completed.
-    WasRead(WasRead),
+    ReadAheadResult(ReadAheadResult),
     /// The standalone node is about to found a cluster.
     Quiesce,
     /// The node has founded a cluster.
@@ -94,7 +95,7 @@ pub(crate) enum Input {
     /// The reply to a command that the runtime executed.
     Controlled {
         conn: ConnId,
-        slot: u64,
+        reply_id: u64,
         reply: Vec<u8>,
     },
     Shutdown,

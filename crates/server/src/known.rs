@@ -49,7 +49,7 @@ pub(crate) struct Known {
 struct StartsFile {
     /// This directory's starts, oldest first.
     own: Vec<u64>,
-    met: Vec<Met>,
+    met: Vec<KnownPeer>,
     /// The directory was rolled back, and its replicas are not yet recorded as lost.
     #[serde(default)]
     rolled_back: bool,
@@ -66,7 +66,7 @@ struct StartsFile {
 
 /// A peer in `starts.json`.
 #[derive(Deserialize, Serialize)]
-struct Met {
+struct KnownPeer {
     node: NodeId,
     directory: u64,
     start: u64,
@@ -99,7 +99,8 @@ impl Known {
         if file.own.is_empty() {
             file.own.push(directory);
         }
-        let met = |met: Met| (met.node, Process { directory: met.directory, start: met.start });
+        let met =
+            |met: KnownPeer| (met.node, Process { directory: met.directory, start: met.start });
         let met = file.met.into_iter().map(met).collect();
         let start = new_start(milliseconds_since_1970(), random().map_err(ServeError::Thread)?);
         let unmet = if file.rolled_back { Vec::new() } else { file.unmet };
@@ -255,7 +256,7 @@ fn is_full(error: &std::io::Error) -> bool {
 
 impl StartsFile {
     fn of(starts: &Starts) -> Self {
-        let met = |(&node, process): (&NodeId, &Process)| Met {
+        let met = |(&node, process): (&NodeId, &Process)| KnownPeer {
             node,
             directory: process.directory,
             start: process.start,

@@ -26,7 +26,7 @@ mod rotation;
 use crate::config::described::Description;
 use here::Here;
 pub(crate) use join::join;
-use probe::Standing;
+use probe::ProbeState;
 use quorate_base::hex::{hex, unhex};
 use quorate_client::os::random;
 
@@ -101,7 +101,7 @@ pub(crate) enum Request {
 pub(crate) struct Client {
     pub(crate) worker: WorkerId,
     pub(crate) conn: ConnId,
-    pub(crate) slot: u64,
+    pub(crate) reply_id: u64,
 }
 
 pub(crate) struct MembershipThread {
@@ -329,8 +329,8 @@ impl MembershipThread {
     }
 
     fn reply(&self, client: Client, reply: Vec<u8>) {
-        let Client { worker, conn, slot } = client;
-        self.around.inboxes.send(worker, Input::Controlled { conn, slot, reply });
+        let Client { worker, conn, reply_id } = client;
+        self.around.inboxes.send(worker, Input::Controlled { conn, reply_id, reply });
     }
 
     fn refuse(&self, client: Client, why: &str) {
@@ -578,7 +578,7 @@ impl MembershipThread {
     }
 
     /// Requests a join token for the shared secret, unless the cluster has one.
-    fn standing(&mut self, description: &Description) -> Standing {
+    fn standing(&mut self, description: &Description) -> ProbeState {
         let hash = tls::hash(&description.token_secret());
         let until = self.around.clock.now().wall + SHARED_TOKEN_MS / 2;
         if let State::Member(member) = &self.state
@@ -586,7 +586,7 @@ impl MembershipThread {
             && map.tokens.iter().any(|token| token.hash == hash && token.expires > until)
             && let Ok(authority) = Authority::from_secrets(&map.secrets)
         {
-            return Standing::Admitting(authority.fingerprint());
+            return ProbeState::Admitting(authority.fingerprint());
         }
         self.drive(|driver, now, notices| {
             driver.add_regional_token(
@@ -597,15 +597,15 @@ impl MembershipThread {
                 notices,
             );
         });
-        Standing::Member
+        ProbeState::Member
     }
 
     fn find_mark(&self, client: Client, digest: String) {
         let (dir, inboxes) = (self.dir.clone(), self.around.inboxes.clone());
-        let Client { worker, conn, slot } = client;
+        let Client { worker, conn, reply_id } = client;
         let search = move || {
             let reply = crate::marks::answer(&dir, &digest);
-            inboxes.send(worker, Input::Controlled { conn, slot, reply });
+            inboxes.send(worker, Input::Controlled { conn, reply_id, reply });
         };
         if let Err(error) = spawn("marks".into(), search) {
             self.refuse(client, &error.to_string());
@@ -654,8 +654,8 @@ impl MembershipThread {
                 let call = membership::Call::Join { hash, candidate, any_name };
                 (call, Waiting::Newcomer(answer, public_key))
             }
-            Call::Here { node, address, cluster, directory, is_told } => {
-                let is_linked = is_told && self.around.observed.is_linked(node);
+            Call::Here { node, address, cluster, directory, knows_elsewhere } => {
+                let is_linked = knows_elsewhere && self.around.observed.is_linked(node);
                 let here = membership::Here { node, address, cluster, directory, is_linked };
                 (membership::Call::Here(here), Waiting::Caller(answer))
             }

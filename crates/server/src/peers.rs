@@ -51,10 +51,10 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Connect timeout, above the longest supported round trip. A lost SYN is retransmitted only after
 /// a second, so redialling is faster.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(700);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// TLS handshake timeout, with an allowance for busy machines.
-const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepted peer connections that are not up yet.
 /// At the bound: new ones are closed, and the dialler retries.
@@ -353,19 +353,19 @@ impl Shared {
     }
 
     async fn connect(&self, peer: NodeId, name: &mut Name) -> Result<Wire, Broken> {
-        let connecting = dial::connect(name.addresses().await?, CONNECT_PATIENCE).await;
+        let connecting = dial::connect(name.addresses().await?, CONNECT_TIMEOUT).await;
         let stream = connecting.map_err(|error| match error.kind() {
             ErrorKind::TimedOut => Broken::NoAnswer,
             _ => Broken::Socket(error),
         })?;
         let shaking = Wire::dial(stream, self.own.tls.as_ref(), peer);
-        let wire = tokio::time::timeout(HANDSHAKE_PATIENCE, shaking).await;
+        let wire = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaking).await;
         Ok(wire.map_err(|_| Broken::NoAnswer)??)
     }
 
     /// Serves an accepted connection: a link from a lower node id, or a call.
     async fn serve(self: Rc<Self>, stream: TcpStream, name: String) {
-        let stranger = Stranger::new(&self.strangers);
+        let stranger = HandshakeGuard::new(&self.strangers);
         let accepting = async {
             let stream = self.echo.intercept(stream).await?;
             let stream = match &self.own.calls {
@@ -374,7 +374,7 @@ impl Shared {
             };
             Some(Wire::accept(stream, self.own.tls.as_ref()).await)
         };
-        let wire = match tokio::time::timeout(HANDSHAKE_PATIENCE, accepting).await {
+        let wire = match tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await {
             Ok(None) => return,
             Ok(Some(Ok(wire))) => wire,
             Ok(Some(Err(error))) => return self.complain(&name, &Broken::Socket(error)),
@@ -481,16 +481,16 @@ impl Shared {
 }
 
 /// Counts a connection until its peer is identified.
-struct Stranger<'a>(&'a Cell<usize>);
+struct HandshakeGuard<'a>(&'a Cell<usize>);
 
-impl<'a> Stranger<'a> {
+impl<'a> HandshakeGuard<'a> {
     fn new(count: &'a Cell<usize>) -> Self {
         count.set(count.get() + 1);
         Self(count)
     }
 }
 
-impl Drop for Stranger<'_> {
+impl Drop for HandshakeGuard<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
@@ -533,11 +533,11 @@ mod tests {
         /// Returns the next input, skipping pings and round trips.
         fn next(&mut self) -> Input {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-            let patience = Duration::from_secs(60);
+            let timeout = Duration::from_secs(60);
             let asks = |input: &Input| matches!(input, Input::Peer { bytes, .. } if bytes.starts_with(&[0, 0]));
             runtime.unwrap().block_on(async {
                 loop {
-                    let next = tokio::time::timeout(patience, self.inbox.recv());
+                    let next = tokio::time::timeout(timeout, self.inbox.recv());
                     let input = next.await.unwrap().unwrap();
                     if !asks(&input) && !matches!(input, Input::PeerDistance { .. }) {
                         return input;

@@ -56,7 +56,7 @@ impl Readers {
             let mut state = self.lock();
             if let Some((worker, read)) = state.queue.pop_front() {
                 drop(state);
-                inboxes.send(worker, Input::WasRead(read.read()));
+                inboxes.send(worker, Input::ReadAheadResult(read.read()));
             } else if state.has_scanned && !state.is_watched {
                 self.release_memory_when_idle(state, store);
             } else {

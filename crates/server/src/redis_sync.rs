@@ -174,9 +174,9 @@ impl RedisSyncThread {
             Ok(text) => format!("+{text}\r\n"),
             Err(why) => format!("-ERR {why}\r\n"),
         };
-        let Client { worker, conn, slot } = client;
+        let Client { worker, conn, reply_id } = client;
         let reply = reply.into_bytes();
-        self.inboxes.send(worker, Input::Controlled { conn, slot, reply });
+        self.inboxes.send(worker, Input::Controlled { conn, reply_id, reply });
     }
 
     // --- files -------------------------------------------------------------------------------

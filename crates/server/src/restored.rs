@@ -66,9 +66,9 @@ impl Restoring {
             names.collect::<std::io::Result<_>>().map_err(|source| failed("read", source))?;
         let was_begun = names.iter().any(|name| name == RESTORING);
         // The root of a dedicated file system has `lost+found`.
-        let is_ours =
+        let is_own =
             |name: &&String| ["LOCK", "lost+found", "restoring.tmp"].contains(&name.as_str());
-        if !was_begun && let Some(name) = names.iter().find(|name| !is_ours(name)) {
+        if !was_begun && let Some(name) = names.iter().find(|name| !is_own(name)) {
             return Err(ServeError::NotEmpty(path.join(name)).into());
         }
         let lock = lock(&path)?;

@@ -545,7 +545,7 @@ impl Node {
         let mut acceptors = listeners.acceptors()?;
         let signal = signal(!is_hangup_ignored());
         tokio::pin!(signal);
-        let (mut next, mut refused, mut told) = (0, 0, None);
+        let (mut next, mut refused, mut warned_at) = (0, 0, None);
         loop {
             let accepted = tokio::select! {
                 accepted = listeners::accept(&mut acceptors) => accepted,
@@ -558,9 +558,11 @@ impl Node {
                     let _ = stream.write(b"-ERR max number of clients reached\r\n");
                     refused += 1;
                     self.observed.refused_client();
-                    if told.is_none_or(|told: Instant| told.elapsed() >= WARN_INTERVAL) {
+                    if warned_at
+                        .is_none_or(|warned_at: Instant| warned_at.elapsed() >= WARN_INTERVAL)
+                    {
                         tracing::warn!(refused, "clients are refused: {CLIENTS_MAX} are connected");
-                        (refused, told) = (0, Some(Instant::now()));
+                        (refused, warned_at) = (0, Some(Instant::now()));
                     }
                 }
                 Ok(stream) => {
@@ -828,11 +830,11 @@ mod tests {
 
     #[test]
     fn a_node_that_everybody_can_use_says_so() {
-        let told = |listen: &str, is_open| exposure(listen.parse().unwrap(), is_open);
-        assert!(told("0.0.0.0:6379", true).unwrap().contains("0.0.0.0:6379"));
-        assert!(told("192.0.2.1:6379", true).is_some());
-        assert_eq!(told("0.0.0.0:6379", false), None);
-        assert_eq!(told("127.0.0.1:6379", true), None);
+        let warned_at = |listen: &str, is_open| exposure(listen.parse().unwrap(), is_open);
+        assert!(warned_at("0.0.0.0:6379", true).unwrap().contains("0.0.0.0:6379"));
+        assert!(warned_at("192.0.2.1:6379", true).is_some());
+        assert_eq!(warned_at("0.0.0.0:6379", false), None);
+        assert_eq!(warned_at("127.0.0.1:6379", true), None);
     }
 
     #[test]

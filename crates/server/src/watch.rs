@@ -30,7 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
 const ADMISSION_RETRY: Duration = Duration::from_millis(50);
 
 /// Timeout for a worker's response. A healthy turn takes milliseconds.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Age of a cached status.
 /// At the bound: the workers are queried again.
@@ -42,7 +42,7 @@ const VIEW_FRESH: Duration = Duration::from_millis(700);
 
 /// Time that a dashboard view waits for peers' reports.
 /// At the bound: a recent report is reused, or the node is shown as silent.
-const REPORT_PATIENCE: Duration = Duration::from_millis(900);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Maximum age of a reused report.
 const REPORT_LASTS: Duration = Duration::from_millis(1_900);
@@ -125,7 +125,7 @@ impl Watch {
             }
             skips = 0;
             // Bypass the cache, so that the first request after a pause gets a fresh status.
-            if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_PATIENCE).await {
+            if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_TIMEOUT).await {
                 skips = (status.shards.len() / SHARDS_PER_SKIP).min(IDLE_SKIPS_MAX);
                 locked(&self.recorder).note(&status);
             }
@@ -151,7 +151,7 @@ impl Watch {
 
     /// Returns the node's status, or an error that names the unresponsive worker.
     pub(crate) async fn status(&self) -> Result<Arc<NodeStatus>, String> {
-        let deadline = Instant::now() + ANSWER_PATIENCE;
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
         let mut last = self.snapshot.lock().await;
         if let Some((at, status)) = &*last
             && at.elapsed() < FRESH
@@ -203,7 +203,7 @@ impl Watch {
         loop {
             let (sender, receiver) = oneshot::channel();
             self.around.inboxes.send(0, Input::Admission(who.clone(), sender));
-            match timeout(ANSWER_PATIENCE, receiver).await.ok().and_then(Result::ok) {
+            match timeout(ANSWER_TIMEOUT, receiver).await.ok().and_then(Result::ok) {
                 Some(Admission::Undecided) => tokio::time::sleep(ADMISSION_RETRY).await,
                 answer => return answer.ok_or_else(|| "worker 0 does not answer".into()),
             }
@@ -232,19 +232,19 @@ impl Watch {
         nodes: Vec<NodeId>,
         travel: Duration,
     ) -> Vec<Report> {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         for &node in &nodes {
             let question = StatusQuery::Question(json(&observer.cursor(node)));
             self.around.outboxes.send_now(node, question.encode());
         }
         let has_answered =
-            |node: &NodeId| locked(&self.reports).get(node).is_some_and(|(at, _)| *at >= asked);
+            |node: &NodeId| locked(&self.reports).get(node).is_some_and(|(at, _)| *at >= sent_at);
         let all_answer = async {
             while !nodes.iter().all(has_answered) {
                 self.reported.notified().await;
             }
         };
-        let _ = timeout(REPORT_PATIENCE + travel, all_answer).await;
+        let _ = timeout(REPORT_TIMEOUT + travel, all_answer).await;
         let mut reports = locked(&self.reports);
         reports.retain(|node, (at, _)| {
             nodes.contains(node) && at.elapsed() < REPORT_LASTS + 2 * travel

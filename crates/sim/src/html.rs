@@ -7,7 +7,7 @@ use crate::run::{Failure, Outcome};
 use crate::trace::{FRAME_HEAD_BYTES, Note, NoteKind, Story};
 use diagram::{Arrow, Band, Diagram, Drawn, Mark, Party, Tone};
 use quorate_base::text::escape_html;
-use quorate_node::peer::{Gist, Says};
+use quorate_node::peer::{MessageKind, MessageSummary};
 use std::collections::BTreeSet;
 
 /// The most notes shown; more would be unreadable.
@@ -162,8 +162,8 @@ fn drawn(kind: &NoteKind) -> Vec<Drawn> {
 }
 
 /// One label for all the messages of a packet.
-fn summary(gists: &[Gist]) -> Option<(String, Tone)> {
-    let kinds: BTreeSet<Says> = gists.iter().map(|gist| gist.says).collect();
+fn summary(gists: &[MessageSummary]) -> Option<(String, Tone)> {
+    let kinds: BTreeSet<MessageKind> = gists.iter().map(|gist| gist.says).collect();
     kinds.into_iter().map(diagram::label).reduce(|(all, tone), (label, other)| {
         (format!("{all}, {label}"), if other == Tone::Plain { tone } else { other })
     })

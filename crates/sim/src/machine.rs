@@ -14,7 +14,7 @@ use quorate_cluster::{Change, ClusterMap};
 use quorate_data::table::{Checkpoint, TableError};
 use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Plan, Start, StartError};
-use quorate_node::{ConnId, JobId, Message, WasRead, Worker, WorkerId};
+use quorate_node::{ConnId, JobId, Message, ReadAheadResult, Worker, WorkerId};
 use quorate_protocol::process_identity::Starts;
 use quorate_storage::journal::memory::Fate;
 use quorate_storage::journal::{Contents, Expected, Journal, MemoryDisk, Options, RootDetail};
@@ -37,7 +37,7 @@ pub(crate) enum Input {
     /// The runtime's reply to a client.
     Controlled {
         conn: ConnId,
-        slot: u64,
+        reply_id: u64,
         reply: Vec<u8>,
     },
     ByzantineSpace(Box<quorate_node::byzantine::Space>),
@@ -65,7 +65,7 @@ pub(crate) enum Input {
     /// A cluster map from another node.
     Map(Box<ClusterMap>),
     /// A read-ahead has completed.
-    WasRead(WasRead),
+    ReadAheadResult(ReadAheadResult),
     /// A shard gets an empty table.
     TableOpened(ShardId, SimTable),
 }

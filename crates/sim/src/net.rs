@@ -16,7 +16,7 @@ use crate::trace::{NoteKind, Trace};
 use crate::wan::Wan;
 use quorate_base::Prng;
 use quorate_byzantine::message_name;
-use quorate_node::peer::{Gist, Says};
+use quorate_node::peer::{MessageKind, MessageSummary};
 use quorate_protocol::peer_session::Link;
 use quorate_protocol::process_identity::Greeting;
 use std::collections::VecDeque;
@@ -159,8 +159,8 @@ impl Net {
         let (bytes, gists) = match &packet.payload {
             Payload::Frame(frame) => (frame.len(), trace.gists(frame)),
             Payload::Byzantine(message) => {
-                let gist =
-                    message_name(message).map(|it| Gist { shard: None, says: Says::Byzantine(it) });
+                let gist = message_name(message)
+                    .map(|it| MessageSummary { shard: None, says: MessageKind::Byzantine(it) });
                 (message.len(), Vec::from_iter(gist))
             }
             Payload::Dial | Payload::Accept | Payload::Reset => (0, Vec::new()),

@@ -29,7 +29,7 @@ pub(crate) trait Pace {
 
 /// The disk operation in progress, and its completion time.
 #[derive(Debug)]
-enum Doing {
+enum Operation {
     Write(Flush, Micros),
     Persist(ShardId, Micros),
 }
@@ -39,7 +39,7 @@ enum Doing {
 pub(crate) struct StoreProcess {
     disk: SimTables,
     driver: StoreDriver,
-    doing: Option<Doing>,
+    doing: Option<Operation>,
     is_closed: bool,
 }
 
@@ -81,7 +81,7 @@ impl StoreProcess {
     /// Returns when [`StoreProcess::run`] is next due.
     pub(crate) fn next_at(&self, now: Micros) -> Option<Micros> {
         match &self.doing {
-            Some(Doing::Write(_, until) | Doing::Persist(_, until)) => Some(*until),
+            Some(Operation::Write(_, until) | Operation::Persist(_, until)) => Some(*until),
             None => self.driver.wait().map(|until| until.max(now)),
         }
     }
@@ -100,11 +100,11 @@ impl StoreProcess {
     ) -> Result<(), StoreError> {
         let mut notices = Vec::new();
         match self.doing.take() {
-            Some(Doing::Write(flush, until)) if until <= now => {
+            Some(Operation::Write(flush, until)) if until <= now => {
                 self.disk.tables[flush.shard as usize].write(flush);
                 self.driver.on_written(&self.disk, &mut notices);
             }
-            Some(Doing::Persist(shard, until)) if until <= now => {
+            Some(Operation::Persist(shard, until)) if until <= now => {
                 let table = &self.disk.tables[shard as usize];
                 let done = if self.disk.full { Err(full()) } else { Ok(table.persist()) };
                 self.driver.on_persisted(done, &self.disk, &mut notices)?;
@@ -117,11 +117,11 @@ impl StoreProcess {
             match next {
                 Next::Write(flush) => {
                     let changes = flush.ops.iter().map(TableOp::changes).sum();
-                    self.doing = Some(Doing::Write(flush, now + pace.write_us(changes)));
+                    self.doing = Some(Operation::Write(flush, now + pace.write_us(changes)));
                 }
                 Next::Persist(shard) => {
                     let bytes = self.disk.unpersisted_bytes(shard);
-                    self.doing = Some(Doing::Persist(shard, now + pace.persist_us(bytes)));
+                    self.doing = Some(Operation::Persist(shard, now + pace.persist_us(bytes)));
                 }
                 Next::Sync => {
                     said.push(Said::Sync);

@@ -3,7 +3,7 @@
 use crate::queue::Micros;
 use quorate_base::hash::checksum;
 use quorate_node::ShardEvent;
-use quorate_node::peer::{Gist, gists};
+use quorate_node::peer::{MessageSummary, gists};
 use quorate_protocol::peer_session::LinkError;
 use std::collections::VecDeque;
 use std::fmt;
@@ -69,7 +69,7 @@ pub enum NoteKind {
         /// Whether a fault delayed it by a retransmission.
         resent: bool,
         /// Summaries of its messages.
-        gists: Vec<Gist>,
+        gists: Vec<MessageSummary>,
     },
     /// A node rejected a frame, which ends the session.
     Rejected {
@@ -209,7 +209,7 @@ impl Trace {
     }
 
     /// Summarizes a frame's messages, if a story is kept.
-    pub(crate) fn gists(&self, frame: &[u8]) -> Vec<Gist> {
+    pub(crate) fn gists(&self, frame: &[u8]) -> Vec<MessageSummary> {
         let message_batch = frame.get(FRAME_HEAD_BYTES..).filter(|_| self.story.is_some());
         message_batch.map(gists).unwrap_or_default()
     }

@@ -139,10 +139,10 @@ impl Source {
         // Series are sorted, so the map keeps the newest of each cluster.
         let series: BTreeMap<u64, &Series> =
             usable.map(|series| (series.cluster(), series)).collect();
-        let moment = |series| RestorePoint::of(&self.repository, series, None);
+        let point_of = |series| RestorePoint::of(&self.repository, series, None);
         series
             .into_values()
-            .map(moment)
+            .map(point_of)
             .collect::<Result<_, _>>()
             .map_err(|error| error.to_string())
     }

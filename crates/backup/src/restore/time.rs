@@ -48,15 +48,15 @@ fn parse_in(text: &str, now: Millis, zone: &TimeZone) -> Option<Millis> {
         _ => text.to_owned(),
     };
     let text = pad_hour(text);
-    if let Ok(moment) = text.parse::<Timestamp>() {
-        return millis(moment);
+    if let Ok(timestamp) = text.parse::<Timestamp>() {
+        return millis(timestamp);
     }
     let here = |time: DateTime| millis(time.to_zoned(zone.clone()).ok()?.timestamp());
     if let Ok(time) = text.parse::<DateTime>() {
         return here(time);
     }
     let time = text.parse::<Time>().ok()?;
-    let today = moment(now)?.to_zoned(zone.clone()).date();
+    let today = timestamp(now)?.to_zoned(zone.clone()).date();
     let at = here(today.to_datetime(time))?;
     if at <= now { Some(at) } else { here(today.checked_sub(1.day()).ok()?.to_datetime(time)) }
 }
@@ -88,11 +88,11 @@ fn since_1970(text: &str) -> Option<Millis> {
 
 /// Formats a time in the local zone, in whole seconds.
 pub fn show(time: Millis) -> String {
-    let zoned = moment(time).map(|time| time.to_zoned(TimeZone::system()));
+    let zoned = timestamp(time).map(|time| time.to_zoned(TimeZone::system()));
     zoned.map_or_else(|| time.to_string(), |time: Zoned| time.strftime("%F %T %:z").to_string())
 }
 
-fn moment(time: Millis) -> Option<Timestamp> {
+fn timestamp(time: Millis) -> Option<Timestamp> {
     Timestamp::from_millisecond(time.try_into().ok()?).ok()
 }
 

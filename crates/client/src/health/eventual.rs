@@ -3,7 +3,7 @@
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
 use crate::survey::Survey;
-use crate::survey::eventual::{Lack, ReplicaReport};
+use crate::survey::eventual::{Lag, ReplicaReport};
 use crate::terminal::{age, bytes, count};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
@@ -45,7 +45,7 @@ pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
 
 /// Reports replicas that reject writes because their backlog is full.
 fn full(survey: &Survey) -> Vec<Problem> {
-    let is_full = |told: &ReplicaReport<'_>| told.copy.refuses_writes();
+    let is_full = |report: &ReplicaReport<'_>| report.copy.refuses_writes();
     let problem = |(node, shards)| {
         let what = format!(
             "node {node} refuses writes to {}: its replication backlog is full",
@@ -55,16 +55,16 @@ fn full(survey: &Survey) -> Vec<Problem> {
              retires them; or restart it with a larger `backlog` setting";
         Problem::new(Down, &[node], what, advice)
     };
-    tally(survey.copies().filter(is_full).map(|told| told.node)).map(problem).collect()
+    tally(survey.copies().filter(is_full).map(|report| report.node)).map(problem).collect()
 }
 
 fn clocks(survey: &Survey) -> Vec<Problem> {
     let mut ahead: BTreeMap<NodeId, (Millis, BTreeSet<NodeId>)> = BTreeMap::new();
-    for told in survey.copies() {
-        for other in told.copy.others.iter().filter(|other| other.clock_ahead_ms > 0) {
+    for report in survey.copies() {
+        for other in report.copy.others.iter().filter(|other| other.clock_ahead_ms > 0) {
             let (most, of) = ahead.entry(other.node).or_default();
             *most = other.clock_ahead_ms.max(*most);
-            of.insert(told.node);
+            of.insert(report.node);
         }
     }
     let problem = |(node, (ms, of)): (NodeId, (Millis, BTreeSet<NodeId>))| {
@@ -96,14 +96,14 @@ fn retired(survey: &Survey) -> Vec<Problem> {
 }
 
 fn behind(survey: &Survey) -> Vec<Problem> {
-    let mut nodes: BTreeMap<NodeId, (usize, Lack)> = BTreeMap::new();
+    let mut nodes: BTreeMap<NodeId, (usize, Lag)> = BTreeMap::new();
     for ((_, node), lack) in survey.lack_by_copy().into_iter().filter(|(_, it)| it.changes > 0) {
         let (shards, all) = nodes.entry(node).or_default();
         *shards += 1;
         all.add(lack);
     }
     nodes.retain(|_, (_, lack)| lack.age_ms > LAG_MS_MAX);
-    let problem = |(node, (shards, lack)): (NodeId, (usize, Lack))| {
+    let problem = |(node, (shards, lack)): (NodeId, (usize, Lag))| {
         let what = format!(
             "node {node} lacks {} ({}) of {}",
             count(lack.changes as usize, "change"),
@@ -117,10 +117,11 @@ fn behind(survey: &Survey) -> Vec<Problem> {
 
 /// Returns the advice for a lagging node.
 fn lag_advice(survey: &Survey, node: NodeId) -> String {
-    let waits = |told: &ReplicaReport<'_>| {
-        told.others().any(|other| other.node == node && other.lag_changes > 0 && !other.linked)
+    let waits = |report: &ReplicaReport<'_>| {
+        report.others().any(|other| other.node == node && other.lag_changes > 0 && !other.linked)
     };
-    match survey.copies().filter(waits).map(|told| told.copy).max_by_key(|it| it.backlog_bytes) {
+    match survey.copies().filter(waits).map(|report| report.copy).max_by_key(|it| it.backlog_bytes)
+    {
         Some(fullest) => format!(
             "the changes are merged when it reconnects; its replica is retired if a shard's \
              backlog exceeds {}, and the largest is {}",

@@ -17,10 +17,10 @@ const SYNC_US_MAX: u64 = 500_000;
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let new = being_made(survey);
-    for asked in &survey.nodes {
-        let Some(facts) = asked.facts() else { continue };
+    for surveyed in &survey.nodes {
+        let Some(facts) = surveyed.facts() else { continue };
         if let Some(pause) = &facts.pause {
-            found.push(paused(facts, pause, asked.address.as_deref()));
+            found.push(paused(facts, pause, surveyed.address.as_deref()));
         }
         of_disk(facts, found);
         found.extend(facts.certificates.iter().filter(|c| c.runs_out).map(|c| expiring(facts, c)));

@@ -2,8 +2,8 @@
 
 use super::Health::{Degraded, Down};
 use super::{Problem, called};
-use crate::connection::{Cause, Silence};
-use crate::survey::{Asked, Led, Survey, numbers};
+use crate::connection::{Cause, StatusError};
+use crate::survey::{Led, Survey, SurveyedNode, numbers};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
@@ -14,11 +14,11 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let away = away(survey);
     leaders(survey, &away, found);
     let hidden = hidden(survey);
-    for asked in &survey.nodes {
-        if let Err(silence) = &asked.answer
-            && !(hidden.contains_key(&asked.node) && survey.is_linked(asked.node))
+    for surveyed in &survey.nodes {
+        if let Err(silence) = &surveyed.answer
+            && !(hidden.contains_key(&surveyed.node) && survey.is_linked(surveyed.node))
         {
-            found.push(silent(survey, asked, silence));
+            found.push(silent(survey, surveyed, silence));
         }
     }
     found.extend(addresses(survey, &hidden));
@@ -32,10 +32,11 @@ pub(super) fn lacks_leaders(survey: &Survey) -> bool {
 
 /// Returns the nodes that neither the survey nor any peer can reach.
 fn away(survey: &Survey) -> Vec<NodeId> {
-    let is_away = |asked: &&Asked| {
-        matches!(&asked.answer, Err(silence) if !silence.refuses()) && !survey.is_linked(asked.node)
+    let is_away = |surveyed: &&SurveyedNode| {
+        matches!(&surveyed.answer, Err(silence) if !silence.refuses())
+            && !survey.is_linked(surveyed.node)
     };
-    survey.nodes.iter().filter(is_away).map(|asked| asked.node).collect()
+    survey.nodes.iter().filter(is_away).map(|surveyed| surveyed.node).collect()
 }
 
 /// Counts the strong shards with no known leader.
@@ -45,7 +46,8 @@ fn unserved(survey: &Survey, away: &[NodeId]) -> usize {
     let leaderless = shards.iter().filter(|led: &&Led<'_>| led.leader.is_none()).count();
     let all = survey.map().map_or(0, |map| map.shards.saturating_sub(map.eventual.len()));
     // A running node that could not be queried may host the unreported shards.
-    let runs_unasked = survey.nodes.iter().any(|asked| asked.answer.is_err()) && away.is_empty();
+    let runs_unasked =
+        survey.nodes.iter().any(|surveyed| surveyed.answer.is_err()) && away.is_empty();
     leaderless + if runs_unasked { 0 } else { all.saturating_sub(shards.len()) }
 }
 
@@ -140,9 +142,13 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
 }
 
 /// Reports a node that returned no status.
-fn silent(survey: &Survey, asked: &Asked, Silence { why, cause }: &Silence) -> Problem {
-    let (node, own) = (asked.node, &[asked.node][..]);
-    let address = asked.address.as_deref().map_or(String::new(), |a| format!(" at {a}"));
+fn silent(
+    survey: &Survey,
+    surveyed: &SurveyedNode,
+    StatusError { why, cause }: &StatusError,
+) -> Problem {
+    let (node, own) = (surveyed.node, &[surveyed.node][..]);
+    let address = surveyed.address.as_deref().map_or(String::new(), |a| format!(" at {a}"));
     if *cause == Cause::NotQuorate {
         let advice = "give the client address of a Quorate node with --at HOST:PORT";
         return Problem::new(Degraded, own, why.clone(), advice);
@@ -186,7 +192,7 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, cause }: &Silence) -> P
                 "other nodes can reach it: check the network between it and {}",
                 called(&[by])
             ),
-            None if asked.address.is_none() => {
+            None if surveyed.address.is_none() => {
                 "it may still be starting: retry in a few seconds".into()
             }
             None => {
@@ -230,19 +236,19 @@ fn silent(survey: &Survey, asked: &Asked, Silence { why, cause }: &Silence) -> P
 
 /// Returns the nodes that advertise a loopback client address in a multi-machine cluster.
 fn hidden(survey: &Survey) -> BTreeMap<NodeId, String> {
-    let (mut hosts, mut told) = (BTreeSet::new(), BTreeMap::new());
+    let (mut hosts, mut reported) = (BTreeSet::new(), BTreeMap::new());
     for member in survey.members().iter().filter(|member| !member.gateway) {
         hosts.insert(host(&member.address));
-        told.insert(member.node, member.client_address.clone());
+        reported.insert(member.node, member.client_address.clone());
     }
     for peer in survey.answers().flat_map(|facts| &facts.peers) {
         hosts.extend(peer.address.as_deref().map(host));
         if let Some(address) = &peer.client_address {
-            told.insert(peer.node, address.clone());
+            reported.insert(peer.node, address.clone());
         }
     }
     for facts in survey.answers().filter(|facts| facts.node != 0) {
-        told.insert(facts.node, facts.client_address.clone());
+        reported.insert(facts.node, facts.client_address.clone());
     }
     // A loopback peer address means that the nodes share a machine.
     if hosts.len() < 2 || hosts.iter().any(|host| is_local(host)) {
@@ -250,8 +256,8 @@ fn hidden(survey: &Survey) -> BTreeMap<NodeId, String> {
     }
     // Clients are not sent to a gateway, which leads nothing.
     let is_gateway = |node: NodeId| survey.member(node).is_some_and(|member| member.gateway);
-    told.retain(|node, address| is_local(host(address)) && !is_gateway(*node));
-    told
+    reported.retain(|node, address| is_local(host(address)) && !is_gateway(*node));
+    reported
 }
 
 fn addresses(survey: &Survey, hidden: &BTreeMap<NodeId, String>) -> Option<Problem> {

@@ -5,8 +5,9 @@ use crate::survey::Survey;
 use quorate_cluster::status::FollowingStatus;
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
-    let mut told = survey.answers().filter_map(|facts| facts.following.as_ref());
-    let Some(FollowingStatus { host, port, node, .. }) = told.next().filter(|f| f.node != 0) else {
+    let mut reported = survey.answers().filter_map(|facts| facts.following.as_ref());
+    let Some(FollowingStatus { host, port, node, .. }) = reported.next().filter(|f| f.node != 0)
+    else {
         return;
     };
     let own = survey.answers().find(|facts| facts.node == *node);
@@ -21,8 +22,8 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
         "all writes are refused: the cluster replicated {host}:{port} through node {node}, \
          which {why}"
     );
-    let asked = survey.nodes.iter().find(|asked| asked.facts().is_some());
-    let at = asked.and_then(|asked| asked.address.as_deref()?.rsplit_once(':'));
+    let surveyed = survey.nodes.iter().find(|surveyed| surveyed.facts().is_some());
+    let at = surveyed.and_then(|surveyed| surveyed.address.as_deref()?.rsplit_once(':'));
     let at = at.map_or(String::new(), |(host, port)| {
         format!(" -h {} -p {port}", host.trim_matches(['[', ']']))
     });

@@ -1,5 +1,5 @@
 use super::*;
-use crate::connection::{Cause, Silence};
+use crate::connection::{Cause, StatusError};
 use crate::survey::testing::{cluster, survey, with_eventual, with_reader};
 use serde_json::{Value, json};
 
@@ -374,7 +374,7 @@ fn a_copy_that_joins_has_lost_nothing() {
 #[test]
 fn a_port_with_another_protocol_is_not_called_a_node() {
     let mut survey = survey(&[json!("")]);
-    survey.nodes[0].answer = Err(Silence::new(Cause::NotResp, "it speaks HTTP"));
+    survey.nodes[0].answer = Err(StatusError::new(Cause::NotResp, "it speaks HTTP"));
     let problems = problems(&survey);
     assert!(problems[0].what.starts_with("cannot get the status at host1:6379"), "{problems:?}");
     assert!(problems[0].advice.contains("client port"), "{problems:?}");

@@ -22,11 +22,11 @@ const UNANSWERED_BYTES_MAX: usize = 32 << 20;
 
 /// Wait for a reply.
 /// At the bound: the import fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time spent retrying transient errors.
 /// At the bound: the import fails.
-const REPEAT_PATIENCE: Duration = Duration::from_secs(60);
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(60);
 const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Prefixes of transient errors.
@@ -95,7 +95,7 @@ impl<'a> Writer<'a> {
         (replace, is_silent): (bool, bool),
         report: &'a mut Report,
     ) -> Result<Self, String> {
-        let mut session = Session::open(at, PATIENCE)?;
+        let mut session = Session::open(at, TIMEOUT)?;
         let server = session.identify()?;
         let is_foreign = server.is_foreign();
         if is_foreign && !is_address_named {
@@ -237,7 +237,7 @@ impl<'a> Writer<'a> {
             };
             if PASSING.iter().any(|passing| error.starts_with(passing)) {
                 let since = *self.repeating.get_or_insert_with(Instant::now);
-                if since.elapsed() > REPEAT_PATIENCE {
+                if since.elapsed() > REPEAT_TIMEOUT {
                     return Err(format!("a write still fails after retries: {error}"));
                 }
                 repeats = true;

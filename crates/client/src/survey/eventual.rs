@@ -22,7 +22,7 @@ pub struct ReplicaReport<'a> {
 
 /// Changes that a node is not known to have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lack {
+pub struct Lag {
     /// The number of missing changes.
     pub changes: u64,
     /// Their size.
@@ -68,11 +68,11 @@ impl Survey {
     }
 
     /// Returns, for each pair of nodes that share shards, how far the second lags behind the first.
-    pub fn lack_by_pair(&self) -> BTreeMap<(NodeId, NodeId), Lack> {
-        let mut pairs: BTreeMap<_, Lack> = BTreeMap::new();
-        for told in self.copies() {
-            for other in told.others() {
-                pairs.entry((told.node, other.node)).or_default().add(Lack::of(other));
+    pub fn lack_by_pair(&self) -> BTreeMap<(NodeId, NodeId), Lag> {
+        let mut pairs: BTreeMap<_, Lag> = BTreeMap::new();
+        for report in self.copies() {
+            for other in report.others() {
+                pairs.entry((report.node, other.node)).or_default().add(Lag::of(other));
             }
         }
         pairs
@@ -80,11 +80,11 @@ impl Survey {
 
     /// Returns each replica's largest lag behind any peer. The peers' changes overlap, so their
     /// figures cannot be summed.
-    pub fn lack_by_copy(&self) -> BTreeMap<(ShardId, NodeId), Lack> {
-        let mut copies: BTreeMap<_, Lack> = BTreeMap::new();
-        for told in self.copies() {
-            for other in told.others() {
-                let most = copies.entry((told.shard.shard, other.node)).or_default();
+    pub fn lack_by_copy(&self) -> BTreeMap<(ShardId, NodeId), Lag> {
+        let mut copies: BTreeMap<_, Lag> = BTreeMap::new();
+        for report in self.copies() {
+            for other in report.others() {
+                let most = copies.entry((report.shard.shard, other.node)).or_default();
                 most.changes = most.changes.max(other.lag_changes);
                 most.bytes = most.bytes.max(other.lag_bytes);
                 most.age_ms = most.age_ms.max(other.lag_ms);
@@ -101,7 +101,7 @@ impl<'a> ReplicaReport<'a> {
     }
 }
 
-impl Lack {
+impl Lag {
     fn of(other: &PeerReplicaStatus) -> Self {
         Self { changes: other.lag_changes, bytes: other.lag_bytes, age_ms: other.lag_ms }
     }

@@ -1,7 +1,7 @@
 //! Sample statuses and surveys, shared with the tests of other crates.
 
-use super::{Answer, Asked, Survey};
-use crate::connection::{Cause, Silence};
+use super::{Answer, Survey, SurveyedNode};
+use crate::connection::{Cause, StatusError};
 use quorate_cluster::status::NodeStatus;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 pub fn survey(answers: &[Value]) -> Survey {
     let asked = |(node, raw): (u64, &Value)| {
         let answer = match raw.as_str() {
-            Some(why) if why.starts_with("it ") => Err(Silence::new(Cause::Refused, why)),
-            Some(why) => Err(Silence::new(Cause::Unreachable, why)),
+            Some(why) if why.starts_with("it ") => Err(StatusError::new(Cause::Refused, why)),
+            Some(why) => Err(StatusError::new(Cause::Unreachable, why)),
             None => Ok(Answer {
                 facts: NodeStatus::deserialize(raw).expect("a valid status"),
                 raw: raw.clone(),
             }),
         };
-        Asked { node, address: Some(format!("host{node}:6379")), answer }
+        SurveyedNode { node, address: Some(format!("host{node}:6379")), answer }
     };
     Survey { nodes: (1..).zip(answers).map(asked).collect(), by: None }
 }

@@ -51,7 +51,7 @@ struct BacklogEntry {
 
 /// The part of a backlog that a replica lacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lack {
+pub struct Lag {
     /// Operations on keys.
     pub changes: u64,
     /// The bytes of their batches.
@@ -81,8 +81,8 @@ impl Backlog {
     }
 
     /// Returns what a replica with the version vector `seen` lacks.
-    pub fn lack(&self, seen: &VersionVector) -> Lack {
-        let mut lack = Lack::default();
+    pub fn lack(&self, seen: &VersionVector) -> Lag {
+        let mut lack = Lag::default();
         for entry in self.batches.iter().filter(|entry| entry.changes > 0 && !seen.has(entry.dot)) {
             lack.changes += u64::from(entry.changes);
             lack.bytes += u64::from(entry.bytes);

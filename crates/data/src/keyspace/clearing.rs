@@ -7,7 +7,7 @@ use super::loading::Parts;
 use super::lookup::Depth;
 use super::slot_ownership::SlotOwnership;
 use super::undo::Note;
-use super::{DELETION_CELLS, Keyspace, Tombs};
+use super::{DELETION_CELLS, Keyspace, Tombstones};
 use quorate_base::Millis;
 use std::collections::BTreeSet;
 use std::mem::{replace, take};
@@ -21,7 +21,7 @@ pub(crate) struct Contents {
     dirty_bytes: usize,
     dead: Vec<(u64, u64)>,
     entry_bytes: usize,
-    tombs: Tombs,
+    tombs: Tombstones,
     parts: Parts,
     cleared: bool,
     resident: bool,

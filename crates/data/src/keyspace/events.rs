@@ -178,7 +178,7 @@ pub(crate) const MISS: &str = "keymiss";
 
 /// The events of a shard's batch.
 #[derive(Debug, Default)]
-pub(crate) struct Noted {
+pub(crate) struct PendingEvents {
     wanted: Wanted,
     pub(crate) events: Vec<Event>,
     /// Whether failed lookups raise `keymiss`.
@@ -187,7 +187,7 @@ pub(crate) struct Noted {
     pub(crate) replaced: Option<Box<[u8]>>,
 }
 
-impl Noted {
+impl PendingEvents {
     #[inline]
     pub(crate) fn wants(&self, class: Classes) -> bool {
         self.wanted.classes.has(class)
@@ -425,9 +425,9 @@ mod tests {
 
     #[test]
     fn an_event_keeps_the_channel_that_was_enabled_when_it_happened() {
-        let under = |letters: &[u8]| Noted {
+        let under = |letters: &[u8]| PendingEvents {
             wanted: Classes::parse(letters).unwrap().noted_with_channels().into(),
-            ..Noted::default()
+            ..PendingEvents::default()
         };
         let event = Event::new(b"set".as_slice(), b"a");
         assert_eq!(under(b"KEA").tag(event.clone()).tagged_name(), b"set");

@@ -43,9 +43,9 @@ mod tests {
         assert_eq!(restarted.requests, follower.requests);
         for replica in [leader, follower, restarted] {
             assert_eq!([9, 8].map(|id| replica.purge_index(id)), [Some(3), None]);
-            assert_eq!(replica.fate(id(1)), RequestState::Executed(3, Outcome::NotKept));
+            assert_eq!(replica.request_state(id(1)), RequestState::Executed(3, Outcome::NotKept));
             let kept = Outcome::Reply(b"+OK\r\n".to_vec());
-            assert_eq!(replica.fate(id(2)), RequestState::Executed(3, kept));
+            assert_eq!(replica.request_state(id(2)), RequestState::Executed(3, kept));
         }
     }
 }

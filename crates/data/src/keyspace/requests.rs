@@ -101,7 +101,7 @@ struct Session {
 }
 
 impl Requests {
-    pub(crate) fn fate(&self, id: RequestId) -> RequestState {
+    pub(crate) fn request_state(&self, id: RequestId) -> RequestState {
         match self.sessions.get(&id.session) {
             None => RequestState::NoSession,
             Some(session) => match session.executed.get(&id.number) {
@@ -297,20 +297,20 @@ mod tests {
     #[test]
     fn a_request_is_remembered_until_it_was_answered_and_refused_without_its_session() {
         let mut requests = Requests::default();
-        assert_eq!(requests.fate(id(9, 1)), RequestState::NoSession);
+        assert_eq!(requests.request_state(id(9, 1)), RequestState::NoSession);
         requests.open(9, 1_000);
-        assert_eq!(requests.fate(id(9, 1)), RequestState::New);
+        assert_eq!(requests.request_state(id(9, 1)), RequestState::New);
         requests.done(id(9, 1), 0, 5, reply("+OK"), 1_000);
         requests.done(id(9, 3), 0, 6, Outcome::Void, 1_000);
-        assert_eq!(requests.fate(id(9, 1)), RequestState::Executed(5, reply("+OK")));
-        assert_eq!(requests.fate(id(9, 2)), RequestState::New);
-        assert_eq!(requests.fate(id(9, 3)), RequestState::Executed(6, Outcome::Void));
+        assert_eq!(requests.request_state(id(9, 1)), RequestState::Executed(5, reply("+OK")));
+        assert_eq!(requests.request_state(id(9, 2)), RequestState::New);
+        assert_eq!(requests.request_state(id(9, 3)), RequestState::Executed(6, Outcome::Void));
         requests.done(id(9, 4), 2, 7, reply(":1"), 1_000);
-        assert_eq!(requests.fate(id(9, 1)), RequestState::Forgotten);
-        assert_eq!(requests.fate(id(9, 2)), RequestState::Forgotten);
-        assert_eq!(requests.fate(id(9, 3)), RequestState::Executed(6, Outcome::Void));
+        assert_eq!(requests.request_state(id(9, 1)), RequestState::Forgotten);
+        assert_eq!(requests.request_state(id(9, 2)), RequestState::Forgotten);
+        assert_eq!(requests.request_state(id(9, 3)), RequestState::Executed(6, Outcome::Void));
         requests.open(10, 1_001 + IDLE_MS);
-        assert_eq!(requests.fate(id(9, 4)), RequestState::NoSession);
+        assert_eq!(requests.request_state(id(9, 4)), RequestState::NoSession);
         assert_eq!(requests.bytes, 0);
     }
 
@@ -320,13 +320,13 @@ mod tests {
         for session in 0..SESSIONS_MAX as u64 + 1 {
             requests.open(session + 1, 0);
         }
-        assert_eq!(requests.fate(id(1, 1)), RequestState::NoSession);
-        assert_eq!(requests.fate(id(2, 1)), RequestState::New);
+        assert_eq!(requests.request_state(id(1, 1)), RequestState::NoSession);
+        assert_eq!(requests.request_state(id(2, 1)), RequestState::New);
         for number in 1..=REMEMBERED_MAX as u64 + 1 {
             requests.done(id(2, number), 0, number, reply("x"), 0);
         }
-        assert_eq!(requests.fate(id(2, 1)), RequestState::Forgotten);
-        assert_eq!(requests.fate(id(2, 2)), RequestState::Executed(2, reply("x")));
+        assert_eq!(requests.request_state(id(2, 1)), RequestState::Forgotten);
+        assert_eq!(requests.request_state(id(2, 2)), RequestState::Executed(2, reply("x")));
     }
 
     #[test]

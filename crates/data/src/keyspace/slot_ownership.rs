@@ -75,7 +75,7 @@ pub enum Role {
 
 /// Whether a shard serves a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum KeyOwnership {
     /// The key is not migrating.
     Usual,
     /// This shard is the target and serves the key.
@@ -97,30 +97,36 @@ impl SlotOwnership {
 
     /// Returns the state of a key in the space with the prefix `space`. Migrations of enclosing
     /// spaces are ignored.
-    pub fn standing(&self, space: &[u8], place: u64, key: &[u8]) -> Standing {
+    pub fn standing(&self, space: &[u8], place: u64, key: &[u8]) -> KeyOwnership {
         let concerns = |share: &&Share| {
             share.part.prefix.len() >= space.len() && share.part.contains(place, key)
         };
         let share = self.shares.iter().rev().find(concerns);
         match share.map(|share| (share.role, share.other)) {
-            None => Standing::Usual,
-            Some((Role::Incoming(_), _)) => Standing::Incoming,
-            Some((Role::Opened, _)) => Standing::Opened,
-            Some((Role::Sealed(_), _)) => Standing::Sealed,
-            Some((Role::Given | Role::Left, other)) => Standing::Given(other),
+            None => KeyOwnership::Usual,
+            Some((Role::Incoming(_), _)) => KeyOwnership::Incoming,
+            Some((Role::Opened, _)) => KeyOwnership::Opened,
+            Some((Role::Sealed(_), _)) => KeyOwnership::Sealed,
+            Some((Role::Given | Role::Left, other)) => KeyOwnership::Given(other),
         }
     }
 
     /// Whether a migration hides the key from clients of this shard.
     pub fn hides(&self, place: u64, key: &[u8]) -> bool {
         !self.is_plain()
-            && matches!(self.standing(b"", place, key), Standing::Incoming | Standing::Given(_))
+            && matches!(
+                self.standing(b"", place, key),
+                KeyOwnership::Incoming | KeyOwnership::Given(_)
+            )
     }
 
     /// Whether a key that expired `overdue_ms` ago stays until it is clear which shard reports that.
     pub(crate) fn delays_expiry(&self, place: u64, key: &[u8], overdue_ms: Millis) -> bool {
         overdue_ms < EXPIRY_DELAY_MS_MAX
-            && matches!(self.standing(b"", place, key), Standing::Incoming | Standing::Sealed)
+            && matches!(
+                self.standing(b"", place, key),
+                KeyOwnership::Incoming | KeyOwnership::Sealed
+            )
     }
 
     /// Returns the number of hidden keys.
@@ -231,17 +237,21 @@ mod tests {
         let part = Part { prefix: b"a:".to_vec(), first: 0, last: 16_383 };
         let share = |id, role| Share { id, other: 7, part: part.clone(), role, keys: 3 };
         let mut ownership = SlotOwnership { floor: 9, shares: Vec::new() };
-        assert_eq!(ownership.standing(b"", place, b"a:1"), Standing::Usual);
+        assert_eq!(ownership.standing(b"", place, b"a:1"), KeyOwnership::Usual);
         ownership.put(share(5, Role::Incoming(1 << 60)));
         ownership.put(share(2, Role::Given));
         assert!(ownership.hides(place, b"a:1") && !ownership.hides(place, b"b:1"));
         assert_eq!(ownership.hidden_keys(), 6);
         ownership.put(share(5, Role::Opened));
-        assert_eq!(ownership.standing(b"", place, b"a:1"), Standing::Opened);
+        assert_eq!(ownership.standing(b"", place, b"a:1"), KeyOwnership::Opened);
         assert_eq!(SlotOwnership::decode(&ownership.encode()), Some(ownership.clone()));
-        assert_eq!(ownership.standing(b"a:1", place, b"a:1"), Standing::Usual, "of another space");
+        assert_eq!(
+            ownership.standing(b"a:1", place, b"a:1"),
+            KeyOwnership::Usual,
+            "of another space"
+        );
         ownership.remove(5);
-        assert_eq!(ownership.standing(b"", place, b"a:1"), Standing::Given(7));
+        assert_eq!(ownership.standing(b"", place, b"a:1"), KeyOwnership::Given(7));
         ownership.put(share(6, Role::Incoming(4)));
         ownership.on_cleared();
         assert_eq!(ownership.share(6).map(|share| share.role), Some(Role::Incoming(0)));

@@ -9,7 +9,7 @@ const QUIET: Micros = 500 * MILLISECOND;
 const QUIET_BYTES: u64 = 2 << 20;
 
 /// After this long a changed shard settles even under load, which may be on other shards.
-const PATIENCE: Micros = 60 * SECOND;
+const TIMEOUT: Micros = 60 * SECOND;
 
 /// The shards that have changed since they last settled.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl Settling {
     /// Returns when [`Settling::next`] may have a shard.
     pub fn wait(&self) -> Option<Micros> {
         let &(_, since) = self.queue.front()?;
-        Some((since.max(self.busy.0) + QUIET).min(since + PATIENCE))
+        Some((since.max(self.busy.0) + QUIET).min(since + TIMEOUT))
     }
 
     /// Returns a shard to settle now. `written_bytes` counts all flushes so far.
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn a_shard_settles_once_when_writes_stop_or_patience_ends() {
-        for (busy_steps, expected) in [(0, QUIET), (9, 10 * QUIET), (200, PATIENCE)] {
+        for (busy_steps, expected) in [(0, QUIET), (9, 10 * QUIET), (200, TIMEOUT)] {
             let mut settling = Settling::default();
             settling.add(7, 0);
             settling.add(7, 0);

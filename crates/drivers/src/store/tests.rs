@@ -196,7 +196,7 @@ fn closing_persists_all_tables() {
     server.driver.ask(Request::Close);
     server.run(0);
     assert_eq!(server.persisted, [0, 1]);
-    assert!(matches!(server.driver.doing, Doing::Ended));
+    assert!(matches!(server.driver.doing, Operation::Ended));
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn all_shards_with_many_changes_are_persisted_once_writes_stop() {
 
 #[test]
 fn a_persist_outlasts_read_errors_and_only_a_long_outage_stops_writes() {
-    for (outage, waits) in [(3 * SECOND, &[][..]), (2 * UNREADABLE_PATIENCE, &[true, false])] {
+    for (outage, waits) in [(3 * SECOND, &[][..]), (2 * UNREADABLE_TIMEOUT, &[true, false])] {
         let mut server = Server::new();
         server.tables.read_error =
             Some(ReadError::of_new_file("7".into(), std::io::Error::from_raw_os_error(5)));

@@ -40,19 +40,19 @@ impl Worker {
     }
 
     /// Starts a marker at an archiver's request and returns its timestamp.
-    pub(crate) fn begin_moment(&mut self, moment: Marker) -> Millis {
-        let time = moment.time.max(self.moment.time + 1);
-        self.learn_moment(Marker { time, ..moment }, true);
+    pub(crate) fn begin_marker(&mut self, marker: Marker) -> Millis {
+        let time = marker.time.max(self.marker.time + 1);
+        self.record_marker(Marker { time, ..marker }, true);
         time
     }
 
     /// Records a received marker, before any later message from the same sender is handled.
-    pub(crate) fn hear_moment(&mut self, moment: Marker) {
-        self.learn_moment(moment, !active(Mutation::WithholdMarker));
+    pub(crate) fn on_backup_marker(&mut self, marker: Marker) {
+        self.record_marker(marker, !active(Mutation::WithholdMarker));
     }
 
-    fn learn_moment(&mut self, moment: Marker, passes_on: bool) {
-        if moment.time <= self.moment.time {
+    fn record_marker(&mut self, marker: Marker, passes_on: bool) {
+        if marker.time <= self.marker.time {
             return;
         }
         // Everything executed so far precedes the marker.
@@ -62,12 +62,12 @@ impl Worker {
             self.propose_changes();
             self.turn.number += 1;
         }
-        self.moment.learn(moment);
-        self.backup_history.add(moment.time);
-        self.note_moment();
+        self.marker.learn(marker);
+        self.backup_history.add(marker.time);
+        self.note_marker();
         let this = self.id;
         for worker in (0..self.config.workers).filter(|&other| other != this) {
-            self.turn.send(worker, Message::Marker(self.moment));
+            self.turn.send(worker, Message::Marker(self.marker));
         }
         let linked: Vec<NodeId> = self.links.reachable().filter(|_| passes_on).collect();
         linked.into_iter().for_each(|node| self.send_marker(node));
@@ -75,17 +75,17 @@ impl Worker {
 
     /// Sends a node the newest marker, ahead of anything that follows it.
     pub(crate) fn send_marker(&mut self, node: NodeId) {
-        if self.moment.time > 0 {
-            let moment = PeerMessage::Marker(self.moment);
-            self.links.post(node, Address::Worker(0), &moment);
+        if self.marker.time > 0 {
+            let marker = PeerMessage::Marker(self.marker);
+            self.links.post(node, Address::Worker(0), &marker);
         }
     }
 
     /// Records the log position of each local shard that has not seen the newest marker.
-    pub(crate) fn note_moment(&mut self) {
-        if self.moment.time > 0 {
-            let time = self.moment.time;
-            self.shards.iter_mut().for_each(|slot| slot.archived.hear(time, &*slot.log));
+    pub(crate) fn note_marker(&mut self) {
+        if self.marker.time > 0 {
+            let time = self.marker.time;
+            self.shards.iter_mut().for_each(|local| local.archived.hear(time, &*local.log));
         }
     }
 
@@ -96,23 +96,23 @@ impl Worker {
             return self.ask_shard(conn, shard, Body::Command(args), false);
         }
         let worker = home(shard, self.config.workers);
-        let slot = conn.output.reserve(args.memory_bytes());
+        let reply_id = conn.output.reserve(args.memory_bytes());
         if worker == self.id {
-            return self.start_archive(Origin::Slot { conn: conn.id, slot }, shard, args);
+            return self.start_archive(Origin::Reply { conn: conn.id, reply_id }, shard, args);
         }
         if !conn.forwarded.contains(&worker) {
             conn.forwarded.push(worker);
         }
-        let forwarded = Forwarded { conn: conn.id, slot, args, proto: conn.proto };
+        let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: conn.proto };
         self.turn.send(worker, Message::Forward(forwarded));
     }
 
     /// Handles an archiver's request forwarded by another worker of a standalone node.
     pub(crate) fn on_archive_forward(&mut self, worker: WorkerId, forwarded: Forwarded) {
-        let Forwarded { conn, slot, args, .. } = forwarded;
+        let Forwarded { conn, reply_id, args, .. } = forwarded;
         let shard = args.slices().get(2).and_then(|shard| number(shard));
         let shard = shard.expect("the client's worker has read it");
-        self.start_archive(Origin::Remote { worker, conn, slot }, shard as ShardId, args);
+        self.start_archive(Origin::Remote { worker, conn, reply_id }, shard as ShardId, args);
     }
 
     /// Runs the request as a job, which waits if the shard is lent to another worker.
@@ -181,30 +181,30 @@ impl Worker {
         after: Option<(Index, Term)>,
     ) -> LogAnswer {
         let (now, commit) = (self.turn.now.mono, self.shards.commits[shard as usize]);
-        let slot = &mut self.shards[shard];
+        let local = &mut self.shards[shard];
         // Each eventual replica has its own log, which an index alone does not identify.
-        let is_of_any = match log_kind(&*slot.log) {
+        let is_of_any = match log_kind(&*local.log) {
             SpaceKind::Strong => false,
             SpaceKind::Eventual => after.is_some_and(|(_, term)| term == 0),
         };
-        if is_of_any && !slot.archived.is_followed_by(archiver) {
+        if is_of_any && !local.archived.is_followed_by(archiver) {
             return LogAnswer::Other;
         }
         let (after, after_term) = after.unwrap_or((commit, 0));
-        let entries = match slot.log.committed_after(after, after_term, LOG_BYTES_MAX) {
+        let entries = match local.log.committed_after(after, after_term, LOG_BYTES_MAX) {
             Committed::Here(entries) => entries,
             Committed::Gone => return LogAnswer::Gone,
             Committed::Other => return LogAnswer::Other,
         };
-        let term = slot.log.term();
-        slot.archived.archiver(archiver, now).after = after;
-        slot.log.keep_for_archive(slot.archived.needed_after());
+        let term = local.log.term();
+        local.archived.archiver(archiver, now).after = after;
+        local.log.keep_for_archive(local.archived.needed_after());
         let entry = |entry: quorate_log::Entry| {
             let quorate_log::Entry { term, index, payload } = entry;
             Entry { index, term, payload: payload.to_vec() }
         };
         let entries = entries.into_iter().map(entry).collect();
-        let moments = slot.archived.moments_in(term);
+        let moments = local.archived.moments_in(term);
         let size = self.shards.db.shard(shard).data_bytes();
         LogAnswer::Here { term, commit, size, moments, entries }
     }
@@ -217,16 +217,16 @@ impl Worker {
         since: Index,
         from: &[u8],
     ) -> Result<TableAnswer, TableError> {
-        let (now, slot) = (self.turn.now.mono, &self.shards[shard]);
-        let must_wait = match log_kind(&*slot.log) {
+        let (now, local) = (self.turn.now.mono, &self.shards[shard]);
+        let must_wait = match log_kind(&*local.log) {
             SpaceKind::Strong => false,
-            SpaceKind::Eventual => !slot.archived.is_followed_by(archiver),
+            SpaceKind::Eventual => !local.archived.is_followed_by(archiver),
         };
         if must_wait {
             // The archiver may have been following another replica's log.
             return Ok(TableAnswer::Later);
         }
-        let commands = self.shards.iter().map(|slot| slot.commands).sum();
+        let commands = self.shards.iter().map(|local| local.commands).sum();
         if from.is_empty() {
             if self.shards.db.shard(shard).durable().applied < since {
                 self.shards[shard].archived.table_since = since;
@@ -344,10 +344,10 @@ impl Worker {
     /// Releases the log entries retained for idle archivers.
     pub(crate) fn forget_archivers(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
-        if let Some(slot) = self.shards.get_mut(shard)
-            && slot.archived.forget_silent(now)
+        if let Some(local) = self.shards.get_mut(shard)
+            && local.archived.forget_silent(now)
         {
-            slot.log.keep_for_archive(slot.archived.needed_after());
+            local.log.keep_for_archive(local.archived.needed_after());
         }
     }
 }

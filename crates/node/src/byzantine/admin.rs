@@ -57,9 +57,9 @@ pub(crate) fn command(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             if let Err(why) = check_name(&name) {
                 return conn.error(&format!("ERR {why}"));
             }
-            let (slot, task) = (conn.output.reserve(0), Box::new(Task::Admin(*verb, name)));
+            let (reply_id, task) = (conn.output.reserve(0), Box::new(Task::Admin(*verb, name)));
             conn.wait_for_last();
-            worker.turn.effects.push(Effect::Byzantine { conn: conn.id, slot, task });
+            worker.turn.effects.push(Effect::Byzantine { conn: conn.id, reply_id, task });
         }
         _ => conn.error(USAGE),
     }
@@ -126,7 +126,7 @@ fn search(worker: &mut Worker, conn: &mut Conn, places: Vec<(u8, Vec<u8>)>, goal
 /// Requests a page of the ordinary keys with `prefix`, whatever the client's rights and scope.
 fn scan(
     worker: &mut Worker,
-    (conn, slot): (ConnId, u64),
+    (conn, reply_id): (ConnId, u64),
     (database, prefix): (u8, &[u8]),
     cursor: u64,
 ) {
@@ -138,23 +138,29 @@ fn scan(
         let Some(Command::Data(spec)) = worker.commands.get(&name) else {
             unreachable!("SCAN is a data command");
         };
-        fan_out_for(worker, Origin::Remote { worker: worker.id, conn, slot }, None, spec, &args);
+        fan_out_for(
+            worker,
+            Origin::Remote { worker: worker.id, conn, reply_id },
+            None,
+            spec,
+            &args,
+        );
     } else {
-        let forwarded = Forwarded { conn, slot, args: Args::new(&args), proto: Proto::Resp2 };
+        let forwarded = Forwarded { conn, reply_id, args: Args::new(&args), proto: Proto::Resp2 };
         worker.turn.send(worker.id, Message::Forward(forwarded));
     }
 }
 
 /// Continues a search with the reply to [`scan`].
 pub(crate) fn on_page(worker: &mut Worker, id: ConnId, mut search: Box<Search>, page: &[u8]) {
-    let slot = search.reply_id;
+    let reply_id = search.reply_id;
     let cursor = match (page_of(page), &search.goal) {
-        (None, _) => return worker.on_reply(id, slot, page.to_vec()),
+        (None, _) => return worker.on_reply(id, reply_id, page.to_vec()),
         (Some((_, [_, ..])), Goal::Reserve { .. }) => {
-            return worker.on_reply(id, slot, replies::error(HAS_KEYS));
+            return worker.on_reply(id, reply_id, replies::error(HAS_KEYS));
         }
         (Some((_, [_, ..])), Goal::Swap(_)) => {
-            return worker.on_reply(id, slot, replies::error(SWAP_HIDES_KEYS));
+            return worker.on_reply(id, reply_id, replies::error(SWAP_HIDES_KEYS));
         }
         (Some((cursor, _)), _) => cursor,
     };
@@ -162,25 +168,25 @@ pub(crate) fn on_page(worker: &mut Worker, id: ConnId, mut search: Box<Search>, 
         search.places.pop();
     }
     let Some((database, prefix)) = search.places.last().cloned() else {
-        return finish(worker, (id, slot), search.goal);
+        return finish(worker, (id, reply_id), search.goal);
     };
     let Some(client) = worker.clients.connected.get_mut(&id) else { return };
     client.conn.byzantine.search = Some(search);
-    scan(worker, (id, slot), (database, &prefix), cursor);
+    scan(worker, (id, reply_id), (database, &prefix), cursor);
 }
 
-fn finish(worker: &mut Worker, (id, slot): (ConnId, u64), goal: Goal) {
+fn finish(worker: &mut Worker, (id, reply_id): (ConnId, u64), goal: Goal) {
     match (goal, worker.shards.db.map().meta()) {
-        (Goal::Reserve { .. }, None) => worker.on_reply(id, slot, b"+OK\r\n".to_vec()),
+        (Goal::Reserve { .. }, None) => worker.on_reply(id, reply_id, b"+OK\r\n".to_vec()),
         (Goal::Reserve { name, prefix }, Some(meta)) => {
             let change = Change::Reserve(name, prefix);
-            let origin = Origin::Remote { worker: worker.id, conn: id, slot };
+            let origin = Origin::Remote { worker: worker.id, conn: id, reply_id };
             worker.request(meta, origin, Proto::Resp2, Body::Change(Box::new(change)));
         }
         (Goal::Swap(change), _) => {
             let Some(mut client) = worker.clients.connected.remove(&id) else { return };
             let conn = &mut client.conn;
-            conn.output.fill(slot, Vec::new());
+            conn.output.fill(reply_id, Vec::new());
             conn.parked = None;
             worker.change_definitions(conn, &change);
             if conn.parked.is_none() {

@@ -108,8 +108,8 @@ fn list(
     check(&included[rank], conn, command)?;
     let cursor = cursor_at(place).to_string();
     let args = Args::new(&[&[args[0], cursor.as_bytes()], &args[2..]].concat());
-    let slot = submit(&included[rank], worker, conn, Request::Command(args));
-    park(conn, slot, Awaited::Scan { tag: tag(rank), next: cursor_at(0) - tag(rank + 1) });
+    let reply_id = submit(&included[rank], worker, conn, Request::Command(args));
+    park(conn, reply_id, Awaited::Scan { tag: tag(rank), next: cursor_at(0) - tag(rank + 1) });
     Ok(true)
 }
 

@@ -95,8 +95,8 @@ fn watch(
     worker.clients.memory.admit(conn.charges(), cost)?;
     conn.memory.watched += cost;
     let keys = Args::new(keys);
-    let slot = submit(space, worker, conn, Request::Watch(keys.clone()));
-    park(conn, slot, Awaited::Watch(Arc::clone(space), keys));
+    let reply_id = submit(space, worker, conn, Request::Watch(keys.clone()));
+    park(conn, reply_id, Awaited::Watch(Arc::clone(space), keys));
     Ok(())
 }
 
@@ -163,20 +163,20 @@ pub(super) fn submit(
     request: Request,
 ) -> u64 {
     conn.end_caching_mark();
-    let slot = conn.output.reserve(match &request {
+    let reply_id = conn.output.reserve(match &request {
         Request::Command(args) | Request::Receipt(args) | Request::Watch(args) => {
             args.memory_bytes()
         }
         Request::Exec { commands, .. } => commands.iter().map(Args::memory_bytes).sum(),
     });
     let task = Box::new(Task::Request(Arc::clone(space), conn.proto, request));
-    worker.turn.effects.push(Effect::Byzantine { conn: conn.id, slot, task });
-    slot
+    worker.turn.effects.push(Effect::Byzantine { conn: conn.id, reply_id, task });
+    reply_id
 }
 
-pub(super) fn park(conn: &mut Conn, slot: u64, awaited: Awaited) {
-    conn.parked = Some(Parked::Soon(slot));
-    conn.byzantine.awaited = Some(Box::new((slot, awaited)));
+pub(super) fn park(conn: &mut Conn, reply_id: u64, awaited: Awaited) {
+    conn.parked = Some(Parked::Soon(reply_id));
+    conn.byzantine.awaited = Some(Box::new((reply_id, awaited)));
 }
 
 fn count(worker: &mut Worker, command: Command, args: &[&[u8]]) {
@@ -185,13 +185,13 @@ fn count(worker: &mut Worker, command: Command, args: &[&[u8]]) {
     }
 }
 
-pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, slot: u64, mut reply: Vec<u8>) {
+pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, reply_id: u64, mut reply: Vec<u8>) {
     if let Some(error) = reply.strip_prefix(b"-") {
         worker.metrics.count_error(error);
     }
     let Some(client) = worker.clients.connected.get_mut(&id) else { return };
     let session = &mut client.conn.byzantine;
-    match session.awaited.take_if(|it| it.0 == slot).map(|it| it.1) {
+    match session.awaited.take_if(|it| it.0 == reply_id).map(|it| it.1) {
         Some(Awaited::Watch(space, keys)) => {
             let tokens =
                 if let Ok(Value::Array(all)) = Value::parse(&reply) { all } else { Vec::new() };
@@ -209,5 +209,5 @@ pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, slot: u64, mut reply: Ve
         Some(Awaited::Scan { tag, next }) => keyspace::rewrite_cursor(&mut reply, tag, next),
         None => {}
     }
-    worker.on_reply(id, slot, reply);
+    worker.on_reply(id, reply_id, reply);
 }

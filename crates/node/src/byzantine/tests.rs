@@ -28,11 +28,11 @@ impl Gateway {
     #[track_caller]
     fn diverted(&mut self, line: &str, reply: &str) -> (Request, String) {
         assert_eq!(self.0.run(self.1, line), "");
-        let Some((slot, Task::Request(.., request))) = self.0.byzantine.pop() else {
+        let Some((reply_id, Task::Request(.., request))) = self.0.byzantine.pop() else {
             panic!("{line} did not reach the space");
         };
         let reply = reply.replace('|', "\r\n").into_bytes();
-        self.0.turn(0, vec![Event::ByzantineReply { conn: self.1, slot, reply }]);
+        self.0.turn(0, vec![Event::ByzantineReply { conn: self.1, reply_id, reply }]);
         self.0.settle();
         (request, self.0.text(self.1))
     }

@@ -16,7 +16,7 @@ use crate::worker::loading::is_exec_loaded;
 use crate::worker::{ordered, pipelines};
 use quorate_base::ShardId;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId, home};
-use quorate_protocol::message::{Forwarded, Message, Travelling};
+use quorate_protocol::message::{Forwarded, LentShard, Message};
 use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 use std::collections::BTreeMap;
@@ -79,7 +79,7 @@ impl Worker {
             self.jobs.runnable.push_back(job.id);
         } else {
             job.state = State::Riding;
-            self.jobs.loan.add_rider(job.id, &wanted);
+            self.jobs.loan.add_member(job.id, &wanted);
         }
         self.jobs.by_id.insert(job.id, job);
     }
@@ -156,8 +156,8 @@ impl Worker {
     /// Executes a job that holds all its shards.
     pub(crate) fn run(&mut self, mut job: Job) {
         if matches!(job.work, Work::Loan) {
-            let riders = self.jobs.loan.open();
-            return self.start_again(riders);
+            let members = self.jobs.loan.open();
+            return self.start_again(members);
         }
         self.jobs.set_delayed(&job, false);
         if job.cancelled {
@@ -165,8 +165,8 @@ impl Worker {
             self.release_shards(&job);
             return;
         }
-        if let Origin::PendingRequest(asked) = job.origin {
-            return self.run_asked(job, asked);
+        if let Origin::PendingRequest(request) = job.origin {
+            return self.run_request(job, request);
         }
         if matches!(job.work, Work::Cut) {
             return self.cut_tables(job);
@@ -359,11 +359,11 @@ impl Worker {
         }
     }
 
-    pub(crate) fn on_lend(&mut self, id: JobId, shards: Vec<Travelling>) {
+    pub(crate) fn on_lend(&mut self, id: JobId, shards: Vec<LentShard>) {
         let ids = ShardList::from_iter(shards.iter().map(|it| it.keyspace.shard()));
         self.shards.borrow(shards);
         ids.into_iter().for_each(|shard| self.await_earlier_frames(shard));
-        self.note_moment();
+        self.note_marker();
         let job = self.jobs.by_id.get_mut(&id).expect("a job that borrows stays until it has run");
         job.need.pop_front();
         job.claimed = false;
@@ -373,18 +373,18 @@ impl Worker {
     /// Learns when the entries commit that an earlier holder of a shard has submitted. The journal is
     /// written in order, so they are durable once this worker's next frame is, even an empty one.
     fn await_earlier_frames(&mut self, shard: ShardId) {
-        let slot = &self.shards[shard];
-        if slot.persists > 0 {
-            self.journal.notify_commit(shard, slot.last_write, slot.log.last_index());
+        let local = &self.shards[shard];
+        if local.persists > 0 {
+            self.journal.notify_commit(shard, local.last_write, local.log.last_index());
         }
     }
 
-    pub(crate) fn on_return(&mut self, from: WorkerId, shards: Vec<Travelling>) {
+    pub(crate) fn on_return(&mut self, from: WorkerId, shards: Vec<LentShard>) {
         let ids: Vec<ShardId> = shards.iter().map(|t| t.keyspace.shard()).collect();
         for release in self.shards.take_back(shards) {
             self.release_waiter(release);
         }
-        self.note_moment();
+        self.note_marker();
         self.note_late_flushes();
         for &shard in &ids {
             self.await_earlier_frames(shard);
@@ -406,13 +406,13 @@ impl Worker {
         if forwarded.args.first() == ARCHIVE {
             return self.on_archive_forward(worker, forwarded);
         }
-        let Forwarded { conn, slot, args, proto } = forwarded;
+        let Forwarded { conn, reply_id, args, proto } = forwarded;
         let slices = args.slices();
         let Some(command @ Command::Data(spec)) = self.commands.get(slices[0]) else { return };
         let mut shards = ShardList::new();
         self.shards_of(spec, &slices, &mut shards);
         drop(slices);
-        let origin = Origin::Remote { worker, conn, slot };
+        let origin = Origin::Remote { worker, conn, reply_id };
         let job = self.jobs.new_job(origin, proto, Work::Command { command, args }, &shards);
         let is_free = shards.iter().all(|&shard| self.shards.is_free(shard));
         if self.jobs.barriers.first_delayed(conn).is_some() {

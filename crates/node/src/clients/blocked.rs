@@ -33,8 +33,8 @@ impl Worker {
             }
             for key in &keys {
                 let shard = self.shard_of_waiter(&job, key);
-                let slot = &mut self.shards[shard];
-                slot.blocked.entry(key.clone()).or_default().add(&block.wanted, (self.id, job.id));
+                let local = &mut self.shards[shard];
+                local.blocked.entry(key.clone()).or_default().add(&block.wanted, (self.id, job.id));
                 self.shards.db.shard(shard).interest().add_waiter(key);
             }
             job.keys = keys;
@@ -69,11 +69,11 @@ impl Worker {
 
     /// Wakes the jobs that wait for `key`.
     pub(crate) fn wake_waiters_for(&mut self, shard: ShardId, key: &[u8]) {
-        let slot = &mut self.shards[shard];
-        if let Some(replica) = &mut slot.replica {
+        let local = &mut self.shards[shard];
+        if let Some(replica) = &mut local.replica {
             replica.offers.retain(|offer| offer.key != key);
         }
-        let woken = slot.blocked.get_mut(key).map(Waiters::on_change).unwrap_or_default();
+        let woken = local.blocked.get_mut(key).map(Waiters::on_change).unwrap_or_default();
         if woken.iter().any(|(home, _)| *home != self.id) {
             self.jobs.loan.yield_shard(shard);
         }
@@ -110,7 +110,7 @@ impl Worker {
     /// it.
     fn shard_of_waiter(&self, job: &Job, key: &[u8]) -> ShardId {
         match job.origin {
-            Origin::PendingRequest(asked) => asked.shard,
+            Origin::PendingRequest(request) => request.shard,
             _ => self.shards.db.map().place(key).shard,
         }
     }
@@ -118,7 +118,7 @@ impl Worker {
     /// Removes a waiter, or a watch, from a key: here, at the shard's home, or once it is back.
     pub(crate) fn release_waiter(&mut self, release: Release) {
         let Release { shard, ref key, worker, job } = release;
-        let Some(slot) = self.shards.logs.get_mut(shard) else {
+        let Some(local) = self.shards.logs.get_mut(shard) else {
             if self.shards.is_home(shard) {
                 self.shards.release_later(release);
             } else {
@@ -131,10 +131,10 @@ impl Worker {
         let interest = self.shards.db.shard(shard).interest();
         let Some(job) = job else { return interest.unwatch(key) };
         interest.remove_waiter(key);
-        let Some(waiters) = slot.blocked.get_mut(key) else { return };
+        let Some(waiters) = local.blocked.get_mut(key) else { return };
         let next = waiters.remove((worker, job));
         if waiters.is_empty() {
-            slot.blocked.remove(key);
+            local.blocked.remove(key);
         }
         if let Some(next) = next {
             wake_anywhere(self, next);
@@ -158,8 +158,8 @@ impl Worker {
     /// Ends a blocked job with the reply of a timeout, or with an error.
     pub(crate) fn give_up(&mut self, id: JobId, error: Option<&str>) {
         let Some(mut job) = self.jobs.by_id.remove(&id) else { return };
-        if let Origin::PendingRequest(asked) = job.origin
-            && !self.shards.may_execute(asked.shard)
+        if let Origin::PendingRequest(request) = job.origin
+            && !self.shards.may_execute(request.shard)
         {
             // The reply cannot commit during a leadership transfer. The job ends when this node
             // steps down, or on the retry.
@@ -185,12 +185,12 @@ impl Worker {
                 }
                 self.clients.activate(conn);
             }
-            Origin::PendingRequest(asked) => {
+            Origin::PendingRequest(request) => {
                 let mut bytes = Vec::new();
                 reply(Reply::new(&mut bytes, job.proto));
-                self.answer_ended_wait(asked, bytes);
+                self.answer_ended_wait(request, bytes);
             }
-            Origin::Slot { .. }
+            Origin::Reply { .. }
             | Origin::Gather { .. }
             | Origin::Runtime(_)
             | Origin::InternalRequest { .. } => unreachable!("a gateway has no jobs"),

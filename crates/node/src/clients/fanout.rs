@@ -30,13 +30,13 @@ pub(crate) struct Gathers {
     running: BTreeMap<u64, Gather>,
     last: u64,
     /// Fan-outs to restart.
-    later: Vec<Whole>,
+    later: Vec<FanOutCommand>,
 }
 
 /// One round of requests and the replies received so far.
 #[derive(Debug)]
 struct Gather {
-    whole: Whole,
+    whole: FanOutCommand,
     parts: BTreeMap<ShardId, Vec<u8>>,
     missing: usize,
     /// Keys migrated meanwhile, so the round must be repeated.
@@ -49,7 +49,7 @@ struct Gather {
 
 /// A fanned-out command and its client.
 #[derive(Clone, Debug)]
-struct Whole {
+struct FanOutCommand {
     origin: Origin,
     /// Only the shards that begin in these ranges of slots take part.
     share: Option<Vec<(u16, u16)>>,
@@ -79,11 +79,11 @@ enum Phase {
     Probe,
     /// Their parts of the command.
     Execute,
-    /// The meta group applies [`Whole::then`].
+    /// The meta group applies [`FanOutCommand::then`].
     Change,
 }
 
-impl Whole {
+impl FanOutCommand {
     fn new(worker: &Worker, origin: Origin, how: How, scope: Scope, command: Args) -> Self {
         let writes = worker.commands.get(command.first()).is_some_and(|it| it.is(flag::WRITE));
         Self {
@@ -104,8 +104,8 @@ impl Whole {
 
     fn answer(&self, worker: &mut Worker, reply: Vec<u8>) {
         match self.origin {
-            Origin::Slot { conn, slot } if worker.clients.connected.contains_key(&conn) => {
-                worker.on_reply(conn, slot, reply);
+            Origin::Reply { conn, reply_id } if worker.clients.connected.contains_key(&conn) => {
+                worker.on_reply(conn, reply_id, reply);
             }
             origin => worker.turn.replies.push((origin, reply)),
         }
@@ -256,16 +256,22 @@ impl Worker {
         command: Args,
         then: Option<Box<Change>>,
     ) {
-        let slot = conn.output.reserve(0);
-        conn.parked = Some(Parked::Soon(slot));
+        let reply_id = conn.output.reserve(0);
+        conn.parked = Some(Parked::Soon(reply_id));
         let counts = matches!(scope, Scope::Matching(0) | Scope::Place(0, _))
             || (scope, how) == (Scope::Database(0), How::Sum);
         let share = (counts && self.clients.splits_answers(conn)).then(|| own_slots(self, conn));
-        let whole = Whole::new(self, Origin::Slot { conn: conn.id, slot }, how, scope, command);
-        self.gather(Whole { proto: conn.proto, share, then, ..whole });
+        let whole = FanOutCommand::new(
+            self,
+            Origin::Reply { conn: conn.id, reply_id },
+            how,
+            scope,
+            command,
+        );
+        self.gather(FanOutCommand { proto: conn.proto, share, then, ..whole });
     }
 
-    fn gather(&mut self, mut whole: Whole) {
+    fn gather(&mut self, mut whole: FanOutCommand) {
         if let Scope::Database(database) = whole.scope
             && !self.is_ready(database)
         {
@@ -300,7 +306,7 @@ impl Worker {
             Scope::Precheck => precheck::shards(self.topology.dynamic_map(), &whole.command),
         };
         if shards.is_empty() && whole.scope == Scope::Precheck {
-            return self.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
+            return self.gather(FanOutCommand { phase: Phase::Change, how: How::Same, ..whole });
         } else if shards.is_empty() && matches!(whole.scope, Scope::Place(..)) {
             // Nobody has used the database yet.
             return whole.answer(self, b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
@@ -422,7 +428,10 @@ pub(crate) fn fan_out_for(
 ) {
     match plan(worker, spec, args) {
         Ok((how, scope, command)) => {
-            worker.gather(Whole { client_node, ..Whole::new(worker, origin, how, scope, command) });
+            worker.gather(FanOutCommand {
+                client_node,
+                ..FanOutCommand::new(worker, origin, how, scope, command)
+            });
         }
         Err(text) => worker.turn.replies.push((origin, replies::error(&text))),
     }
@@ -461,7 +470,8 @@ fn end_round(worker: &mut Worker, gather: Gather) {
     {
         match whole.scanned.add(&reply, &whole.command, end, worker.turn.now.mono < whole.until) {
             ControlFlow::Continue(place) => {
-                return worker.gather(Whole { scope: Scope::Place(database, place), ..whole });
+                return worker
+                    .gather(FanOutCommand { scope: Scope::Place(database, place), ..whole });
             }
             ControlFlow::Break(page) => reply = page,
         }
@@ -470,12 +480,12 @@ fn end_round(worker: &mut Worker, gather: Gather) {
         _ if reply.first() == Some(&b'-') => whole.answer(worker, reply),
         Phase::Probe => {
             let until = worker.turn.now.mono + REQUEST_MS;
-            worker.gather(Whole { phase: Phase::Execute, until, ..whole });
+            worker.gather(FanOutCommand { phase: Phase::Execute, until, ..whole });
         }
         Phase::Change => whole.answer(worker, reply),
         Phase::Execute if whole.then.is_none() => whole.answer(worker, reply),
         Phase::Execute if reply == b":0\r\n" || reply.first() == Some(&b'+') => {
-            worker.gather(Whole { phase: Phase::Change, how: How::Same, ..whole });
+            worker.gather(FanOutCommand { phase: Phase::Change, how: How::Same, ..whole });
         }
         Phase::Execute if whole.scope == Scope::Precheck => {
             whole.answer(worker, replies::error(precheck::FOUND_UNNAMED));

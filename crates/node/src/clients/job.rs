@@ -86,18 +86,18 @@ impl Jobs {
             Some(Parked::Job(job)) => {
                 self.by_id.get(&job).is_some_and(|job| job.state == State::Blocked)
             }
-            Some(Parked::Slot(_) | Parked::Soon(_) | Parked::Paused) => true,
+            Some(Parked::Reply(_) | Parked::Soon(_) | Parked::Paused) => true,
             Some(Parked::Full | Parked::Closing) | None => false,
         }
     }
 
-    pub(crate) fn jobs_asked(
+    pub(crate) fn jobs_of_requests(
         &self,
         shard: ShardId,
         which: impl Fn(&PendingRequest) -> bool,
     ) -> Vec<JobId> {
         let theirs = self.by_id.values().filter(|job| {
-            matches!(&job.origin, Origin::PendingRequest(asked) if asked.shard == shard && which(asked))
+            matches!(&job.origin, Origin::PendingRequest(request) if request.shard == shard && which(request))
         });
         theirs.map(|job| job.id).collect()
     }

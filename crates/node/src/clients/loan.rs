@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(crate) struct Loan {
     /// The jobs that wait for a loan, and the shards that the next one needs.
-    riders: Vec<JobId>,
+    members: Vec<JobId>,
     wanted: BTreeSet<ShardId>,
     /// The job that acquires or holds the shards, and those shards, ascending.
     current: Option<(JobId, Vec<ShardId>)>,
@@ -36,14 +36,14 @@ impl Loan {
         }
     }
 
-    pub(crate) fn add_rider(&mut self, job: JobId, shards: &[ShardId]) {
-        self.riders.push(job);
+    pub(crate) fn add_member(&mut self, job: JobId, shards: &[ShardId]) {
+        self.members.push(job);
         self.wanted.extend(shards);
     }
 
     /// Returns the shards to request, unless a loan is under way or none is needed.
     pub(crate) fn take_wanted(&mut self) -> Option<Vec<ShardId>> {
-        let is_due = self.current.is_none() && !self.riders.is_empty();
+        let is_due = self.current.is_none() && !self.members.is_empty();
         is_due.then(|| std::mem::take(&mut self.wanted).into_iter().collect())
     }
 
@@ -55,7 +55,7 @@ impl Loan {
     pub(crate) fn open(&mut self) -> Vec<JobId> {
         self.is_open = true;
         self.wanted.clear();
-        std::mem::take(&mut self.riders)
+        std::mem::take(&mut self.members)
     }
 
     /// Ends an open loan, and returns its job and shards.

@@ -154,12 +154,12 @@ impl Output {
     /// Reserves a position for a remote reply and returns its reply id.
     pub(crate) fn reserve(&mut self, request_bytes: usize) -> u64 {
         self.push_tail();
-        let slot = self.first + self.queue.len() as u64;
+        let reply_id = self.first + self.queue.len() as u64;
         self.owed += 1;
         self.owed_bytes += request_bytes;
         let (before, muted) = (Vec::new(), self.muted);
         self.queue.push_back(Chunk::Remote { request_bytes, before, reply: None, muted });
-        slot
+        reply_id
     }
 
     /// Estimates the memory of in-flight requests and their replies.
@@ -192,18 +192,18 @@ impl Output {
     }
 
     /// Whether this reply is pending.
-    pub(crate) fn is_owed(&self, slot: u64) -> bool {
-        let at = slot.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+    pub(crate) fn is_owed(&self, reply_id: u64) -> bool {
+        let at = reply_id.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         matches!(at.and_then(|at| self.queue.get(at)), Some(Chunk::Remote { reply: None, .. }))
     }
 
-    fn chunk(&mut self, slot: u64) -> Option<&mut Chunk> {
-        self.queue.get_mut(usize::try_from(slot.checked_sub(self.first)?).ok()?)
+    fn chunk(&mut self, reply_id: u64) -> Option<&mut Chunk> {
+        self.queue.get_mut(usize::try_from(reply_id.checked_sub(self.first)?).ok()?)
     }
 
     /// Stores a pending reply.
-    pub(crate) fn fill(&mut self, slot: u64, bytes: Vec<u8>) {
-        let chunk = self.chunk(slot);
+    pub(crate) fn fill(&mut self, reply_id: u64, bytes: Vec<u8>) {
+        let chunk = self.chunk(reply_id);
         let Some(Chunk::Remote { request_bytes, reply: reply @ None, muted, .. }) = chunk else {
             return;
         };
@@ -218,8 +218,8 @@ impl Output {
     }
 
     /// Writes a push message just before the given reply if that is pending, otherwise at the end.
-    pub(crate) fn write_before(&mut self, slot: u64, write: impl FnOnce(&mut Vec<u8>)) {
-        let written = match self.chunk(slot) {
+    pub(crate) fn write_before(&mut self, reply_id: u64, write: impl FnOnce(&mut Vec<u8>)) {
+        let written = match self.chunk(reply_id) {
             Some(Chunk::Remote { before, reply: None, .. }) => {
                 let start = before.len();
                 write(before);
@@ -355,18 +355,18 @@ mod tests {
         let mut output = Output::new(Owner::Conn(1), Some(1));
         let slots: Vec<u64> = (0..100).map(|_| output.reserve(1)).collect();
         assert_eq!(output.awaits(), Some(slots[99]));
-        for (n, &slot) in slots.iter().enumerate() {
-            output.fill(slot, vec![n as u8]);
+        for (n, &reply_id) in slots.iter().enumerate() {
+            output.fill(reply_id, vec![n as u8]);
             // A duplicate reply is ignored.
-            output.fill(slot, b"again".to_vec());
+            output.fill(reply_id, b"again".to_vec());
             if n % 7 == 0 {
                 output.take(|_| 0);
             }
         }
         assert_eq!(output.take(|_| 0), [99]);
         assert_eq!((output.awaits(), output.len()), (None, 0));
-        let slot = output.reserve(1);
-        output.fill(slot, b"x".to_vec());
+        let reply_id = output.reserve(1);
+        output.fill(reply_id, b"x".to_vec());
         assert_eq!(output.take_all(|_| 0).unwrap(), b"x");
     }
 

@@ -74,7 +74,7 @@ pub(crate) enum Route {
 #[derive(Clone, Copy, Debug)]
 struct Stall {
     since: Millis,
-    slot: u64,
+    reply_id: u64,
     attempts: u32,
     last: Millis,
 }
@@ -111,25 +111,25 @@ impl Pipeline {
     }
 
     #[inline]
-    pub(crate) fn on_sent(&mut self, slot: u64, target: Target) {
+    pub(crate) fn on_sent(&mut self, reply_id: u64, target: Target) {
         self.target = target;
-        self.sent.push_back(slot);
+        self.sent.push_back(reply_id);
     }
 
     /// Returns whether the request was in flight.
     #[inline]
-    pub(crate) fn remove_sent(&mut self, slot: u64) -> bool {
-        if self.sent.pop_front_if(|first| *first == slot).is_some() {
+    pub(crate) fn remove_sent(&mut self, reply_id: u64) -> bool {
+        if self.sent.pop_front_if(|first| *first == reply_id).is_some() {
             return true;
         }
-        self.sent.binary_search(&slot).is_ok_and(|at| self.sent.remove(at).is_some())
+        self.sent.binary_search(&reply_id).is_ok_and(|at| self.sent.remove(at).is_some())
     }
 
     #[inline]
-    pub(crate) fn on_reply(&mut self, slot: u64, reply: &[u8]) {
+    pub(crate) fn on_reply(&mut self, reply_id: u64, reply: &[u8]) {
         let is_refusal = || reply.starts_with(b"-NOQUORUM") || reply.starts_with(b"-TRYAGAIN");
-        if self.remove_sent(slot) && !is_refusal() {
-            (self.executed, self.stall) = (self.executed.max(slot), None);
+        if self.remove_sent(reply_id) && !is_refusal() {
+            (self.executed, self.stall) = (self.executed.max(reply_id), None);
         }
     }
 
@@ -148,8 +148,8 @@ impl Pipeline {
         self.unsent.first_entry().expect("a request is unsent").get_mut().route = route;
     }
 
-    pub(crate) fn keep(&mut self, slot: u64, request: Unsent) {
-        self.unsent.insert(slot, request);
+    pub(crate) fn keep(&mut self, reply_id: u64, request: Unsent) {
+        self.unsent.insert(reply_id, request);
     }
 
     #[inline]
@@ -161,9 +161,10 @@ impl Pipeline {
         self.sent.len() + self.unsent.len() + self.messages.len()
     }
 
-    /// Counts the requests and messages after `slot` that wait for their turn.
-    pub(crate) fn held_after(&self, slot: u64) -> usize {
-        self.unsent.range(slot..).count() + self.messages.iter().filter(|it| it.0 > slot).count()
+    /// Counts the requests and messages after `reply_id` that wait for their turn.
+    pub(crate) fn held_after(&self, reply_id: u64) -> usize {
+        self.unsent.range(reply_id..).count()
+            + self.messages.iter().filter(|it| it.0 > reply_id).count()
     }
 
     pub(crate) fn pop_unsent(&mut self) -> Option<(u64, Unsent)> {
@@ -183,25 +184,26 @@ impl Pipeline {
         !self.unsent.is_empty()
     }
 
-    pub(crate) fn keep_message(&mut self, slot: u64, args: Args) {
-        self.messages.push_back((slot, args));
+    pub(crate) fn keep_message(&mut self, reply_id: u64, args: Args) {
+        self.messages.push_back((reply_id, args));
     }
 
     /// Takes the message with this reply id.
-    pub(crate) fn pop_message(&mut self, slot: u64) -> Option<Args> {
-        self.messages.pop_front_if(|(first, _)| *first == slot).map(|(_, args)| args)
+    pub(crate) fn pop_message(&mut self, reply_id: u64) -> Option<Args> {
+        self.messages.pop_front_if(|(first, _)| *first == reply_id).map(|(_, args)| args)
     }
 
-    /// Decides on the unsent request `slot`, whose turn has come. Each gets at least one attempt.
-    pub(crate) fn turn_of(&mut self, slot: u64, now: Millis, timeout_ms: Millis) -> Turn {
-        if slot < self.executed {
+    /// Decides on the unsent request `reply_id`, whose turn has come. Each gets at least one attempt.
+    pub(crate) fn turn_of(&mut self, reply_id: u64, now: Millis, timeout_ms: Millis) -> Turn {
+        if reply_id < self.executed {
             return Turn::Overtaken;
         }
-        let stall = self.stall.get_or_insert(Stall { since: now, slot, attempts: 0, last: now });
-        if stall.slot != slot {
+        let stall =
+            self.stall.get_or_insert(Stall { since: now, reply_id, attempts: 0, last: now });
+        if stall.reply_id != reply_id {
             // Requests that arrive after a pause do not inherit the wait of earlier ones.
             let since = if now > stall.last + timeout_ms { now } else { stall.since };
-            *stall = Stall { since, slot, attempts: 0, last: now };
+            *stall = Stall { since, reply_id, attempts: 0, last: now };
         }
         if stall.attempts >= QUICK_RETURNS_MAX && now >= stall.since + timeout_ms {
             return Turn::Late;
@@ -230,7 +232,7 @@ mod tests {
     #[test]
     fn only_a_request_that_may_have_executed_overtakes() {
         let mut pipeline = Pipeline::default();
-        (1..=3).for_each(|slot| pipeline.on_sent(slot, Target::default()));
+        (1..=3).for_each(|reply_id| pipeline.on_sent(reply_id, Target::default()));
         assert!(pipeline.remove_sent(1));
         pipeline.on_reply(3, b"-NOQUORUM no leader\r\n");
         assert_eq!(pipeline.turn_of(1, 0, 100), Turn::Send);

@@ -85,7 +85,7 @@ pub(crate) struct Swapping {
 #[derive(Debug)]
 struct Caller {
     conn: ConnId,
-    slot: u64,
+    reply_id: u64,
     id: u64,
     until: Millis,
 }
@@ -149,8 +149,8 @@ impl Swapping {
     }
 
     /// Registers a client that waits for the outcome of swap `id`.
-    pub(crate) fn wait(&mut self, conn: ConnId, slot: u64, id: u64, now: Millis) {
-        self.callers.push(Caller { conn, slot, id, until: now + END_MS });
+    pub(crate) fn wait(&mut self, conn: ConnId, reply_id: u64, id: u64, now: Millis) {
+        self.callers.push(Caller { conn, reply_id, id, until: now + END_MS });
         self.check_at = now;
     }
 

@@ -124,10 +124,10 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
     let alone = !worker.topology.in_cluster();
     let multi = conn.multi.as_ref().expect("EXEC follows MULTI");
-    let mut slot = None;
+    let mut reply_id = None;
     let mut queued = multi.queued.iter();
     let refused = if conn.one_slot
-        && !queued.all(|(command, args)| is_in_slot(&mut slot, *command, &args.slices()))
+        && !queued.all(|(command, args)| is_in_slot(&mut reply_id, *command, &args.slices()))
     {
         Some(CROSS_SLOT.to_owned())
     } else if multi.aborted {

@@ -35,7 +35,7 @@ pub(crate) const UNREAD_BYTES_MAX: usize = 8 << 20;
 const GRACE_MS: Millis = 100;
 
 /// How long a client over its limit may stall before it is closed.
-const PATIENCE_MS: Millis = 2_000;
+const TIMEOUT_MS: Millis = 2_000;
 
 /// How often clients over their limit are checked.
 const INTERVAL_MS: Millis = 20;
@@ -160,7 +160,7 @@ impl Worker {
             let Some(client) = self.clients.connected.get_mut(&id) else { continue };
             let conn = &mut client.conn;
             self.clients.unread.note(conn, now, &mut self.clients.resumed);
-            if conn.unsent > 0 && now >= conn.took + PATIENCE_MS {
+            if conn.unsent > 0 && now >= conn.took + TIMEOUT_MS {
                 silent.push((conn.unread, id));
             }
         }

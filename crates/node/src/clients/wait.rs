@@ -66,7 +66,7 @@ pub(crate) struct ReplicaWaits {
 #[derive(Debug)]
 struct ReplicaWait {
     conn: ConnId,
-    slot: u64,
+    reply_id: u64,
     proto: Proto,
     answer: Answer,
     wanted: u64,

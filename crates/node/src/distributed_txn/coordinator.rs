@@ -134,8 +134,8 @@ impl Coordinator {
         if let Some(sender) = member.sender {
             self.senders.entry(sender).or_default().0 += 1;
         }
-        let last = self.tickets.entry(member.asked.reply_to.peer()).or_default();
-        *last = member.asked.reply_to.ticket().max(*last);
+        let last = self.tickets.entry(member.request.reply_to.peer()).or_default();
+        *last = member.request.reply_to.ticket().max(*last);
         self.arrivals += 1;
         self.arrived.push(member);
         self.wake_at(now + CHECK_MS);
@@ -245,9 +245,9 @@ impl Coordinator {
         }
     }
 
-    /// Takes the requests that can start now. A request may wait for `patience_ms`, which restarts
+    /// Takes the requests that can start now. A request may wait for `timeout_ms`, which restarts
     /// when an earlier one of its connection is decided.
-    pub(crate) fn form_batches(&mut self, now: Millis, patience_ms: Millis) -> Formed {
+    pub(crate) fn form_batches(&mut self, now: Millis, timeout_ms: Millis) -> Formed {
         let arrived = self.arrivals;
         let has_lingered = |batch: &Batch| matches!(batch.stage, Stage::Lingering { until, arrivals } if until <= now || arrivals <= arrived);
         self.take_batches(has_lingered).iter().for_each(|batch| self.end(batch));
@@ -263,7 +263,8 @@ impl Coordinator {
         let (mut forming, mut ended) = (Forming::default(), Vec::new());
         for member in candidates {
             let progress = member.sender.and_then(|it| self.senders.get(&it)).map_or(0, |it| it.1);
-            if member.asked.cancelled.is_some() || now >= member.since.max(progress) + patience_ms {
+            if member.request.cancelled.is_some() || now >= member.since.max(progress) + timeout_ms
+            {
                 ended.push(member);
                 continue;
             }

@@ -35,7 +35,7 @@ use quorate_protocol::message::{Message, Requested, Returned, TransactionRequest
 use quorate_protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::args_of;
-use quorate_protocol::plan::{Division, Part, Replies, Whole};
+use quorate_protocol::plan::{Division, Part, ReadSetCommands, Replies};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::{Proto, Reply};
@@ -64,8 +64,8 @@ pub(crate) struct Transactions {
     /// split can spread its pipelined scripts over several queues.
     pub(crate) behind: Vec<TransactionRequest>,
     pub(crate) departed: Departed,
-    pub(crate) parted: Parted,
-    /// When `moved` and `parted` were last replanned.
+    pub(crate) resharded: Parted,
+    /// When `moved` and `resharded` were last replanned.
     replanned_at: Millis,
     /// Clients whose next transaction may begin.
     pub(crate) ended: Vec<Origin>,
@@ -81,7 +81,7 @@ impl Transactions {
     /// Returns when to replan the held transactions, if there are any. A static cluster has them
     /// too: a shard returns a resent request whose id it has voided.
     pub(crate) fn replan_deadline(&self) -> Option<Millis> {
-        let is_holding = !self.moved.is_empty() || !self.parted.is_empty();
+        let is_holding = !self.moved.is_empty() || !self.resharded.is_empty();
         is_holding.then_some(self.replanned_at + REPLAN_MS)
     }
 
@@ -484,13 +484,13 @@ impl Worker {
             return conn.error(&format!("{CROSS_SLOT}: not before all nodes are upgraded"));
         }
         let kept = division.whole.iter().flat_map(|whole| &whole.commands);
-        let slot = conn.output.reserve(kept.map(Args::memory_bytes).sum());
-        conn.parked = Some(Parked::Soon(slot));
+        let reply_id = conn.output.reserve(kept.map(Args::memory_bytes).sum());
+        conn.parked = Some(Parked::Soon(reply_id));
         let worker = home(division.coordinator(), self.config.workers);
         if !conn.forwarded.contains(&worker) {
             conn.forwarded.push(worker);
         }
-        self.begin_after_earlier(conn, slot, division);
+        self.begin_after_earlier(conn, reply_id, division);
     }
 
     /// Starts a distributed transaction for a request. `origin` is relative to this worker.
@@ -617,7 +617,7 @@ impl Worker {
                 Next::Wait => break,
                 Next::Answer(reply) if transaction.what.is_shared() => {
                     self.cluster.transactions.lines.free.extend(transaction.line);
-                    return self.driver().answer_riders(transaction, &reply);
+                    return self.driver().answer_members(transaction, &reply);
                 }
                 Next::Answer(reply) => {
                     self.cluster.transactions.lines.free.extend(transaction.line);
@@ -718,7 +718,7 @@ impl Worker {
     /// Replans transactions that a migration interrupted. Runs periodically and after a map change.
     pub(crate) fn replan_transactions(&mut self) {
         self.cluster.transactions.replanned_at = self.turn.now.mono;
-        self.driver().resume_parted();
+        self.driver().resume_resharded();
         for what in take_in_order(&mut self.cluster.transactions.behind) {
             self.on_transaction(what);
         }
@@ -738,7 +738,7 @@ impl Worker {
             let division = match what.division.whole.take() {
                 // Keep the original deadline, even if all keys are now in one shard.
                 Some(whole) if what.limits.is_some() || !whole.more.is_empty() => {
-                    self.driver().plan_read_set(Whole { coordinator: None, ..whole })
+                    self.driver().plan_read_set(ReadSetCommands { coordinator: None, ..whole })
                 }
                 whole => {
                     what.division.whole = whole;
@@ -801,7 +801,7 @@ impl Worker {
             InternalRequest::Settled { coordinator, request, shard } => {
                 self.participant().on_settled(coordinator, request, shard, &reply);
             }
-            InternalRequest::RequestState { shard, id } => self.on_fate(shard, id, &reply),
+            InternalRequest::RequestState { shard, id } => self.on_outcome(shard, id, &reply),
             InternalRequest::Deliver { from, attempt } => self.on_delivered(from, attempt, &reply),
             InternalRequest::MayFound(shard) => self.membership().on_may_found(shard, &reply),
             InternalRequest::Listed { transaction } => {
@@ -861,9 +861,9 @@ impl Driver<'_> {
         }
         let parts = &transaction.what.division.parts;
         let seen = std::mem::take(&mut transaction.still_seen);
-        let asked: Vec<_> = parts.iter().filter(|(shard, _)| !seen.contains_key(shard)).collect();
-        transaction.stage = Stage::Looking { seen, missing: asked.len() };
-        for (&shard, part) in asked {
+        let targets: Vec<_> = parts.iter().filter(|(shard, _)| !seen.contains_key(shard)).collect();
+        transaction.stage = Stage::Looking { seen, missing: targets.len() };
+        for (&shard, part) in targets {
             let keys = self.commands.keys_of_part(part);
             let body = Body::Look { keys: args_of(&keys), commands: part.commands.clone() };
             self.ask_participant(number, shard, transaction.what.proto, body);
@@ -876,13 +876,13 @@ impl Driver<'_> {
         let seen = std::mem::take(seen);
         // Eventual shards offer no cross-shard snapshot to validate.
         let parts = transaction.what.division.parts.iter();
-        let asked = parts.filter(|(shard, _)| match self.topology.kind(**shard) {
+        let targets = parts.filter(|(shard, _)| match self.topology.kind(**shard) {
             SpaceKind::Strong => true,
             SpaceKind::Eventual => false,
         });
-        let asked: Vec<_> = asked.collect();
-        let missing = asked.len();
-        for (&shard, part) in asked {
+        let targets: Vec<_> = targets.collect();
+        let missing = targets.len();
+        for (&shard, part) in targets {
             let body = Body::Watch(args_of(&self.commands.keys_of_part(part)));
             self.ask_participant(number, shard, transaction.what.proto, body);
         }
@@ -921,7 +921,7 @@ impl Driver<'_> {
         let others = others.filter(|shard| copies || *shard != coordinator);
         let mut left: VecDeque<ShardId> = others.collect();
         let first = if transaction.patient { left.len().min(1) } else { left.len() };
-        let asked: Vec<ShardId> = left.drain(..first).collect();
+        let targets: Vec<ShardId> = left.drain(..first).collect();
         transaction.stage = Stage::Preparing(Preparing {
             id,
             left,
@@ -930,11 +930,11 @@ impl Driver<'_> {
             replies: Replies::new(),
             reason: None,
         });
-        if asked.is_empty() {
+        if targets.is_empty() {
             return Next::Decide;
         }
         let patient = transaction.patient;
-        for shard in asked {
+        for shard in targets {
             self.ask_to_prepare(number, transaction, shard, patient);
         }
         Next::Wait

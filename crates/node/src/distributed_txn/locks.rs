@@ -125,7 +125,7 @@ pub(crate) struct Waiting {
 
 #[derive(Debug)]
 struct Waiter {
-    asked: PendingRequest,
+    request: PendingRequest,
     proto: Proto,
     body: Body,
     reach: Reach,

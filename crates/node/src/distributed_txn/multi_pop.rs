@@ -28,7 +28,7 @@ use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::message::{Requested, TransactionRequest};
 use quorate_protocol::peer::answer::{contender, is_returned};
 use quorate_protocol::peer::message::Body;
-use quorate_protocol::plan::{Part, Whole};
+use quorate_protocol::plan::{Part, ReadSetCommands};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
 use std::collections::BTreeMap;
@@ -201,7 +201,7 @@ impl Worker {
 
 impl Driver<'_> {
     /// Whether this is a single command that pops from its first non-empty key.
-    pub(crate) fn picks(&self, whole: &Whole) -> bool {
+    pub(crate) fn picks(&self, whole: &ReadSetCommands) -> bool {
         let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
         let takes = |wait| matches!(wait, Some(Wait::ToTake(..)));
         !whole.exec && matches!(command, Some(Command::Data(spec)) if takes(spec.wait))

@@ -27,7 +27,7 @@ pub(crate) struct Departed {
 /// Returns the reply id of a client's request.
 fn reply_slot(origin: Origin) -> Option<u64> {
     match origin {
-        Origin::Slot { slot, .. } | Origin::Remote { slot, .. } => Some(slot),
+        Origin::Reply { reply_id, .. } | Origin::Remote { reply_id, .. } => Some(reply_id),
         _ => None,
     }
 }
@@ -45,8 +45,8 @@ pub(super) fn take_in_order(all: &mut Vec<TransactionRequest>) -> Vec<Transactio
 
 /// Whether this includes a command that the same client sent before `later`.
 fn precedes(request: &TransactionRequest, later: Origin) -> bool {
-    let riders = request.division.whole.iter().flat_map(|whole| &whole.riders);
-    riders.map(|rider| rider.origin).chain([request.origin]).any(|own| is_before(own, later))
+    let members = request.division.whole.iter().flat_map(|whole| &whole.members);
+    members.map(|member| member.origin).chain([request.origin]).any(|own| is_before(own, later))
 }
 
 impl Departed {

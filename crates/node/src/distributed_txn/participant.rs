@@ -62,12 +62,12 @@ impl Worker {
     /// Reads for a coordinator, and takes the hold that it asks for.
     pub(crate) fn fetch(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         proto: Proto,
         (id, hold): (TransactionId, Hold),
         part: &Part,
     ) -> Done {
-        let (shard, keys) = (asked.shard, self.commands.keys_of_part(part));
+        let (shard, keys) = (request.shard, self.commands.keys_of_part(part));
         let mut done = self.look(shard, proto, &args_of(&keys), &part.commands);
         if done.reply.first() != Some(&LOOKED) {
             return done;
@@ -81,7 +81,7 @@ impl Worker {
             done.reply = HOLDS.to_vec();
         }
         if hold > Hold::Nothing {
-            let (peer, now) = (asked.reply_to.peer(), self.turn.now.mono);
+            let (peer, now) = (request.reply_to.peer(), self.turn.now.mono);
             let replica = self.shards.replica(shard);
             if !replica.holds.has(id) {
                 replica.duties.expect_release(now, id);
@@ -112,13 +112,13 @@ impl Worker {
     /// Executes a part and rolls it back, keeping its effects and locks until the decision.
     pub(crate) fn prepare(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         proto: Proto,
         id: TransactionId,
         exec: bool,
         part: &Part,
     ) -> Done {
-        let shard = asked.shard;
+        let shard = request.shard;
         self.shards.touch(&mut self.turn, shard);
         let refused = |reply| Done { reply, changed: true, observed: 0 };
         if self.has_watched_changed(shard, &part.watched) {
@@ -139,10 +139,10 @@ impl Worker {
             Err(failure) => return refused(replies::error(&abort_text(exec, &failure))),
         };
         let round_trip_ms = self.links.farthest_ms();
-        self.participant().expect_settling(asked, id, round_trip_ms);
+        self.participant().expect_settling(request, id, round_trip_ms);
         let mut reply = vec![HELD];
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
-        if asked.on_behalf_of.is_some() {
+        if request.on_behalf_of.is_some() {
             reply.push(u8::from(hides_push));
             let (index, time) =
                 (self.shards.latest_index(shard), self.shards.db.shard(shard).now());
@@ -198,16 +198,16 @@ impl Worker {
     /// Executes the coordinator's part and commits the transaction, or returns why it aborts.
     pub(crate) fn decide(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         proto: Proto,
         part: &Part,
         plan: &Plan,
         mut replies: Replies,
     ) -> Result<Done, Vec<u8>> {
-        let shard = asked.shard;
+        let shard = request.shard;
         self.shards.touch(&mut self.turn, shard);
-        let (id, _) = asked.name.expect("a decision has its transaction's request id");
-        let is_void = self.shards.db.shard(shard).fate(id) != RequestState::New;
+        let (id, _) = request.name.expect("a decision has its transaction's request id");
+        let is_void = self.shards.db.shard(shard).request_state(id) != RequestState::New;
         if is_void && NodeGuard::RefuseVoidDecision.is_on() {
             // Recovery voided the transaction while this request waited for a lock.
             return Err(vec![BUSY]);
@@ -249,15 +249,15 @@ impl Worker {
         let others: Vec<ShardId> = replies.keys().copied().collect();
         replies.insert(shard, own);
         let reply = plan.compose(&replies, proto);
-        self.commit_with_reply(asked, &reply).map_err(aborted)?;
+        self.commit_with_reply(request, &reply).map_err(aborted)?;
         self.shards.db.shard(shard).decide(id, others);
         self.participant().expect_settled(shard, id);
         Ok(Done { reply, changed: true, observed: done.observed })
     }
 
     /// Applies or discards a prepared transaction and releases its locks.
-    pub(crate) fn settle(&mut self, asked: PendingRequest, id: TransactionId, committed: bool) {
-        let shard = asked.shard;
+    pub(crate) fn settle(&mut self, request: PendingRequest, id: TransactionId, committed: bool) {
+        let shard = request.shard;
         self.shards.touch(&mut self.turn, shard);
         self.end_waiting_parts(shard, id);
         let was_held = self.shards.replica(shard).holds.release(id);
@@ -268,7 +268,7 @@ impl Worker {
         // If applying fails, another replica takes over.
         let Ok(settled) = settled else { return };
         let done = Done { reply: b"+OK\r\n".to_vec(), changed: true, observed: 0 };
-        self.finish(asked, done);
+        self.finish(request, done);
         if settled || was_held {
             self.admit_waiters(shard);
         }

@@ -63,7 +63,7 @@ use quorate_data::remote_key::{encode, is_on_one_key};
 use quorate_data::settings::Settings;
 use quorate_data::{Db, Error, Spec};
 use quorate_protocol::plan::Listings;
-use quorate_protocol::plan::{Division, Part, Step, Whole};
+use quorate_protocol::plan::{Division, Part, ReadSetCommands, Step};
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
 use quorate_resp::Proto;
@@ -101,7 +101,7 @@ pub(crate) struct ActiveReadSet {
     /// See `worker/listings.rs`.
     pub(crate) listings: Listings,
     pub(crate) lacks_listing: bool,
-    /// See [`Whole::client_node`].
+    /// See [`ReadSetCommands::client_node`].
     pub(crate) client_node: Option<NodeId>,
     /// The keys that existed at the start, if there are listings.
     pub(crate) existed: std::sync::Arc<BTreeSet<Vec<u8>>>,
@@ -438,7 +438,7 @@ impl Worker {
 
 impl Driver<'_> {
     /// Plans the requests that fetch the read set, or only the keys' types for a multi-key pop.
-    pub(crate) fn plan_read_set(&mut self, whole: Whole) -> Result<Division, String> {
+    pub(crate) fn plan_read_set(&mut self, whole: ReadSetCommands) -> Result<Division, String> {
         if !self.topology.has(Feature::ReadSets) {
             return Err(format!("{CROSS_SLOT}: not before all nodes are upgraded"));
         }
@@ -488,7 +488,7 @@ impl Driver<'_> {
     }
 
     /// Returns the shard of a script's first key, which selects its script queue.
-    fn first_shard_of(&self, whole: &Whole) -> Option<ShardId> {
+    fn first_shard_of(&self, whole: &ReadSetCommands) -> Option<ShardId> {
         let args = whole.commands.first()?;
         let Command::Data(spec) = self.commands.get(args.first())? else { return None };
         let key = keys_of(spec, &args.slices()).into_iter().next();
@@ -496,7 +496,7 @@ impl Driver<'_> {
         Some(self.shards.db.map().place(&key).shard)
     }
 
-    pub(super) fn keys_of_whole(&self, whole: &Whole) -> BTreeSet<Vec<u8>> {
+    pub(super) fn keys_of_whole(&self, whole: &ReadSetCommands) -> BTreeSet<Vec<u8>> {
         let mut keys = whole.more.clone();
         for args in &whole.commands {
             if let Some(Command::Data(spec)) = self.commands.get(args.first()) {

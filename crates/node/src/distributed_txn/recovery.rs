@@ -2,7 +2,7 @@
 //!
 //! The coordinator's leader sends each committed decision to the participants until all have
 //! settled it, then drops it with the next entry or after a delay. A participant that stays
-//! prepared for [`PATIENCE_MS`] queries the coordinator, since the gateway may have failed. The query
+//! prepared for [`TIMEOUT_MS`] queries the coordinator, since the gateway may have failed. The query
 //! aborts an undecided transaction, so in a far cluster it is put off while the gateway stays linked.
 //! A new leader resumes both duties from the shard's state.
 
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long a transaction stays prepared before its coordinator is queried.
 /// At the bound: it is committed or aborted.
-pub(crate) const PATIENCE_MS: Millis = 1_000;
+pub(crate) const TIMEOUT_MS: Millis = 1_000;
 
 /// Delay before resending a decision.
 const AGAIN_MS: Millis = 500;
@@ -28,7 +28,7 @@ const FORGET_MS: Millis = 1_000;
 
 /// A leader's pending recovery work.
 #[derive(Debug, Default)]
-pub(crate) struct Duties {
+pub(crate) struct RecoveryTasks {
     /// The duties have been loaded from the shard's state in this leadership.
     taken_up: bool,
     /// Decisions that may not be committed, in the order of their entries.
@@ -54,7 +54,7 @@ struct Grace {
 }
 
 impl Grace {
-    /// Whether the query can wait for another [`PATIENCE_MS`].
+    /// Whether the query can wait for another [`TIMEOUT_MS`].
     fn lasts(&self, now: Millis, links: &Links) -> bool {
         let is_linked = match self.gateway {
             ReplyTo::Here(_) => true,
@@ -64,11 +64,11 @@ impl Grace {
     }
 }
 
-impl Duties {
+impl RecoveryTasks {
     /// Schedules a query about a batch's new hold or waiting request, whose release may get lost. Requests
     /// of aborted batches would otherwise take their locks in turn, each until it is queried.
     pub(crate) fn expect_release(&mut self, now: Millis, id: TransactionId) {
-        self.ask.push_back((now + PATIENCE_MS, id, None));
+        self.ask.push_back((now + TIMEOUT_MS, id, None));
     }
 
     /// Returns when the next duty is due.

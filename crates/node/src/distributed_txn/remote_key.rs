@@ -39,7 +39,7 @@ use quorate_data::commands::{ByStream, demand::key_positions};
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_protocol::parts::{bulks, members_of, number_of};
-use quorate_protocol::plan::Whole;
+use quorate_protocol::plan::ReadSetCommands;
 use quorate_protocol::request::Args;
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, VecDeque};
@@ -61,7 +61,7 @@ fn fetched_bytes_max(limits: &Limits, rounds: u32) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct RemoteKey {
     /// The commands that the shard has tried, with their replies and effects.
-    asked: Vec<Vec<u8>>,
+    tried: Vec<Vec<u8>>,
     /// An error stands for a failure of the server.
     replies: Vec<Result<Vec<u8>, Error>>,
     pub(crate) effects: Vec<u8>,
@@ -73,18 +73,18 @@ pub(crate) struct RemoteKey {
     writes: Vec<usize>,
     /// The length of `done` when the current script began.
     pub(crate) before_script: usize,
-    /// Once `done` has diverged from `asked`: the positions of the remaining commands of `asked`.
+    /// Once `done` has diverged from `tried`: the positions of the remaining commands of `tried`.
     unmatched: Option<BTreeMap<Vec<u8>, VecDeque<usize>>>,
 }
 
 impl RemoteKey {
     pub(crate) fn new(
-        asked: Vec<Vec<u8>>,
+        tried: Vec<Vec<u8>>,
         replies: Vec<Result<Vec<u8>, Error>>,
         effects: Vec<u8>,
         bytes: usize,
     ) -> Self {
-        Self { asked, replies, effects, bytes, ..Self::default() }
+        Self { tried, replies, effects, bytes, ..Self::default() }
     }
 
     /// Whether the current run has executed a command that the shard has not tried in that place.
@@ -96,8 +96,8 @@ impl RemoteKey {
     fn diverge(&mut self) -> &mut BTreeMap<Vec<u8>, VecDeque<usize>> {
         self.unmatched.get_or_insert_with(|| {
             let mut unmatched: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
-            for (position, asked) in self.asked.iter().enumerate().skip(self.done.len()) {
-                unmatched.entry(asked.clone()).or_default().push_back(position);
+            for (position, tried) in self.tried.iter().enumerate().skip(self.done.len()) {
+                unmatched.entry(tried.clone()).or_default().push_back(position);
             }
             unmatched
         })
@@ -106,7 +106,7 @@ impl RemoteKey {
     /// Returns what the shard must try to give the next command a reply, unless it has one.
     pub(crate) fn step_to(&self, command: Vec<u8>) -> Option<Vec<Vec<u8>>> {
         let has_reply = match &self.unmatched {
-            None => self.asked.get(self.done.len()) == Some(&command),
+            None => self.tried.get(self.done.len()) == Some(&command),
             Some(unmatched) => unmatched.get(&command).is_some_and(|it| !it.is_empty()),
         };
         let writes = self.writes.iter().filter_map(|at| self.done.get(*at).cloned());
@@ -118,14 +118,14 @@ impl RemoteKey {
     pub(crate) fn add_step(&mut self, mut step: Self) -> Option<()> {
         let position = self.replies.len();
         self.replies.push(step.replies.pop()?);
-        self.diverge().entry(step.asked.pop()?).or_default().push_front(position);
+        self.diverge().entry(step.tried.pop()?).or_default().push_front(position);
         Some(())
     }
 
     /// Records the next command, and returns its reply if the shard has tried it.
     fn reply_to(&mut self, command: Vec<u8>, is_write: bool) -> Option<&Result<Vec<u8>, Error>> {
         let at = self.done.len();
-        if self.asked.get(at) != Some(&command) {
+        if self.tried.get(at) != Some(&command) {
             self.diverge();
         }
         self.writes.extend(is_write.then_some(at));
@@ -153,12 +153,12 @@ impl RemoteKey {
 
     /// Whether exactly what the shard has tried was executed.
     pub(crate) fn is_settled(&self) -> bool {
-        !self.is_guess() && self.done.len() == self.asked.len()
+        !self.is_guess() && self.done.len() == self.tried.len()
     }
 }
 
 /// Builds the command that fetches `key` or tries commands on it.
-pub(crate) fn ask_for(whole: &Whole, limits: &Limits, key: &[u8]) -> Args {
+pub(crate) fn ask_for(whole: &ReadSetCommands, limits: &Limits, key: &[u8]) -> Args {
     if whole.bulky.contains(key) {
         return Args::new(&[TRY.name.as_bytes(), key, READ_SET_BYTES_MAX.to_string().as_bytes()]);
     }
@@ -166,7 +166,12 @@ pub(crate) fn ask_for(whole: &Whole, limits: &Limits, key: &[u8]) -> Args {
 }
 
 /// Builds the command that tries `commands` on `key`. Without any, it fetches the key if that is small.
-pub(crate) fn ask_to_try(whole: &Whole, limits: &Limits, key: &[u8], commands: &[Vec<u8>]) -> Args {
+pub(crate) fn ask_to_try(
+    whole: &ReadSetCommands,
+    limits: &Limits,
+    key: &[u8],
+    commands: &[Vec<u8>],
+) -> Args {
     let Some(chance) = whole.chance.filter(|_| !commands.is_empty()) else {
         return Args::new(&[
             TRY.name.as_bytes(),

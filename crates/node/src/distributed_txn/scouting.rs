@@ -9,7 +9,7 @@
 //! Scouting only suggests what to fetch. What commits is always an ordinary execution.
 
 use crate::clients::databases::Selected;
-use crate::turn::Real;
+use crate::turn::SavedInputs;
 use quorate_base::Millis;
 use quorate_script::Scout;
 
@@ -41,7 +41,7 @@ pub(crate) struct Scouting {
 pub(crate) struct SuspendedScript {
     pub(crate) scout: Scout,
     pub(crate) selected: Selected,
-    pub(crate) chance: Real,
+    pub(crate) chance: SavedInputs,
 }
 
 impl Scouting {

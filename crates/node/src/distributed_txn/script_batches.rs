@@ -22,7 +22,7 @@ use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
 use quorate_protocol::message::TransactionRequest;
 use quorate_protocol::parts::members_of;
-use quorate_protocol::plan::{Division, Rider, Whole};
+use quorate_protocol::plan::{BatchMember, Division, ReadSetCommands};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::{Proto, take_value};
@@ -142,12 +142,12 @@ impl Worker {
     fn begin_shared(&mut self, line: ShardId, all: Vec<TransactionRequest>) {
         self.turn.mark(RarePath::ScriptsTogether);
         let until = all.iter().map(|what| what.until).max().expect("there are several");
-        let mut shared = Whole { coordinator: Some(line), ..Whole::default() };
+        let mut shared = ReadSetCommands { coordinator: Some(line), ..ReadSetCommands::default() };
         for &TransactionRequest { origin, proto, ref division, until, .. } in &all {
             let whole = division.whole.as_ref().expect("a script has a read set");
             shared.commands.extend_from_slice(&whole.commands);
             shared.more.extend(whole.more.iter().cloned());
-            shared.riders.push(Rider { origin, proto, until, more: whole.more.clone() });
+            shared.members.push(BatchMember { origin, proto, until, more: whole.more.clone() });
         }
         let internal = InternalRequest::Nothing;
         let origin = Origin::InternalRequest { worker: self.id, internal };
@@ -183,7 +183,7 @@ impl Worker {
 
 impl Driver<'_> {
     /// Whether this is a single script, which may share a transaction with others.
-    pub(crate) fn is_lone_script(&self, whole: &Whole) -> bool {
+    pub(crate) fn is_lone_script(&self, whole: &ReadSetCommands) -> bool {
         let is_script = |name| matches!(self.commands.get(name), Some(Command::Data(spec)) if spec.flags & flag::SCRIPT != 0);
         !whole.exec && matches!(&whole.commands[..], [args] if is_script(args.first()))
     }
@@ -196,20 +196,20 @@ impl Driver<'_> {
     }
 
     /// Distributes a batch's replies, or requeues its scripts individually.
-    pub(crate) fn answer_riders(&mut self, transaction: Transaction, reply: &[u8]) {
+    pub(crate) fn answer_members(&mut self, transaction: Transaction, reply: &[u8]) {
         let batch = transaction.what.division.whole.expect("a script has a read set");
         let all = members_of(reply);
         let mut rest = all.map_or(&[][..], |(_, members)| members);
         let is_known = all.is_some() || reply.starts_with(b"-UNKNOWN");
         let mut retries = Vec::new();
-        for (args, rider) in batch.commands.into_iter().zip(batch.riders) {
-            self.transactions.note_end(rider.origin);
+        for (args, member) in batch.commands.into_iter().zip(batch.members) {
+            self.transactions.note_end(member.origin);
             // Planning may fail, so it is only for scripts that have not executed.
-            if is_known || self.turn.now.mono >= rider.until {
+            if is_known || self.turn.now.mono >= member.until {
                 let own = take_value(&mut rest).ok().flatten().unwrap_or(reply);
-                self.turn.replies.push((rider.origin, own.to_vec()));
+                self.turn.replies.push((member.origin, own.to_vec()));
             } else {
-                retries.extend(self.plan_alone(args, rider, batch.coordinator));
+                retries.extend(self.plan_alone(args, member, batch.coordinator));
             }
         }
         self.retry_alone(transaction.line.expect("a batch heads its queue"), retries);
@@ -226,7 +226,7 @@ impl Driver<'_> {
 
     /// Replans a transaction whose keys have migrated, and everything queued behind it.
     pub(crate) fn move_line(&mut self, line: ShardId, what: TransactionRequest) {
-        let first = if what.is_shared() { self.part_riders(what) } else { vec![what] };
+        let first = if what.is_shared() { self.split_batch(what) } else { vec![what] };
         let waiting = self.transactions.lines.waiting.remove(&line);
         let all = first.into_iter().chain(waiting.into_iter().flatten());
         self.transactions.moved.extend(all);
@@ -247,11 +247,11 @@ impl Driver<'_> {
     }
 
     /// Splits a batch that has not executed into one transaction per script.
-    fn part_riders(&mut self, what: TransactionRequest) -> Vec<TransactionRequest> {
+    fn split_batch(&mut self, what: TransactionRequest) -> Vec<TransactionRequest> {
         let batch = what.division.whole.expect("a script has a read set");
-        let scripts = batch.commands.into_iter().zip(batch.riders);
+        let scripts = batch.commands.into_iter().zip(batch.members);
         scripts
-            .filter_map(|(args, rider)| self.plan_alone(args, rider, batch.coordinator))
+            .filter_map(|(args, member)| self.plan_alone(args, member, batch.coordinator))
             .collect()
     }
 
@@ -259,11 +259,17 @@ impl Driver<'_> {
     fn plan_alone(
         &mut self,
         args: Args,
-        Rider { origin, proto, until, more }: Rider,
+        BatchMember { origin, proto, until, more }: BatchMember,
         coordinator: Option<ShardId>,
     ) -> Option<TransactionRequest> {
         let commands = vec![args];
-        let one = Whole { commands, more, coordinator, is_alone: true, ..Whole::default() };
+        let one = ReadSetCommands {
+            commands,
+            more,
+            coordinator,
+            is_alone: true,
+            ..ReadSetCommands::default()
+        };
         match self.plan_read_set(one) {
             Ok(division) => Some(TransactionRequest::new(origin, proto, division, until)),
             Err(text) => {

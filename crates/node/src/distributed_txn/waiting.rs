@@ -32,7 +32,9 @@ use quorate_data::command::{Block, Wait};
 use quorate_data::value::entry::Kind;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
-use quorate_protocol::message::{Message, Requested, TransactionRequest, Unneeded, Withdrawal};
+use quorate_protocol::message::{
+    CancelledRequest, Message, Requested, TransactionRequest, Withdrawal,
+};
 use quorate_protocol::peer::message::{Body, Cancel};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
@@ -96,7 +98,7 @@ impl Worker {
         let command = whole.commands[0].slices();
         let Some(Command::Data(spec)) = self.commands.get(command[0]) else { return Next::Look };
         let (kind, only_first) = awaited(spec);
-        let mut asked = Vec::new();
+        let mut queries = Vec::new();
         for (&shard, part) in &division.parts {
             let mut tokens = Reader::new(tokens_of(&seen[&shard]));
             let mut args = vec![AWAIT.to_vec(), kind.into()];
@@ -109,7 +111,7 @@ impl Worker {
                 }
             }
             if args.len() > 2 {
-                asked.push((shard, quorate_protocol::plan::args_of(&args)));
+                queries.push((shard, quorate_protocol::plan::args_of(&args)));
             }
         }
         drop(command);
@@ -118,10 +120,10 @@ impl Worker {
         self.cluster.transactions.set_due(number, transaction, due);
         self.cluster.transactions.rounds += 1;
         let round = self.cluster.transactions.rounds;
-        let shards = asked.iter().map(|(shard, _)| *shard).collect();
+        let shards = queries.iter().map(|(shard, _)| *shard).collect();
         transaction.stage = Stage::Awaiting { round, shards };
         self.metrics.stats.blocked += 1;
-        for (shard, args) in asked {
+        for (shard, args) in queries {
             let internal = InternalRequest::Awaited { transaction: number, round, shard };
             let origin = Origin::InternalRequest { worker: self.id, internal };
             let (proto, body) = (Proto::Resp2, Body::Command(args));
@@ -162,7 +164,8 @@ impl Worker {
 
     /// Cancels an internal request, or its offer if it was answered.
     fn cancel_internal_request(&mut self, shard: ShardId, internal: InternalRequest) {
-        let (worker, unneeded) = (home(shard, self.config.workers), Unneeded { shard, internal });
+        let (worker, unneeded) =
+            (home(shard, self.config.workers), CancelledRequest { shard, internal });
         if worker == self.id {
             self.forget_internal_request(worker, &unneeded);
         } else {
@@ -171,8 +174,12 @@ impl Worker {
     }
 
     /// Drops a worker's internal request from the shard's gateway.
-    pub(crate) fn forget_internal_request(&mut self, worker: WorkerId, unneeded: &Unneeded) {
-        let &Unneeded { shard, internal } = unneeded;
+    pub(crate) fn forget_internal_request(
+        &mut self,
+        worker: WorkerId,
+        unneeded: &CancelledRequest,
+    ) {
+        let &CancelledRequest { shard, internal } = unneeded;
         let origin = Origin::InternalRequest { worker, internal };
         self.forget_requests_at(shard, |of| *of == origin);
     }
@@ -211,8 +218,8 @@ impl Worker {
     ) {
         let transactions = &mut self.cluster.transactions;
         let waiting = transactions.moved.iter_mut().chain(&mut transactions.behind);
-        let parted = transactions.parted.values_mut().flat_map(|kept| kept.values_mut());
-        waiting.chain(parted).filter(|what| which(what)).for_each(&mut restrict);
+        let resharded = transactions.resharded.values_mut().flat_map(|kept| kept.values_mut());
+        waiting.chain(resharded).filter(|what| which(what)).for_each(&mut restrict);
         let running = transactions.running.extract_if(.., |_, it| which(&it.what));
         for (number, mut transaction) in running.collect::<Vec<_>>() {
             restrict(&mut transaction.what);
@@ -294,19 +301,19 @@ impl Worker {
     /// Notifies the client's worker that the command has blocked.
     pub(crate) fn report_blocked(&mut self, origin: Origin) {
         match origin {
-            Origin::Slot { conn, slot } => self.on_waits(self.id, conn, slot),
-            Origin::Remote { worker, conn, slot } => {
-                self.turn.send(worker, Message::Waits { conn, slot });
+            Origin::Reply { conn, reply_id } => self.on_waits(self.id, conn, reply_id),
+            Origin::Remote { worker, conn, reply_id } => {
+                self.turn.send(worker, Message::Waits { conn, reply_id });
             }
             _ => {}
         }
     }
 
     /// Marks a local client as blocked in a transaction that worker `from` drives.
-    pub(crate) fn on_waits(&mut self, from: WorkerId, id: ConnId, slot: u64) {
+    pub(crate) fn on_waits(&mut self, from: WorkerId, id: ConnId, reply_id: u64) {
         match self.clients.connected.get_mut(&id) {
-            Some(client) if client.conn.parked == Some(Parked::Soon(slot)) => {
-                client.conn.parked = Some(Parked::Slot(slot));
+            Some(client) if client.conn.parked == Some(Parked::Soon(reply_id)) => {
+                client.conn.parked = Some(Parked::Reply(reply_id));
             }
             Some(_) => {}
             // The client disconnected while its command was in transit.

@@ -41,11 +41,11 @@ impl Worker {
         let Some(map) = self.topology.shared_map() else {
             return;
         };
-        for slot in self.shards.logs.iter_mut() {
-            let (listed, Some(replica)) = (map.copies.get(&slot.id), &mut slot.replica) else {
+        for local in self.shards.logs.iter_mut() {
+            let (listed, Some(replica)) = (map.copies.get(&local.id), &mut local.replica) else {
                 continue;
             };
-            if listed.is_some() || slot.log.copy().is_some() {
+            if listed.is_some() || local.log.copy().is_some() {
                 let eventual = replica.eventual.get_or_insert_default();
                 listed.inspect(|listed| eventual.copies.clone_from(listed));
             }

@@ -40,9 +40,9 @@ struct Switch {
     to: Place,
     since: Millis,
     /// When that replica was first asked for the floor.
-    asked_at: Option<Millis>,
+    requested_at: Option<Millis>,
     /// The floor that it was last asked for. It replies once to each request.
-    asked: VersionVector,
+    requested: VersionVector,
     /// What it has reported to have.
     has: VersionVector,
 }
@@ -107,8 +107,8 @@ impl Nearest {
         let begun = || Switch {
             to,
             since: now,
-            asked_at: None,
-            asked: VersionVector::default(),
+            requested_at: None,
+            requested: VersionVector::default(),
             has: VersionVector::default(),
         };
         let switch = self.switch.get_or_insert_with(begun);
@@ -119,12 +119,12 @@ impl Nearest {
             (self.current, self.switch) = (Some(to), None);
             return Step::Go;
         }
-        if now < *switch.asked_at.get_or_insert(now) + SWITCH_MS {
-            if switch.asked.covers(&self.floor) {
+        if now < *switch.requested_at.get_or_insert(now) + SWITCH_MS {
+            if switch.requested.covers(&self.floor) {
                 return Step::Wait;
             }
             // A late answer of the old replica may have raised the floor since the last request.
-            switch.asked.clone_from(&self.floor);
+            switch.requested.clone_from(&self.floor);
             Step::Ask(to.1)
         } else if old.stays {
             (self.switch, self.rests_until) = (None, now + REST_MS);

@@ -52,7 +52,7 @@ pub(crate) struct Scrub {
     verdicts: BTreeMap<ReplicaId, Option<bool>>,
     next_at: Millis,
     /// On a non-primary: the primary's last digests, held until this replica has caught up.
-    pub(crate) asked: Option<(ReplicaId, u64, Question)>,
+    pub(crate) pending_check: Option<(ReplicaId, u64, Question)>,
     /// The comparisons that this replica took part in, of which `differed` found a difference.
     pub(crate) compared: u64,
     pub(crate) differed: u64,
@@ -107,10 +107,15 @@ impl Scrub {
         self.element.clear();
     }
 
-    /// Starts a check with the replicas in `asked`, and returns its number.
-    pub(crate) fn begin(&mut self, now: Millis, sequel: Sequel, asked: &[ReplicaId]) -> u64 {
+    /// Starts a check with the replicas in `pending_check`, and returns its number.
+    pub(crate) fn begin(
+        &mut self,
+        now: Millis,
+        sequel: Sequel,
+        pending_check: &[ReplicaId],
+    ) -> u64 {
         self.sequel = Some(sequel);
-        self.verdicts = asked.iter().map(|copy| (*copy, None)).collect();
+        self.verdicts = pending_check.iter().map(|copy| (*copy, None)).collect();
         (self.check, self.next_at) = (self.check + 1, now + CHECK_MS);
         self.check
     }

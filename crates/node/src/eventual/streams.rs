@@ -75,7 +75,7 @@ pub(crate) struct Inflow {
     /// The `hears` of the current subscription; `None` before the first one on this link.
     hears: Option<Vec<ReplicaId>>,
     /// When the subscription was sent, until it is confirmed.
-    asked_at: Option<Millis>,
+    requested_at: Option<Millis>,
     /// A round was confirmed on this link.
     is_heard: bool,
     /// The sender has reached the end of its log at least once.
@@ -151,10 +151,10 @@ impl Streams {
             let hears: Vec<ReplicaId> = others.collect();
             if inflow.hears.as_ref() != Some(&hears) {
                 inflow.begin_round(hears.clone());
-            } else if inflow.asked_at.is_none_or(|at| now < at + AGAIN_MS) {
+            } else if inflow.requested_at.is_none_or(|at| now < at + AGAIN_MS) {
                 continue;
             }
-            inflow.asked_at = Some(now);
+            inflow.requested_at = Some(now);
             let (round, seen) = (inflow.round, seen.clone());
             messages.push((peer.node, EventualMessage::Subscribe { copy: me, round, hears, seen }));
         }
@@ -230,7 +230,7 @@ impl Inflow {
 
     pub(crate) fn on_batches(&mut self, round: u64, is_all: bool, batches: Vec<Batch>) {
         if round == self.round && self.hears.is_some() {
-            (self.asked_at, self.is_heard) = (None, true);
+            (self.requested_at, self.is_heard) = (None, true);
             self.had_all |= is_all;
             self.waiting.extend(batches);
         }

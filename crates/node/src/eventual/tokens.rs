@@ -121,7 +121,7 @@ pub(crate) struct TokenWaits {
 #[derive(Debug)]
 pub(crate) struct TokenWait {
     pub(crate) conn: ConnId,
-    pub(crate) slot: u64,
+    pub(crate) reply_id: u64,
     /// The outstanding shards, with the version vector that each must cover.
     pub(crate) wanted: Token,
     /// The token being built, for `QUORATE SEEN`.
@@ -142,9 +142,17 @@ impl TokenWaits {
         makes: bool,
         until: Millis,
     ) -> u64 {
-        let ((conn, slot), made) = (place, makes.then(Token::default));
-        let wait =
-            TokenWait { conn, slot, wanted, made, until, missing: 0, again: 0, pause_ms: AGAIN_MS };
+        let ((conn, reply_id), made) = (place, makes.then(Token::default));
+        let wait = TokenWait {
+            conn,
+            reply_id,
+            wanted,
+            made,
+            until,
+            missing: 0,
+            again: 0,
+            pause_ms: AGAIN_MS,
+        };
         self.count += 1;
         self.running.insert(NUMBERS.start + self.count, wait);
         NUMBERS.start + self.count
@@ -166,7 +174,7 @@ impl TokenWait {
     }
 
     /// Records that `count` replicas were queried, and backs off.
-    pub(crate) fn note_asked(&mut self, now: Millis, count: usize) {
+    pub(crate) fn note_query(&mut self, now: Millis, count: usize) {
         (self.missing, self.again) = (count, now + self.pause_ms);
         self.pause_ms = (2 * self.pause_ms).min(AGAIN_MS_MAX);
     }

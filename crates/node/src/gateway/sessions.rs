@@ -43,13 +43,13 @@ impl Sessions {
 
     /// Allocates a request id. Returns `None` until a session is open.
     pub(super) fn name(&mut self, waits: bool, now: Millis) -> Option<RequestId> {
-        let slot = if waits { &mut self.waiting } else { &mut self.plain };
+        let entry = if waits { &mut self.waiting } else { &mut self.plain };
         let is_pinned = |session: &mut Session| {
             let first = session.pending.first();
             waits && first.is_some_and(|first| session.last_number - first > PINNED_MAX)
         };
-        slot.take_if(is_pinned);
-        let session = slot.as_mut().filter(|session| session.open)?;
+        entry.take_if(is_pinned);
+        let session = entry.as_mut().filter(|session| session.open)?;
         session.used = now;
         session.last_number += 1;
         session.pending.insert(session.last_number);
@@ -65,8 +65,8 @@ impl Sessions {
         ticket: u64,
         now: Millis,
     ) -> Option<u64> {
-        let slot = if waits { &mut self.waiting } else { &mut self.plain };
-        let session = slot.get_or_insert(Session {
+        let entry = if waits { &mut self.waiting } else { &mut self.plain };
+        let session = entry.get_or_insert(Session {
             id: fresh,
             open: false,
             opening: None,
@@ -104,12 +104,12 @@ impl Sessions {
 
     /// Abandons a session, so that later requests open a new one.
     pub(super) fn leave(&mut self, id: u64) {
-        self.all().into_iter().for_each(|slot| drop(slot.take_if(|session| session.id == id)));
+        self.all().into_iter().for_each(|entry| drop(entry.take_if(|session| session.id == id)));
     }
 
     /// Abandons the sessions whose opening is unconfirmed.
     pub(super) fn leave_unopened(&mut self) {
-        self.all().into_iter().for_each(|slot| drop(slot.take_if(|s| s.opening.is_some())));
+        self.all().into_iter().for_each(|entry| drop(entry.take_if(|s| s.opening.is_some())));
     }
 
     /// Returns when the next keepalive is due.

@@ -16,7 +16,7 @@ use crate::maintenance::Maintainer;
 use crate::replication::snapshot::Sending;
 use crate::worker::Worker;
 use crate::worker::comparison;
-use crate::{ReadAhead, WasRead};
+use crate::{ReadAhead, ReadAheadResult};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::config::LOAD_PAIRS;
@@ -64,7 +64,7 @@ struct Window {
     /// The end of the window, and when it was read.
     until: Option<(Until, Millis)>,
     /// The ticket of the prefetch in flight.
-    asked: Option<u64>,
+    ticket_in_flight: Option<u64>,
 }
 
 /// The exclusive end of a range; `None` at the end of the table.
@@ -80,7 +80,8 @@ pub(crate) struct Ahead {
 impl Window {
     /// Whether the window is probably still cached, or being read.
     fn is_fresh(&self, now: Millis) -> bool {
-        self.asked.is_some() || self.until.as_ref().is_some_and(|(_, at)| now < at + FRESH_MS)
+        self.ticket_in_flight.is_some()
+            || self.until.as_ref().is_some_and(|(_, at)| now < at + FRESH_MS)
     }
 
     /// Advances to `from` and returns the window's end, if the window contains `from`.
@@ -95,7 +96,7 @@ impl Window {
 
     /// Returns where the next prefetch starts, if one is due.
     fn next(&mut self, from: &[u8], passed: Option<&Until>) -> Option<Vec<u8>> {
-        if self.asked.is_some() {
+        if self.ticket_in_flight.is_some() {
             return None;
         }
         match passed {
@@ -112,13 +113,13 @@ impl Window {
 impl Ahead {
     /// Whether a reader waits for the disk.
     pub(crate) fn is_waiting(&self, shard: ShardId, reader: Reader) -> bool {
-        self.windows.get(&(shard, reader)).is_some_and(|window| window.asked.is_some())
+        self.windows.get(&(shard, reader)).is_some_and(|window| window.ticket_in_flight.is_some())
     }
 }
 
 impl Worker {
-    pub(crate) fn on_read_ahead(&mut self, read: WasRead) {
-        let WasRead { ticket, stretch, fetched, patch, digest, supply } = read;
+    pub(crate) fn on_read_ahead(&mut self, read: ReadAheadResult) {
+        let ReadAheadResult { ticket, stretch, fetched, patch, digest, supply } = read;
         if let Some((of, hashed)) = digest.map(|it| *it) {
             return comparison::on_hashed(self, of, hashed);
         }
@@ -137,11 +138,12 @@ impl Worker {
         }
         let mut windows = self.maintenance.ahead.windows.iter_mut();
         let Some((&(shard, reader), window)) =
-            windows.find(|(_, window)| window.asked == Some(ticket))
+            windows.find(|(_, window)| window.ticket_in_flight == Some(ticket))
         else {
             return;
         };
-        (window.until, window.asked) = (Some((stretch.until.clone(), self.turn.now.mono)), None);
+        (window.until, window.ticket_in_flight) =
+            (Some((stretch.until.clone(), self.turn.now.mono)), None);
         match reader {
             Reader::Sample => {
                 // Only a read yields a sample, so the next one must not count as read already.
@@ -193,7 +195,7 @@ impl Maintainer<'_> {
         if let Some(from) = window.next(from, until.as_ref()) {
             self.maintenance.ahead.last_ticket += 1;
             let ticket = self.maintenance.ahead.last_ticket;
-            (window.last, window.asked) = (from.clone(), Some(ticket));
+            (window.last, window.ticket_in_flight) = (from.clone(), Some(ticket));
             let (table, pairs) = match reader {
                 Reader::Snapshot(peer) => {
                     let pairs = SNAPSHOT_LOADS * self.config.load_pairs;
@@ -230,7 +232,7 @@ mod tests {
 
     /// Completes the pending prefetch.
     fn read(window: &mut Window, until: Option<&str>) {
-        (window.until, window.asked) = (Some((until.map(key), 0)), None);
+        (window.until, window.ticket_in_flight) = (Some((until.map(key), 0)), None);
     }
 
     #[test]
@@ -240,7 +242,7 @@ mod tests {
             let until = window.pass(from.as_bytes());
             let next = window.next(from.as_bytes(), until.as_ref());
             if let Some(next) = &next {
-                (window.last, window.asked) = (next.clone(), Some(1));
+                (window.last, window.ticket_in_flight) = (next.clone(), Some(1));
             }
             (until, next)
         };

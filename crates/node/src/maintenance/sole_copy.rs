@@ -10,13 +10,13 @@ use quorate_data::table::KeyRanges;
 /// Tells a shard's keyspace which of its ranges are lost. `is_allowed` says whether every node can
 /// replay an overwrite.
 pub(super) fn update_lost(shards: &mut Shards, shard: ShardId, is_allowed: bool, now: Millis) {
-    let Some(slot) = shards.get(shard) else { return };
+    let Some(local) = shards.get(shard) else { return };
     let is_sole = || {
-        let members = slot.log.members();
+        let members = local.log.members();
         members.voters.len() <= 1 && members.outgoing.is_empty()
     };
     let repair =
-        slot.damage.repair().filter(|_| is_allowed && slot.damage.is_lasting(now) && is_sole());
+        local.damage.repair().filter(|_| is_allowed && local.damage.is_lasting(now) && is_sole());
     let lost = repair.map_or_else(KeyRanges::default, |it| it.unreadable().clone());
     shards.db.shard(shard).set_lost(lost);
 }

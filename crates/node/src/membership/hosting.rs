@@ -54,13 +54,13 @@ pub(crate) struct Locations {
     /// Since when this node has reached no leader, as of the last periodic check.
     pub(crate) leaderless_since: Option<Millis>,
     /// The term and membership index that this node last announced as leader.
-    told: (Term, Index),
+    announced: (Term, Index),
 }
 
 impl Default for Locations {
     /// Assumes a reachable majority, so that no request is rejected before the members are known.
     fn default() -> Self {
-        let (leader, term, members, index, told) = (None, 0, Members::default(), 0, (0, 0));
+        let (leader, term, members, index, announced) = (None, 0, Members::default(), 0, (0, 0));
         Self {
             leader,
             term,
@@ -69,7 +69,7 @@ impl Default for Locations {
             left_out: 0,
             reaches: true,
             leaderless_since: None,
-            told,
+            announced,
         }
     }
 }

@@ -66,7 +66,7 @@ pub(crate) const NEVER: u64 = u64::MAX;
 
 /// A worker's state in a dynamic cluster.
 #[derive(Debug)]
-pub(crate) struct Dynamic {
+pub(crate) struct MembershipState {
     /// The meta group may have a newer map that has not been announced yet.
     untold: bool,
     /// The map as of a log entry, to announce once that commits. Between far regions there may
@@ -104,10 +104,10 @@ pub(crate) struct Quiescing {
     /// Each shard's commit index when quiescing began.
     from: BTreeMap<ShardId, Index>,
     /// Whether [`Effect::Quiet`] has been emitted.
-    told: bool,
+    is_announced: bool,
 }
 
-impl Dynamic {
+impl MembershipState {
     pub(crate) fn new() -> Self {
         Self {
             untold: true,
@@ -332,8 +332,8 @@ impl Worker {
         }
         for shard in self.shards.ids() {
             self.check_reachability(shard);
-            if let Some(slot) = self.shards.logs.get_mut(shard) {
-                slot.log.set_election_rule(new.elections_of(shard));
+            if let Some(local) = self.shards.logs.get_mut(shard) {
+                local.log.set_election_rule(new.elections_of(shard));
             }
         }
     }
@@ -368,9 +368,9 @@ impl Worker {
     pub(crate) fn waits_for_answers(&mut self, conn: &mut Conn, args: &[&[u8]]) -> bool {
         let awaits = conn.output.awaits();
         conn.unsettled = awaits.is_some();
-        let Some(slot) = awaits else { return false };
+        let Some(reply_id) = awaits else { return false };
         conn.held = Some(Args::new(args));
-        conn.parked = Some(Parked::Soon(slot));
+        conn.parked = Some(Parked::Soon(reply_id));
         true
     }
 
@@ -379,16 +379,17 @@ impl Worker {
     /// The node is about to become part of a cluster: see [`Quiescing`].
     pub(crate) fn on_quiesce(&mut self) {
         let quiescing = self.quiescing.get_or_insert_default();
-        quiescing.told = false;
+        quiescing.is_announced = false;
         if quiescing.from.is_empty() {
             let shards = self.shards.iter();
-            quiescing.from = shards.map(|slot| (slot.id, slot.log.commit())).collect();
+            quiescing.from = shards.map(|local| (local.id, local.log.commit())).collect();
         }
     }
 
     /// Advances quiescing, and notifies the runtime once nothing is in flight.
     pub(crate) fn resume_quiescing(&mut self) {
-        let Some(quiescing) = self.quiescing.as_ref().filter(|quiescing| !quiescing.told) else {
+        let Some(quiescing) = self.quiescing.as_ref().filter(|quiescing| !quiescing.is_announced)
+        else {
             return;
         };
         if !self.clients.pause.is_some_and(Pause::is_own) {
@@ -409,15 +410,15 @@ impl Worker {
             && self.jobs.by_id.values().all(|job| job.state == State::Blocked)
             && self.shards.is_nothing_lent()
             && self.shards.ids().all(|shard| match self.shards.get(shard) {
-                Some(slot) => {
+                Some(local) => {
                     self.shards.is_home(shard)
-                        && slot.persists == 0
+                        && local.persists == 0
                         && !self.shards.has_changes(shard)
                 }
                 None => !self.shards.is_home(shard),
             });
         if quiet {
-            self.quiescing.get_or_insert_default().told = true;
+            self.quiescing.get_or_insert_default().is_announced = true;
             let used = self.shards.db.iter().filter(|keyspace| keyspace.keys_held() > 0);
             let databases = used.map(|keyspace| self.shards.db.map().database_of(keyspace.shard()));
             let databases = databases.filter(|database| *database > 0).collect();
@@ -446,17 +447,17 @@ impl Worker {
         self.topology = Topology::new(self.id, &config);
         self.links = Links::new(self.id, &config);
         self.config = Arc::new(config);
-        for slot in self.shards.logs.iter_mut() {
-            let commit = slot.log.commit();
-            self.shards.commits[slot.id as usize] = commit;
-            let replica = if slot.damage.is_unserved() {
+        for local in self.shards.logs.iter_mut() {
+            let commit = local.log.commit();
+            self.shards.commits[local.id as usize] = commit;
+            let replica = if local.damage.is_unserved() {
                 Replica::without_table(
-                    self.shards.db.get(slot.id).map_or(0, |k| k.durable().applied),
+                    self.shards.db.get(local.id).map_or(0, |k| k.durable().applied),
                 )
             } else {
                 Replica::new(commit)
             };
-            slot.replica = Some(Box::new(replica));
+            local.replica = Some(Box::new(replica));
         }
         self.shards.db.set_map(places);
         let first_new = self.shards.len();
@@ -538,8 +539,8 @@ impl Membership<'_> {
     /// On the meta group's leader: returns a committed map that has not been announced yet.
     fn take_committed_map(&mut self, meta: ShardId) -> Option<ClusterMap> {
         let dynamic = self.dynamic.as_mut()?;
-        let (slot, commit) = (&self.shards[meta], self.shards.commits[meta as usize]);
-        let (term, memory) = (slot.log.term(), slot.replica.as_ref()?.memory);
+        let (local, commit) = (&self.shards[meta], self.shards.commits[meta as usize]);
+        let (term, memory) = (local.log.term(), local.replica.as_ref()?.applied_index);
         let leads = self.shards.is_primary(meta);
         if !leads || dynamic.proposed.as_ref().is_some_and(|(of, ..)| *of != term) {
             (dynamic.untold, dynamic.proposed) = (true, None);

@@ -28,12 +28,12 @@ impl Worker {
     /// Returns one line of recovery state for each of this worker's strong shards.
     pub(crate) fn recovery_lines(&self) -> Vec<(u64, String)> {
         let Some(map) = self.topology.cluster_map() else { return Vec::new() };
-        let line = |slot: &crate::shards::shard::Shard| {
-            let replica = slot.replica.as_ref()?;
-            let shard = slot.id;
+        let line = |local: &crate::shards::shard::Shard| {
+            let replica = local.replica.as_ref()?;
+            let shard = local.id;
             let is_usable = matches!(replica.phase, Phase::Serving);
-            let whole = is_usable && !slot.log.is_lost();
-            let last = slot.log.last_index();
+            let whole = is_usable && !local.log.is_lost();
+            let last = local.log.last_index();
             let members: Vec<String> =
                 replica.locations.all().map(|node| node.to_string()).collect();
             let text = format!(
@@ -43,19 +43,19 @@ impl Worker {
                 u8::from(replica.is_here()),
                 u8::from(whole),
                 u8::from(self.reaches_quorum(shard)),
-                slot.log.term_at(last).unwrap_or(0),
+                local.log.term_at(last).unwrap_or(0),
                 members.join(","),
                 u8::from(!map.regions_of(shard).is_empty()),
                 u8::from(map.region_allows(shard, self.links.node)),
                 u8::from(map.is_founded(shard)),
                 map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
-                if lacks_leader(self, slot) { " leaderless=1" } else { "" },
+                if lacks_leader(self, local) { " leaderless=1" } else { "" },
                 if is_usable && !whole { " usable=1" } else { "" },
             );
             Some((u64::from(shard), text))
         };
-        let in_use = self.shards.iter().filter(|slot| match self.topology.kind(slot.id) {
-            SpaceKind::Strong => !map.is_over(slot.id),
+        let in_use = self.shards.iter().filter(|local| match self.topology.kind(local.id) {
+            SpaceKind::Strong => !map.is_over(local.id),
             SpaceKind::Eventual => false,
         });
         in_use.filter_map(line).collect()
@@ -68,8 +68,8 @@ impl Worker {
         shard: ShardId,
         empty: bool,
     ) -> Option<Result<(), String>> {
-        let slot = self.shards.get(shard)?;
-        slot.replica.as_ref()?;
+        let local = self.shards.get(shard)?;
+        local.replica.as_ref()?;
         Some(self.recover(shard, empty))
     }
 
@@ -100,13 +100,13 @@ impl Worker {
             if !matches!(self.shards.replica(shard).phase, Phase::Serving) {
                 return Err("this node's replica is incomplete".into());
             }
-            let slot = &mut self.shards[shard];
-            if slot.log.is_leader() {
+            let local = &mut self.shards[shard];
+            if local.log.is_leader() {
                 return Err(
                     "this node has not stepped down as the shard's leader yet; try again".into()
                 );
             }
-            if slot.log.force_sole_voter().is_none() {
+            if local.log.force_sole_voter().is_none() {
                 return Err(
                     "this node's replica is incomplete or not on disk yet; try again".into()
                 );
@@ -143,8 +143,8 @@ impl Worker {
 impl Membership<'_> {
     /// Resets the locations of shards whose members have all been forgotten.
     pub(crate) fn forget_locations(&mut self) {
-        for slot in self.shards.iter_mut() {
-            let Some(replica) = slot.replica.as_mut() else { continue };
+        for local in self.shards.iter_mut() {
+            let Some(replica) = local.replica.as_mut() else { continue };
             let gone = |node: NodeId| !self.links.nodes.contains(&node);
             if matches!(replica.phase, Phase::Absent)
                 && replica.locations.leader.is_some_and(gone)

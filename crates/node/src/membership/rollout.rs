@@ -38,7 +38,7 @@ pub(crate) enum Answer {
 #[derive(Debug)]
 struct HeldReply {
     conn: ConnId,
-    slot: u64,
+    reply_id: u64,
     answer: Answer,
     version: Version,
     /// The nodes that have not confirmed, each with those of its workers that have.

@@ -98,9 +98,9 @@ pub(crate) struct OutgoingMigration {
     /// ready. `rounds` counts the rounds that did not lower it.
     least: usize,
     rounds: u32,
-    /// Whether a piece is in flight. `asked` is the time of the last one.
+    /// Whether a piece is in flight. `requested_at` is the time of the last one.
     waits: bool,
-    asked: Millis,
+    requested_at: Millis,
     /// The target has enough replicas.
     ready: bool,
     drain: LockDrain,
@@ -132,7 +132,7 @@ impl std::fmt::Debug for Draft {
 /// A request that waits for sealed keys.
 #[derive(Debug)]
 pub(crate) struct ParkedRequest {
-    pub(crate) asked: PendingRequest,
+    pub(crate) request: PendingRequest,
     pub(crate) proto: Proto,
     pub(crate) body: Body,
     /// It also names keys that are not sealed, on which later requests do not wait for it.
@@ -147,7 +147,7 @@ pub(crate) struct Moves {
     /// The cursor for deleting migrated keys: migration id and place.
     tidying: (u64, u64),
     /// The last completed migration reported to the meta group, and when.
-    told: (u64, Millis),
+    announced: (u64, Millis),
     /// The cursor for deleting an earlier attempt's keys: attempt and place.
     pub(crate) clearing: (u64, u64),
     /// Migrations up to this id may be sealed from this time; see [`NOTICE_MS`].

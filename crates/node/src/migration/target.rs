@@ -16,7 +16,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_data::Spec;
 use quorate_data::command::KeyPositions;
-use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
+use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
 use quorate_protocol::ids::home;
 use quorate_protocol::peer::answer::{ELSEWHERE, MOVED, RESTART};
 use quorate_protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};
@@ -42,7 +42,7 @@ pub(crate) fn redirect_target(answer: &[u8]) -> Option<ShardId> {
 
 /// The owner of a request's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whose {
+enum KeyOwner {
     Ours,
     /// All keys are sealed, so no shard serves them for now.
     Sealed,
@@ -60,13 +60,13 @@ impl Worker {
 
     /// Returns true if this shard serves the request's keys, or if it has none. Otherwise parks,
     /// redirects or rejects the request.
-    pub(crate) fn is_ours(
+    pub(crate) fn serve_or_redirect(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         proto: Proto,
         body: &Body,
     ) -> Result<bool, Refusal> {
-        let shard = asked.shard;
+        let shard = request.shard;
         let Some(map) = self.topology.cluster_map() else { return Ok(true) };
         let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
         if map.last_migration == 0 && ownership.is_plain() && ownership.floor == 0 {
@@ -82,14 +82,14 @@ impl Worker {
             if *map >= ownership.floor && ownership.is_settled() {
                 return Ok(true);
             }
-            self.give_back(asked, vec![RESTART]);
+            self.give_back(request, vec![RESTART]);
             return Ok(false);
         }
         let whose = match body {
-            Body::Fetch { hold: Hold::Shard, .. } if !ownership.is_settled() => Whose::Mixed,
+            Body::Fetch { hold: Hold::Shard, .. } if !ownership.is_settled() => KeyOwner::Mixed,
             _ => self.migrator().whose(shard, body),
         };
-        if (whose != Whose::Ours || self.migrator().delays_seal(shard, body))
+        if (whose != KeyOwner::Ours || self.migrator().delays_seal(shard, body))
             && matches!(
                 body,
                 Body::Look { .. }
@@ -101,24 +101,24 @@ impl Worker {
         {
             // It cannot wait or follow its keys, because other shards already have their parts.
             self.shards.touch(&mut self.turn, shard);
-            self.finish(asked, Done { reply: vec![MOVED], changed: false, observed: 0 });
+            self.finish(request, Done { reply: vec![MOVED], changed: false, observed: 0 });
             return Ok(false);
         }
         match whose {
-            Whose::Ours => return Ok(true),
-            Whose::Sealed | Whose::PartlySealed if asked.sequence.is_some() => {
+            KeyOwner::Ours => return Ok(true),
+            KeyOwner::Sealed | KeyOwner::PartlySealed if request.sequence.is_some() => {
                 self.turn.mark(RarePath::RequestParked);
-                self.wait_for_seal(asked, proto, body.clone());
+                self.wait_for_seal(request, proto, body.clone());
             }
-            Whose::Sealed | Whose::PartlySealed => {
+            KeyOwner::Sealed | KeyOwner::PartlySealed => {
                 self.turn.mark(RarePath::RequestParked);
-                let has_other_keys = whose == Whose::PartlySealed;
-                let parked = ParkedRequest { asked, proto, body: body.clone(), has_other_keys };
+                let has_other_keys = whose == KeyOwner::PartlySealed;
+                let parked = ParkedRequest { request, proto, body: body.clone(), has_other_keys };
                 self.shards.replica(shard).moves.parked.push(parked);
             }
-            Whose::Early => return Err(Refusal::NotLeader),
-            Whose::Theirs(other) => self.send_on(asked, other),
-            Whose::Mixed => self.give_back(asked, vec![MOVED]),
+            KeyOwner::Early => return Err(Refusal::NotLeader),
+            KeyOwner::Theirs(other) => self.redirect_to_shard(request, other),
+            KeyOwner::Mixed => self.give_back(request, vec![MOVED]),
         }
         Ok(false)
     }
@@ -126,36 +126,36 @@ impl Worker {
     /// Retries the requests that are parked on sealed keys.
     pub(crate) fn serve_parked(&mut self, shard: ShardId) {
         for parked in std::mem::take(&mut self.shards.replica(shard).moves.parked) {
-            let ParkedRequest { asked, proto, body, has_other_keys } = parked;
-            if has_other_keys && self.migrator().whose(shard, &body) == Whose::Ours {
+            let ParkedRequest { request, proto, body, has_other_keys } = parked;
+            if has_other_keys && self.migrator().whose(shard, &body) == KeyOwner::Ours {
                 // Only its own node knows whether a command of its pipeline has overtaken it.
-                self.give_back(asked, vec![MOVED]);
-            } else if self.serve(asked, proto, body).is_err() {
-                self.send_on(asked, shard);
+                self.give_back(request, vec![MOVED]);
+            } else if self.serve(request, proto, body).is_err() {
+                self.redirect_to_shard(request, shard);
             }
         }
     }
 
     /// Redirects a request to shard `to`.
-    pub(crate) fn send_on(&mut self, asked: PendingRequest, to: ShardId) {
+    pub(crate) fn redirect_to_shard(&mut self, request: PendingRequest, to: ShardId) {
         self.turn.mark(RarePath::RequestSentOn);
-        self.give_back(asked, elsewhere(to));
+        self.give_back(request, elsewhere(to));
     }
 
     /// Returns a request to its gateway and voids its request id, so that a duplicate in flight
     /// cannot execute if the keys ever migrate back. Requests are returned in arrival order, so
     /// that a client's reads and writes are not reordered on the way to the other shard.
-    pub(crate) fn give_back(&mut self, asked: PendingRequest, reply: Vec<u8>) {
-        let shard = asked.shard;
-        let Some((id, _)) = asked.name else { return self.hold_behind_all(asked, reply) };
+    pub(crate) fn give_back(&mut self, request: PendingRequest, reply: Vec<u8>) {
+        let shard = request.shard;
+        let Some((id, _)) = request.name else { return self.hold_behind_all(request, reply) };
         self.shards.touch(&mut self.turn, shard);
         let before = self.shards.batch_bytes(shard);
         self.shards.db.shard(shard).void_request(id);
         self.shards.trace(&mut self.turn, shard, before);
         self.shards.mark_ready(shard);
-        let slot = &self.shards[shard];
-        let index = slot.log.next_index();
-        self.hold_answer(asked, index, 0, reply);
+        let local = &self.shards[shard];
+        let index = local.log.next_index();
+        self.hold_answer(request, index, 0, reply);
     }
 
     // --- at the gateway ----------------------------------------------------------------------
@@ -262,9 +262,9 @@ impl Migrator<'_> {
             return;
         }
         self.proposer().propose_one(shard);
-        let slot = &mut self.shards[shard];
-        slot.turn = 0;
-        let index = slot.log.next_index();
+        let local = &mut self.shards[shard];
+        local.turn = 0;
+        let index = local.log.next_index();
         self.shards.db.shard(shard).begin_batch(index, time);
     }
 
@@ -358,7 +358,7 @@ impl Migrator<'_> {
     /// Returns `READY` if the target is as well replicated as the source, or as its regions allow.
     fn readiness(&self, shard: ShardId, delivery: &Delivery) -> u64 {
         let map = self.topology.cluster_map();
-        let asked =
+        let request =
             map.and_then(|map| map.space_of(shard)).map_or(1, |space| space.replicas.into());
         // The kinds count differently: a second eventual replica helps, but a second voter does
         // not.
@@ -368,8 +368,11 @@ impl Migrator<'_> {
                 SpaceKind::Eventual => true,
             });
         let is_limited = map.is_some_and(|map| map.regions_limit_replicas(shard, delivery.from));
-        let wanted =
-            self.topology.voters_wanted(shard).filter(|_| is_mixed || is_limited).unwrap_or(asked);
+        let wanted = self
+            .topology
+            .voters_wanted(shard)
+            .filter(|_| is_mixed || is_limited)
+            .unwrap_or(request);
         let founded = map.is_some_and(|map| map.is_founded(shard));
         let voters = self.shards.keepers(shard).len() as u64;
         let enough = voters >= delivery.voters.min(wanted as u64);
@@ -378,36 +381,36 @@ impl Migrator<'_> {
 
     // --- key ownership -----------------------------------------------------------------------
 
-    fn whose(&self, shard: ShardId, body: &Body) -> Whose {
+    fn whose(&self, shard: ShardId, body: &Body) -> KeyOwner {
         let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
         let map = self.shards.db.map();
         let mut whose = None;
         self.commands.for_each_key(body, |key| {
             let place = map.place(key);
             let standing = if ownership.is_plain() {
-                Standing::Usual
+                KeyOwnership::Usual
             } else {
                 ownership.standing(&map.space_of(key).prefix, place.hash, key)
             };
             let one = match standing {
-                Standing::Usual if place.shard == shard => Whose::Ours,
-                Standing::Usual => Whose::Theirs(place.shard),
-                Standing::Opened => Whose::Ours,
-                Standing::Incoming => Whose::Early,
-                Standing::Sealed if active(Mutation::ServeSealed) => Whose::Ours,
-                Standing::Sealed => Whose::Sealed,
-                Standing::Given(other) => Whose::Theirs(other),
+                KeyOwnership::Usual if place.shard == shard => KeyOwner::Ours,
+                KeyOwnership::Usual => KeyOwner::Theirs(place.shard),
+                KeyOwnership::Opened => KeyOwner::Ours,
+                KeyOwnership::Incoming => KeyOwner::Early,
+                KeyOwnership::Sealed if active(Mutation::ServeSealed) => KeyOwner::Ours,
+                KeyOwnership::Sealed => KeyOwner::Sealed,
+                KeyOwnership::Given(other) => KeyOwner::Theirs(other),
             };
             whose = Some(match whose {
                 None => one,
                 Some(other) if other == one => one,
                 // The keys may all be in one shard once the seal is gone.
-                Some(Whose::Sealed | Whose::PartlySealed) => Whose::PartlySealed,
-                Some(_) if one == Whose::Sealed => Whose::PartlySealed,
-                Some(_) => Whose::Mixed,
+                Some(KeyOwner::Sealed | KeyOwner::PartlySealed) => KeyOwner::PartlySealed,
+                Some(_) if one == KeyOwner::Sealed => KeyOwner::PartlySealed,
+                Some(_) => KeyOwner::Mixed,
             });
         });
-        whose.unwrap_or(Whose::Ours)
+        whose.unwrap_or(KeyOwner::Ours)
     }
 
     /// Whether this is a new transaction that would lock keys whose seal waits for other locks.
@@ -437,8 +440,8 @@ impl Migrator<'_> {
             let map = self.shards.db.map();
             let place = map.place(key);
             match ownership.standing(&map.space_of(key).prefix, place.hash, key) {
-                Standing::Usual => place.shard,
-                Standing::Opened => shard,
+                KeyOwnership::Usual => place.shard,
+                KeyOwnership::Opened => shard,
                 _ => ShardId::MAX,
             }
         };
@@ -452,7 +455,7 @@ impl Migrator<'_> {
     /// Returns the redirect for a request whose request id is void.
     pub(crate) fn elsewhere(&self, shard: ShardId, body: &Body) -> Vec<u8> {
         match self.whose(shard, body) {
-            Whose::Theirs(other) => elsewhere(other),
+            KeyOwner::Theirs(other) => elsewhere(other),
             _ => elsewhere(shard),
         }
     }
@@ -462,11 +465,11 @@ impl Migrator<'_> {
     /// Whether so large a share of the shard's voters has left the cluster that no majority
     /// remains.
     fn has_lost_its_members(&self, shard: ShardId) -> bool {
-        let (Some(map), Some(slot)) = (self.topology.cluster_map(), self.shards.get(shard)) else {
+        let (Some(map), Some(local)) = (self.topology.cluster_map(), self.shards.get(shard)) else {
             return false;
         };
         let is_gone = |node: &&NodeId| !map.nodes.contains_key(*node);
-        let members = slot.log.members();
+        let members = local.log.members();
         [&members.voters, &members.outgoing].iter().any(|nodes| {
             !nodes.is_empty() && nodes.iter().filter(is_gone).count() * 2 >= nodes.len()
         })

@@ -16,7 +16,7 @@ use quorate_cluster::config::Config;
 use quorate_data::command::{Channels, KeyUse, Keys, Spec, flag};
 use quorate_data::parse::{glob, is_word};
 use quorate_protocol::ids::{ConnId, WorkerId};
-use quorate_protocol::message::{AskedSubscribers, Kind, Message, Registration};
+use quorate_protocol::message::{Kind, Message, Registration, SubscriberQuery};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::inquiry::{RECEIVERS, SHARD_RECEIVERS};
 use quorate_protocol::peer::message::PeerMessage;
@@ -438,7 +438,9 @@ fn push_message(conn: &mut Conn, message: &Published) {
 /// Writes a push message ahead of a blocked command's reply, as Redis does.
 pub(crate) fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
     match conn.parked {
-        Some(Parked::Slot(slot) | Parked::Soon(slot)) => conn.output.write_before(slot, write),
+        Some(Parked::Reply(reply_id) | Parked::Soon(reply_id)) => {
+            conn.output.write_before(reply_id, write)
+        }
         _ => write(conn.output.buffer()),
     }
 }
@@ -461,24 +463,24 @@ fn write_message(mut reply: Reply<'_>, message: &Published) {
 
 fn pubsub(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let (sub, rest) = (args[1], &args[2..]);
-    let asked = |kind, exact| {
+    let query = |kind, exact| {
         let names = rest.iter().map(|name| name.to_vec()).collect();
-        AskedSubscribers { kind, exact, names }
+        SubscriberQuery { kind, exact, names }
     };
-    let (asked, shape) = match sub {
+    let (query, shape) = match sub {
         s if is_word(s, "channels") && rest.len() <= 1 => {
-            (asked(Kind::Channel, false), Shape::Names)
+            (query(Kind::Channel, false), Shape::Names)
         }
         s if is_word(s, "shardchannels") && rest.len() <= 1 => {
-            (asked(Kind::Sharded, false), Shape::Names)
+            (query(Kind::Sharded, false), Shape::Names)
         }
-        s if is_word(s, "numsub") => (asked(Kind::Channel, true), Shape::Numbers),
-        s if is_word(s, "shardnumsub") => (asked(Kind::Sharded, true), Shape::Numbers),
-        s if is_word(s, "numpat") && rest.is_empty() => (asked(Kind::Pattern, false), Shape::Count),
+        s if is_word(s, "numsub") => (query(Kind::Channel, true), Shape::Numbers),
+        s if is_word(s, "shardnumsub") => (query(Kind::Sharded, true), Shape::Numbers),
+        s if is_word(s, "numpat") && rest.is_empty() => (query(Kind::Pattern, false), Shape::Count),
         s if is_word(s, "help") => return help(conn),
         s => return conn.error(&crate::server_commands::wrong_subcommand("PUBSUB", s)),
     };
-    worker.notifier().reply_subscribers(conn, asked, shape);
+    worker.notifier().reply_subscribers(conn, query, shape);
 }
 
 fn help(conn: &mut Conn) {

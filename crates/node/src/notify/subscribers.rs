@@ -8,7 +8,7 @@ mod worker;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_protocol::ids::ConnId;
-use quorate_protocol::message::{AskedSubscribers, SubscriberCounts};
+use quorate_protocol::message::{SubscriberCounts, SubscriberQuery};
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,9 +37,9 @@ pub(crate) struct Surveys {
 #[derive(Debug)]
 struct Survey {
     conn: ConnId,
-    slot: u64,
+    reply_id: u64,
     proto: Proto,
-    asked: AskedSubscribers,
+    query: SubscriberQuery,
     shape: Shape,
     found: SubscriberCounts,
     missing: BTreeSet<NodeId>,
@@ -52,7 +52,7 @@ impl Surveys {
     }
 }
 
-fn write(mut reply: Reply<'_>, asked: &AskedSubscribers, shape: Shape, found: &SubscriberCounts) {
+fn write(mut reply: Reply<'_>, query: &SubscriberQuery, shape: Shape, found: &SubscriberCounts) {
     match shape {
         Shape::Names => {
             reply.array(found.len());
@@ -60,8 +60,8 @@ fn write(mut reply: Reply<'_>, asked: &AskedSubscribers, shape: Shape, found: &S
         }
         Shape::Numbers => {
             // No map in RESP3 either.
-            reply.array(asked.names.len() * 2);
-            for name in &asked.names {
+            reply.array(query.names.len() * 2);
+            for name in &query.names {
                 reply.bulk(name);
                 reply.int(found.get(name).copied().unwrap_or(0) as i64);
             }

@@ -87,11 +87,11 @@ pub(crate) struct Tracking {
     /// Listeners on other nodes, with the link on which they registered.
     elsewhere: BTreeMap<(NodeId, WorkerId), u64>,
     /// This node's `NOLOOP` clients.
-    spared: BTreeSet<ConnId>,
+    noloop: BTreeSet<ConnId>,
     /// The prefixes of this node's `BCAST` clients.
     broadcasts: BTreeMap<ConnId, Vec<Vec<u8>>>,
     /// Nodes that have not yet confirmed this worker as a listener.
-    asked: BTreeMap<NodeId, Asked>,
+    unconfirmed: BTreeMap<NodeId, PendingConfirmation>,
     last_ticket: u64,
     /// Clients that wait for these confirmations, with reply id and deadline.
     waiting: Vec<(ConnId, u64, Millis)>,
@@ -100,7 +100,7 @@ pub(crate) struct Tracking {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct PendingConfirmation {
     ticket: u64,
     /// The workers that have confirmed it.
     confirmed: BTreeSet<WorkerId>,
@@ -120,8 +120,8 @@ impl Tracking {
 
     /// Whether a client of this node uses `NOLOOP`.
     #[inline]
-    pub(crate) fn is_spared(&self, client: ConnId) -> bool {
-        !self.spared.is_empty() && self.spared.contains(&client)
+    pub(crate) fn uses_noloop(&self, client: ConnId) -> bool {
+        !self.noloop.is_empty() && self.noloop.contains(&client)
     }
 
     /// Whether a `BCAST` client of this node covers a key. It may cache what any connection reads.
@@ -131,7 +131,7 @@ impl Tracking {
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        let again = self.asked.values().map(|asked| asked.again);
+        let again = self.unconfirmed.values().map(|unconfirmed| unconfirmed.again);
         again.chain(self.waiting.iter().map(|(.., until)| *until)).min()
     }
 

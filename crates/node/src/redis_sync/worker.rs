@@ -162,14 +162,14 @@ impl Worker {
             return self.set_aside(job);
         }
         for &shard in &job.shards {
-            let slot = &mut self.shards.logs[shard];
-            let (index, term) = slot.applied();
+            let local = &mut self.shards.logs[shard];
+            let (index, term) = local.applied();
             let keyspace = self.shards.db.shard(shard);
             if keyspace.durable().applied == index {
                 self.hand_out_table(shard);
                 continue;
             }
-            slot.is_cut = true;
+            local.is_cut = true;
             keyspace.begin_flush(index, term);
             if self.shards.is_home(shard) {
                 self.maintainer().resume_flush(shard);
@@ -339,11 +339,14 @@ mod tests {
         node.check(client, "REPLICAOF host x", "-ERR Invalid master port|");
         node.check(client, "REPLICAOF host 1 now", "-ERR syntax error|");
         node.check(client, "REPLICAOF host 1 REPLACE", "");
-        let Some((_, slot, SyncTask::Follow(source))) = node.tasks.pop() else {
+        let Some((_, reply_id, SyncTask::Follow(source))) = node.tasks.pop() else {
             panic!("nobody was asked")
         };
         assert_eq!((source.host.as_str(), source.port, source.replaces), ("host", 1, true));
-        node.turn(0, vec![Event::Controlled { conn: client, slot, reply: b"+OK\r\n".to_vec() }]);
+        node.turn(
+            0,
+            vec![Event::Controlled { conn: client, reply_id, reply: b"+OK\r\n".to_vec() }],
+        );
         assert_eq!(node.text(client), "+OK|");
         node.check(client, "BGSAVE now", "-ERR syntax error|");
         node.check(client, "SAVE", "");

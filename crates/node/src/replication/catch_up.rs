@@ -68,11 +68,11 @@ impl CatchUp<'_> {
     /// Tells the journal which entries of `shard` other replicas lack. The first report is immediate, so
     /// it precedes their flush. Later ones only free space, and can wait unless the log falls asleep.
     pub(crate) fn update_retention(&mut self, shard: ShardId) {
-        let (now, slot) = (self.turn.now.mono, &mut self.shards[shard]);
-        let Some(retained) = slot.replica.as_mut().map(|it| &mut it.retained) else { return };
-        let after = slot.log.needed_after();
+        let (now, local) = (self.turn.now.mono, &mut self.shards[shard]);
+        let Some(retained) = local.replica.as_mut().map(|it| &mut it.retained) else { return };
+        let after = local.log.needed_after();
         let is_due = retained.after.is_none() || now >= retained.at + RETAIN_INTERVAL_MS;
-        if after != retained.after && (is_due || slot.log.next_deadline().is_none()) {
+        if after != retained.after && (is_due || local.log.next_deadline().is_none()) {
             *retained = Retained { after, at: now };
             self.turn.effects.push(Effect::CatchUp(CatchUpRequest::Retain { shard, after }));
         }
@@ -133,9 +133,9 @@ impl CatchUp<'_> {
 
     /// Returns `None` unless the follower is reachable, lacks evicted entries and is getting no snapshot.
     fn position(&self, shard: ShardId, peer: NodeId) -> Option<Position> {
-        let slot = self.shards.get(shard)?;
-        slot.replica.as_ref().filter(|it| it.is_here() && !it.sending.contains_key(&peer))?;
-        let (after, session) = (slot.log.lacks_evicted(peer)?, self.links.session(peer)?);
-        Some(Position { after, term: slot.log.term(), session })
+        let local = self.shards.get(shard)?;
+        local.replica.as_ref().filter(|it| it.is_here() && !it.sending.contains_key(&peer))?;
+        let (after, session) = (local.log.lacks_evicted(peer)?, self.links.session(peer)?);
+        Some(Position { after, term: local.log.term(), session })
     }
 }

@@ -21,10 +21,10 @@ impl Proposer<'_> {
     /// Proposes what the commands of this turn changed in a shard, before anything else can change
     /// the role of its replica.
     pub(crate) fn propose_one(&mut self, shard: ShardId) {
-        let slot = &mut self.shards[shard];
+        let local = &mut self.shards[shard];
         // The next command starts a new batch even if this one is empty, because the log may now
         // append an entry of its own.
-        slot.turn = 0;
+        local.turn = 0;
         self.hold_events(&[shard]);
         if !self.shards.has_changes(shard) {
             return;
@@ -48,7 +48,7 @@ impl Proposer<'_> {
             index == expected_index,
             "shard {shard}: expected entry {expected_index}, got {index}"
         );
-        self.shards.replica(shard).memory = index;
+        self.shards.replica(shard).applied_index = index;
         self.shards.mark_ready(shard);
     }
 

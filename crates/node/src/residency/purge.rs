@@ -57,8 +57,8 @@ pub(super) fn tick(worker: &mut Worker, map: &KnownMap) {
     let Some(id) = newest_id(map).filter(|_| !worker.stopping) else { return };
     let mut purge = Purge { id, replicas: BTreeMap::new(), is_complete: true };
     for shard in worker.shards.ids().filter(|shard| *shard != map.meta) {
-        let Some(slot) = worker.shards.get(shard) else { continue };
-        let Some(replica) = &slot.replica else { continue };
+        let Some(local) = worker.shards.get(shard) else { continue };
+        let Some(replica) = &local.replica else { continue };
         purge.is_complete &= match replica.phase {
             Phase::Absent => !replica.dropping,
             _ if map.is_over(shard) => {
@@ -66,7 +66,7 @@ pub(super) fn tick(worker: &mut Worker, map: &KnownMap) {
                 false
             }
             Phase::Serving => {
-                let name = slot.log.copy();
+                let name = local.log.copy();
                 let kept =
                     before.replicas.remove(&shard).filter(|it| (before.id, it.name) == (id, name));
                 let progress = ReplicaPurge { name, ..kept.unwrap_or_default() };

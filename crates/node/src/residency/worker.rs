@@ -73,10 +73,10 @@ fn work(worker: &mut Worker, map: &KnownMap, round: Round) -> bool {
 fn end_forbidden_requests(worker: &mut Worker, map: &KnownMap) -> bool {
     let rules = RuleCheck::new(map, &worker.commands, worker.links.node);
     let mut requests = Vec::new();
-    for slot in worker.shards.iter() {
-        let pending = slot.replica.iter().flat_map(|replica| replica.gateway.bodies());
-        let forbidden = pending.filter(|(_, body)| rules.check_request(slot.id, body).is_err());
-        requests.extend(forbidden.map(|(ticket, _)| (slot.id, ticket)));
+    for local in worker.shards.iter() {
+        let pending = local.replica.iter().flat_map(|replica| replica.gateway.bodies());
+        let forbidden = pending.filter(|(_, body)| rules.check_request(local.id, body).is_err());
+        requests.extend(forbidden.map(|(ticket, _)| (local.id, ticket)));
     }
     let running = worker.cluster.transactions.running.values().map(|it| &it.what);
     let transactions: Vec<_> = running
@@ -122,7 +122,7 @@ fn has_moved(worker: &Worker, map: &KnownMap, round: Round) -> bool {
     map.rules().filter(|(_, rule)| (rule.stage, rule.round) == round).all(|(space, _)| {
         let places = space.places();
         let is_hosted = |shard| {
-            let replica = worker.shards.get(shard).and_then(|slot| slot.replica.as_ref());
+            let replica = worker.shards.get(shard).and_then(|local| local.replica.as_ref());
             replica.is_some_and(|it| !matches!(it.phase, Phase::Absent) || it.dropping)
         };
         !map.moving.iter().any(|it| places.has(it.to) != places.has(it.from))

@@ -39,13 +39,13 @@ impl LogRate {
 }
 
 /// Returns the followers that are nearly caught up and able to vote.
-pub(super) fn near(slot: &mut Shard, links: &Links, now: Millis) -> Vec<NodeId> {
-    let last = slot.log.last_index();
-    let per_second = slot.replica.as_mut().map_or(0, |it| it.meter.log_rate.update(last, now));
+pub(super) fn near(local: &mut Shard, links: &Links, now: Millis) -> Vec<NodeId> {
+    let last = local.log.last_index();
+    let per_second = local.replica.as_mut().map_or(0, |it| it.meter.log_rate.update(last, now));
     let is_near = |follower: &Follower| {
         let lag_ms = LAG_MS + 2 * links.round_trip_ms(follower.node).unwrap_or(0);
         let entries = BURST_ENTRIES.max(per_second * lag_ms / 1_000);
         follower.can_vote && follower.matched > 0 && follower.matched + entries >= last
     };
-    slot.log.followers().into_iter().filter(is_near).map(|follower| follower.node).collect()
+    local.log.followers().into_iter().filter(is_near).map(|follower| follower.node).collect()
 }

@@ -46,17 +46,17 @@ pub(crate) struct Balance {
     pub(crate) next: Option<Millis>,
     /// The shard claimed last, for round-robin order.
     last: ShardId,
-    wary: Wary,
+    wary: LeadershipBackoff,
 }
 
 /// Exponential backoff before a node that resigned leads again, or a leader is moved again.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wary {
+pub(crate) struct LeadershipBackoff {
     last_ms: Millis,
     until: Millis,
 }
 
-impl Wary {
+impl LeadershipBackoff {
     pub(crate) fn is_over(self, now: Millis) -> bool {
         now >= self.until
     }
@@ -104,9 +104,9 @@ impl Worker {
             return;
         }
         self.proposer().propose_one(shard);
-        let slot = &mut self.shards[shard];
-        if near(slot, &self.links, self.turn.now.mono).contains(&from) {
-            slot.log.transfer(from);
+        let local = &mut self.shards[shard];
+        if near(local, &self.links, self.turn.now.mono).contains(&from) {
+            local.log.transfer(from);
             self.turn.mark(RarePath::TransferForBalance);
             self.turn.report_shard_event(shard, ShardEventKind::LeadershipTransferred, Some(from));
             self.drain(shard);
@@ -158,7 +158,7 @@ impl Scheduler<'_> {
     fn is_missing(&self, shard: ShardId) -> bool {
         let (links, own) = (&*self.links, self.links.node);
         let reachable = |node| node == own || links.is_up(node);
-        self.shards.get(shard).is_some_and(|slot| !slot.log.is_leader())
+        self.shards.get(shard).is_some_and(|local| !local.log.is_leader())
             && heir(shard, &links.nodes, reachable) == Some(own)
     }
 

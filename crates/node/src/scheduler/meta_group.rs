@@ -55,7 +55,7 @@ pub(super) fn wanted_voters(
 }
 
 /// A node's suitability for the meta group.
-pub(super) struct Standing {
+pub(super) struct Suitability {
     /// It may have a replica.
     pub(super) stays: bool,
     /// It is reachable.
@@ -68,7 +68,7 @@ pub(super) struct Standing {
 pub(super) fn next_members(
     members: &Members,
     wanted: usize,
-    standing: impl Fn(NodeId) -> Standing,
+    standing: impl Fn(NodeId) -> Suitability,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Option<Members> {
     let keep = |node: &NodeId| standing(*node).stays;

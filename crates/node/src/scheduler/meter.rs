@@ -87,11 +87,11 @@ pub(crate) struct Metered {
 pub(crate) fn begin(
     shards: &mut Shards,
     config: &Config,
-    asked: &PendingRequest,
+    request: &PendingRequest,
     body: &Body,
     for_each_key: impl Fn(&mut dyn FnMut(&[u8])),
 ) -> Metered {
-    let shard = asked.shard;
+    let shard = request.shard;
     let mut metered = Metered { shard, sampled: None, outer: shards.usage.span.take() };
     if !is_for_client(body) {
         return metered;
@@ -99,11 +99,11 @@ pub(crate) fn begin(
     shards.usage.served.requests += 1;
     let meter = &mut shards.replica(shard).meter;
     meter.served.requests += 1;
-    if let Some(span) = meter.pipelined_after(asked) {
+    if let Some(span) = meter.pipelined_after(request) {
         for_each_key(&mut |key| span.add(slot(key)));
     }
     if let Some(rank) = meter.requests.select() {
-        meter.pipeline = asked.sender().map(|sender| (sender, FOLLOWERS_MAX));
+        meter.pipeline = request.sender().map(|sender| (sender, FOLLOWERS_MAX));
         let mut span = Span::default();
         for_each_key(&mut |key| span.add(slot(key)));
         shards.usage.span = Some(span);
@@ -181,12 +181,13 @@ impl Meter {
         self.cut = cut;
     }
 
-    /// Returns the keys of the sampled request that `asked` follows in a pipeline, if any. A split
+    /// Returns the keys of the sampled request that `request` follows in a pipeline, if any. A split
     /// between them would make them one distributed transaction.
     #[inline]
-    fn pipelined_after(&mut self, asked: &PendingRequest) -> Option<&mut Span> {
-        let (sender, left) = self.pipeline.filter(|(sender, _)| Some(*sender) == asked.sender())?;
-        let follows = left > 0 && asked.sequence.is_some_and(|it| it.place == Place::Next);
+    fn pipelined_after(&mut self, request: &PendingRequest) -> Option<&mut Span> {
+        let (sender, left) =
+            self.pipeline.filter(|(sender, _)| Some(*sender) == request.sender())?;
+        let follows = left > 0 && request.sequence.is_some_and(|it| it.place == Place::Next);
         self.pipeline = follows.then(|| (sender, left - 1));
         self.requests.latest().filter(|_| follows)
     }

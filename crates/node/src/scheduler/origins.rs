@@ -66,13 +66,13 @@ pub(crate) fn note(
     shards: &mut Shards,
     topology: &Topology,
     now: Millis,
-    asked: &PendingRequest,
+    request: &PendingRequest,
     body: &Body,
 ) {
-    let replica = shards.get_mut(asked.shard).and_then(|slot| slot.replica.as_mut());
+    let replica = shards.get_mut(request.shard).and_then(|local| local.replica.as_mut());
     let origins = replica.and_then(|replica| replica.meter.origins.as_mut());
     let Some(origins) = origins.filter(|_| is_from_client(body)) else { return };
-    let gateway = asked.on_behalf_of.or(asked.reply_to.peer()).unwrap_or(topology.node());
+    let gateway = request.on_behalf_of.or(request.reply_to.peer()).unwrap_or(topology.node());
     let slice = now.saturating_sub(origins.since) / origins.slice_ms;
     let activity = origins.gateways.entry(gateway).or_default();
     activity.slices |= 1 << slice.min(u64::from(u128::BITS) - 1);
@@ -87,10 +87,10 @@ pub(crate) fn tick(
     now: Millis,
     window: Millis,
 ) -> Option<Change> {
-    let (map, slot) = (topology.cluster_map()?, shards.get_mut(shard)?);
-    let follows = slot.log.is_leader()
+    let (map, local) = (topology.cluster_map()?, shards.get_mut(shard)?);
+    let follows = local.log.is_leader()
         && map.space_of(shard).is_some_and(|space| space.locality.leaders == Leaders::Follow);
-    let origins = &mut slot.replica.as_mut()?.meter.origins;
+    let origins = &mut local.replica.as_mut()?.meter.origins;
     if !follows {
         *origins = None;
         return None;

@@ -38,7 +38,7 @@ const SHARDS_EVER_MAX: u32 = 1 << 15;
 
 /// The size history of each shard, on the meta group's leader.
 #[derive(Debug, Default)]
-pub(crate) struct Calm {
+pub(crate) struct SizeHistory {
     /// Since when each shard has been small.
     small: BTreeMap<ShardId, Millis>,
     /// When each shard last took part in a migration, or was first reported to this leader.
@@ -52,7 +52,7 @@ pub(crate) struct Calm {
 /// A shard's bytes and requests per second.
 type Size = (u64, u64);
 
-impl Calm {
+impl SizeHistory {
     /// Records a periodic observation of a shard.
     pub(crate) fn note(&mut self, map: &KnownMap, shard: ShardId, has: Size, now: Millis) {
         let limits = limits(map);
@@ -112,8 +112,9 @@ impl Calm {
             {
                 for (half, has, other) in [(halves[0], left, right), (halves[1], right, left)] {
                     // A shard reports 0 bytes only while its size is unknown.
-                    let is_told = other.0 > 0;
-                    let bytes = if is_told { lump(has.0, other.0, limits.split_bytes) } else { 0 };
+                    let is_reported = other.0 > 0;
+                    let bytes =
+                        if is_reported { lump(has.0, other.0, limits.split_bytes) } else { 0 };
                     let load = lump(has.1, other.1, limits.split_load);
                     if (bytes, load) != (0, 0) {
                         self.lumps.insert(half, (bytes, load));
@@ -209,8 +210,8 @@ mod tests {
     fn only_what_was_small_for_long_is_merged() {
         let map = ClusterMap { shard_bytes_max: 8_000, shard_load_max: 800, ..a_map() };
         let map = KnownMap::new(Arc::new(map));
-        let mut calm = Calm::default();
-        let may = |calm: &Calm, now| calm.may_merge(&map, 3, now, 10);
+        let mut calm = SizeHistory::default();
+        let may = |calm: &SizeHistory, now| calm.may_merge(&map, 3, now, 10);
         calm.note(&map, 3, (1_000, 0), 0);
         calm.note(&map, 3, (0, 100), 0);
         assert!(!may(&calm, 10_000), "its size is unknown");
@@ -229,7 +230,7 @@ mod tests {
         let migration = Migration { from: 3, to: 4, ..Migration::default() };
         let [rests, moves] = [vec![], vec![migration]]
             .map(|moving| KnownMap::new(Arc::new(ClusterMap { moving, ..a_map() })));
-        let mut calm = Calm::default();
+        let mut calm = SizeHistory::default();
         calm.note(&rests, 3, (1, 1), 100);
         assert!(!calm.is_known(3, 119, 10) && calm.is_known(3, 120, 10));
         calm.note(&moves, 3, (1, 1), 200);
@@ -252,7 +253,7 @@ mod tests {
             ([8_000, 900], [true, false]),
             ([0, 8_000], [false, true]),
         ] {
-            let mut calm = Calm::default();
+            let mut calm = SizeHistory::default();
             calm.note(&whole, 0, (50, 9_000), 0);
             calm.on_split(0, 8_192, 90);
             let has = |shard: ShardId| Some((25, halves[shard as usize / 2]));
@@ -275,7 +276,7 @@ mod tests {
     #[test]
     fn without_bounds_nothing_is_split_or_merged() {
         let map = KnownMap::new(Arc::new(a_map()));
-        let mut calm = Calm::default();
+        let mut calm = SizeHistory::default();
         calm.note(&map, 3, (1, 1), 0);
         assert!(!calm.may_merge(&map, 3, 1_000_000, 1));
         assert_eq!((limits(&map).split_bytes, limits(&map).split_load), (u64::MAX, u64::MAX));

@@ -99,9 +99,9 @@ impl Worker {
                 continue;
             }
             self.proposer().propose_one(shard);
-            let slot = &mut self.shards[shard];
-            if let Some(to) = slot.log.successor() {
-                slot.log.transfer(to);
+            let local = &mut self.shards[shard];
+            if let Some(to) = local.log.successor() {
+                local.log.transfer(to);
                 self.turn.mark(why);
                 self.turn.report_shard_event(
                     shard,

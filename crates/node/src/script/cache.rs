@@ -68,7 +68,7 @@ pub(super) fn lowercase(sha: &[u8]) -> Option<Cow<'_, str>> {
 
 impl Scripts {
     /// Whether the last script was rolled back for a retry.
-    pub(crate) fn is_taken_back(&self) -> bool {
+    pub(crate) fn is_rolled_back(&self) -> bool {
         self.wants_all
             || self.wants_data
             || self.wanted.as_ref().is_some_and(|wanted| !wanted.is_empty())

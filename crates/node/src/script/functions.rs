@@ -447,41 +447,41 @@ impl Worker {
         if let Err(text) = self.check_writable(Command::Data(&INTERNAL), bytes.len()) {
             return conn.error(&text);
         }
-        let slot = conn.output.reserve(args.memory_bytes());
-        conn.parked = Some(Parked::Slot(slot));
+        let reply_id = conn.output.reserve(args.memory_bytes());
+        conn.parked = Some(Parked::Reply(reply_id));
         let worker = home(shard, self.config.workers);
         if !conn.forwarded.contains(&worker) {
             conn.forwarded.push(worker);
         }
         // Send a message even to this worker, so that the result takes the same path.
-        let forwarded = Forwarded { conn: conn.id, slot, args, proto: Proto::Resp2 };
+        let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: Proto::Resp2 };
         self.turn.send(worker, Message::Forward(forwarded));
     }
 
     /// Handles the commit of a client's change.
-    pub(crate) fn on_functions_changed(&mut self, id: ConnId, slot: u64, answer: &[u8]) {
+    pub(crate) fn on_functions_changed(&mut self, id: ConnId, reply_id: u64, answer: &[u8]) {
         match read_answer(answer) {
             Some((known, reply))
                 if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
             {
-                rollout::begin(self, id, slot, Answer::Change(answer.to_vec()), known.version);
+                rollout::begin(self, id, reply_id, Answer::Change(answer.to_vec()), known.version);
             }
-            _ => reply_to_change(self, id, slot, answer),
+            _ => reply_to_change(self, id, reply_id, answer),
         }
     }
 }
 
 /// Answers a client whose change is committed, once every worker of this node knows it.
-pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, slot: u64, answer: &[u8]) {
+pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, reply_id: u64, answer: &[u8]) {
     let Some(mut client) = worker.clients.connected.remove(&id) else { return };
     let conn = &mut client.conn;
-    conn.output.fill(slot, Vec::new());
+    conn.output.fill(reply_id, Vec::new());
     conn.parked = None;
     match read_answer(answer) {
         Some((known, reply)) if reply == SWAP_BEGUN => {
-            let (slot, swap) = (conn.output.reserve(0), known.definitions.swaps().last_id());
-            conn.parked = Some(Parked::Slot(slot));
-            worker.swapping.wait(id, slot, swap, worker.turn.now.mono);
+            let (reply_id, swap) = (conn.output.reserve(0), known.definitions.swaps().last_id());
+            conn.parked = Some(Parked::Reply(reply_id));
+            worker.swapping.wait(id, reply_id, swap, worker.turn.now.mono);
         }
         Some((known, reply)) => worker.ask(conn, &Question::Functions { known, reply }),
         None => conn.error("ERR invalid answer from another node"),

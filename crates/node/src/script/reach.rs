@@ -33,7 +33,7 @@ use quorate_data::command::{KeyPositions, flag};
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::answer::MORE_KEYS;
 use quorate_protocol::peer::message::Body;
-use quorate_protocol::plan::Whole;
+use quorate_protocol::plan::ReadSetCommands;
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, PendingRequest, ReplyTo};
 use quorate_resp::Proto;
@@ -143,7 +143,11 @@ impl Worker {
     /// Executes a script on a read set of its declared keys and `more`.
     fn execute_together_with(&mut self, conn: &mut Conn, args: &[&[u8]], more: BTreeSet<Vec<u8>>) {
         let commands = vec![self.travelling_args(Args::new(args))];
-        match self.driver().plan_read_set(Whole { commands, more, ..Whole::default() }) {
+        match self.driver().plan_read_set(ReadSetCommands {
+            commands,
+            more,
+            ..ReadSetCommands::default()
+        }) {
             Ok(division) => self.transaction_in_line(conn, division),
             Err(text) => conn.error(&text),
         }
@@ -168,45 +172,45 @@ impl Worker {
     /// Decides, before a request executes, whether its scripts may be returned to the gateway.
     pub(crate) fn expect_wanted<'a>(
         &mut self,
-        asked: &PendingRequest,
+        request: &PendingRequest,
         mut commands: impl Iterator<Item = &'a [u8]>,
     ) {
         let is_script =
             |name| matches!(self.commands.get(name), Some(command) if command.is(flag::SCRIPT));
         let may_give_back =
-            commands.any(is_script) && takes_scripts_back(self, asked) != Some(false);
+            commands.any(is_script) && takes_scripts_back(self, request) != Some(false);
         self.scripts.wanted = may_give_back.then(BTreeSet::new);
     }
 
     /// Passes on a script that was rolled back because it needs the keys `wanted`.
     pub(crate) fn widen_script(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         proto: Proto,
         body: Body,
         wanted: BTreeSet<Vec<u8>>,
     ) {
-        match asked.sequence {
-            Some(_) => coordinator::enqueue(self, asked, proto, body, wanted),
-            None => self.give_script_back(asked, &wanted),
+        match request.sequence {
+            Some(_) => coordinator::enqueue(self, request, proto, body, wanted),
+            None => self.give_script_back(request, &wanted),
         }
-        self.wake_waiters(asked.shard);
+        self.wake_waiters(request.shard);
     }
 
     /// Returns a script to its gateway with the additional keys that it needs.
-    pub(crate) fn give_script_back(&mut self, asked: PendingRequest, wanted: &BTreeSet<Vec<u8>>) {
+    pub(crate) fn give_script_back(&mut self, request: PendingRequest, wanted: &BTreeSet<Vec<u8>>) {
         let mut reply = vec![MORE_KEYS];
         wanted.iter().for_each(|key| put_bytes(&mut reply, key));
-        if takes_scripts_back(self, &asked).is_none() {
+        if takes_scripts_back(self, &request).is_none() {
             reply = replies::error(NOT_INTRODUCED);
         } else if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
-            && let ReplyTo::Peer { node, .. } = asked.reply_to
+            && let ReplyTo::Peer { node, .. } = request.reply_to
             && let Some(text) =
                 wanted.iter().find_map(|key| rules.of_peer(node).check_key(key).err())
         {
             reply = replies::error(&text);
         }
-        self.refuse_part(asked, reply);
+        self.refuse_part(request, reply);
     }
 
     // --- at the gateway ----------------------------------------------------------------------
@@ -219,10 +223,12 @@ impl Worker {
         let Some((origin, proto, body)) = taken else { return };
         let mut reader = Reader::new(&reply[1..]);
         let more = std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect();
-        let whole = Whole { more, ..Whole::default() };
+        let whole = ReadSetCommands { more, ..ReadSetCommands::default() };
         let whole = match body {
-            Body::Command(args) => Whole { commands: vec![args], ..whole },
-            Body::Exec { watched, commands } => Whole { exec: true, watched, commands, ..whole },
+            Body::Command(args) => ReadSetCommands { commands: vec![args], ..whole },
+            Body::Exec { watched, commands } => {
+                ReadSetCommands { exec: true, watched, commands, ..whole }
+            }
             _ => unreachable!("scripts are commands, or in transactions"),
         };
         for args in &whole.commands {
@@ -250,8 +256,8 @@ fn is_ordered(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
 }
 
 /// Whether the gateway of a request understands [`MORE_KEYS`], if that is known yet.
-fn takes_scripts_back(worker: &Worker, asked: &PendingRequest) -> Option<bool> {
-    match asked.reply_to {
+fn takes_scripts_back(worker: &Worker, request: &PendingRequest) -> Option<bool> {
+    match request.reply_to {
         ReplyTo::Here(_) => Some(true),
         ReplyTo::Peer { node, .. } => worker.links.supports(
             node,

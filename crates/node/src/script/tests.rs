@@ -426,8 +426,8 @@ mod in_a_cluster {
         let id = text.split(' ').nth(1).unwrap().to_owned();
         cluster.isolate(leader, false);
         cluster.advance(1_000);
-        let asked = format!("QUORATE OUTCOME {id}");
-        let outcome = cluster.wait(other, clients[other], &asked, 5_000);
+        let request = format!("QUORATE OUTCOME {id}");
+        let outcome = cluster.wait(other, clients[other], &request, 5_000);
         let count = cluster.wait(other, clients[other], "GET a", 5_000);
         match outcome.as_str() {
             "*1|$12|NOT-EXECUTED|" => assert_eq!(count, "$1|1|"),

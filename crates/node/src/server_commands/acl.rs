@@ -296,10 +296,10 @@ fn draw_password(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
              number up to 4096",
         );
     };
-    let slot = conn.output.reserve(0);
-    conn.parked = Some(Parked::Slot(slot));
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Reply(reply_id));
     let control = Control::Password { digits: (bits as usize).div_ceil(4) };
-    worker.turn.effects.push(Effect::Control { conn: conn.id, slot, control });
+    worker.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
 }
 
 fn no_file(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {

@@ -312,9 +312,9 @@ impl Worker {
             now.flushing_shards += u64::from(keyspace.is_flushing());
             now.dirty_bytes += keyspace.dirty_bytes() as u64;
         }
-        for slot in self.shards.iter() {
-            let last = slot.log.last_index();
-            let flushed = self.shards.db.get(slot.id).map_or(0, |k| k.durable().applied);
+        for local in self.shards.iter() {
+            let last = local.log.last_index();
+            let flushed = self.shards.db.get(local.id).map_or(0, |k| k.durable().applied);
             now.log_entries += last;
             now.log_entries_unflushed += last.saturating_sub(flushed);
         }

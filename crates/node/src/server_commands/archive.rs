@@ -76,8 +76,8 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                      synchronize the clocks",
                 );
             }
-            let moment = worker.begin_moment(Marker { time, backed_up: of(1), verified: of(2) });
-            conn.reply().int(moment as i64);
+            let marker = worker.begin_marker(Marker { time, backed_up: of(1), verified: of(2) });
+            conn.reply().int(marker as i64);
         }
         (2, 2) | (4, 4) if is_word(verb, "log") => ask(b"log"),
         (3, 3) | (4, 3..) if is_word(verb, "table") => ask(b"table"),

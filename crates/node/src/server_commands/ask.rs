@@ -20,13 +20,13 @@ const RECHECK_MS: Millis = 10;
 /// Questions deferred during startup, at most one per client.
 #[derive(Debug, Default)]
 pub(crate) struct EarlyQuestions {
-    asked: Vec<(WorkerId, JobId, Question)>,
+    questions: Vec<(WorkerId, JobId, Question)>,
     check_at: Millis,
 }
 
 impl EarlyQuestions {
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        (!self.asked.is_empty()).then_some(self.check_at)
+        (!self.questions.is_empty()).then_some(self.check_at)
     }
 }
 
@@ -53,7 +53,7 @@ impl Worker {
         job.state = State::Asking { missing, answers: own.into_iter().collect() };
         conn.parked = Some(Parked::Job(job.id));
         if waits {
-            self.cluster.early_questions.asked.push((this, job.id, question.clone()));
+            self.cluster.early_questions.questions.push((this, job.id, question.clone()));
         }
         for worker in (0..self.config.workers).filter(|&w| w != this) {
             self.turn.send(worker, Message::Ask { job: job.id, question: question.clone() });
@@ -66,7 +66,7 @@ impl Worker {
 
     pub(crate) fn on_ask(&mut self, from: WorkerId, job: JobId, question: &Question) {
         if self.is_too_early(question) {
-            return self.cluster.early_questions.asked.push((from, job, question.clone()));
+            return self.cluster.early_questions.questions.push((from, job, question.clone()));
         }
         let answer = self.answer(question, None);
         if from == self.id {
@@ -79,9 +79,9 @@ impl Worker {
     /// Whether the answer would count keys too soon after a restart, while replicas still wait to
     /// learn which journal entries are committed.
     fn is_too_early(&self, question: &Question) -> bool {
-        let is_behind = |slot: &Shard| {
-            let replica = slot.replica.as_ref().filter(|replica| replica.is_here());
-            replica.is_some_and(|replica| replica.memory < slot.log.last_index())
+        let is_behind = |local: &Shard| {
+            let replica = local.replica.as_ref().filter(|replica| replica.is_here());
+            replica.is_some_and(|replica| replica.applied_index < local.log.last_index())
         };
         matches!(question, Question::Info(_))
             && self.topology.in_cluster()
@@ -94,7 +94,8 @@ impl Worker {
         let now = self.turn.now.mono;
         if self.cluster.early_questions.deadline().is_some_and(|at| at <= now) {
             self.cluster.early_questions.check_at = now + RECHECK_MS;
-            for (from, job, question) in std::mem::take(&mut self.cluster.early_questions.asked) {
+            for (from, job, question) in std::mem::take(&mut self.cluster.early_questions.questions)
+            {
                 self.on_ask(from, job, &question);
             }
         }

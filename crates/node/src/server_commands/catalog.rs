@@ -124,10 +124,10 @@ fn categories(entry: Entry, command: Command) -> Vec<&'static str> {
         "blocking" => has(flag::BLOCKING),
         category => category == of_family,
     };
-    let told = |category| {
+    let describe = |category| {
         command.categories().contains(category) || entry.command.categories().contains(category)
     };
-    CATEGORIES.iter().filter(|c| applies(c) || told(c)).copied().collect()
+    CATEGORIES.iter().filter(|c| applies(c) || describe(c)).copied().collect()
 }
 
 /// The names of the commands of an ACL category, with subcommands as `container|sub`.

@@ -392,7 +392,7 @@ impl Worker {
     /// Unblocks the matching clients. Returns whether any was blocked.
     fn end_waits_of(&mut self, which: impl Fn(ConnId) -> bool, with_error: bool) -> bool {
         let is_its = |origin: &Origin| match origin {
-            Origin::Local(conn) | Origin::Slot { conn, .. } | Origin::Remote { conn, .. } => {
+            Origin::Local(conn) | Origin::Reply { conn, .. } | Origin::Remote { conn, .. } => {
                 which(*conn)
             }
             Origin::Gather { .. }

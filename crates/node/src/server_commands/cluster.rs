@@ -441,8 +441,8 @@ fn get_keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match (integer(args[2]), integer(args[3])) {
         (Some(number), Some(count)) => match (slot(number), usize::try_from(count)) {
             (Some(slot), Ok(count)) => {
-                let asked: &[&[u8]] = &[b"cluster|getkeysinslot", args[2], args[3]];
-                worker.ask_slot(conn, slot, asked, count);
+                let command: &[&[u8]] = &[b"cluster|getkeysinslot", args[2], args[3]];
+                worker.ask_slot(conn, slot, command, count);
             }
             _ => conn.error("ERR Invalid slot or number of keys"),
         },

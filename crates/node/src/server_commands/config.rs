@@ -362,8 +362,8 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     reply.map(found.len());
     for (name, value) in found {
         // As in Redis, a name that is asked for comes back as it was written.
-        let asked = args[2..].iter().find(|asked| is_word(asked, name));
-        reply.bulk(asked.copied().unwrap_or(name.as_bytes()));
+        let argument = args[2..].iter().find(|argument| is_word(argument, name));
+        reply.bulk(argument.copied().unwrap_or(name.as_bytes()));
         reply.bulk(value.as_bytes());
     }
 }

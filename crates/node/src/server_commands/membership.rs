@@ -284,7 +284,7 @@ fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis, region: String) {
 
 /// Parks the client until the runtime replies.
 fn ask_runtime(worker: &mut Worker, conn: &mut Conn, control: Control) {
-    let slot = conn.output.reserve(0);
-    conn.parked = Some(Parked::Slot(slot));
-    worker.turn.effects.push(Effect::Control { conn: conn.id, slot, control });
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Reply(reply_id));
+    worker.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
 }

@@ -158,9 +158,9 @@ fn databases(worker: &Worker, conn: &mut Conn) {
 
 /// Parks the client until the runtime replies.
 fn ask_runtime(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
-    let slot = conn.output.reserve(0);
-    conn.parked = Some(Parked::Slot(slot));
-    worker.turn.effects.push(Effect::RedisSync { conn: conn.id, slot, task });
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Reply(reply_id));
+    worker.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
 }
 
 impl Worker {

@@ -29,7 +29,7 @@ pub(super) fn rotate_ca(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         }
         worker.log_request(conn, args);
     }
-    let slot = conn.output.reserve(0);
-    conn.parked = Some(Parked::Slot(slot));
-    worker.turn.effects.push(Effect::Control { conn: conn.id, slot, control });
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Reply(reply_id));
+    worker.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
 }

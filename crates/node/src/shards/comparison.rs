@@ -33,7 +33,7 @@ const RETRIES_PER_PAUSE: Millis = 10;
 const PAUSE_MS_MAX: Millis = 24 * 3_600_000;
 
 /// A follower may hash the tables of many leaders first, so it gets this multiple of the leader's time.
-const PATIENCE_FACTOR: Millis = 16;
+const TIMEOUT_FACTOR: Millis = 16;
 
 /// A replica's part in the comparisons of its shard.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Comparison {
     /// Records the leader's own digest, and waits at least `least_ms` for the others.
     pub(crate) fn collect(&mut self, digest: u64, now: Millis, least_ms: Millis) {
         self.digests.insert(self.leader, Some(digest));
-        let until = now + least_ms + PATIENCE_FACTOR * (now - self.began_at);
+        let until = now + least_ms + TIMEOUT_FACTOR * (now - self.began_at);
         self.stage = Stage::Collecting { until };
     }
 

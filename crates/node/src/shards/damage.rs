@@ -47,7 +47,7 @@ pub(crate) struct Damage {
     /// A record is malformed, and there is no other replica.
     is_corrupt: bool,
     /// When damage was last logged, and whether its end has yet to be.
-    told: Option<(Millis, bool)>,
+    logged: Option<(Millis, bool)>,
     /// The last repair only read the table again.
     was_reread: bool,
     transfer_at: Millis,
@@ -112,7 +112,7 @@ impl Damage {
 
     /// Records a failed read. Returns whether to log it.
     pub(crate) fn record(&mut self, error: &TableError, now: Millis) -> bool {
-        let is_news = self.told.is_none_or(|(at, is_open)| !is_open && now >= at + TELL_MS);
+        let is_news = self.logged.is_none_or(|(at, is_open)| !is_open && now >= at + TELL_MS);
         if error.is_unreadable() {
             let at = now + if error.is_corruption() { CORRUPTION_MS } else { OUTAGE_MS };
             self.lasting_at = if self.repair.is_some() { self.lasting_at.min(at) } else { at };
@@ -121,7 +121,7 @@ impl Damage {
             self.is_corrupt = true;
         }
         if is_news {
-            self.told = Some((now, true));
+            self.logged = Some((now, true));
         }
         is_news
     }
@@ -146,7 +146,7 @@ impl Damage {
             self.unblock();
         }
         self.repair.take_if(|repair| repair.unreadable().is_empty());
-        !self.is_known() && self.told.as_mut().is_some_and(|told| std::mem::take(&mut told.1))
+        !self.is_known() && self.logged.as_mut().is_some_and(|logged| std::mem::take(&mut logged.1))
     }
 
     pub(crate) fn was_reread(&self) -> bool {

@@ -9,7 +9,7 @@ use crate::shards::Shards;
 use crate::shards::shard::Shard;
 use quorate_base::ShardId;
 use quorate_protocol::ids::{JobId, WorkerId, home};
-use quorate_protocol::message::Travelling;
+use quorate_protocol::message::LentShard;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A job that holds or waits for a shard.
@@ -57,12 +57,12 @@ impl Shards {
     /// Whether a shard is at home and here. Background work may use it even if it is claimed, since a job
     /// executes in one step.
     pub(crate) fn is_at_home(&self, shard: ShardId) -> bool {
-        self.get(shard).is_some_and(|slot| !slot.damage.is_unserved()) && self.is_home(shard)
+        self.get(shard).is_some_and(|local| !local.damage.is_unserved()) && self.is_home(shard)
     }
 
     /// Whether a shard is local and has no unsubmitted change or flush.
     fn is_quiet(&self, shard: ShardId) -> bool {
-        let rests = |slot: &Shard| slot.flush.is_none();
+        let rests = |local: &Shard| local.flush.is_none();
         self.get(shard).is_some_and(rests) && !self.has_changes(shard)
     }
 
@@ -92,7 +92,7 @@ impl Shards {
         to: WorkerId,
         of: JobId,
         shards: &[ShardId],
-    ) -> Option<Vec<Travelling>> {
+    ) -> Option<Vec<LentShard>> {
         let is_next = |claim: &Claim| matches!(claim, Claim::Remote { worker, job, .. } if (*worker, *job) == (to, of));
         let is_ready = |shard| self.first_claim(shard).is_some_and(is_next) && self.is_quiet(shard);
         if !shards.iter().all(|&shard| is_ready(shard)) {
@@ -102,8 +102,8 @@ impl Shards {
     }
 
     /// Inserts borrowed shards.
-    pub(crate) fn borrow(&mut self, shards: Vec<Travelling>) {
-        shards.into_iter().for_each(|travelling| self.take_in(travelling));
+    pub(crate) fn borrow(&mut self, shards: Vec<LentShard>) {
+        shards.into_iter().for_each(|lent| self.take_in(lent));
     }
 
     /// Ends a job's claims.
@@ -120,12 +120,12 @@ impl Shards {
     }
 
     /// Removes the borrowed shards that can return now, grouped by home.
-    pub(crate) fn give_back(&mut self) -> BTreeMap<WorkerId, Vec<Travelling>> {
-        let mut quiet = BTreeMap::<WorkerId, Vec<Travelling>>::new();
+    pub(crate) fn give_back(&mut self) -> BTreeMap<WorkerId, Vec<LentShard>> {
+        let mut quiet = BTreeMap::<WorkerId, Vec<LentShard>>::new();
         for shard in std::mem::take(&mut self.lending.returning) {
             if self.is_quiet(shard) {
-                let travelling = self.take_out(shard);
-                quiet.entry(home(shard, self.workers)).or_default().push(travelling);
+                let lent = self.take_out(shard);
+                quiet.entry(home(shard, self.workers)).or_default().push(lent);
             } else {
                 self.lending.returning.push(shard);
             }
@@ -134,10 +134,10 @@ impl Shards {
     }
 
     /// Inserts returned shards, and returns the deferred releases.
-    pub(crate) fn take_back(&mut self, shards: Vec<Travelling>) -> Vec<Release> {
-        for travelling in shards {
-            let shard = travelling.keyspace.shard();
-            self.take_in(travelling);
+    pub(crate) fn take_back(&mut self, shards: Vec<LentShard>) -> Vec<Release> {
+        for lent in shards {
+            let shard = lent.keyspace.shard();
+            self.take_in(lent);
             self.lending.claims[shard as usize].pop_front();
         }
         std::mem::take(&mut self.lending.releases)
@@ -159,15 +159,18 @@ impl Shards {
         returning.is_empty() && releases.is_empty() && claims.iter().all(VecDeque::is_empty)
     }
 
-    fn take_out(&mut self, shard: ShardId) -> Travelling {
-        assert!(self.is_quiet(shard), "shard {shard} leaves while something of it is under way");
-        let slot = self.take(shard).expect("it was just seen");
+    fn take_out(&mut self, shard: ShardId) -> LentShard {
+        assert!(
+            self.is_quiet(shard),
+            "shard {shard} is lent with a journal write or flush pending"
+        );
+        let local = self.take(shard).expect("it was just seen");
         let keyspace = self.db.remove(shard).expect("log and data stay together");
-        Travelling { shard: slot, keyspace }
+        LentShard { shard: local, keyspace }
     }
 
-    fn take_in(&mut self, travelling: Travelling) {
-        let Travelling { shard, keyspace } = travelling;
+    fn take_in(&mut self, lent: LentShard) {
+        let LentShard { shard, keyspace } = lent;
         let mut shard = shard.downcast::<Shard>().expect("workers lend only shards");
         shard.turn = 0;
         let commit = &mut self.commits[shard.id as usize];

@@ -73,7 +73,7 @@ pub(crate) enum Step {
 
 impl Step {
     /// How long the step may take.
-    fn patience(&self) -> Millis {
+    fn timeout(&self) -> Millis {
         match self {
             Self::Pausing => 0,
             Self::Resigning(_) => 2_000,
@@ -277,7 +277,7 @@ impl Repair {
 
     /// Enters a step, and returns the last one.
     pub(crate) fn enter(&mut self, step: Step, now: Millis) -> Step {
-        self.until = now + step.patience();
+        self.until = now + step.timeout();
         std::mem::replace(&mut self.step, step)
     }
 

@@ -97,8 +97,8 @@ impl Shard {
         match &self.replica {
             None => (self.log.last_index(), self.log.term()),
             Some(replica) => {
-                let term = self.log.term_at(replica.memory);
-                (replica.memory, term.expect("entries stay until the table has them"))
+                let term = self.log.term_at(replica.applied_index);
+                (replica.applied_index, term.expect("entries stay until the table has them"))
             }
         }
     }
@@ -106,7 +106,7 @@ impl Shard {
     /// The index of [`Shard::applied`]. A replica that rolls back or installs a snapshot has no term
     /// for it, because its log may have dropped that entry.
     pub(crate) fn applied_index(&self) -> Index {
-        self.replica.as_ref().map_or_else(|| self.log.last_index(), |replica| replica.memory)
+        self.replica.as_ref().map_or_else(|| self.log.last_index(), |replica| replica.applied_index)
     }
 }
 

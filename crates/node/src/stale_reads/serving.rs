@@ -9,7 +9,7 @@ use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::staleness::Fallback;
 use quorate_data::clock;
-use quorate_data::keyspace::slot_ownership::Standing;
+use quorate_data::keyspace::slot_ownership::KeyOwnership;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::stale::{Needs, Position, ReadBatch, Served, StaleMessage};
 use quorate_protocol::request::ReplyTo;
@@ -87,9 +87,9 @@ impl StaleReader<'_> {
         let map = self.shards.db.map();
         let place = map.place(key);
         let is_open = match ownership.standing(&map.space_of(key).prefix, place.hash, key) {
-            Standing::Usual | Standing::Opened => true,
-            Standing::Incoming => StaleBug::NewerMap.is_active(),
-            Standing::Sealed | Standing::Given(_) => false,
+            KeyOwnership::Usual | KeyOwnership::Opened => true,
+            KeyOwnership::Incoming => StaleBug::NewerMap.is_active(),
+            KeyOwnership::Sealed | KeyOwnership::Given(_) => false,
         };
         is_open && place.shard == shard && self.map_version() >= ownership.floor
     }
@@ -119,11 +119,11 @@ impl StaleReader<'_> {
         self.state(shard).queues.get(&client)?.deadline()
     }
 
-    pub(crate) fn answer_peer(&mut self, shard: ShardId, asked: &PeerBatch, served: Served) {
+    pub(crate) fn answer_peer(&mut self, shard: ShardId, peer_batch: &PeerBatch, served: Served) {
         // A restarted node uses the same ids again.
-        if self.links.session(asked.node) == asked.link {
-            let ReadBatch { client, id, .. } = asked.batch;
-            self.post(asked.node, shard, StaleMessage::Served { client, id, served });
+        if self.links.session(peer_batch.node) == peer_batch.link {
+            let ReadBatch { client, id, .. } = peer_batch.batch;
+            self.post(peer_batch.node, shard, StaleMessage::Served { client, id, served });
         }
     }
 

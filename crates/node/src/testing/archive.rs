@@ -52,7 +52,7 @@ impl Backup {
         while let Some(reply) = self.replies.next_value().unwrap() {
             let answer = match reply {
                 Value::Bulk(bytes) => Some(bytes),
-                Value::Int(moment) => Some(moment.to_string().into_bytes()),
+                Value::Int(marker) => Some(marker.to_string().into_bytes()),
                 _ => None,
             };
             let ask = self.asked.remove(0);

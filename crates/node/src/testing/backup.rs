@@ -9,7 +9,7 @@ use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_log::{Body, Entry, LocalLog, Outputs, Record, Restored};
 
 /// Resolving in-doubt transactions takes at most this many steps of 50 ms.
-const PATIENCE: usize = 400;
+const TIMEOUT: usize = 400;
 
 /// A cluster of one node that begins with what a cut has.
 pub fn restored(records: &[Kept], cut: &Cut) -> Result<Node, String> {
@@ -81,7 +81,7 @@ impl Node {
     pub fn patiently(&mut self, line: &str) -> Result<String, String> {
         let client = self.client();
         self.feed(client, format!("{line}\r\n").as_bytes());
-        for _ in 0..PATIENCE {
+        for _ in 0..TIMEOUT {
             self.settle();
             let text = self.text(client);
             if !text.is_empty() && !text.starts_with("-NOQUORUM") && !text.starts_with("-TRYAGAIN")

@@ -174,16 +174,16 @@ fn a_node_that_is_a_member_again_before_its_replica_has_ended_begins_another() {
     let leader = cluster.leader(shard).unwrap();
     let slow = (0..3).find(|at| *at != leader && cluster.leader(SHARDS) != Some(*at)).unwrap();
     let members = |cluster: &Cluster| {
-        let slot = &cluster.nodes[leader].workers[0].shards[shard];
-        slot.log.members()
+        let local = &cluster.nodes[leader].workers[0].shards[shard];
+        local.log.members()
     };
     cluster.nodes[slow].manual_sync = true;
     let client = cluster.nodes[leader].client();
     assert_eq!(cluster.wait(leader, client, "SET k0 v0", 1_000), "+OK|");
     let mut without = members(&cluster);
     without.voters.retain(|node| *node != slow as u64 + 1);
-    let slot = &mut cluster.nodes[leader].workers[0].shards[shard];
-    assert!(matches!(slot.log.reconfigure(&without), Ok(Some(_))));
+    let local = &mut cluster.nodes[leader].workers[0].shards[shard];
+    assert!(matches!(local.log.reconfigure(&without), Ok(Some(_))));
     until(&mut cluster, "a member again", |c| members(c).learners == [slow as u64 + 1]);
     cluster.nodes[slow].manual_sync = false;
     until(&mut cluster, "on all nodes", |c| {
@@ -250,10 +250,10 @@ fn replicas_agree_on_the_version_of_a_write_behind_an_entry_of_the_log() {
     let (leader, holders) = (cluster.leader(shard).unwrap(), cluster.holders(shard));
     let node = (1..=4).find(|node| !holders.contains(node)).unwrap();
     let conn = cluster.nodes[leader].client();
-    let slot = &cluster.nodes[leader].workers[0].shards[shard];
+    let local = &cluster.nodes[leader].workers[0].shards[shard];
     let action = Action::AddReplica { node, instead_of: None };
-    let order = Order { shard, epoch: slot.log.members_index(), action };
-    let last = slot.log.last_index();
+    let order = Order { shard, epoch: local.log.members_index(), action };
+    let last = local.log.last_index();
     // All of it is one turn of the leader.
     cluster.nodes[leader].turn(
         0,
@@ -268,8 +268,8 @@ fn replicas_agree_on_the_version_of_a_write_behind_an_entry_of_the_log() {
     let mut tokens = Vec::new();
     for node in holders {
         let worker = &mut cluster.nodes[node as usize - 1].workers[0];
-        let slot = &worker.shards[shard];
-        assert!(slot.log.last_index() > last + 1, "the log has appended something");
+        let local = &worker.shards[shard];
+        assert!(local.log.last_index() > last + 1, "the log has appended something");
         tokens.push(worker.shards.db.shard(shard).token(b"k1").unwrap());
     }
     assert!(tokens.iter().all(|token| *token == tokens[0]), "{tokens:?}");

@@ -1,6 +1,6 @@
 //! Unreadable key ranges are read again or fetched from a peer, and the rest of the table stays.
 
-use crate::maintenance::STOP_PATIENCE;
+use crate::maintenance::STOP_TIMEOUT;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::distributed_txn::key_in;
@@ -207,7 +207,7 @@ fn a_replica_that_cannot_read_what_it_has_prepared_is_not_given_up() {
 #[test]
 fn a_leader_that_has_stopped_waiting_keeps_a_flush_whose_last_entry_commits_late() {
     let mut cluster = stored(1 << 30);
-    cluster.advance(STOP_PATIENCE);
+    cluster.advance(STOP_TIMEOUT);
     assert_eq!(ask(&mut cluster, "SET early 1"), "+OK|");
     let leader = cluster.leader(0).unwrap();
     let node = &mut cluster.nodes[leader];

@@ -50,9 +50,9 @@ fn the_meta_shard_refuses_data_commands() {
     let meta = cluster.nodes[0].map().unwrap().meta;
     let conn = cluster.nodes[0].client();
     let worker = &mut cluster.nodes[0].workers[usize::from(home(meta, 1))];
-    let slot = worker.clients.connected.get_mut(&conn).unwrap().conn.output.reserve(0);
+    let reply_id = worker.clients.connected.get_mut(&conn).unwrap().conn.output.reserve(0);
     let body = Body::Command(Args::new(&[b"get", MAP_KEY]));
-    worker.on_client_request(meta, Origin::Slot { conn, slot }, Proto::Resp2, body);
+    worker.on_client_request(meta, Origin::Reply { conn, reply_id }, Proto::Resp2, body);
     cluster.advance(500);
     assert_eq!(cluster.nodes[0].text(conn), format!("-{RESERVED}|"));
 }

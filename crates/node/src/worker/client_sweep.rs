@@ -51,8 +51,8 @@ pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]]) {
 
 /// Restarts a command that `reply` has interrupted. Returns what the client gets instead.
 #[inline]
-pub(crate) fn on_reply(conn: &mut Conn, slot: u64, reply: Vec<u8>) -> Vec<u8> {
-    if !(conn.is_parked_on(slot) && is_swapped(conn) && replies::is_unblocked(&reply)) {
+pub(crate) fn on_reply(conn: &mut Conn, reply_id: u64, reply: Vec<u8>) -> Vec<u8> {
+    if !(conn.is_parked_on(reply_id) && is_swapped(conn) && replies::is_unblocked(&reply)) {
         return reply;
     }
     restart(conn);
@@ -79,7 +79,7 @@ fn interrupt(worker: &mut Worker, id: ConnId) {
             worker.clients.resumed.push(id);
             worker.cancel(job);
         }
-        Some(Parked::Slot(_)) => {
+        Some(Parked::Reply(_)) => {
             let question = Question::Unblock(id, true);
             worker.turn.broadcast_question(&worker.topology, &question);
             worker.answer(&question, None);

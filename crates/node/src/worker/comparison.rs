@@ -98,10 +98,10 @@ pub(crate) fn advance(worker: &mut Worker, shard: ShardId) {
 
 /// Returns `None` if the comparison is over.
 fn try_advance(worker: &mut Worker, shard: ShardId) -> Option<()> {
-    let (now, slot) = (worker.turn.now.mono, &worker.shards[shard]);
-    let comparison = slot.comparisons.running.as_ref()?;
-    let (leads, memory) = (comparison.leader == worker.links.node, slot.applied_index());
-    if !can_compare(worker, shard) || leads != slot.log.is_leader() || comparison.is_late(now) {
+    let (now, local) = (worker.turn.now.mono, &worker.shards[shard]);
+    let comparison = local.comparisons.running.as_ref()?;
+    let (leads, memory) = (comparison.leader == worker.links.node, local.applied_index());
+    if !can_compare(worker, shard) || leads != local.log.is_leader() || comparison.is_late(now) {
         return None;
     }
     let index = comparison.index.unwrap_or(memory);

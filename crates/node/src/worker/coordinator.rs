@@ -22,7 +22,7 @@ use crate::distributed_txn::coordinator::batch::{
 };
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
-use failure::{Failure, Fate};
+use failure::{Disposition, Failure};
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
@@ -73,7 +73,7 @@ fn state(worker: &mut Worker, shard: ShardId) -> &mut Coordinator {
 /// Queues a client's request. `more` are undeclared keys that its script needs.
 pub(crate) fn enqueue(
     worker: &mut Worker,
-    asked: PendingRequest,
+    request: PendingRequest,
     proto: Proto,
     body: Body,
     more: BTreeSet<Vec<u8>>,
@@ -104,18 +104,18 @@ pub(crate) fn enqueue(
     let hot = &worker.cluster.hot_keys;
     let is_hot =
         || !hot.is_empty(now) && keys.iter().any(|key| hot.coordinator(now, *key).is_some());
-    let access = match asked.name {
+    let access = match request.name {
         Some(_) => Access::Write,
         None if !part.watched.is_empty() || !names_all || is_hot() => Access::Held,
         None => Access::Optimistic,
     };
     let uses_read_set = uses_read_set || is_script || !names_all;
     let member = Member {
-        asked,
+        request,
         exec,
-        class: Class { access, uses_read_set, cohort: Cohort::Any, proto, author: asked.author },
-        sender: asked.sender().map(hash_of),
-        is_plain: asked.sequence.is_some() && shards.len() <= 1 && names_all && more.is_empty(),
+        class: Class { access, uses_read_set, cohort: Cohort::Any, proto, author: request.author },
+        sender: request.sender().map(hash_of),
+        is_plain: request.sequence.is_some() && shards.len() <= 1 && names_all && more.is_empty(),
         bytes: part.commands.iter().map(Args::len_bytes).sum(),
         keys,
         shards,
@@ -128,8 +128,8 @@ pub(crate) fn enqueue(
         retry_at: 0,
         attempts: 0,
     };
-    state(worker, asked.shard).push(now, member);
-    worker.shards.mark_ready(asked.shard);
+    state(worker, request.shard).push(now, member);
+    worker.shards.mark_ready(request.shard);
 }
 
 /// Starts the requests that wait for nothing. Runs at the end of a turn.
@@ -140,19 +140,19 @@ pub(crate) fn start_batches(worker: &mut Worker, shard: ShardId) {
     for batch in state(worker, shard).take_batches(|batch| batch.stage == Stage::Deciding) {
         run(worker, batch, Step::Decide);
     }
-    let (now, patience_ms) =
+    let (now, timeout_ms) =
         (worker.turn.now, REQUEST_MS + extra_timeout_ms(worker.links.farthest_ms()));
-    let Formed { batches, ended } = state(worker, shard).form_batches(now.mono, patience_ms);
+    let Formed { batches, ended } = state(worker, shard).form_batches(now.mono, timeout_ms);
     // All are registered before any can fail, which also affects later requests of its connections.
     let mut numbers = Vec::new();
     for formed in batches {
         let coordinator = &mut worker.shards.replica(shard).coordinator;
         let request = coordinator.next_id(now.wall, || worker.turn.prng.next_u64());
-        let (claims, first) = (coordinator.claim(formed.0, &formed.1), &formed.1[0].asked);
+        let (claims, first) = (coordinator.claim(formed.0, &formed.1), &formed.1[0].request);
         let node = first.reply_to.peer().unwrap_or(worker.links.node);
         let lowest = |of: fn(&Member) -> u64| formed.1.iter().map(of).min().unwrap_or(0);
         let (authority, swaps_known) =
-            (lowest(|it| it.asked.authority), lowest(|it| it.asked.swaps_known));
+            (lowest(|it| it.request.authority), lowest(|it| it.request.swaps_known));
         let clients = BatchClients {
             node,
             author: first.author.map(|(_, client)| client),
@@ -170,11 +170,12 @@ pub(crate) fn start_batches(worker: &mut Worker, shard: ShardId) {
     }
     for member in ended {
         state(worker, shard).dismiss(&member, None);
-        match member.asked.cancelled {
+        match member.request.cancelled {
             Some(how) => {
-                worker.answer_ended_wait(member.asked, replies::cancelled(how, member.class.proto));
+                worker
+                    .answer_ended_wait(member.request, replies::cancelled(how, member.class.proto));
             }
-            None => worker.refuse_part(member.asked, replies::error(LATE)),
+            None => worker.refuse_part(member.request, replies::error(LATE)),
         }
     }
     for number in numbers {
@@ -277,7 +278,7 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
     let stall_ms = STALL_MS + 4 * worker.links.farthest_ms();
     let is_stalled = |batch: &Batch| {
         let needs_it = |member: &Member| member.shards.iter().any(|it| batch.missing.contains(it));
-        now >= batch.asked_at + stall_ms
+        now >= batch.requested_at + stall_ms
             && batch.members.iter().any(needs_it)
             && !batch.members.iter().all(needs_it)
     };
@@ -291,7 +292,7 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
     for member in state(worker, shard).members_mut().filter(|it| now >= it.reported_at + REPORT_MS)
     {
         member.reported_at = now;
-        due.push(member.asked.reply_to);
+        due.push(member.request.reply_to);
     }
     due.into_iter().for_each(|reply_to| worker.answer_gateway(shard, reply_to, vec![PENDING]));
 }
@@ -304,20 +305,20 @@ pub(crate) fn cancel(
     how: Cancel,
 ) {
     let (coordinator, mut is_found) = (state(worker, shard), false);
-    for member in coordinator.members_mut().filter(|member| which(&member.asked.reply_to)) {
-        (member.asked.cancelled, is_found) = (Some(how), true);
+    for member in coordinator.members_mut().filter(|member| which(&member.request.reply_to)) {
+        (member.request.cancelled, is_found) = (Some(how), true);
     }
     if !is_found {
         return;
     }
     coordinator.mark_stale();
     let must_stop =
-        |member: &Member| matches!(member.asked.cancelled, Some(Cancel::Gone | Cancel::TimeOut));
+        |member: &Member| matches!(member.request.cancelled, Some(Cancel::Gone | Cancel::TimeOut));
     for batch in coordinator.take_batches(|batch| batch.members.iter().any(must_stop)) {
-        failure::dissolve(worker, batch, |_| Fate::Retry);
+        failure::dissolve(worker, batch, |_| Disposition::Retry);
     }
     let coordinator = state(worker, shard);
-    for member in coordinator.take_queued(|member| member.asked.cancelled == Some(Cancel::Gone)) {
+    for member in coordinator.take_queued(|member| member.request.cancelled == Some(Cancel::Gone)) {
         coordinator.dismiss(&member, None);
     }
     worker.shards.mark_ready(shard);

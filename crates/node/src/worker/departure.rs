@@ -12,7 +12,7 @@ use super::Worker;
 use super::command::Command;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{Job, State, Work};
-use crate::maintenance::STOP_PATIENCE;
+use crate::maintenance::STOP_TIMEOUT;
 use crate::worker::command::Commands;
 use quorate_base::Millis;
 use quorate_base::mutation::{self, Mutation};
@@ -58,8 +58,8 @@ pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
     match conn.parked {
         _ if conn.is_blocking() => return announce(worker, id, cutoff),
         None if conn.backlog.is_empty() && conn.held.is_none() => {}
-        Some(Parked::Slot(slot)) if worker.cluster.waits.has_client(id) => {
-            conn.output.fill(slot, Vec::new());
+        Some(Parked::Reply(reply_id)) if worker.cluster.waits.has_client(id) => {
+            conn.output.fill(reply_id, Vec::new());
         }
         // Backpressure from the disk or from unread replies ends by itself.
         Some(Parked::Paused) if worker.clients.pause.is_some() => {}
@@ -72,7 +72,7 @@ pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
 /// Ends the blocking commands at a cluster node that stops. Their leaders keep running, and would
 /// otherwise take elements that reach nobody.
 pub(super) fn on_shutdown(worker: &mut Worker) {
-    let cutoff = worker.turn.now.mono + STOP_PATIENCE;
+    let cutoff = worker.turn.now.mono + STOP_TIMEOUT;
     let conns = worker.clients.connected.values_mut().map(|client| &mut client.conn);
     let blocked = conns.filter(|conn| conn.is_blocking()).map(|conn| {
         conn.cutoff.get_or_insert(cutoff);
@@ -100,8 +100,11 @@ pub(super) fn on_disconnected(worker: &mut Worker, conn: &Conn) {
 
 /// Whether `reply` says that the blocking command of a client that has left did not execute.
 #[inline]
-pub(super) fn is_cancelled(conn: &Conn, slot: u64, reply: &[u8]) -> bool {
-    conn.cutoff.is_some() && conn.is_parked_on(slot) && conn.is_blocking() && replies::is_nil(reply)
+pub(super) fn is_cancelled(conn: &Conn, reply_id: u64, reply: &[u8]) -> bool {
+    conn.cutoff.is_some()
+        && conn.is_parked_on(reply_id)
+        && conn.is_blocking()
+        && replies::is_nil(reply)
 }
 
 /// Tells all workers, since any of them may run a part of the command.
@@ -117,10 +120,10 @@ pub(super) fn on_departed(worker: &mut Worker, client: ConnId, cutoff: Millis) {
     }
     worker.clients.departures.record(worker.turn.now.mono, client, cutoff);
     let mut requests = Vec::new();
-    for slot in worker.shards.iter() {
-        let pending = slot.replica.iter().flat_map(|replica| replica.gateway.requests_of(client));
+    for local in worker.shards.iter() {
+        let pending = local.replica.iter().flat_map(|replica| replica.gateway.requests_of(client));
         let blocking = pending.filter(|(_, origin, body)| may_pop(&worker.commands, *origin, body));
-        requests.extend(blocking.map(|(ticket, ..)| (slot.id, ticket)));
+        requests.extend(blocking.map(|(ticket, ..)| (local.id, ticket)));
     }
     for (shard, ticket) in requests {
         worker.cancel_request(shard, ticket, Cancellation::departure(cutoff));

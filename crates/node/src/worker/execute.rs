@@ -110,11 +110,12 @@ impl Worker {
         }
         let start = output.mark();
         let before: SmallCounts = shards.iter().map(|&s| self.shards.batch_bytes(s)).collect();
-        let author = output.client.filter(|client| self.notifications.tracking.is_spared(*client));
+        let author =
+            output.client.filter(|client| self.notifications.tracking.uses_noloop(*client));
         let before_it = self.shards.db.change_for(author.map(|client| (self.links.node, client)));
         let result = self.run_call(call, output.buffer());
         self.shards.db.change_for(before_it);
-        if self.scripts.is_taken_back() {
+        if self.scripts.is_rolled_back() {
             output.buffer().truncate(start);
         } else if !matches!(result, Ok(Some(_))) {
             if let Err(error) = &result {
@@ -215,7 +216,7 @@ impl Worker {
         if let Err(error) = &result {
             executor::refuse(&mut reply, 0, proto, error);
         }
-        if !matches!(result, Ok(Some(_))) && !self.scripts.is_taken_back() {
+        if !matches!(result, Ok(Some(_))) && !self.scripts.is_rolled_back() {
             self.note_call(spec, args, &reply, caller);
         }
         let Trace { changed, observed } = self.shards.trace(&mut self.turn, shard, before);

@@ -1,7 +1,7 @@
 //! Drives the gateways (`gateway.rs`): chooses each shard's target, sends requests to it, and
 //! delivers the replies.
 
-use crate::gateway::{New, REQUEST_MS, Target, Unwanted};
+use crate::gateway::{NewRequest, REQUEST_MS, Target, Unwanted};
 use crate::migration::target::redirect_target;
 use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
@@ -175,9 +175,9 @@ impl Worker {
     }
 
     fn send_request(&mut self, shard: ShardId, target: Target, mut request: Request) {
-        let is_spared = |client: &ConnId| self.notifications.tracking.is_spared(*client);
+        let uses_noloop = |client: &ConnId| self.notifications.tracking.uses_noloop(*client);
         request.author =
-            request.author.filter(|it| request.on_behalf_of.is_some() || is_spared(it));
+            request.author.filter(|it| request.on_behalf_of.is_some() || uses_noloop(it));
         if self.swapping.may_renew(request.swaps_known)
             && self.facts_of(&request.body).0 & flag::BLOCKING != 0
         {
@@ -186,9 +186,9 @@ impl Worker {
         match target {
             Target::Here => {
                 let reply_to = ReplyTo::Here(request.ticket);
-                let asked = PendingRequest::new(shard, reply_to, self.links.node, &request);
+                let pending = PendingRequest::new(shard, reply_to, self.links.node, &request);
                 let (ticket, round) = (request.ticket, request.round);
-                if let Err(why) = self.serve_sent(asked, request) {
+                if let Err(why) = self.serve_sent(pending, request) {
                     self.refused(shard, None, round, ticket, why);
                 }
             }
@@ -215,7 +215,7 @@ impl Worker {
     /// Fails requests immediately if no majority is reachable, unless links are still being
     /// established.
     pub(crate) fn refuse_without_quorum(&mut self, shard: ShardId) {
-        let has_replica = self.shards.get(shard).is_some_and(|slot| slot.replica.is_some());
+        let has_replica = self.shards.get(shard).is_some_and(|local| local.replica.is_some());
         let may_come =
             self.reaches_quorum(shard) || self.cluster.slowness.is_waking(self.turn.now.mono);
         if has_replica && !may_come {
@@ -313,9 +313,9 @@ impl Worker {
 
     /// Fails a half-closed client's unsent requests to shards without a reachable leader.
     pub(crate) fn refuse_ended(&mut self, from: WorkerId, ended: ConnId) {
-        let is_its = self.asked_for(from, ended);
+        let is_its = self.requested(from, ended);
         for shard in self.shards.ids() {
-            let is_here = self.shards.get(shard).is_some_and(|slot| slot.replica.is_some());
+            let is_here = self.shards.get(shard).is_some_and(|local| local.replica.is_some());
             if is_here && self.choose_target(shard).is_none() {
                 self.shards.gateway(shard).refuse_ended(&mut self.turn, &is_its);
             }
@@ -323,14 +323,14 @@ impl Worker {
     }
 
     /// Returns a predicate for the requests of `client` at worker `from`.
-    pub(crate) fn asked_for(
+    pub(crate) fn requested(
         &self,
         from: WorkerId,
         client: ConnId,
     ) -> impl Fn(&Origin) -> bool + use<> {
         let here = from == self.id;
         move |origin| match origin {
-            Origin::Slot { conn, .. } => here && *conn == client,
+            Origin::Reply { conn, .. } => here && *conn == client,
             Origin::Remote { worker, conn, .. } => (*worker, *conn) == (from, client),
             _ => false,
         }
@@ -343,8 +343,8 @@ impl Worker {
 
     /// Drops the matching requests from one shard's gateway.
     pub(crate) fn forget_requests_at(&mut self, shard: ShardId, gone: impl Fn(&Origin) -> bool) {
-        let slot = self.shards.get_mut(shard);
-        let Some(replica) = slot.and_then(|slot| slot.replica.as_mut()) else { return };
+        let local = self.shards.get_mut(shard);
+        let Some(replica) = local.and_then(|local| local.replica.as_mut()) else { return };
         let unwanted = replica.gateway.forget(gone);
         unwanted.into_iter().for_each(|one| self.send_cancel(shard, one, Cancel::Gone));
     }
@@ -360,7 +360,7 @@ impl Worker {
     /// Stops an internal request from waiting.
     pub(crate) fn on_withdrawal(&mut self, withdrawal: &Withdrawal) {
         let &Withdrawal { shard, origin, cancellation } = withdrawal;
-        let replica = self.shards.get(shard).and_then(|slot| slot.replica.as_ref());
+        let replica = self.shards.get(shard).and_then(|local| local.replica.as_ref());
         if let Some(ticket) = replica.and_then(|replica| replica.gateway.ticket_of(origin)) {
             self.cancel_request(shard, ticket, cancellation);
         }
@@ -368,7 +368,7 @@ impl Worker {
 
     fn send_cancel(&mut self, shard: ShardId, (ticket, at): Unwanted, how: Cancel) {
         match at {
-            Some(Target::Here) => self.cancel_asked(shard, self.links.node, ticket, how),
+            Some(Target::Here) => self.on_cancel(shard, self.links.node, ticket, how),
             Some(Target::Peer { node, .. }) => {
                 let message = PeerMessage::Cancel { ticket, how };
                 self.links.post_in_order(node, Address::Shard(shard), message);
@@ -381,7 +381,7 @@ impl Worker {
     /// Returns the shard and ticket of each matching blocked request.
     pub(crate) fn blocked_requests(&self, of: impl Fn(&Origin) -> bool) -> Vec<(ShardId, u64)> {
         let replicas =
-            self.shards.iter().filter_map(|slot| Some((slot.id, slot.replica.as_ref()?)));
+            self.shards.iter().filter_map(|local| Some((local.id, local.replica.as_ref()?)));
         let blocked = replicas.flat_map(|(shard, replica)| {
             replica.gateway.blocked(&of).into_iter().map(move |ticket| (shard, ticket))
         });
@@ -395,9 +395,9 @@ impl Worker {
         }
         for (origin, reply) in std::mem::take(&mut self.turn.replies) {
             match origin {
-                Origin::Slot { conn, slot } => self.on_reply(conn, slot, reply),
-                Origin::Remote { worker, conn, slot } => {
-                    self.turn.send(worker, Message::Reply { conn, slot, bytes: reply });
+                Origin::Reply { conn, reply_id } => self.on_reply(conn, reply_id, reply),
+                Origin::Remote { worker, conn, reply_id } => {
+                    self.turn.send(worker, Message::Reply { conn, reply_id, bytes: reply });
                 }
                 Origin::Gather { worker, gather, shard } if worker == self.id => {
                     self.on_part(gather, shard, reply);
@@ -445,7 +445,7 @@ pub(super) fn enqueue(
     let space = origin.client().and_then(|_| worker.shards.db.map().space_of_shard(shard));
     let space = space.map(|space| space.id);
     let cancellation = departure::cancellation(worker, origin, &body);
-    let new = New {
+    let new = NewRequest {
         origin,
         proto,
         body,
@@ -478,7 +478,7 @@ fn needs_coordinators(request: &Request) -> bool {
 /// Returns the client behind a request at worker `here`, for the slow log.
 pub(super) fn caller(here: WorkerId, origin: Origin) -> Option<Caller> {
     match origin {
-        Origin::Slot { conn, .. } => Some(Caller::Client(here, conn)),
+        Origin::Reply { conn, .. } => Some(Caller::Client(here, conn)),
         Origin::Remote { worker, conn, .. } => Some(Caller::Client(worker, conn)),
         _ => None,
     }

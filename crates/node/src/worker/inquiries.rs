@@ -33,7 +33,7 @@ pub(crate) struct Inquiries {
 #[derive(Debug)]
 struct Inquiry {
     conn: ConnId,
-    slot: u64,
+    reply_id: u64,
     proto: Proto,
     total: Total,
     /// The nodes that have not finished, and how many of their workers have.
@@ -89,9 +89,9 @@ pub(crate) fn reply(worker: &mut Worker, conn: &mut Conn, words: &[&[u8]], total
     if missing.is_empty() || conn.in_exec {
         return total.write(conn.reply());
     }
-    let slot = conn.output.reserve(words.iter().map(|word| word.len()).sum());
+    let reply_id = conn.output.reserve(words.iter().map(|word| word.len()).sum());
     let until = worker.turn.now.mono + INQUIRY_MS;
-    let inquiry = Inquiry { conn: conn.id, slot, proto: conn.proto, total, missing, until };
+    let inquiry = Inquiry { conn: conn.id, reply_id, proto: conn.proto, total, missing, until };
     worker.cluster.inquiries.running.insert(ticket, inquiry);
 }
 
@@ -208,5 +208,5 @@ fn finish(worker: &mut Worker, ticket: u64) {
     let Some(inquiry) = worker.cluster.inquiries.running.remove(&ticket) else { return };
     let mut out = Vec::new();
     inquiry.total.write(Reply::new(&mut out, inquiry.proto));
-    worker.on_reply(inquiry.conn, inquiry.slot, out);
+    worker.on_reply(inquiry.conn, inquiry.reply_id, out);
 }

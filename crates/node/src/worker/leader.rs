@@ -61,10 +61,10 @@ impl Worker {
             return self.links.post_in_order(node, Address::Shard(shard), message);
         }
         entry.1 = round;
-        let asked =
+        let pending =
             PendingRequest::new(shard, ReplyTo::Peer { node, link, ticket }, node, &request);
         let served = match script_digests::expand(self, &mut request) {
-            true => self.serve_sent(asked, request),
+            true => self.serve_sent(pending, request),
             // The next round brings the text.
             false => Err(Refusal::NotLeader),
         };
@@ -78,34 +78,34 @@ impl Worker {
     /// their queued duplicates are dropped lest they overtake it.
     pub(crate) fn serve_sent(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         Request { proto, body, later_writes, .. }: Request,
     ) -> Result<(), Refusal> {
-        origins::note(&mut self.shards, &self.topology, self.turn.now.mono, &asked, &body);
-        let comes_again = |other: &ReplyTo| other.is_at_or_after(asked.reply_to);
-        self.cancel_waiters(asked.shard, comes_again, Cancel::Gone);
-        let replica = self.shards.replica(asked.shard);
+        origins::note(&mut self.shards, &self.topology, self.turn.now.mono, &request, &body);
+        let comes_again = |other: &ReplyTo| other.is_at_or_after(request.reply_to);
+        self.cancel_waiters(request.shard, comes_again, Cancel::Gone);
+        let replica = self.shards.replica(request.shard);
         if let (Some(sender), Some(Sequence { place: Place::First, .. })) =
-            (asked.sender(), asked.sequence)
+            (request.sender(), request.sequence)
         {
             replica.recalled.remove(&sender);
         }
-        if replica.coordinator.may_have(asked.reply_to) {
-            coordinator::cancel(self, asked.shard, comes_again, Cancel::Gone);
+        if replica.coordinator.may_have(request.reply_to) {
+            coordinator::cancel(self, request.shard, comes_again, Cancel::Gone);
         }
-        if !later_writes.is_empty() && self.may_have_executed(asked.shard, &later_writes) {
+        if !later_writes.is_empty() && self.may_have_executed(request.shard, &later_writes) {
             self.turn.mark(RarePath::ReadOvertaken);
-            self.hold_behind_all(asked, gateway::overtaken());
+            self.hold_behind_all(request, gateway::overtaken());
             return Ok(());
         }
-        self.serve(asked, proto, body)
+        self.serve(request, proto, body)
     }
 
     /// Returns false at a replica that does not lead, which refuses the request anyway.
     fn may_have_executed(&mut self, shard: ShardId, ids: &[RequestId]) -> bool {
         self.shards.may_execute(shard)
             && ids.iter().any(|id| {
-                let state = self.shards.db.shard(shard).fate(*id);
+                let state = self.shards.db.shard(shard).request_state(*id);
                 !matches!(state, RequestState::New | RequestState::Executed(_, Outcome::Void))
             })
     }
@@ -113,13 +113,13 @@ impl Worker {
     /// Executes a request, or refuses it.
     pub(crate) fn serve(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         proto: Proto,
         body: Body,
     ) -> Result<(), Refusal> {
-        let shard = asked.shard;
+        let shard = request.shard;
         if let Some(refusal) = self.refuse_unserved(&[shard]) {
-            self.hold_answer(asked, 0, 0, refusal);
+            self.hold_answer(request, 0, 0, refusal);
             return Ok(());
         }
         let kind = self.shards.kind(shard);
@@ -131,36 +131,36 @@ impl Worker {
             return Err(Refusal::NotLeader);
         }
         self.bound_turn();
-        if let Some((id, _)) = asked.name {
+        if let Some((id, _)) = request.name {
             // An earlier attempt may still be waiting here, and must not execute too.
             self.forget_waiting(shard, id);
-            if self.answer_repeated(asked, id, &body)? {
+            if self.answer_repeated(request, id, &body)? {
                 return Ok(());
             }
         }
-        if self.is_recalled(&asked) {
-            self.give_back(asked, vec![MOVED]);
+        if self.is_recalled(&request) {
+            self.give_back(request, vec![MOVED]);
             return Ok(());
         }
-        if asked.authority != self.redis_sync.authority().number
+        if request.authority != self.redis_sync.authority().number
             && self.commands.changes_data(&body)
         {
-            if asked.authority > self.redis_sync.authority().number {
+            if request.authority > self.redis_sync.authority().number {
                 // This node is behind the gateway and will catch up.
                 return Err(Refusal::NotLeader);
             }
-            self.hold_answer(asked, 0, 0, replies::error(READ_ONLY));
+            self.hold_answer(request, 0, 0, replies::error(READ_ONLY));
             return Ok(());
         }
         if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
-            && let ReplyTo::Peer { node, .. } = asked.reply_to
+            && let ReplyTo::Peer { node, .. } = request.reply_to
             && let Err(text) = rules.of_peer(node).check_request(shard, &body)
         {
-            self.hold_answer(asked, 0, 0, replies::error(&text));
+            self.hold_answer(request, 0, 0, replies::error(&text));
             return Ok(());
         }
         let number = || self.databases.numbers.number_of(self.shards.db.map().database_of(shard));
-        if self.swapping.is_behind(asked.swaps_known, number)
+        if self.swapping.is_behind(request.swaps_known, number)
             && is_about_keys(&self.commands, &body)
         {
             self.notifier().number_events(None);
@@ -170,10 +170,10 @@ impl Worker {
             Some(meta) if meta == shard && !mutation::active(Mutation::SortReadsReserved) => {
                 Some(RESERVED)
             }
-            _ => self.swapping.fence(map.database_of(shard), asked.swaps_known),
+            _ => self.swapping.fence(map.database_of(shard), request.swaps_known),
         };
         if let Some(text) = refusal.filter(|_| is_about_keys(&self.commands, &body)) {
-            self.hold_answer(asked, 0, 0, replies::error(text));
+            self.hold_answer(request, 0, 0, replies::error(text));
             return Ok(());
         }
         let refusal = match kind {
@@ -181,29 +181,31 @@ impl Worker {
             SpaceKind::Eventual => self.eventual_rejection(shard, &body),
         };
         if let Some(refusal) = refusal {
-            self.hold_answer(asked, 0, 0, replies::error(refusal));
+            self.hold_answer(request, 0, 0, replies::error(refusal));
             return Ok(());
         }
         // The keys of a request that waits behind its connection are checked when its turn comes.
-        if !asked.sender().is_some_and(|it| self.shards.replica(shard).waiting.has_sender(it)) {
-            if self.needs_coordinator(&asked, &body) {
-                coordinator::enqueue(self, asked, proto, body, BTreeSet::new());
+        if !request.sender().is_some_and(|it| self.shards.replica(shard).waiting.has_sender(it)) {
+            if self.needs_coordinator(&request, &body) {
+                coordinator::enqueue(self, request, proto, body, BTreeSet::new());
                 return Ok(());
-            } else if !self.is_ours(asked, proto, &body)? || self.refuse_discarded(asked, &body) {
+            } else if !self.serve_or_redirect(request, proto, &body)?
+                || self.refuse_discarded(request, &body)
+            {
                 return Ok(());
             }
         }
-        if let Some(body) = self.pass_locks(asked, proto, body) {
-            self.carry_out_request(asked, proto, body);
+        if let Some(body) = self.pass_locks(request, proto, body) {
+            self.carry_out_request(request, proto, body);
         }
         Ok(())
     }
 
     /// Whether an earlier request of the same connection was returned, so that this one must not execute.
     #[inline]
-    pub(crate) fn is_recalled(&mut self, asked: &PendingRequest) -> bool {
-        let Some(Sequence { client, place }) = asked.sequence else { return false };
-        let (peer, replica) = (asked.reply_to.peer(), self.shards.replica(asked.shard));
+    pub(crate) fn is_recalled(&mut self, request: &PendingRequest) -> bool {
+        let Some(Sequence { client, place }) = request.sequence else { return false };
+        let (peer, replica) = (request.reply_to.peer(), self.shards.replica(request.shard));
         place == Place::Recalled
             || replica.recalled.contains_key(&(peer, client))
             || peer.is_none() && replica.gateway.is_recalled(client)
@@ -211,17 +213,17 @@ impl Worker {
 
     /// Whether a request needs other shards, or follows one of its connection that does.
     #[inline]
-    fn needs_coordinator(&mut self, asked: &PendingRequest, body: &Body) -> bool {
-        let Some(sender) = asked.sender() else { return matches!(body, Body::Transact { .. }) };
+    fn needs_coordinator(&mut self, request: &PendingRequest, body: &Body) -> bool {
+        let Some(sender) = request.sender() else { return matches!(body, Body::Transact { .. }) };
         match body {
             Body::Transact { .. } => true,
-            _ if self.shards.replica(asked.shard).coordinator.has_sender(sender) => true,
+            _ if self.shards.replica(request.shard).coordinator.has_sender(sender) => true,
             Body::Command(args)
                 if !self.commands.get(args.first()).is_some_and(Command::may_use_any_key) =>
             {
                 false
             }
-            _ => !body.commands().iter().all(|args| self.has_all_keys_for(asked.shard, args)),
+            _ => !body.commands().iter().all(|args| self.has_all_keys_for(request.shard, args)),
         }
     }
 
@@ -238,37 +240,39 @@ impl Worker {
 
     /// Refuses a write to a space that is being deleted. The caller has checked ownership, because ranges
     /// that have migrated take writes at their new shard.
-    fn refuse_discarded(&mut self, asked: PendingRequest, body: &Body) -> bool {
-        let is_refused = self.topology.cluster_map().is_some_and(|map| map.discards(asked.shard))
+    fn refuse_discarded(&mut self, request: PendingRequest, body: &Body) -> bool {
+        let is_refused = self.topology.cluster_map().is_some_and(|map| map.discards(request.shard))
             && !matches!(body, Body::Part { .. })
             && self.commands.changes_data(body);
         if is_refused {
-            self.hold_answer(asked, 0, 0, replies::error(replies::BEING_DELETED));
+            self.hold_answer(request, 0, 0, replies::error(replies::BEING_DELETED));
         }
         is_refused
     }
 
     /// Executes a request that has passed the locks.
-    pub(crate) fn carry_out_request(&mut self, asked: PendingRequest, proto: Proto, body: Body) {
-        if let Some(how) = asked.cancelled {
-            return self.answer_ended_wait(asked, replies::cancelled(how, proto));
+    pub(crate) fn carry_out_request(&mut self, request: PendingRequest, proto: Proto, body: Body) {
+        if let Some(how) = request.cancelled {
+            return self.answer_ended_wait(request, replies::cancelled(how, proto));
         }
-        let shard = asked.shard;
-        if self.needs_coordinator(&asked, &body) {
-            return coordinator::enqueue(self, asked, proto, body, BTreeSet::new());
+        let shard = request.shard;
+        if self.needs_coordinator(&request, &body) {
+            return coordinator::enqueue(self, request, proto, body, BTreeSet::new());
         }
-        match self.is_ours(asked, proto, &body) {
-            Ok(true) if asked.sequence.is_some() && self.refuse_discarded(asked, &body) => return,
+        match self.serve_or_redirect(request, proto, &body) {
+            Ok(true) if request.sequence.is_some() && self.refuse_discarded(request, &body) => {
+                return;
+            }
             Ok(true) => {}
             // Its keys migrated while it waited for a lock.
             Ok(false) => return,
-            Err(_) => return self.send_on(asked, shard),
+            Err(_) => return self.redirect_to_shard(request, shard),
         }
-        let before = self.shards.db.change_for(asked.author);
-        let metered = meter::begin(&mut self.shards, &self.config, &asked, &body, |visit| {
+        let before = self.shards.db.change_for(request.author);
+        let metered = meter::begin(&mut self.shards, &self.config, &request, &body, |visit| {
             self.commands.for_each_key(&body, visit);
         });
-        self.serve_body(asked, proto, body);
+        self.serve_body(request, proto, body);
         meter::end(&mut self.shards, &self.config, metered);
         self.shards.db.change_for(before);
         if self.check_damage(shard) {
@@ -281,127 +285,127 @@ impl Worker {
         }
     }
 
-    fn serve_body(&mut self, asked: PendingRequest, proto: Proto, body: Body) {
-        let shard = asked.shard;
+    fn serve_body(&mut self, request: PendingRequest, proto: Proto, body: Body) {
+        let shard = request.shard;
         match body {
-            Body::Command(args) => self.serve_command(asked, proto, &args),
-            Body::Part { args, .. } => self.serve_command(asked, proto, &args),
-            Body::Stale(read) => self.serve_command(asked, proto, &read.args),
+            Body::Command(args) => self.serve_command(request, proto, &args),
+            Body::Part { args, .. } => self.serve_command(request, proto, &args),
+            Body::Stale(read) => self.serve_command(request, proto, &read.args),
             Body::Probe => {
-                self.stale_reader().subscribe(shard, asked.reply_to);
+                self.stale_reader().subscribe(shard, request.reply_to);
                 self.finish(
-                    asked,
+                    request,
                     Done { reply: b"+OK\r\n".to_vec(), changed: false, observed: 0 },
                 );
             }
             Body::Exec { watched, commands } => match self.check_commands(&commands) {
                 Ok(()) => {
-                    self.expect_wanted(&asked, commands.iter().map(Args::first));
-                    let done = self.run_transaction(asked, proto, &watched, &commands);
+                    self.expect_wanted(&request, commands.iter().map(Args::first));
+                    let done = self.run_transaction(request, proto, &watched, &commands);
                     match (self.scripts.take_wanted(), done) {
                         (Some(wanted), _) => self.widen_script(
-                            asked,
+                            request,
                             proto,
                             Body::Exec { watched, commands },
                             wanted,
                         ),
-                        (None, Ok(done)) => self.finish(asked, done),
+                        (None, Ok(done)) => self.finish(request, done),
                         (None, Err(failure)) => {
-                            self.refuse_part(asked, replies::error(&abort_text(true, &failure)));
+                            self.refuse_part(request, replies::error(&abort_text(true, &failure)));
                         }
                     }
                 }
                 Err(why) => {
                     let text = format!("EXECABORT Transaction discarded because of: {why}");
-                    self.hold_answer(asked, 0, 0, replies::error(&text));
+                    self.hold_answer(request, 0, 0, replies::error(&text));
                 }
             },
             Body::Watch(keys) => {
                 let done = self.read_tokens(shard, &keys);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
             Body::Open(session) => {
                 self.shards.touch(&mut self.turn, shard);
                 self.shards.db.shard(shard).open_session(session);
                 let reply = b"+OK\r\n".to_vec();
-                self.finish(asked, Done { reply, changed: true, observed: 0 });
+                self.finish(request, Done { reply, changed: true, observed: 0 });
             }
             Body::Outcome(id) => {
                 let done = self.report_outcome(shard, id);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
             Body::Explain(of) => {
                 let done = self.explain(shard, of);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
             Body::Change(change) => {
                 let done = self.membership().change_map(shard, &change);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
             Body::Deliver(delivery) => {
                 let done = self.migrator().take_delivery(shard, &delivery);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
             Body::Look { keys, commands } => {
                 let done = self.look(shard, proto, &keys, &commands);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
             Body::Prepare { id, exec, part, .. } => {
-                let done = self.prepare(asked, proto, id, exec, &part);
-                self.finish(asked, done);
+                let done = self.prepare(request, proto, id, exec, &part);
+                self.finish(request, done);
             }
             Body::Decide { part, plan, replies, .. } => {
-                match self.decide(asked, proto, &part, &plan, replies) {
-                    Ok(done) => self.finish(asked, done),
-                    Err(why) => self.refuse_part(asked, why),
+                match self.decide(request, proto, &part, &plan, replies) {
+                    Ok(done) => self.finish(request, done),
+                    Err(why) => self.refuse_part(request, why),
                 }
             }
             Body::Fetch { id, hold, part } => {
-                let done = self.fetch(asked, proto, (id, hold), &part);
+                let done = self.fetch(request, proto, (id, hold), &part);
                 // The release or the prepare that ends a hold proves that this replica still leads,
                 // so a script's many rounds need no barrier each. A broken `WATCH` has no such proof.
                 let is_confirmed_later = hold > Hold::Nothing && !part.commands.is_empty();
                 if is_confirmed_later && !done.changed && done.reply.first() == Some(&LOOKED) {
                     let seen = done.observed.min(self.shards.latest_index(shard));
-                    self.hold_answer(asked, seen, 0, done.reply);
+                    self.hold_answer(request, seen, 0, done.reply);
                 } else {
-                    self.finish(asked, done);
+                    self.finish(request, done);
                 }
             }
             Body::Release { id, keys } => {
                 let done = self.release_hold(shard, id, &keys);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
             Body::Transact { .. } => unreachable!("the coordinator has taken it"),
-            Body::Settle { id, committed } => self.settle(asked, id, committed),
+            Body::Settle { id, committed } => self.settle(request, id, committed),
             Body::RequestState(id) => {
                 let done = self.participant().report_decision(shard, id);
-                self.finish(asked, done);
+                self.finish(request, done);
             }
         }
     }
 
     /// Drops blocked jobs and lock waiters with this request id.
     fn forget_waiting(&mut self, shard: ShardId, id: RequestId) {
-        let same = |asked: &PendingRequest| asked.name.is_some_and(|(name, _)| name == id);
-        self.jobs.jobs_asked(shard, same).into_iter().for_each(|job| self.cancel(job));
+        let same = |request: &PendingRequest| request.name.is_some_and(|(name, _)| name == id);
+        self.jobs.jobs_of_requests(shard, same).into_iter().for_each(|job| self.cancel(job));
         self.participant().drop_waiters(shard, same);
     }
 
     /// Answers a request that was already executed or voided. Returns false for a new request.
     fn answer_repeated(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         id: RequestId,
         body: &Body,
     ) -> Result<bool, Refusal> {
         let transactions = matches!(body, Body::Decide { .. } | Body::Prepare { .. });
-        let (index, reply) = match self.shards.db.shard(asked.shard).fate(id) {
+        let (index, reply) = match self.shards.db.shard(request.shard).request_state(id) {
             RequestState::New => return Ok(false),
             RequestState::NoSession => return Err(Refusal::NoSession),
             RequestState::Executed(index, Outcome::Reply(reply)) => (index, reply),
             RequestState::Executed(index, Outcome::NotKept) => {
-                (index, lost_reply(&self.turn, asked.shard, id))
+                (index, lost_reply(&self.turn, request.shard, id))
             }
             // The transaction can retry with a new id.
             RequestState::Executed(index, Outcome::Void) if transactions => (index, vec![BUSY]),
@@ -410,9 +414,9 @@ impl Worker {
                 self.turn.mark(RarePath::RequestVoid);
                 let reply = match body {
                     Body::Transact { .. } => vec![MOVED],
-                    _ => self.migrator().elsewhere(asked.shard, body),
+                    _ => self.migrator().elsewhere(request.shard, body),
                 };
-                self.hold_behind_all(asked, reply);
+                self.hold_behind_all(request, reply);
                 return Ok(true);
             }
             // The preallocated id has aged out. Only the gateway knows whether it was sent before.
@@ -421,92 +425,92 @@ impl Worker {
             }
             RequestState::Forgotten => {
                 self.turn.mark(RarePath::RequestVoid);
-                let id = self.turn.request_ids.format(asked.shard, id);
+                let id = self.turn.request_ids.format(request.shard, id);
                 let text =
                     format!("UNKNOWN {id} the outcome of this command is no longer recorded");
                 (0, replies::error(&text))
             }
         };
         self.turn.mark(RarePath::RequestRepeated);
-        let read = self.shards.read_barrier(asked.shard);
-        self.hold_answer(asked, index, read, reply);
+        let read = self.shards.read_barrier(request.shard);
+        self.hold_answer(request, index, read, reply);
         Ok(true)
     }
 
-    fn serve_command(&mut self, asked: PendingRequest, proto: Proto, kept: &Args) {
+    fn serve_command(&mut self, request: PendingRequest, proto: Proto, kept: &Args) {
         let args = kept.slices();
         if args[0] == COPIES {
-            return self.reply_replica_count(asked, &args);
+            return self.reply_replica_count(request, &args);
         } else if args[0] == SEEN {
-            return self.reply_applied(asked);
+            return self.reply_applied(request);
         } else if args[0] == CONFLICTS {
-            return self.reply_conflicts(asked, proto);
+            return self.reply_conflicts(request, proto);
         }
         if args[0] == ARCHIVE {
             drop(args);
-            let done = self.answer_archiver(asked.shard, kept);
-            return self.finish(asked, done);
+            let done = self.answer_archiver(request.shard, kept);
+            return self.finish(request, done);
         }
         let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
-            return self.hold_answer(asked, 0, 0, replies::error(UNKNOWN_COMMAND));
+            return self.hold_answer(request, 0, 0, replies::error(UNKNOWN_COMMAND));
         };
         if spec.flags & flag::WRITE != 0
             && let Err(text) =
                 self.check_writable(Command::Data(spec), args.iter().map(|arg| arg.len()).sum())
         {
-            return self.hold_answer(asked, 0, 0, replies::error(&text));
+            return self.hold_answer(request, 0, 0, replies::error(&text));
         }
-        let caller = self.caller_of(&asked);
+        let caller = self.caller_of(&request);
         if spec.flags & flag::SCRIPT != 0 {
-            self.expect_wanted(&asked, std::iter::once(args[0]));
+            self.expect_wanted(&request, std::iter::once(args[0]));
         }
         let mode = Mode { may_miss: true, ..Mode::default() };
-        let (mut done, result) = self.try_in(asked.shard, proto, spec, &args, mode, caller);
+        let (mut done, result) = self.try_in(request.shard, proto, spec, &args, mode, caller);
         if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
             && Command::Data(spec).lists_keys()
             && let Err(text) =
-                rules.of_client(asked.reply_to.peer()).check_listed(asked.shard, &done.reply)
+                rules.of_client(request.reply_to.peer()).check_listed(request.shard, &done.reply)
         {
             done.reply = replies::error(&text);
         }
         if let Some(wanted) = self.scripts.take_wanted() {
-            return self.widen_script(asked, proto, Body::Command(kept.clone()), wanted);
+            return self.widen_script(request, proto, Body::Command(kept.clone()), wanted);
         } else if std::mem::take(&mut self.scripts.wants_data) {
-            if let Some(body) = self.pass_locks(asked, proto, Body::Command(kept.clone())) {
-                self.serve_body(asked, proto, body);
+            if let Some(body) = self.pass_locks(request, proto, Body::Command(kept.clone())) {
+                self.serve_body(request, proto, body);
             }
-            return self.wake_waiters(asked.shard);
+            return self.wake_waiters(request.shard);
         } else if spec.is(flag::SCRIPT) && result.as_ref().is_err_and(Error::is_failure) {
             // `QUORATE OUTCOME` must not call an aborted script executed.
-            return self.refuse_part(asked, done.reply);
+            return self.refuse_part(request, done.reply);
         }
-        let Ok(Some(block)) = result else { return self.finish(asked, done) };
+        let Ok(Some(block)) = result else { return self.finish(request, done) };
         if done.changed {
             // Earlier waiters on the key see the change first.
-            self.wake_waiters(asked.shard);
+            self.wake_waiters(request.shard);
         }
         let keys = keys_of(spec, &args);
         let work = Work::Command { command: Command::Data(spec), args: owned(&args, &block) };
-        let job = self.jobs.new_job(Origin::PendingRequest(asked), proto, work, &[asked.shard]);
+        let job = self.jobs.new_job(Origin::PendingRequest(request), proto, work, &[request.shard]);
         self.block(job, keys, &block);
     }
 
     /// Returns the requesting client if it is connected to this node.
-    fn caller_of(&mut self, asked: &PendingRequest) -> Option<Caller> {
-        let ReplyTo::Here(ticket) = asked.reply_to else { return None };
-        super::forwarding::caller(self.id, self.shards.gateway(asked.shard).origin(ticket)?)
+    fn caller_of(&mut self, request: &PendingRequest) -> Option<Caller> {
+        let ReplyTo::Here(ticket) = request.reply_to else { return None };
+        super::forwarding::caller(self.id, self.shards.gateway(request.shard).origin(ticket)?)
     }
 
     /// Retries a blocked request.
-    pub(crate) fn run_asked(&mut self, job: Job, asked: PendingRequest) {
-        let Some(mut job) = self.put_off(asked.shard, job) else { return };
-        if let Some(how) = asked.cancelled {
+    pub(crate) fn run_request(&mut self, job: Job, request: PendingRequest) {
+        let Some(mut job) = self.defer(request.shard, job) else { return };
+        if let Some(how) = request.cancelled {
             let keys = job.keys.clone();
             self.unregister(&mut job);
             self.release_shards_of(&job.shards, job.id);
-            self.answer_ended_wait(asked, replies::cancelled(how, job.proto));
+            self.answer_ended_wait(request, replies::cancelled(how, job.proto));
             // The element that woke it is for the next waiter.
-            return keys.iter().for_each(|key| self.wake_waiters_for(asked.shard, key));
+            return keys.iter().for_each(|key| self.wake_waiters_for(request.shard, key));
         }
         let Work::Command { command: Command::Data(spec), args } = &job.work else {
             unreachable!("only commands wait")
@@ -514,9 +518,9 @@ impl Worker {
         let (spec, args) = (*spec, args.clone());
         let args = args.slices();
         let mode = Mode { retried: true, ..Mode::default() };
-        let caller = self.caller_of(&asked);
-        let before = self.shards.db.change_for(asked.author);
-        let (done, block) = self.execute_in(asked.shard, job.proto, spec, &args, mode, caller);
+        let caller = self.caller_of(&request);
+        let before = self.shards.db.change_for(request.author);
+        let (done, block) = self.execute_in(request.shard, job.proto, spec, &args, mode, caller);
         self.shards.db.change_for(before);
         if let Some(block) = block {
             if let Work::Command { args: kept, .. } = &mut job.work {
@@ -526,11 +530,11 @@ impl Worker {
             self.block(job, keys_of(spec, &args), &block);
             return self.release_shards_of(&shards, id);
         }
-        self.participant().offer(asked.shard, &job);
+        self.participant().offer(request.shard, &job);
         self.unregister(&mut job);
         self.release_shards_of(&job.shards, job.id);
-        self.finish(asked, done);
-        self.check_damage(asked.shard);
+        self.finish(request, done);
+        self.check_damage(request.shard);
     }
 
     /// Refuses a transaction that could not be made durable.
@@ -541,12 +545,12 @@ impl Worker {
 
     fn run_transaction(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         proto: Proto,
         watched: &[(Vec<u8>, bool, u64)],
         commands: &[Args],
     ) -> Result<Done, Error> {
-        let shard = asked.shard;
+        let shard = request.shard;
         self.shards.touch(&mut self.turn, shard);
         let changed = self.has_watched_changed(shard, watched);
         let observed = self.shards.db.shard(shard).observed();
@@ -558,7 +562,7 @@ impl Worker {
         let (replies, done) = self.run_commands(shard, proto, commands)?;
         Reply::new(&mut reply, proto).array(commands.len());
         replies.iter().for_each(|answer| reply.extend_from_slice(answer));
-        self.commit_with_reply(asked, &reply)?;
+        self.commit_with_reply(request, &reply)?;
         let read = if NodeGuard::ExecAwaitsCommit.is_on() { done.observed } else { 0 };
         Ok(Done { reply, observed: read.max(observed), ..done })
     }
@@ -566,10 +570,10 @@ impl Worker {
     /// Commits the open atomic unit, or rolls it back if its reply cannot reach the client.
     pub(crate) fn commit_with_reply(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         reply: &[u8],
     ) -> Result<(), Error> {
-        if matches!(asked.reply_to, ReplyTo::Peer { .. })
+        if matches!(request.reply_to, ReplyTo::Peer { .. })
             && reply.len() >= self.config.limits.peer_reply_bytes
         {
             self.unit.roll_back(&mut self.shards.db);
@@ -680,7 +684,7 @@ impl Worker {
         self.shards.touch(&mut self.turn, shard);
         let keyspace = self.shards.db.shard(shard);
         let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
-        done.reply = match keyspace.fate(id) {
+        done.reply = match keyspace.request_state(id) {
             RequestState::Executed(index, outcome) => {
                 done.observed = index;
                 self.turn.mark(RarePath::OutcomeExecuted);
@@ -706,10 +710,10 @@ impl Worker {
     }
 
     /// Records a request as executed, and holds its reply until it is safe to send.
-    pub(crate) fn finish(&mut self, asked: PendingRequest, done: Done) {
-        let shard = asked.shard;
+    pub(crate) fn finish(&mut self, request: PendingRequest, done: Done) {
+        let shard = request.shard;
         let Done { reply, mut changed, observed } = done;
-        if let Some((id, floor)) = asked.name {
+        if let Some((id, floor)) = request.name {
             // Record no-op writes too: a retry after later commands of the connection could have an
             // effect.
             self.shards.db.shard(shard).request_executed(id, floor, &reply);
@@ -720,39 +724,40 @@ impl Worker {
                 if NodeGuard::ReadBarrier.is_on() { self.shards.read_barrier(shard) } else { 0 };
             let is_hasty = mutation::active(Mutation::AnswerUncommitted);
             let seen = if is_hasty { 0 } else { observed.min(self.shards.latest_index(shard)) };
-            return self.hold_answer(asked, seen, read, reply);
+            return self.hold_answer(request, seen, read, reply);
         }
-        self.hold_changed(asked, reply);
+        self.hold_changed(request, reply);
         self.wake_waiters(shard);
     }
 
     /// Holds a reply until the current batch commits. If the batch is empty, the reply waits like a
     /// read.
-    pub(crate) fn hold_changed(&mut self, asked: PendingRequest, reply: Vec<u8>) {
-        let shard = asked.shard;
+    pub(crate) fn hold_changed(&mut self, request: PendingRequest, reply: Vec<u8>) {
+        let shard = request.shard;
         let read = if self.shards.has_changes(shard) { 0 } else { self.shards.read_barrier(shard) };
-        self.hold_answer(asked, self.shards.latest_index(shard), read, reply);
+        self.hold_answer(request, self.shards.latest_index(shard), read, reply);
     }
 
     /// Sends a reply once `index` is committed and the read barrier `read` has passed.
     pub(crate) fn hold_answer(
         &mut self,
-        asked: PendingRequest,
+        request: PendingRequest,
         index: Index,
         read: u64,
         reply: Vec<u8>,
     ) {
-        let commit = self.shards.commits[asked.shard as usize];
-        let replica = self.shards.replica(asked.shard);
-        let index = asked.sequence.map_or(index, |it| replica.held.keep_order(it, index));
-        let recalled = asked.sender().filter(|_| is_returned(&reply));
-        replica.recalled.extend(recalled.map(|sender| (sender, asked.reply_to.ticket())));
-        if let Some((to, reply)) = replica.held.hold(commit, (read, index), (asked.reply_to, reply))
+        let commit = self.shards.commits[request.shard as usize];
+        let replica = self.shards.replica(request.shard);
+        let index = request.sequence.map_or(index, |it| replica.held.keep_order(it, index));
+        let recalled = request.sender().filter(|_| is_returned(&reply));
+        replica.recalled.extend(recalled.map(|sender| (sender, request.reply_to.ticket())));
+        if let Some((to, reply)) =
+            replica.held.hold(commit, (read, index), (request.reply_to, reply))
         {
-            self.answer_gateway(asked.shard, to, reply);
+            self.answer_gateway(request.shard, to, reply);
         }
         if let Some(sender) = recalled {
-            self.recall_waiters(&asked, sender);
+            self.recall_waiters(&request, sender);
         }
     }
 
@@ -793,21 +798,21 @@ impl Worker {
     }
 
     /// Holds a reply until the shard's latest entry commits.
-    pub(crate) fn hold_behind_all(&mut self, asked: PendingRequest, reply: Vec<u8>) {
-        self.hold_answer(asked, self.shards.latest_index(asked.shard), 0, reply);
+    pub(crate) fn hold_behind_all(&mut self, request: PendingRequest, reply: Vec<u8>) {
+        self.hold_answer(request, self.shards.latest_index(request.shard), 0, reply);
     }
 
     /// Answers a waiting request that timed out or was cancelled. The reply is committed, so that a
     /// retry at another leader cannot pop an element for it.
-    pub(crate) fn answer_ended_wait(&mut self, asked: PendingRequest, reply: Vec<u8>) {
-        self.shards.touch(&mut self.turn, asked.shard);
-        self.finish(asked, Done { reply, changed: false, observed: 0 });
+    pub(crate) fn answer_ended_wait(&mut self, request: PendingRequest, reply: Vec<u8>) {
+        self.shards.touch(&mut self.turn, request.shard);
+        self.finish(request, Done { reply, changed: false, observed: 0 });
     }
 
     /// Drops the waiting requests of a disconnected node.
-    pub(crate) fn stop_asked_by(&mut self, shard: ShardId, gone: NodeId) {
-        let by = |asked: &PendingRequest| matches!(asked.reply_to, ReplyTo::Peer { node, .. } if node == gone);
-        self.jobs.jobs_asked(shard, by).into_iter().for_each(|job| self.cancel(job));
+    pub(crate) fn stop_requests_of(&mut self, shard: ShardId, gone: NodeId) {
+        let by = |request: &PendingRequest| matches!(request.reply_to, ReplyTo::Peer { node, .. } if node == gone);
+        self.jobs.jobs_of_requests(shard, by).into_iter().for_each(|job| self.cancel(job));
         self.participant().drop_waiters(shard, by);
         coordinator::cancel(self, shard, |it| it.peer() == Some(gone), Cancel::Gone);
         let replica = self.shards.replica(shard);
@@ -818,7 +823,7 @@ impl Worker {
     }
 
     /// Cancels a waiting request on behalf of its gateway.
-    pub(crate) fn cancel_asked(&mut self, shard: ShardId, from: NodeId, of: u64, how: Cancel) {
+    pub(crate) fn on_cancel(&mut self, shard: ShardId, from: NodeId, of: u64, how: Cancel) {
         let here = from == self.links.node;
         let by = |reply_to: &ReplyTo| match *reply_to {
             ReplyTo::Here(ticket) => here && ticket == of,
@@ -834,11 +839,11 @@ impl Worker {
         coordinator::cancel(self, shard, by, how);
         self.cancel_waiters(shard, by, how);
         self.withdraw_offers(shard, by);
-        for job in self.jobs.jobs_asked(shard, |asked| by(&asked.reply_to)) {
-            if let Some(Job { origin: Origin::PendingRequest(asked), .. }) =
+        for job in self.jobs.jobs_of_requests(shard, |request| by(&request.reply_to)) {
+            if let Some(Job { origin: Origin::PendingRequest(request), .. }) =
                 self.jobs.by_id.get_mut(&job)
             {
-                asked.cancelled = Some(how);
+                request.cancelled = Some(how);
             }
             match how {
                 Cancel::Gone => self.cancel(job),

@@ -57,9 +57,14 @@ pub(crate) fn load_scripts(worker: &mut Worker, conn: &mut Conn) {
 impl Worker {
     /// If `reply` ends a transaction with local commands, runs these. Returns the client's reply.
     #[inline]
-    pub(crate) fn run_local_commands(&mut self, id: ConnId, slot: u64, reply: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn run_local_commands(
+        &mut self,
+        id: ConnId,
+        reply_id: u64,
+        reply: Vec<u8>,
+    ) -> Vec<u8> {
         let conn = self.clients.connected.get_mut(&id).map(|client| &mut client.conn);
-        let waiting = conn.filter(|conn| conn.parked == Some(Parked::Soon(slot)));
+        let waiting = conn.filter(|conn| conn.parked == Some(Parked::Soon(reply_id)));
         let Some(local) = waiting.and_then(|conn| conn.local_commands.take()) else { return reply };
         let Some(replies) = elements(&reply, local.queued.len()) else { return reply };
         let mut client = self.clients.connected.remove(&id).expect("it was just here");

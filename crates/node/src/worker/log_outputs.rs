@@ -7,9 +7,9 @@ use crate::distributed_txn::holds::Holds;
 use crate::distributed_txn::hot_keys::HotKeys;
 use crate::distributed_txn::known_commits::KnownCommits;
 use crate::distributed_txn::locks::Waiting;
-use crate::distributed_txn::recovery::Duties;
+use crate::distributed_txn::recovery::RecoveryTasks;
 use crate::journal;
-use crate::membership::members::Dynamic;
+use crate::membership::members::MembershipState;
 use crate::membership::rollout::{Rollouts, worker as rollout};
 use crate::notify::subscribers::Surveys;
 use crate::replication::replica::{Phase, ReplicaView};
@@ -68,13 +68,13 @@ pub(crate) struct ClusterParts {
     /// The route of every shard, including those of other workers.
     pub(crate) routes: BTreeMap<ShardId, quorate_protocol::message::Route>,
     /// `None` in a static cluster.
-    pub(crate) dynamic: Option<Box<crate::membership::members::Dynamic>>,
+    pub(crate) dynamic: Option<Box<crate::membership::members::MembershipState>>,
 }
 
 impl ClusterParts {
     pub(crate) fn new(cluster: Option<&config::Cluster>) -> Self {
         let map = cluster.and_then(|cluster| cluster.map.as_ref());
-        let dynamic = map.map(|_| Box::new(Dynamic::new()));
+        let dynamic = map.map(|_| Box::new(MembershipState::new()));
         let user_fetch = UserFetch::new(map.is_some_and(|map| map.version > 0));
         Self { dynamic, user_fetch, ..Self::default() }
     }
@@ -84,26 +84,26 @@ impl Worker {
     /// Returns the rare paths that this worker and its logs have reached.
     pub fn reached(&self) -> Reached {
         let mut all = self.turn.reached().clone();
-        self.shards.iter().for_each(|slot| all.add(slot.log.reached()));
+        self.shards.iter().for_each(|local| all.add(local.log.reached()));
         all
     }
 
     /// Returns the state of this worker's replicas; empty on a standalone node.
     pub fn replicas(&self) -> Vec<ReplicaView> {
-        let view = |slot: &crate::shards::shard::Shard| {
-            let replica = slot.replica.as_ref().filter(|replica| replica.is_here())?;
-            let keyspace = self.shards.db.get(slot.id);
+        let view = |local: &crate::shards::shard::Shard| {
+            let replica = local.replica.as_ref().filter(|replica| replica.is_here())?;
+            let keyspace = self.shards.db.get(local.id);
             Some(ReplicaView {
-                shard: slot.id,
-                leader: slot.log.leader(),
-                leads: slot.log.is_leader(),
-                term: slot.log.term(),
-                commit: slot.log.commit(),
-                memory: replica.memory,
-                lost: slot.log.is_lost(),
+                shard: local.id,
+                leader: local.log.leader(),
+                leads: local.log.is_leader(),
+                term: local.log.term(),
+                commit: local.log.commit(),
+                memory: replica.applied_index,
+                lost: local.log.is_lost(),
                 serving: matches!(replica.phase, Phase::Serving),
-                voters: slot.log.members().voters,
-                copy: slot.log.copy().map(|name| name.id),
+                voters: local.log.members().voters,
+                copy: local.log.copy().map(|name| name.id),
                 migrating: keyspace.is_some_and(|it| !it.ownership().is_plain()),
                 merged: keyspace.and_then(Keyspace::eventual).map(|it| it.seen().clone()),
             })
@@ -256,9 +256,9 @@ impl Worker {
     pub(crate) fn replicas_persisted(&mut self, waiting: journal::Waiting) {
         for (shard, seq) in waiting.logs {
             self.proposer().propose_one(shard);
-            let slot = &mut self.shards[shard];
-            slot.persists -= 1;
-            slot.log.persisted(seq);
+            let local = &mut self.shards[shard];
+            local.persists -= 1;
+            local.log.persisted(seq);
             self.begin_founded(shard);
             self.membership().drop_table(shard);
             self.resume_leaving(shard);
@@ -271,14 +271,14 @@ impl Worker {
     }
 
     pub(crate) fn set_deadline(&mut self, shard: ShardId) {
-        let slot = &self.shards[shard];
-        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
+        let local = &self.shards[shard];
+        let replica = local.replica.as_ref().expect("shards of a cluster have replicas");
         let ask_at = match &replica.phase {
             Phase::Damaged { ask_at, .. } | Phase::Resigning { until: ask_at } => Some(*ask_at),
             Phase::Installing(install) => Some(install.stalls_at()),
             _ => None,
         };
-        let log = if replica.is_here() { slot.log.next_deadline() } else { None };
+        let log = if replica.is_here() { local.log.next_deadline() } else { None };
         let offer = replica.offers.front().map(|offer| offer.until);
         let wanted = [
             log,
@@ -315,9 +315,9 @@ impl Worker {
         pace::follow_changes(&mut self.shards, &self.topology, &self.links, shard);
         let mut out = std::mem::take(&mut self.cluster.outputs);
         loop {
-            let slot = &mut self.shards[shard];
+            let local = &mut self.shards[shard];
             out.clear();
-            slot.log.take(&mut out);
+            local.log.take(&mut out);
             if !self.carry_out(shard, &mut out) {
                 break;
             }
@@ -360,7 +360,7 @@ impl Worker {
         for (to, bytes) in out.send_now.drain(..) {
             self.post_raft(to, shard, bytes);
         }
-        let at_rest = self.shards.get(shard).is_some_and(|slot| slot.persists == 0);
+        let at_rest = self.shards.get(shard).is_some_and(|local| local.persists == 0);
         for (to, bytes) in out.send_durable.drain(..) {
             if at_rest {
                 self.post_raft(to, shard, bytes);
@@ -377,7 +377,7 @@ impl Worker {
         if let Some(leadership) = out.gained_leadership {
             self.turn.mark(RarePath::LeadershipGained);
             self.turn.report_shard_event(shard, ShardEventKind::LeadershipGained, None);
-            self.shards.replica(shard).opening = Some(leadership.start);
+            self.shards.replica(shard).term_start_index = Some(leadership.start);
             self.proposer().invalidate_on_new_leader(shard, leadership.start);
         }
         replay::committed(self, shard, &mut out.committed);
@@ -392,24 +392,24 @@ impl Worker {
         let commit = self.shards.commits[shard as usize];
         let durable = self.shards.db.get(shard).map_or(0, |k| k.durable().applied);
         let has_changes = self.shards.has_changes(shard);
-        let slot = &mut self.shards[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let local = &mut self.shards[shard];
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         if !matches!(replica.phase, Phase::Serving) {
             return again;
         }
         // A sole voter can lead from startup, without reporting `gained_leadership`.
-        let has_all = match replica.opening {
-            Some(opening) => replica.memory + 1 >= opening,
-            None => slot.log.accepts(),
+        let has_all = match replica.term_start_index {
+            Some(opening) => replica.applied_index + 1 >= opening,
+            None => local.log.accepts(),
         };
         if has_all && !has_changes {
             // Entries that this replica did not propose are internal to the log and change no data.
-            replica.memory = slot.log.last_index();
+            replica.applied_index = local.log.last_index();
         }
-        let told = replica.memory.min(commit);
-        if told > replica.told {
-            replica.told = told;
-            slot.log.applied(told);
+        let reported_index = replica.applied_index.min(commit);
+        if reported_index > replica.reported_index {
+            replica.reported_index = reported_index;
+            local.log.applied(reported_index);
             again = true;
         }
         let may_compact = match replica.kind() {
@@ -418,9 +418,9 @@ impl Worker {
             SpaceKind::Eventual => true,
         };
         if may_compact {
-            slot.log.compact(durable.min(told));
+            local.log.compact(durable.min(reported_index));
         } else {
-            self.compact_behind_snapshots(shard, durable.min(told));
+            self.compact_behind_snapshots(shard, durable.min(reported_index));
         }
         again
     }
@@ -429,15 +429,15 @@ impl Worker {
         if out.persist.is_empty() {
             return false;
         }
-        let slot = &mut self.shards[shard];
+        let local = &mut self.shards[shard];
         // Sync even in a relaxed space: a replica that lost acknowledged entries in a crash would
         // vote incorrectly.
         self.journal.write(&mut out.persist);
-        if mutation::active(Mutation::AckBeforeSync) && slot.persists == 0 {
-            slot.log.persisted(out.seq);
+        if mutation::active(Mutation::AckBeforeSync) && local.persists == 0 {
+            local.log.persisted(out.seq);
             return true;
         }
-        slot.persists += 1;
+        local.persists += 1;
         self.journal.notify(shard, out.seq);
         false
     }
@@ -449,8 +449,8 @@ impl Worker {
         self.note_route(shard);
         let now = (self.shards.leader_of(shard), self.shards.may_execute(shard));
         let replica = self.shards.replica(shard);
-        if replica.seen != now {
-            replica.seen = now;
+        if replica.last_leader != now {
+            replica.last_leader = now;
             replica.gateway.clear_backoff();
             self.pump_requests(shard);
         }
@@ -466,25 +466,25 @@ impl Worker {
         self.release_answers(shard);
         self.stop_serving(shard);
         let is_building_flush = self.shards.db.shard(shard).is_building_flush();
-        let slot = &mut self.shards[shard];
+        let local = &mut self.shards[shard];
         // A pending flush may cover the term's opening entry, which can still be overwritten.
-        let is_cut = slot.flush.as_ref().is_some_and(|flush| flush.mark.applied > commit);
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let is_cut = local.flush.as_ref().is_some_and(|flush| flush.mark.applied > commit);
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         replica.held.forget();
         replica.sending.clear();
-        if replica.opening.take() == Some(replica.memory) {
+        if replica.term_start_index.take() == Some(replica.applied_index) {
             // Nothing but the empty entry may be ahead of what is committed.
-            replica.memory = replica.memory.min(commit);
+            replica.applied_index = replica.applied_index.min(commit);
         }
         let has_failed = matches!(replica.phase, Phase::Resigning { .. });
-        if ahead || has_failed || replica.memory > commit || is_building_flush || is_cut {
+        if ahead || has_failed || replica.applied_index > commit || is_building_flush || is_cut {
             self.turn.mark(RarePath::Rebuilt);
             self.turn.report_shard_event(shard, ShardEventKind::Rebuilt, None);
             self.rebuild(shard);
         } else {
-            replica.told = replica.memory;
-            let memory = replica.memory;
-            slot.log.replay_after(memory);
+            replica.reported_index = replica.applied_index;
+            let memory = replica.applied_index;
+            local.log.replay_after(memory);
         }
         self.scheduler().balance_after(crate::scheduler::leader_balance::WARY_MS);
     }
@@ -495,12 +495,12 @@ impl Worker {
         self.functions.reset_variables();
         self.migrator().stop_migrating(shard);
         coordinator::stop(self, shard);
-        for job in self.jobs.jobs_asked(shard, |_| true) {
+        for job in self.jobs.jobs_of_requests(shard, |_| true) {
             self.turn.mark(RarePath::WaitersSent);
             self.cancel(job);
         }
         let replica = self.shards.replica(shard);
-        (replica.waiting, replica.duties) = (Waiting::default(), Duties::default());
+        (replica.waiting, replica.duties) = (Waiting::default(), RecoveryTasks::default());
         replica.offers.clear();
         replica.holds = Holds::default();
         replica.recalled.clear();
@@ -535,10 +535,11 @@ impl Worker {
         }
         let memory = self.reopen(shard);
         let loaded = self.shards.db.shard(shard).load_requests();
-        let slot = &mut self.shards[shard];
-        slot.log.replay_after(memory);
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
-        (replica.memory, replica.told, replica.phase) = (memory, memory, Phase::Serving);
+        let local = &mut self.shards[shard];
+        local.log.replay_after(memory);
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
+        (replica.applied_index, replica.reported_index, replica.phase) =
+            (memory, memory, Phase::Serving);
         if let Err(error) = loaded {
             self.on_failed_opening(shard, &error);
         }
@@ -548,10 +549,10 @@ impl Worker {
     /// Requests one read barrier for all reads of the turn. It uses the time at the end of the
     /// turn: a lease valid then was valid while they executed.
     fn ask_for_reads(&mut self, shard: ShardId) {
-        let slot = &mut self.shards[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let local = &mut self.shards[shard];
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         if let Some(barrier) = replica.held.close_barrier() {
-            slot.log.read(self.turn.latest, self.config.reads, barrier);
+            local.log.read(self.turn.latest, self.config.reads, barrier);
         }
     }
 }

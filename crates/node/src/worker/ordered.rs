@@ -36,7 +36,7 @@ use quorate_protocol::ids::{ConnId, home};
 use quorate_protocol::message::{Message, Ordering, Requested, Returned};
 use quorate_protocol::peer::answer::{MORE_KEYS, contender};
 use quorate_protocol::peer::message::Body;
-use quorate_protocol::plan::{Division, Step, Whole};
+use quorate_protocol::plan::{Division, ReadSetCommands, Step};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{Proto, look_ahead};
@@ -167,15 +167,15 @@ fn can_publish_later(worker: &Worker, spec: &ServerSpec) -> bool {
 /// Holds a `PUBLISH` until the earlier commands are answered, without holding the later ones.
 pub(crate) fn publish_later(conn: &mut Conn, args: &[&[u8]]) {
     let args = Args::new(args);
-    let slot = conn.output.reserve(args.memory_bytes());
-    conn.pipeline.keep_message(slot, args);
+    let reply_id = conn.output.reserve(args.memory_bytes());
+    conn.pipeline.keep_message(reply_id, args);
 }
 
 /// Holds a bounded read until the earlier commands are answered. Sent to the leader, it would make the
 /// next one wait in turn, and an endless pipeline would never read locally again.
 pub(crate) fn read_later(conn: &mut Conn, shard: ShardId, body: Body) {
-    let slot = conn.output.reserve(request_bytes(&body));
-    conn.pipeline.keep(slot, Unsent { proto: conn.proto, body, route: Route::Shard(shard) });
+    let reply_id = conn.output.reserve(request_bytes(&body));
+    conn.pipeline.keep(reply_id, Unsent { proto: conn.proto, body, route: Route::Shard(shard) });
 }
 
 /// Turns the held bounded reads into ordered ones, so that a command behind them need not wait.
@@ -194,7 +194,7 @@ pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &
         order_reads(worker, conn);
     }
     let is_gathered = conn.pipeline.gathering() != Gathering::Off && gather(worker, conn, shards);
-    let slot = conn.output.reserve(request_bytes(&body));
+    let reply_id = conn.output.reserve(request_bytes(&body));
     let mut request = Unsent { proto: conn.proto, body, route: Route::Usual };
     if !is_gathered && conn.pipeline.first_unsent().is_none() {
         let target = match conn.pipeline.target() {
@@ -203,7 +203,7 @@ pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &
             None => None,
         };
         if let Some(target) = target {
-            return send(worker, conn, slot, request, target, shards);
+            return send(worker, conn, reply_id, request, target, shards);
         }
     }
     if let [shard] = shards
@@ -212,7 +212,7 @@ pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &
         // A script without declared keys goes to the shard of one that it has tried to use.
         request.route = Route::Shard(*shard);
     }
-    conn.pipeline.keep(slot, request);
+    conn.pipeline.keep(reply_id, request);
     if !is_gathered && conn.output.owed() == 1 {
         worker.cluster.pipeline_retries.insert((worker.turn.now.mono, conn.id));
     }
@@ -261,10 +261,10 @@ pub(crate) fn begin_gathering(worker: &Worker, conn: &mut Conn, input: &[u8]) {
 #[inline]
 pub(crate) fn end_gathering(worker: &mut Worker, conn: &mut Conn) {
     if matches!(conn.pipeline.set_gathering(Gathering::Off), Gathering::For(_))
-        && let Some(slot) = conn.pipeline.first_unsent()
+        && let Some(reply_id) = conn.pipeline.first_unsent()
         && let Some(request) = send_unsent(worker, conn)
     {
-        conn.pipeline.keep(slot, request);
+        conn.pipeline.keep(reply_id, request);
         worker.cluster.pipeline_retries.insert((worker.turn.now.mono, conn.id));
     }
 }
@@ -273,7 +273,7 @@ pub(crate) fn end_gathering(worker: &mut Worker, conn: &mut Conn) {
 fn send(
     worker: &mut Worker,
     conn: &mut Conn,
-    slot: u64,
+    reply_id: u64,
     request: Unsent,
     target: Target,
     shards: &[ShardId],
@@ -285,12 +285,12 @@ fn send(
     let body = if is_local { body.into_local() } else { body.into_transact() };
     let ordering = Ordering { is_first, is_guest: !is_local && !shards.contains(&shard) };
     let has_writes = target.has_writes || worker.commands.changes_data(&body);
-    conn.pipeline.on_sent(slot, Target { has_writes, ..target });
+    conn.pipeline.on_sent(reply_id, Target { has_writes, ..target });
     let to = home(shard, worker.config.workers);
     if !conn.forwarded.contains(&to) {
         conn.forwarded.push(to);
     }
-    let origin = Origin::Slot { conn: conn.id, slot }.seen_from(worker.id, to);
+    let origin = Origin::Reply { conn: conn.id, reply_id }.seen_from(worker.id, to);
     let requested = Requested { shard, origin, proto, body };
     if to == worker.id {
         worker.on_ordered_request(requested, ordering);
@@ -506,7 +506,7 @@ pub(crate) fn note_contended(worker: &mut Worker, body: &Body, coordinator: Shar
 
 /// Takes back a request that has not executed. Its origin is relative to this worker.
 pub(crate) fn on_returned(worker: &mut Worker, mut returned: Returned) {
-    let (id, slot) = match returned.origin {
+    let (id, reply_id) = match returned.origin {
         Origin::Remote { worker: to, .. } => {
             returned.origin = returned.origin.seen_from(worker.id, to);
             return worker.turn.send(to, Message::Returned(Box::new(returned)));
@@ -526,10 +526,10 @@ pub(crate) fn on_returned(worker: &mut Worker, mut returned: Returned) {
         redirect_target(&answer).map_or(Route::Own, Route::Shard)
     };
     let Some(client) = worker.clients.connected.get_mut(&id) else { return };
-    if client.conn.pipeline.remove_sent(slot) {
+    if client.conn.pipeline.remove_sent(reply_id) {
         worker.turn.mark(RarePath::PipelineReturned);
     }
-    client.conn.pipeline.keep(slot, Unsent { proto, body, route });
+    client.conn.pipeline.keep(reply_id, Unsent { proto, body, route });
     advance(worker, id);
 }
 
@@ -547,16 +547,16 @@ pub(crate) fn advance(worker: &mut Worker, id: ConnId) {
     let Some(conn) = worker.clients.connected.get_mut(&id).map(|client| &mut client.conn) else {
         return;
     };
-    let Some(slot) = conn.output.first_owed() else { return };
-    let origin = Origin::Slot { conn: id, slot };
-    if let Some(args) = conn.pipeline.pop_message(slot) {
+    let Some(reply_id) = conn.output.first_owed() else { return };
+    let origin = Origin::Reply { conn: id, reply_id };
+    if let Some(args) = conn.pipeline.pop_message(reply_id) {
         let reply = publish(worker, id, &args);
         return worker.turn.replies.push((origin, reply));
-    } else if conn.pipeline.target().is_some() || conn.pipeline.first_unsent() != Some(slot) {
+    } else if conn.pipeline.target().is_some() || conn.pipeline.first_unsent() != Some(reply_id) {
         return;
     }
     let timeout_ms = REQUEST_MS + extra_timeout_ms(worker.links.farthest_ms());
-    let refusal = match conn.pipeline.turn_of(slot, worker.turn.now.mono, timeout_ms) {
+    let refusal = match conn.pipeline.turn_of(reply_id, worker.turn.now.mono, timeout_ms) {
         Turn::WaitUntil(at) => return worker.cluster.pipeline_retries.extend([(at, id)]),
         Turn::Overtaken => OVERTAKEN,
         Turn::Late => LATE,
@@ -586,7 +586,7 @@ fn publish(worker: &mut Worker, client: ConnId, args: &Args) -> Vec<u8> {
 fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
     // Unordered requests that a migration has parted may lie in between.
     let has_gaps = conn.output.owed() > conn.pipeline.len();
-    while let Some((slot, mut request)) = conn.pipeline.pop_unsent() {
+    while let Some((reply_id, mut request)) = conn.pipeline.pop_unsent() {
         let shards = shards_of(worker, &request.body);
         let target = match conn.pipeline.target() {
             Some(_) if has_gaps || matches!(request.body, Body::Stale(_)) => None,
@@ -597,7 +597,7 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
                 conn.forwarded = (0..worker.config.workers).collect();
                 worker.request_elsewhere(
                     shard,
-                    (Origin::Slot { conn: conn.id, slot }, request.proto, request.body),
+                    (Origin::Reply { conn: conn.id, reply_id }, request.proto, request.body),
                 );
                 continue;
             }
@@ -621,10 +621,10 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
             }
         };
         let Some(target) = target else {
-            conn.pipeline.keep(slot, request);
+            conn.pipeline.keep(reply_id, request);
             break;
         };
-        send(worker, conn, slot, request, target, &shards);
+        send(worker, conn, reply_id, request, target, &shards);
     }
     None
 }
@@ -670,12 +670,12 @@ fn divide(
         more.insert(Vec::new());
     }
     if !more.is_empty() {
-        let whole = Whole {
+        let whole = ReadSetCommands {
             exec,
             watched: part.watched,
             commands: part.commands,
             more,
-            ..Whole::default()
+            ..ReadSetCommands::default()
         };
         return worker.driver().plan_read_set(whole);
     }

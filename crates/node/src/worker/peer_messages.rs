@@ -41,16 +41,16 @@ impl Worker {
         let (own, quorum) =
             (self.links.node, self.links.has_quorum() && !self.topology.is_dynamic());
         for shard in self.shards.ids() {
-            let Some(slot) = self.shards.get_mut(shard) else { continue };
-            slot.log.link_reset(node);
+            let Some(local) = self.shards.get_mut(shard) else { continue };
+            local.log.link_reset(node);
             // One designated node campaigns immediately if no leader is known.
             let is_first = || {
                 crate::scheduler::leader_balance::heir(shard, &self.links.nodes, |_| true)
                     == Some(own)
             };
-            if quorum && slot.log.leader().is_none() && is_first() {
-                slot.log.tick(self.turn.latest);
-                slot.log.campaign();
+            if quorum && local.log.leader().is_none() && is_first() {
+                local.log.tick(self.turn.latest);
+                local.log.campaign();
             }
             self.check_reachability(shard);
             self.membership().announce_leader(shard, node);
@@ -69,13 +69,13 @@ impl Worker {
                 continue;
             }
             self.proposer().propose_one(shard);
-            let slot = &mut self.shards[shard];
-            slot.log.link_reset(node);
-            slot.log.peer_gone(self.turn.latest, node);
+            let local = &mut self.shards[shard];
+            local.log.link_reset(node);
+            local.log.peer_gone(self.turn.latest, node);
             let replica = self.shards.replica(shard);
             replica.break_off_transfer(node);
             replica.rounds.remove(&node);
-            self.stop_asked_by(shard, node);
+            self.stop_requests_of(shard, node);
             self.check_reachability(shard);
             self.shards.mark_ready(shard);
             self.pump_requests(shard);
@@ -150,13 +150,13 @@ impl Worker {
                 let own = own.into_iter().map(|(client, key)| ((node, client), key)).collect();
                 self.on_changes(Changes { own, ..Changes::default() });
             }
-            PeerMessage::Subscribers { ticket, worker, asked } => {
-                self.notifier().answer_survey(from, worker, ticket, &asked);
+            PeerMessage::Subscribers { ticket, worker, query } => {
+                self.notifier().answer_survey(from, worker, ticket, &query);
             }
             PeerMessage::Inquiry(message) => inquiries::on_message(self, from, message),
             PeerMessage::Subscribed { ticket, found } => self.on_subscribed(from, ticket, found),
             PeerMessage::AwaitVersion { worker, version } => {
-                rollout::on_asked(self, Asker { node: from, worker, version });
+                rollout::on_confirmation_request(self, Asker { node: from, worker, version });
             }
             PeerMessage::KnowsVersion { version, by, of } => {
                 if let Some(change) = &mut self.cluster.user_change {
@@ -164,12 +164,12 @@ impl Worker {
                 }
                 rollout::on_confirmed(self, from, version, (by, of));
             }
-            PeerMessage::Marker(moment) => self.hear_moment(moment),
+            PeerMessage::Marker(marker) => self.on_backup_marker(marker),
             PeerMessage::RunningScript { worker, workers } => {
                 let now = self.turn.now.mono;
-                for slot in self.shards.iter_mut().filter(|it| home(it.id, workers) == worker) {
-                    slot.log.wait_for(from, now + BUSY_MS);
-                    let gateway = slot.replica.as_mut().map(|replica| &mut replica.gateway);
+                for local in self.shards.iter_mut().filter(|it| home(it.id, workers) == worker) {
+                    local.log.wait_for(from, now + BUSY_MS);
+                    let gateway = local.replica.as_mut().map(|replica| &mut replica.gateway);
                     gateway
                         .filter(|it| it.is_aimed_at(from))
                         .into_iter()
@@ -227,7 +227,7 @@ impl Worker {
             PeerMessage::Refused { round, ticket, why } => {
                 self.refused(shard, Some(from), round, ticket, why);
             }
-            PeerMessage::Cancel { ticket, how } => self.cancel_asked(shard, from, ticket, how),
+            PeerMessage::Cancel { ticket, how } => self.on_cancel(shard, from, ticket, how),
             PeerMessage::Chunk(_) if !self.shards.hosts(shard) => {}
             PeerMessage::Chunk(chunk) => self.on_chunk(from, shard, chunk),
             PeerMessage::Received { transfer, number } => {
@@ -300,8 +300,8 @@ impl Worker {
     ) -> Option<PeerMessage> {
         self.note_going_on(shard);
         let (total_bytes, message) = self.links.on_piece(from, shard, sender, bytes)?;
-        let slot = shard.and_then(|shard| self.shards.get_mut(shard));
-        if let Some(replica) = slot.and_then(|slot| slot.replica.as_mut())
+        let local = shard.and_then(|shard| self.shards.get_mut(shard));
+        if let Some(replica) = local.and_then(|local| local.replica.as_mut())
             && self.links.is_receiving_chunk(from, sender.0)
         {
             replica.note_chunk_piece(from, self.turn.now.mono);
@@ -316,8 +316,8 @@ impl Worker {
     /// Records progress of a long transfer with a peer, which extends the shard's request timeouts.
     fn note_going_on(&mut self, shard: Option<ShardId>) {
         let now = self.turn.now.mono;
-        let slot = shard.and_then(|shard| self.shards.get_mut(shard));
-        if let Some(replica) = slot.and_then(|slot| slot.replica.as_mut()) {
+        let local = shard.and_then(|shard| self.shards.get_mut(shard));
+        if let Some(replica) = local.and_then(|local| local.replica.as_mut()) {
             replica.gateway.goes_on(now);
         }
     }
@@ -327,14 +327,14 @@ impl Worker {
         let log = &self.shards[shard].log;
         let Some(index) = log.long_entry() else { return };
         let (now, leads) = (self.turn.now.mono, log.is_leader());
-        let told = &mut self.shards.replica(shard).long_entry;
-        if index == told.index {
+        let progress = &mut self.shards.replica(shard).long_entry;
+        if index == progress.index {
             // No progress, perhaps because of a hung disk: let the timeouts run.
             return;
         }
-        let is_due = now >= told.at + GOES_ON_MS;
+        let is_due = now >= progress.at + GOES_ON_MS;
         if is_due {
-            *told = LongEntry { index, at: now };
+            *progress = LongEntry { index, at: now };
         }
         self.warn_of_long_work(VERY_LONG_BYTES + 1);
         if !is_due || !leads {
@@ -351,16 +351,16 @@ impl Worker {
     /// slow node, nor of silent peers.
     pub fn note_long_scripts(&mut self, now: Time) {
         self.links.note_long_work(now.mono);
-        for slot in self.shards.iter_mut() {
-            slot.log.skip_to(now.mono);
-            slot.replica.iter_mut().for_each(|replica| replica.gateway.goes_on(now.mono));
+        for local in self.shards.iter_mut() {
+            local.log.skip_to(now.mono);
+            local.replica.iter_mut().for_each(|replica| replica.gateway.goes_on(now.mono));
         }
     }
 
     /// Warns peers if processing `bytes` of input may stall this worker.
     pub(crate) fn warn_of_long_work(&mut self, bytes: usize) {
-        let led = self.shards.iter().filter(|slot| slot.log.is_leader());
-        let led = led.map(|slot| Address::Shard(slot.id));
+        let led = self.shards.iter().filter(|local| local.log.is_leader());
+        let led = led.map(|local| Address::Shard(local.id));
         self.links.warn_of_long_work(self.turn.now.mono, bytes, led);
     }
 }

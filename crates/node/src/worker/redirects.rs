@@ -74,8 +74,8 @@ impl Worker {
             return parse_address(own).or_else(|| parse_address(&conn.local));
         }
         let about = self.links.about(node);
-        let told = about.and_then(|about| parse_address(&about.client_address));
-        let address = told.or_else(|| {
+        let advertised = about.and_then(|about| parse_address(&about.client_address));
+        let address = advertised.or_else(|| {
             let map = self.topology.cluster_map()?;
             parse_address(&map.nodes.get(&node)?.client_address)
         })?;

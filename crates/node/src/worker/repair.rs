@@ -64,14 +64,14 @@ impl Worker {
         if !was_serving || !self.shards.is_serving(shard) {
             return was_serving;
         }
-        let (now, slot) = (self.turn.now.mono, &self.shards[shard]);
-        let has_hope = slot.damage.repair().is_some_and(|repair| repair.has_hope(now));
+        let (now, local) = (self.turn.now.mono, &self.shards[shard]);
+        let has_hope = local.damage.repair().is_some_and(|repair| repair.has_hope(now));
         // Older peers are not asked at all.
-        let is_doubtful = slot.damage.repair().is_some_and(|repair| {
+        let is_doubtful = local.damage.repair().is_some_and(|repair| {
             repair.is_doubtful() || self.topology.has_older(&self.links, Feature::RangeRepair)
         });
         match self.shards.kind(shard) {
-            SpaceKind::Strong if !slot.log.is_leader() => return true,
+            SpaceKind::Strong if !local.log.is_leader() => return true,
             _ if !self.has_peer(shard) => return false,
             SpaceKind::Strong if !has_hope && !is_doubtful => return false,
             SpaceKind::Eventual if !has_hope => return false,
@@ -135,7 +135,7 @@ impl Worker {
     fn block_replay(&mut self, shard: ShardId, error: &TableError) {
         self.turn.mark(RarePath::ReplayBlocked);
         self.report_damage(shard, error);
-        let memory = self.shards.replica(shard).memory;
+        let memory = self.shards.replica(shard).applied_index;
         self.shards[shard].damage.block_after(memory, error);
     }
 
@@ -155,11 +155,11 @@ impl Worker {
     /// Restarts an eventual replica from its table and its log, whose entries are all durable.
     fn restart_eventual(&mut self, shard: ShardId) {
         let durable = self.reopen(shard);
-        let (slot, mut outputs) = (&mut self.shards.logs[shard], Outputs::default());
-        slot.log.replay_after(durable);
-        slot.log.take(&mut outputs);
+        let (local, mut outputs) = (&mut self.shards.logs[shard], Outputs::default());
+        local.log.replay_after(durable);
+        local.log.take(&mut outputs);
         assert!(outputs.persist.is_empty(), "shard {shard} restarts with unwritten entries");
-        let started = Replica::start(slot, self.shards.db.shard(shard), &mut outputs);
+        let started = Replica::start(local, self.shards.db.shard(shard), &mut outputs);
         self.shards.replica(shard).phase = Phase::Serving;
         if let Err(error) = started {
             return self.on_failed_replay(shard, "its log", &error);
@@ -183,18 +183,18 @@ impl Worker {
     fn leave_suspension(&mut self, shard: ShardId) {
         let (now, kind) = (self.turn.now.mono, self.shards.kind(shard));
         let is_flushing = self.shards.db.shard(shard).is_flushing();
-        let slot = &mut self.shards[shard];
-        let is_durable = slot.log.commit() == slot.log.last_index();
-        match (&slot.replica.as_ref().expect("only a replica is drained").phase, kind) {
+        let local = &mut self.shards[shard];
+        let is_durable = local.log.commit() == local.log.last_index();
+        match (&local.replica.as_ref().expect("only a replica is drained").phase, kind) {
             (&Phase::Resigning { until }, _) if until <= now => {
-                slot.log.step_down();
+                local.log.step_down();
                 self.shards.mark_ready(shard);
             }
             (Phase::Rebuilding, SpaceKind::Strong) if !is_flushing => self.rebuild(shard),
             (Phase::Rebuilding, SpaceKind::Eventual) if !is_flushing && is_durable => {
                 self.restart_eventual(shard);
             }
-            (_, SpaceKind::Strong) if slot.log.is_leader() && slot.damage.must_transfer(now) => {
+            (_, SpaceKind::Strong) if local.log.is_leader() && local.damage.must_transfer(now) => {
                 self.hand_over_at_random(shard);
             }
             _ => {}
@@ -220,12 +220,12 @@ impl Worker {
             self.report_damage(shard, &error);
         }
         for shard in self.shards.ids() {
-            let Some(slot) = self.shards.get_mut(shard) else {
+            let Some(local) = self.shards.get_mut(shard) else {
                 // A lent shard may return with damage.
                 self.maintenance.has_repairs |= self.shards.is_home(shard);
                 continue;
             };
-            if !slot.damage.tick(self.turn.now.mono) {
+            if !local.damage.tick(self.turn.now.mono) {
                 continue;
             }
             self.maintenance.has_repairs = true;
@@ -267,7 +267,7 @@ impl Worker {
         let PatchRead { shard, peer, attempt } = read;
         if let Some(peer) = peer {
             source::answer(self, (shard, peer), attempt, Repairing::Patch(patch));
-        } else if self.shards.get(shard).is_some_and(|slot| slot.damage.is_attempt(attempt)) {
+        } else if self.shards.get(shard).is_some_and(|local| local.damage.is_attempt(attempt)) {
             attempts::on_patch(self, shard, Source::OwnDisk, patch);
         }
     }

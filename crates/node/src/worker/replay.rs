@@ -21,7 +21,7 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
     }
     let mut waiting = std::mem::take(&mut replica.unapplied);
     // After a rebuild, a snapshot or a lost leadership, the log delivers what follows memory again.
-    let is_next = |entry: &Entry| entry.index == replica.memory + 1;
+    let is_next = |entry: &Entry| entry.index == replica.applied_index + 1;
     if !waiting.entries.front().is_some_and(is_next) || delivered.first().is_some_and(is_next) {
         waiting = Unapplied::default();
     }
@@ -39,7 +39,7 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
         if !can_replay || limit.is_some_and(|limit| *index > limit) {
             return;
         }
-        let memory = worker.shards.replica(shard).memory;
+        let memory = worker.shards.replica(shard).applied_index;
         assert!(*index == memory + 1, "shard {shard}: entry {index} comes after {memory}");
         if worker.shards[shard].comparisons.holds_back(*index) {
             worker.shards.replica(shard).unapplied = waiting;
@@ -62,7 +62,7 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
             worker.turn.mark(RarePath::ReplaySkipped);
             worker.shards.replica(shard).phase = Phase::Incomplete;
         }
-        worker.shards.replica(shard).memory = *index;
+        worker.shards.replica(shard).applied_index = *index;
         waiting.bytes -= payload.len();
         waiting.entries.pop_front();
     }

@@ -54,13 +54,13 @@ pub(super) fn settle(worker: &mut Worker, shard: ShardId) {
             forward(worker, shard, rest);
         }
     }
-    for asked in worker.stale_reader().take_peer_batches(shard) {
-        if awaits_disk(worker, shard, &asked.batch.reads, Some(asked.until)) {
-            worker.stale_reader().defer(shard, asked);
+    for peer_batch in worker.stale_reader().take_peer_batches(shard) {
+        if awaits_disk(worker, shard, &peer_batch.batch.reads, Some(peer_batch.until)) {
+            worker.stale_reader().defer(shard, peer_batch);
             continue;
         }
-        let served = execute(worker, shard, asked.batch.needs, &asked.batch.reads, None);
-        worker.stale_reader().answer_peer(shard, &asked, served);
+        let served = execute(worker, shard, peer_batch.batch.needs, &peer_batch.batch.reads, None);
+        worker.stale_reader().answer_peer(shard, &peer_batch, served);
     }
     worker.stale_reader().report_uses(shard);
     worker.set_deadline(shard);
@@ -147,7 +147,7 @@ pub(super) fn note_shown(worker: &mut Worker, shown: Option<Vec<Shown>>) {
         if !worker.shards.is_home(one.shard) {
             let known = worker.cluster.relay.shown.entry(one.shard).or_insert(one);
             (known.index, known.time) = (known.index.max(one.index), known.time.max(one.time));
-        } else if worker.shards.get(one.shard).is_some_and(|slot| slot.replica.is_some()) {
+        } else if worker.shards.get(one.shard).is_some_and(|local| local.replica.is_some()) {
             worker.stale_reader().on_shown(one);
         }
     }

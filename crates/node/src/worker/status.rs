@@ -32,8 +32,8 @@ impl Worker {
             without_leader: shards_that(self, lacks_leader),
             placement: self.placement_status(),
             backup: BackupStatus {
-                until_ms: self.moment.backed_up,
-                verified_ms: self.moment.verified,
+                until_ms: self.marker.backed_up,
+                verified_ms: self.marker.verified,
             },
             pause: self.pause_status(now),
             following: self.following_status(),
@@ -55,7 +55,7 @@ impl Worker {
     /// Returns the meta group's voters; none except at the meta shard's home.
     fn map_voters(&self) -> Vec<NodeId> {
         let meta = self.shards.db.map().meta().and_then(|meta| self.shards.get(meta));
-        let replica = meta.and_then(|slot| slot.replica.as_ref());
+        let replica = meta.and_then(|local| local.replica.as_ref());
         replica.map_or(Vec::new(), |replica| replica.locations.members.voters.clone())
     }
 
@@ -134,7 +134,7 @@ impl Worker {
             term: log.term(),
             last,
             committed: log.commit(),
-            applied: shard.replica.as_ref().map_or(last, |replica| replica.memory),
+            applied: shard.replica.as_ref().map_or(last, |replica| replica.applied_index),
             flushed: keyspace.durable().applied,
             lag: log.followers().iter().map(lag).collect(),
             voters: voters.len(),

@@ -9,16 +9,16 @@ use quorate_base::{ShardId, Term};
 
 /// One message of a message batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gist {
+pub struct MessageSummary {
     /// The shard that it is about, if it names one.
     pub shard: Option<ShardId>,
     /// The kind of message.
-    pub says: Says,
+    pub says: MessageKind,
 }
 
 /// The kinds of messages that diagrams show. All others are omitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Says {
+pub enum MessageKind {
     /// A leader's heartbeat.
     Heartbeat,
     /// A leader sends entries of its log.
@@ -52,41 +52,43 @@ pub enum Says {
 }
 
 /// Summarizes the messages of a batch, skipping malformed ones.
-pub fn gists(message_batch: &[u8]) -> Vec<Gist> {
+pub fn gists(message_batch: &[u8]) -> Vec<MessageSummary> {
     let mut reader = Reader::new(message_batch);
     let gist = |(address, body)| {
         let shard = match address {
             Address::Shard(shard) => Some(shard),
             Address::Worker(_) => None,
         };
-        Some(Gist { shard, says: says(&PeerMessage::decode(body)?)? })
+        Some(MessageSummary { shard, says: says(&PeerMessage::decode(body)?)? })
     };
     std::iter::from_fn(|| next(&mut reader)).filter_map(gist).collect()
 }
 
-fn says(message: &PeerMessage) -> Option<Says> {
+fn says(message: &PeerMessage) -> Option<MessageKind> {
     Some(match message {
         PeerMessage::Log(bytes) => log_says(bytes)?,
-        PeerMessage::Request(request) if matches!(request.body, Body::Outcome(_)) => Says::Outcome,
-        PeerMessage::Request(_) => Says::Request,
-        PeerMessage::Answer { .. } | PeerMessage::Stale(StaleMessage::Answer { .. }) => {
-            Says::Answer
+        PeerMessage::Request(request) if matches!(request.body, Body::Outcome(_)) => {
+            MessageKind::Outcome
         }
-        PeerMessage::Chunk(_) => Says::Snapshot,
+        PeerMessage::Request(_) => MessageKind::Request,
+        PeerMessage::Answer { .. } | PeerMessage::Stale(StaleMessage::Answer { .. }) => {
+            MessageKind::Answer
+        }
+        PeerMessage::Chunk(_) => MessageKind::Snapshot,
         PeerMessage::Eventual(EventualMessage::Batches { batches, .. }) if !batches.is_empty() => {
-            Says::Changes
+            MessageKind::Changes
         }
         _ => return None,
     })
 }
 
 /// Reads the head of a message between replicas; `log/src/raft/wire.rs` has its layout.
-fn log_says(bytes: &[u8]) -> Option<Says> {
+fn log_says(bytes: &[u8]) -> Option<MessageKind> {
     const NEWER_LOG: u8 = 35;
     let mut reader = Reader::new(bytes);
     let kind = reader.u8()?;
     if kind == NEWER_LOG {
-        return Some(Says::NewerLog);
+        return Some(MessageKind::NewerLog);
     }
     let (agrees, term) = (reader.u8()? == 0, reader.varint()?);
     Some(match kind {
@@ -94,15 +96,15 @@ fn log_says(bytes: &[u8]) -> Option<Says> {
             // Six positions and the context come before the number of entries.
             (0..6).try_for_each(|_| reader.varint().map(drop))?;
             reader.bytes()?;
-            if reader.varint()? > 0 { Says::Entries } else { Says::Heartbeat }
+            if reader.varint()? > 0 { MessageKind::Entries } else { MessageKind::Heartbeat }
         }
-        2 => Says::Appended(agrees),
-        3 => Says::Vote(term),
-        4 => Says::Voted(agrees),
-        5 => Says::PreVote,
-        6 => Says::PreVoted(agrees),
-        7 => Says::Heartbeat,
-        9 => Says::TakeOver,
+        2 => MessageKind::Appended(agrees),
+        3 => MessageKind::Vote(term),
+        4 => MessageKind::Voted(agrees),
+        5 => MessageKind::PreVote,
+        6 => MessageKind::PreVoted(agrees),
+        7 => MessageKind::Heartbeat,
+        9 => MessageKind::TakeOver,
         _ => return None,
     })
 }

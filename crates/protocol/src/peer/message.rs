@@ -71,7 +71,7 @@ pub use request::{Body, Hold, Place, Request, Sequence, args, put_args};
 use crate::ids::{ConnId, WorkerId};
 use crate::marker::Marker;
 use crate::message::{
-    AskedSubscribers, Kind, Listening, ShardSizes, Sizes, SubscriberCounts, SwapReady, UnnamedReads,
+    Kind, Listening, ShardSizes, Sizes, SubscriberCounts, SubscriberQuery, SwapReady, UnnamedReads,
 };
 use crate::peer::comparison::ComparisonMessage;
 use crate::peer::eventual::EventualMessage;
@@ -193,7 +193,7 @@ pub enum PeerMessage {
         ticket: u64,
         /// The worker that receives the answer.
         worker: WorkerId,
-        asked: AskedSubscribers,
+        query: SubscriberQuery,
     },
     /// The sender's shard sizes, summed by space, for nodes below level 13.
     Sizes {
@@ -460,9 +460,9 @@ impl PeerMessage {
                 put_varint(out, *left as u64);
                 out.extend_from_slice(bytes);
             }
-            Self::Marker(moment) => {
+            Self::Marker(marker) => {
                 out.push(MARKER);
-                for time in [moment.time, moment.backed_up, moment.verified] {
+                for time in [marker.time, marker.backed_up, marker.verified] {
                     put_varint(out, time);
                 }
             }
@@ -497,12 +497,12 @@ impl PeerMessage {
                 put_varint(out, u64::from(*worker));
                 put_varint(out, u64::from(*workers));
             }
-            Self::Subscribers { ticket, worker, asked } => {
+            Self::Subscribers { ticket, worker, query } => {
                 out.push(25);
                 put_varint(out, *ticket);
                 put_varint(out, u64::from(*worker));
-                out.extend([asked.kind as u8, u8::from(asked.exact)]);
-                asked.names.iter().for_each(|name| put_bytes(out, name));
+                out.extend([query.kind as u8, u8::from(query.exact)]);
+                query.names.iter().for_each(|name| put_bytes(out, name));
             }
             Self::Subscribed { ticket, found } => {
                 out.push(26);
@@ -742,7 +742,7 @@ impl PeerMessage {
             25 => Self::Subscribers {
                 ticket: reader.varint()?,
                 worker: reader.varint()?.try_into().ok()?,
-                asked: asked(&mut reader)?,
+                query: query(&mut reader)?,
             },
             26 => {
                 let (ticket, mut found) = (reader.varint()?, SubscriberCounts::new());
@@ -855,7 +855,7 @@ fn about(reader: &mut Reader<'_>) -> Option<PeerAbout> {
     Some(about)
 }
 
-fn asked(reader: &mut Reader<'_>) -> Option<AskedSubscribers> {
+fn query(reader: &mut Reader<'_>) -> Option<SubscriberQuery> {
     let kind = match reader.u8()? {
         0 => Kind::Channel,
         1 => Kind::Pattern,
@@ -866,7 +866,7 @@ fn asked(reader: &mut Reader<'_>) -> Option<AskedSubscribers> {
     while !reader.is_empty() {
         names.push(reader.bytes()?.to_vec());
     }
-    Some(AskedSubscribers { kind, exact, names })
+    Some(SubscriberQuery { kind, exact, names })
 }
 
 pub(super) fn flag(reader: &mut Reader<'_>) -> Option<bool> {

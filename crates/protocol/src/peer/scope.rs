@@ -4,7 +4,7 @@
 //! passes all its fields to [`control`], which accepts no bytes or text.
 
 use crate::marker::Marker;
-use crate::message::{AskedSubscribers, ShardSizes, Sizes, SwapReady, UnnamedReads};
+use crate::message::{ShardSizes, Sizes, SubscriberQuery, SwapReady, UnnamedReads};
 use crate::peer::eventual::EventualMessage;
 use crate::peer::message::{Cancel, PeerMessage, Refusal};
 use crate::peer::placement::{Order, Report};
@@ -92,12 +92,12 @@ impl PeerMessage {
                 keys: only(&reads.keys, key),
                 ..*reads
             })),
-            &Self::Subscribers { ticket, worker, ref asked } => {
-                let names = only(&asked.names, |name| channel(name));
+            &Self::Subscribers { ticket, worker, ref query } => {
+                let names = only(&query.names, |name| channel(name));
                 // An empty list of exact names matches nothing.
-                let exact = asked.exact || names.len() < asked.names.len();
-                let asked = AskedSubscribers { names, exact, ..*asked };
-                Scope::filtered(Self::Subscribers { ticket, worker, asked })
+                let exact = query.exact || names.len() < query.names.len();
+                let query = SubscriberQuery { names, exact, ..*query };
+                Scope::filtered(Self::Subscribers { ticket, worker, query })
             }
             Self::Subscribed { ticket, found } => {
                 let mut found = found.clone();

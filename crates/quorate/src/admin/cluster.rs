@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// The timeout for a cluster change, which may need an election or a flush of all tables.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The transient error just after `quorate cluster init`.
 const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -20,9 +20,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Sends a command, retrying while the cluster initialises, so that a script can continue right
 /// after `quorate cluster init`.
 fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match ask_any(at, args, PATIENCE) {
+        match ask_any(at, args, TIMEOUT) {
             Err(why) if why.starts_with(BEING_FOUNDED) && Instant::now() < deadline => {
                 std::thread::sleep(RETRY_PAUSE);
             }

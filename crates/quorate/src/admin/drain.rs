@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STALLED_POLLS: u32 = 10;
 
 /// The timeout for that explanation.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Prints a node's replica count until it is zero. Fails if the drain cannot finish.
 pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
@@ -24,7 +24,7 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
         let survey = Survey::take(at);
         let is_meant = |id: u64, name: &str| name == node || id.to_string() == node;
         let member = survey.members().iter().find(|member| is_meant(member.node, &member.name));
-        let id = match (member, survey.nodes.first().map(|asked| &asked.answer)) {
+        let id = match (member, survey.nodes.first().map(|surveyed| &surveyed.answer)) {
             (Some(member), _) => member.node,
             (None, Some(Err(why))) => return Err(format!("no node answers: {why}")),
             (None, _) => return Err(format!("no node '{node}'")),
@@ -101,7 +101,7 @@ fn seen_on(survey: &Survey, node: u64) -> Option<usize> {
 /// Explains the placement of one shard that remains on `node`.
 fn explain(at: &At, survey: &Survey, node: u64) -> Option<String> {
     let shard = on(survey, node).next()?.to_string();
-    let why = ask_any(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard], PATIENCE);
+    let why = ask_any(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard], TIMEOUT);
     Some(
         why.map_or_else(
             |error| error,

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the meta group to elect a leader.
 const ELECTION: Duration = Duration::from_secs(30);
@@ -103,13 +103,13 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     let survey = Survey::take(at);
     let name = |node: u64| survey.member(node).map_or_else(|| node.to_string(), |m| m.name.clone());
     let (mut left, mut gone) = (Vec::new(), Vec::new());
-    for asked in &survey.nodes {
-        match (&asked.answer, &asked.address) {
+    for surveyed in &survey.nodes {
+        match (&surveyed.answer, &surveyed.address) {
             (Ok(answer), Some(address)) => {
                 let map = answer.facts.cluster.as_ref().map_or(0, |cluster| cluster.version);
-                let gateway = survey.member(asked.node).is_some_and(|member| member.gateway);
+                let gateway = survey.member(surveyed.node).is_some_and(|member| member.gateway);
                 left.push(Survivor {
-                    name: name(asked.node),
+                    name: name(surveyed.node),
                     address: address.clone(),
                     gateway,
                     map,
@@ -117,15 +117,15 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
             }
             // The node is running and may have the newest replicas.
             (Err(silence), _)
-                if asked.node != 0 && (silence.refuses() || survey.is_linked(asked.node)) =>
+                if surveyed.node != 0 && (silence.refuses() || survey.is_linked(surveyed.node)) =>
             {
                 return Err(format!(
                     "{} is running and must answer before recovery can start: {silence}",
-                    name(asked.node)
+                    name(surveyed.node)
                 ));
             }
-            (Err(silence), _) if asked.node != 0 => {
-                gone.push((name(asked.node), silence.why.clone()));
+            (Err(silence), _) if surveyed.node != 0 => {
+                gone.push((name(surveyed.node), silence.why.clone()));
             }
             (Err(why), address) => {
                 let address = address.as_deref().unwrap_or("?");
@@ -144,7 +144,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     }
     let mut copies = Vec::new();
     for node in &left {
-        let lines = command(at, &node.address, &["QUORATE", "RECOVER", "LIST"], PATIENCE)??;
+        let lines = command(at, &node.address, &["QUORATE", "RECOVER", "LIST"], TIMEOUT)??;
         copies.push(read_copies(&lines, |node| survey.member(node).is_some())?);
     }
     let mut stuck = find_stuck(&left, &copies);
@@ -226,7 +226,7 @@ fn staying_down(down: &[Stuck]) -> Vec<String> {
 fn surviving_rules(at: &At, left: &[Survivor]) -> Result<String, String> {
     let mut lists = BTreeSet::new();
     for node in left {
-        let spaces = command(at, &node.address, &["QUORATE", "SPACE", "LIST"], PATIENCE)??;
+        let spaces = command(at, &node.address, &["QUORATE", "SPACE", "LIST"], TIMEOUT)??;
         let strict =
             spaces.as_array().into_iter().flatten().filter(|it| !it["residency"].is_null());
         let text = |value: &Value| printable(value.as_str().unwrap_or_default());
@@ -265,7 +265,7 @@ fn eventual_spaces_down(
     let hosts: Vec<_> = hosts.filter(|member| !member.gateway).collect();
     let mut advice = Vec::new();
     for name in names {
-        let space = command(at, &left[0].address, &["QUORATE", "SPACE", "SHOW", name], PATIENCE)??;
+        let space = command(at, &left[0].address, &["QUORATE", "SPACE", "SHOW", name], TIMEOUT)??;
         let regions = space["regions"].as_str().unwrap_or_default();
         let has_host = |region: &str| hosts.iter().any(|member| member.region == region);
         if !regions.is_empty() && !regions.split(',').any(has_host) {
@@ -480,7 +480,7 @@ fn carry_out(
     stuck: &[Stuck],
 ) -> Result<(), String> {
     let say = |node: &Survivor, args: &[&str]| -> Result<(), String> {
-        let reply = command(at, &node.address, args, PATIENCE)?;
+        let reply = command(at, &node.address, args, TIMEOUT)?;
         reply.map(drop).map_err(|error| format!("{} refuses: {error}", node.name))
     };
     // Retry until the survivors have detected the loss and elected a leader.

@@ -21,13 +21,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// How long an answer may take: keys may have to be counted, or deleted.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a node may search for keys that an eventual space cannot hold.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// How long a change waits for an earlier one, and the pause between retries.
-const SETTLING_PATIENCE: Duration = Duration::from_secs(300);
+const SETTLING_TIMEOUT: Duration = Duration::from_secs(300);
 const SETTLING_PAUSE: Duration = Duration::from_millis(200);
 
 /// The width at which the list is truncated.
@@ -317,24 +317,24 @@ fn ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, String> {
     let searches = matches!(words, ["DROP", _, "KEEP", "eventual", ..])
         || words.windows(2).any(|pair| pair == ["CONSISTENCY", "eventual"]);
     let words = [&["QUORATE", "SPACE"], words].concat();
-    ask_any(&args.at, &words, if searches { SEARCH_TIMEOUT } else { PATIENCE })
+    ask_any(&args.at, &words, if searches { SEARCH_TIMEOUT } else { TIMEOUT })
 }
 
 /// Sends a change, retrying until earlier migrations have finished.
 fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, String> {
     let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let until = Instant::now() + SETTLING_PATIENCE;
-    let mut told = false;
+    let until = Instant::now() + SETTLING_TIMEOUT;
+    let mut is_printed = false;
     loop {
         match ask(args, &words) {
             Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < until => {
-                if !told {
+                if !is_printed {
                     if why == POSTPONED_REPLY {
                         eprintln!("wiping traces of other strict spaces before the release");
                     } else {
                         eprintln!("waiting for an earlier cluster change to finish");
                     }
-                    told = true;
+                    is_printed = true;
                 }
                 sleep(SETTLING_PAUSE);
             }

@@ -7,7 +7,7 @@ use crate::cli::StatusArgs;
 use crate::tty::terminal_width;
 use quorate_client::args::At;
 use quorate_client::health::{Health, Problem, health, may_pass, problems, warnings};
-use quorate_client::survey::{Asked, Led, Survey};
+use quorate_client::survey::{Led, Survey, SurveyedNode};
 use quorate_client::terminal::{
     Cell, Line, Style, age, bytes, cell, count, duration, folded, short,
 };
@@ -61,13 +61,13 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
 }
 
 fn json_of(survey: &Survey, problems: &[Problem]) -> Value {
-    let node = |asked: &Asked| {
+    let node = |surveyed: &SurveyedNode| {
         json!({
-            "node": asked.node,
-            "address": asked.address,
-            "reachable": asked.answer.is_ok(),
-            "reason": asked.answer.as_ref().err().map(|silence| &silence.why),
-            "status": asked.answer.as_ref().ok().map(|answer| &answer.raw),
+            "node": surveyed.node,
+            "address": surveyed.address,
+            "reachable": surveyed.answer.is_ok(),
+            "reason": surveyed.answer.as_ref().err().map(|silence| &silence.why),
+            "status": surveyed.answer.as_ref().ok().map(|answer| &answer.raw),
         })
     };
     let health = health(problems);
@@ -191,11 +191,11 @@ pub(super) fn number(node: u64) -> String {
 
 fn nodes(survey: &Survey, width: usize) -> Vec<Line> {
     let led = survey.shards();
-    let row = |asked: &Asked| -> Vec<Cell> {
-        let address = asked.address.clone().unwrap_or_else(|| "?".into());
-        let mut row = vec![cell(number(asked.node))];
-        row.extend(place(survey, asked.node));
-        let facts = match &asked.answer {
+    let row = |surveyed: &SurveyedNode| -> Vec<Cell> {
+        let address = surveyed.address.clone().unwrap_or_else(|| "?".into());
+        let mut row = vec![cell(number(surveyed.node))];
+        row.extend(place(survey, surveyed.node));
+        let facts = match &surveyed.answer {
             Ok(answer) => &answer.facts,
             Err(why) => {
                 let state = (Style::Bad, "unreachable".into());
@@ -232,25 +232,25 @@ fn nodes(survey: &Survey, width: usize) -> Vec<Line> {
 pub(crate) fn node_list(at: &At) -> Result<String, String> {
     let survey = Survey::take(at);
     if survey.members().is_empty() {
-        return Err(match survey.nodes.first().map(|asked| &asked.answer) {
+        return Err(match survey.nodes.first().map(|surveyed| &surveyed.answer) {
             Some(Err(why)) => format!("no node answers: {why}"),
             _ => "this node is standalone or in a static cluster; `quorate cluster token` turns \
                  a standalone node into a cluster"
                 .into(),
         });
     }
-    let row = |asked: &Asked| -> Vec<Cell> {
-        let mut row = vec![cell(number(asked.node))];
-        row.extend(place(&survey, asked.node));
-        match asked.facts() {
+    let row = |surveyed: &SurveyedNode| -> Vec<Cell> {
+        let mut row = vec![cell(number(surveyed.node))];
+        row.extend(place(&survey, surveyed.node));
+        match surveyed.facts() {
             Some(facts) => row.extend([
-                state(facts, survey.member(asked.node)),
+                state(facts, survey.member(surveyed.node)),
                 cell(facts.shards.len()),
                 cell(&facts.version),
             ]),
             None => row.extend([(Style::Bad, "unreachable".into()), cell("-"), cell("-")]),
         }
-        row.push(cell(asked.address.as_deref().unwrap_or("?")));
+        row.push(cell(surveyed.address.as_deref().unwrap_or("?")));
         row
     };
     let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">COPIES", "RELEASE", "ADDRESS"];
@@ -289,11 +289,11 @@ pub(super) fn state(facts: &NodeStatus, member: Option<&MemberStatus>) -> Cell {
 /// Returns the matrix of round-trip times.
 fn links(survey: &Survey, width: usize) -> Vec<Line> {
     let titles: Vec<String> = std::iter::once("FROM".to_owned())
-        .chain(survey.nodes.iter().map(|asked| format!(">TO {}", asked.node)))
+        .chain(survey.nodes.iter().map(|surveyed| format!(">TO {}", surveyed.node)))
         .collect();
     let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
-    let row = |from: &Asked| {
-        let way = |to: &Asked| -> Cell {
+    let row = |from: &SurveyedNode| {
+        let way = |to: &SurveyedNode| -> Cell {
             match survey.link(from.node, to.node) {
                 None => (Style::Dim, if from.node == to.node { "·" } else { "?" }.into()),
                 Some(peer) if !peer.up => {
@@ -351,8 +351,8 @@ fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
 
 /// Describes the newest backup that any node knows of.
 fn backup(survey: &Survey) -> Option<Line> {
-    let told = survey.answers().map(|facts| (facts.backup, facts.time_ms));
-    let (newest, now) = told.max_by_key(|(backup, _)| backup.until_ms)?;
+    let reported = survey.answers().map(|facts| (facts.backup, facts.time_ms));
+    let (newest, now) = reported.max_by_key(|(backup, _)| backup.until_ms)?;
     if newest.until_ms == 0 {
         return None;
     }

@@ -14,7 +14,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a residency test waits for its space to be created or dropped.
 /// At the bound: the test fails.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -46,7 +46,7 @@ pub(super) fn retry<T>(
     stop: &AtomicBool,
     mut attempt: impl FnMut() -> Result<T, String>,
 ) -> Result<T, String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt() {
             Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < deadline => {
@@ -65,8 +65,8 @@ pub(super) fn check_stop(stop: &AtomicBool) -> Result<(), String> {
 impl Node {
     pub(super) fn all(at: &At, survey: &Survey, rules: &Rules) -> Vec<Self> {
         let node = |member: &MemberStatus| {
-            let asked = survey.nodes.iter().find(|asked| asked.node == member.node);
-            let address = match asked.map(|asked| (&asked.answer, &asked.address)) {
+            let surveyed = survey.nodes.iter().find(|surveyed| surveyed.node == member.node);
+            let address = match surveyed.map(|surveyed| (&surveyed.answer, &surveyed.address)) {
                 Some((Ok(_), Some(address))) => Ok(address.clone()),
                 Some((Err(silence), _)) => Err(silence.to_string()),
                 _ => Err("its client address is unknown".into()),

@@ -15,7 +15,7 @@ const DELIVERY_MS: u64 = 1_000;
 
 /// How long a node may search its files for a mark.
 /// At the bound: the residency test fails.
-const SEARCH_PATIENCE: Duration = Duration::from_secs(3_600);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// A way out, and its commands; see [`Subject::words`].
 type Probe = (&'static str, &'static str);
@@ -239,7 +239,7 @@ impl Subject {
     /// Returns the node's files with the mark, if there are any.
     fn search(&self, node: &Node, stop: &AtomicBool) -> Result<Option<String>, String> {
         let words = ["QUORATE", "CLUSTER", "FIND-MARK", &marks::digest(self.mark.as_bytes())];
-        let reply = retry(stop, || node.connect_with(SEARCH_PATIENCE)?.expect(&words))?;
+        let reply = retry(stop, || node.connect_with(SEARCH_TIMEOUT)?.expect(&words))?;
         let Value::Array(files) = reply else { return Err("invalid answer from the node".into()) };
         let name = |file: &Value| match file {
             Value::Bulk(name) => String::from_utf8_lossy(name).into_owned(),

@@ -20,7 +20,7 @@ use std::time::Duration;
 const LEFT_OUT: u8 = 3;
 
 /// How long the target may take to answer that.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Selects and renames keys.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ struct Wanted {
 
 /// Copies the selected keys from a temporary node to the first node in `address` that answers.
 pub(super) fn copy_keys(
-    moment: &RestorePoint,
+    point: &RestorePoint,
     limits: &Limits,
     address: &str,
     args: &RestoreArgs,
@@ -50,7 +50,7 @@ pub(super) fn copy_keys(
     let mut report = Report::default();
     // Connect first, so that a wrong address fails before a long restore.
     let mut writer = Writer::open(&at, true, (args.replace, false), &mut report)?;
-    let (trial, mut client) = Trial::start(moment)?;
+    let (trial, mut client) = Trial::start(point)?;
     let target_rules = writer.rules()?;
     let Value::Bulk(numbers) = client.ask(&ASK_NUMBERS)? else {
         return Err("the restored node does not list its databases".into());
@@ -73,7 +73,7 @@ pub(super) fn copy_keys(
             // Older releases lack the command, and the user may lack the permission.
             let target = match writer.is_foreign() {
                 true => Value::Null,
-                false => call(&mut Session::open(&at, PATIENCE)?, &ASK_NUMBERS)?,
+                false => call(&mut Session::open(&at, TIMEOUT)?, &ASK_NUMBERS)?,
             };
             vec![(source, number_of(database, &target).unwrap_or(source))]
         }

@@ -16,14 +16,14 @@ use std::path::Path;
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Exports through a temporary node, and returns a summary.
-pub(super) fn write(moment: &RestorePoint, path: &Path) -> Result<String, String> {
+pub(super) fn write(point: &RestorePoint, path: &Path) -> Result<String, String> {
     let failed = |error| format!("cannot write {}: {error}", path.display());
     rdb_file::check_replaceable(path).map_err(failed)?;
     // Replace an existing file only with a complete one.
     let unfinished = rdb_file::unfinished(path);
     let mut file = rdb_file::create(&unfinished).map_err(failed)?;
-    let written = Trial::start(moment).and_then(|trial| {
-        let keys = export(moment, trial, &mut |piece| file.write_all(piece).map_err(failed))?;
+    let written = Trial::start(point).and_then(|trial| {
+        let keys = export(point, trial, &mut |piece| file.write_all(piece).map_err(failed))?;
         rdb_file::publish(&file, path).map_err(failed)?;
         Ok(keys)
     });
@@ -42,16 +42,16 @@ pub(crate) fn export_cluster(
     let backup = dir.join("backup");
     let url = backup.to_str().ok_or("the name of the data directory is not UTF-8")?;
     quorate_backup::create_for(host, url)?;
-    let moment = Source::with_key(url, None, None)?.at(None)?;
-    export(&moment, Trial::start_in(scratch, &moment, &mut |_| host.check_free_space())?, sink)
+    let point = Source::with_key(url, None, None)?.at(None)?;
+    export(&point, Trial::start_in(scratch, &point, &mut |_| host.check_free_space())?, sink)
 }
 
 fn export(
-    moment: &RestorePoint,
+    point: &RestorePoint,
     (trial, mut client): (Trial, Client),
     sink: &mut Sink<'_>,
 ) -> Result<u64, String> {
-    let mut writer = rdb_file::writer(moment.cut().time / 1_000);
+    let mut writer = rdb_file::writer(point.cut().time / 1_000);
     if let Value::Bulk(payload) = client.ask(&["FUNCTION", "DUMP"])? {
         let libraries = read_libraries(&payload).map_err(|error| error.to_string())?;
         libraries.iter().for_each(|code| writer.library(code));

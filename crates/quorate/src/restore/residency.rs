@@ -13,9 +13,9 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn of(moment: &RestorePoint) -> Result<Self, String> {
-        let about = &moment.cut().about;
-        let latest = about.meta.map(|_| moment.latest_contents()).transpose()?;
+    pub(super) fn of(point: &RestorePoint) -> Result<Self, String> {
+        let about = &point.cut().about;
+        let latest = about.meta.map(|_| point.latest_contents()).transpose()?;
         Ok(Self { restored: Contents::of(about), latest: latest.unwrap_or_default() })
     }
 

@@ -26,7 +26,7 @@ const MEMORY: &str = "512mb";
 
 /// Wait for the temporary node to start or reply.
 /// At the bound: the restore fails.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -96,7 +96,7 @@ impl Scratch {
         command.arg(self.0.join("data")).arg("--config").arg(self.0.join("spaces.toml"));
         let log = File::create(self.0.join("log"))?;
         let (stream, theirs) = socket_pair()?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         command.stdin(OwnedFd::from(theirs)).stdout(log.try_clone()?).stderr(log);
         let client = Client { stream, replies: ReplyDecoder::new(ANSWER_BYTES_MAX) };
         Ok((Process(command.spawn()?), client))
@@ -165,15 +165,15 @@ impl Drop for Process {
 
 impl Trial {
     /// Restores a backup to a temporary directory and starts a node on it.
-    pub(super) fn start(moment: &RestorePoint) -> Result<(Self, Client), String> {
-        let mut progress = show_progress(moment.bytes());
-        Self::start_in(Scratch::temporary()?, moment, &mut progress)
+    pub(super) fn start(point: &RestorePoint) -> Result<(Self, Client), String> {
+        let mut progress = show_progress(point.bytes());
+        Self::start_in(Scratch::temporary()?, point, &mut progress)
     }
 
     /// Restores a backup to `scratch` and starts a node on it.
     pub(super) fn start_in(
         scratch: Scratch,
-        moment: &RestorePoint,
+        point: &RestorePoint,
         watch: &mut Watch<'_>,
     ) -> Result<(Self, Client), String> {
         let program = std::env::current_exe()
@@ -182,9 +182,9 @@ impl Trial {
             Restoring::begin(&scratch.0.join("data")).map_err(|error| error.to_string())?;
         // The node has no peers, and must list all keys. Its callers check the residency rules.
         let restoring = restoring.at(Destination { region: None, release: true });
-        let (restored, _) = restore_to(moment, restoring.without_size_limits(), watch)?;
+        let (restored, _) = restore_to(point, restoring.without_size_limits(), watch)?;
         let failed = |error: std::io::Error| format!("cannot start a temporary node: {error}");
-        std::fs::write(scratch.0.join("spaces.toml"), spaces_file(&moment.cut().about))
+        std::fs::write(scratch.0.join("spaces.toml"), spaces_file(&point.cut().about))
             .map_err(failed)?;
         for _ in 0..ATTEMPTS_MAX {
             let (process, mut client) = scratch.serve(&program).map_err(failed)?;
@@ -233,8 +233,8 @@ fn lost(error: &std::io::Error) -> String {
 }
 
 /// Restores a backup to a temporary node and counts its keys.
-pub(crate) fn try_out(moment: &RestorePoint) -> Result<u64, String> {
-    let (trial, mut client) = Trial::start(moment)?;
+pub(crate) fn try_out(point: &RestorePoint) -> Result<u64, String> {
+    let (trial, mut client) = Trial::start(point)?;
     let mut keys = 0;
     for database in trial.databases(&mut client)? {
         client.ask(&["SELECT", &database.to_string()])?;
@@ -276,7 +276,7 @@ impl Client {
             match self.ask(&["DBSIZE"])? {
                 Value::Int(keys) => return Ok(keys.max(0) as u64),
                 // The node is still resolving in-doubt transactions.
-                Value::Error(_) if begun.elapsed() < PATIENCE => std::thread::sleep(RETRY_PAUSE),
+                Value::Error(_) if begun.elapsed() < TIMEOUT => std::thread::sleep(RETRY_PAUSE),
                 Value::Error(why) => {
                     return Err(format!("the restored keys cannot be counted: {why}"));
                 }

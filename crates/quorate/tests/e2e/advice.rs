@@ -4,7 +4,7 @@
 use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::network::Network;
 use crate::support::node::{quorate, quorate_in};
-use crate::support::{Client, Node, PATIENCE, certificates, eventually};
+use crate::support::{Client, Node, TIMEOUT, certificates, eventually};
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn text(bytes: &[u8]) -> String {
 fn page_with(node: &Node, words: &str) -> String {
     let mut last = String::new();
     let start = std::time::Instant::now();
-    while start.elapsed() < 2 * PATIENCE {
+    while start.elapsed() < 2 * TIMEOUT {
         last = text(&run(node, &["status"]).stdout);
         if last.contains(words) {
             return last;
@@ -45,7 +45,7 @@ fn follow(page: &str, words: &str) -> Output {
         // Emulated, since redis-cli may not be installed.
         ["redis-cli", "-h", host, "-p", port, ref args @ ..] => {
             let address = format!("{host}:{port}").parse().expect("an address");
-            let mut client = Client::connect(address, PATIENCE).expect("the node is there");
+            let mut client = Client::connect(address, TIMEOUT).expect("the node is there");
             assert_eq!(client.call(args).bytes(), b"OK", "{command}");
             quorate().arg("--version").output().expect("the binary runs")
         }

@@ -2,7 +2,7 @@
 
 use crate::support::members::{Place, joined, run, token, wait_until_healthy};
 use crate::support::nodes::leads;
-use crate::support::{Node, PATIENCE, alone, eventually};
+use crate::support::{Node, TIMEOUT, alone, eventually};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ impl Writer {
     /// Returns the next line that is not a progress report, or `None` after `until` writes.
     fn listen(&mut self, until: u64) -> Option<String> {
         while self.done < until {
-            let line = self.lines.recv_timeout(PATIENCE).expect("the client goes on");
+            let line = self.lines.recv_timeout(TIMEOUT).expect("the client goes on");
             match line.strip_prefix("done ") {
                 Some(done) => self.done = done.parse().expect("a number"),
                 None => return Some(line),

@@ -2,7 +2,7 @@
 
 use crate::support::network::Network;
 use crate::support::node::{quorate, without_settings};
-use crate::support::{Client, PATIENCE, alone, eventually, http};
+use crate::support::{Client, TIMEOUT, alone, eventually, http};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -131,7 +131,7 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
                 && !page.contains("-lost-"))
             .then_some(())
         });
-        let mut client = Client::connect(places[at].client, PATIENCE).expect("the node listens");
+        let mut client = Client::connect(places[at].client, TIMEOUT).expect("the node listens");
         assert!(client.line("GET k").text().starts_with("NOAUTH"));
         assert_eq!(
             [client.call(&["AUTH", SECRET]).text(), client.line("SELECT 1").text()],

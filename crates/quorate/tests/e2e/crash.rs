@@ -13,7 +13,7 @@
 //! `QUORATE_CRASH_ROUNDS`: how often the node is killed (6). `QUORATE_SEED`: repeats the choices
 //! of a run, though not its timing.
 
-use crate::support::{Client, Node, PATIENCE, Value, eventually, number_from_env, seed};
+use crate::support::{Client, Node, TIMEOUT, Value, eventually, number_from_env, seed};
 use quorate_base::Prng;
 use std::io;
 use std::net::SocketAddr;
@@ -186,7 +186,7 @@ impl Books {
         random: &mut Prng,
         total: &AtomicU64,
     ) -> io::Result<()> {
-        let mut client = Client::connect(address, PATIENCE)?;
+        let mut client = Client::connect(address, TIMEOUT)?;
         loop {
             let depth = if self.patient { 1 } else { 1 + random.below(DEPTH_MAX) };
             let mut batch = Vec::new();

@@ -1,7 +1,7 @@
 //! `quorate demo` as its visitors use it: with Redis clients, through its API, and in a browser.
 
 use crate::support::node::quorate;
-use crate::support::{Client, PATIENCE, eventually, http};
+use crate::support::{Client, TIMEOUT, eventually, http};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 use std::io::{BufRead, BufReader, Write};
@@ -44,7 +44,7 @@ impl Demo {
     }
 
     fn client(&self, region: usize) -> Client {
-        Client::connect(self.ports[region], PATIENCE).expect("it listens")
+        Client::connect(self.ports[region], TIMEOUT).expect("it listens")
     }
 
     /// The status code and the body.

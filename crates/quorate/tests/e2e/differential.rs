@@ -35,7 +35,7 @@ const FOUND: &[u64] = &[
 const SECONDS: u64 = 20;
 
 /// How long a reply may take before the server counts as hanging.
-const REPLY_PATIENCE: Duration = Duration::from_secs(20);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The most runs that shrinking one sequence may take.
 const SHRINKING_RUNS_MAX: usize = 400;
@@ -164,7 +164,7 @@ impl Servers {
     }
 
     fn pair(&self) -> Pair {
-        let connect = |address| Client::connect(address, REPLY_PATIENCE).expect("it listens");
+        let connect = |address| Client::connect(address, REPLY_TIMEOUT).expect("it listens");
         let (ours, theirs) = (connect(self.node().address), connect(self.redis.address));
         Pair { ours, theirs, queued: None }
     }
@@ -174,7 +174,7 @@ impl Servers {
     fn run(&mut self, sequence: &Sequence, crash: bool) -> Option<Difference> {
         let difference = self.run_alive(sequence, crash);
         let dead = || {
-            let mut client = Client::connect(self.node().address, REPLY_PATIENCE).ok()?;
+            let mut client = Client::connect(self.node().address, REPLY_TIMEOUT).ok()?;
             client.try_call(&["PING"]).ok()
         };
         if difference.is_some() && dead().is_none() {

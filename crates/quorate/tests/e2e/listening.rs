@@ -3,7 +3,7 @@
 use crate::support::free_ports;
 use crate::support::members::{Place, token};
 use crate::support::node::quorate;
-use crate::support::{Client, PATIENCE, eventually};
+use crate::support::{Client, TIMEOUT, eventually};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
@@ -16,7 +16,7 @@ fn a_unix_socket_is_taken_over_after_a_crash_and_its_idle_clients_time_out() {
     node.kill();
     node.start_again();
     let (mut socket, mut reply) = (UnixStream::connect(&path).unwrap(), String::new());
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(b"CLIENT INFO\r\n").unwrap();
     socket.read_to_string(&mut reply).unwrap();
     assert!(reply.contains(&format!(" addr={}:0 ", path.display())), "{reply}");
@@ -32,7 +32,7 @@ fn every_listed_address_serves() {
     command.args(["serve", "--listen", &list, "--data"]).arg(place.data("a"));
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let counts = addresses.iter().map(|it| {
-        eventually("it listens", || Client::connect(*it, PATIENCE).ok()).line("INCR n").number()
+        eventually("it listens", || Client::connect(*it, TIMEOUT).ok()).line("INCR n").number()
     });
     let counts = Vec::from_iter(counts);
     child.kill().and_then(|()| child.wait()).unwrap();

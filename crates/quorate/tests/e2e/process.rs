@@ -2,7 +2,7 @@
 
 use crate::support::disk::SmallDisk;
 use crate::support::node::{quorate, run_to_end};
-use crate::support::{Client, Exit, Node, PATIENCE, eventually, free_address};
+use crate::support::{Client, Exit, Node, TIMEOUT, eventually, free_address};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -83,7 +83,7 @@ fn what_many_clients_send_in_short_and_long_writes_executes_in_order_before_they
     clients.iter().for_each(|client| client.shutdown(Shutdown::Write).expect("it is connected"));
     for mut client in clients {
         let mut replies = String::new();
-        client.set_read_timeout(Some(PATIENCE)).expect("it is connected");
+        client.set_read_timeout(Some(TIMEOUT)).expect("it is connected");
         client.read_to_string(&mut replies).expect("the node answers and closes");
         assert_eq!(replies, expected);
     }
@@ -294,7 +294,7 @@ fn start_by_shell(command: &str, data: &Path) -> (std::process::Child, Client) {
         .stderr(File::create("/dev/full").expect("it is always there"))
         .spawn()
         .expect("a shell starts");
-    let client = eventually("it listens", || Client::connect(address, PATIENCE).ok());
+    let client = eventually("it listens", || Client::connect(address, TIMEOUT).ok());
     (child, client)
 }
 
@@ -498,7 +498,7 @@ fn fill_disk(prefix: &str, keys: u64, left: u64) {
     }
     node.kill();
     let mut node = node.restart();
-    let mut client = Client::connect(node.address, PATIENCE).expect("it listens");
+    let mut client = Client::connect(node.address, TIMEOUT).expect("it listens");
     for key in 0..keys {
         let last = acknowledged.iter().rev().find(|n| *n % keys == key).expect("all were written");
         let got = client.call(&["GET", &format!("{prefix}{key}")]).text();

@@ -2,7 +2,7 @@
 
 use crate::support::filled::{check, content, fill};
 use crate::support::members::{Place, joined};
-use crate::support::{Client, Node, PATIENCE, Redis, eventually};
+use crate::support::{Client, Node, Redis, TIMEOUT, eventually};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -186,7 +186,7 @@ impl Source {
     /// Accepts a connection and runs the handshake up to `PSYNC`, whose arguments it returns.
     fn accept(listener: &TcpListener) -> (Self, Vec<String>) {
         let (stream, _) = listener.accept().expect("the node connects");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket of ours");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket of ours");
         let mut source = Self { stream: BufReader::new(stream) };
         loop {
             let words = source.request();

@@ -3,7 +3,7 @@
 use crate::support::load::Load;
 use crate::support::members::{Place, Token, joined, run, token, wait_until_healthy};
 use crate::support::node::run_to_end;
-use crate::support::{Node, PATIENCE, alone, eventually, free_address, seed};
+use crate::support::{Node, TIMEOUT, alone, eventually, free_address, seed};
 use quorate_base::codec::Reader;
 use quorate_cluster::ClusterMap;
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, PKCS_ED25519};
@@ -70,7 +70,7 @@ fn accepts(id: u64, current: &Stored, signer: &Stored) -> bool {
         config.alpn_protocols = vec![b"quorate-link/1".to_vec()];
         let name = ServerName::try_from(format!("n{id}.quorate"))?;
         let socket = TcpStream::connect(&current.map.nodes[&id].peer_address)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(StreamOwned::new(ClientConnection::new(Arc::new(config), name)?, socket))
     };
     // A node sends its hello as soon as it has accepted the certificate.

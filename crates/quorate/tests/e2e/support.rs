@@ -31,7 +31,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The timeout for expected events, generous enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The seed of a run in which `QUORATE_SEED` is not set.
 const DEFAULT_SEED: u64 = 1;
@@ -42,14 +42,14 @@ pub(crate) fn alone() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Polls until `done` returns `Some`. Panics after [`PATIENCE`].
+/// Polls until `done` returns `Some`. Panics after [`TIMEOUT`].
 pub(crate) fn eventually<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = done() {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "gave up waiting: {what}");
+        assert!(start.elapsed() < TIMEOUT, "gave up waiting: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

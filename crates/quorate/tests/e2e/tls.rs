@@ -1,7 +1,7 @@
 //! TLS with clients.
 
 use crate::support::node::quorate;
-use crate::support::{Node, PATIENCE, certificates, eventually};
+use crate::support::{Node, TIMEOUT, certificates, eventually};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -41,7 +41,7 @@ fn connect(
     let name = ServerName::try_from("127.0.0.1").expect("an address");
     let connection = ClientConnection::new(Arc::new(config), name).expect("it can be used");
     let stream = TcpStream::connect(node.address).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket of ours");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket of ours");
     StreamOwned::new(connection, stream)
 }
 

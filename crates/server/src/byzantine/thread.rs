@@ -180,7 +180,7 @@ impl Thread {
                     let client = self.waiting.remove(&ticket).expect("a request gets one reply");
                     replies.entry(client.worker).or_default().push((
                         client.conn,
-                        client.slot,
+                        client.reply_id,
                         reply,
                     ));
                 }

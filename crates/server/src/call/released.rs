@@ -13,7 +13,7 @@ fn calls_have_the_bytes_of_release_c345f54() {
     let (cluster, directory) = (Some(3), Some(4));
     let calls = [
         Call::Join { secret: vec![2], candidate, any_name: true, public_key: vec![3] },
-        Call::Here { node: 2, address: "a:1".into(), cluster, directory, is_told: true },
+        Call::Here { node: 2, address: "a:1".into(), cluster, directory, knows_elsewhere: true },
         Call::Map { node: 2, map: map() },
     ]
     .map(|call| {

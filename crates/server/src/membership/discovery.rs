@@ -4,7 +4,7 @@
 //! says that it is empty and has the same list. So a node that lost its directory cannot found a second
 //! cluster, whichever others are down.
 
-use super::probe::{self, PROBE_BYTES, PROBE_PATIENCE, Standing};
+use super::probe::{self, PROBE_BYTES, PROBE_TIMEOUT, ProbeState};
 use crate::config::described::Description;
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -67,7 +67,7 @@ pub(super) fn discover(
 fn serve(mut stream: TcpStream, description: &Description, directory: u64) -> io::Result<()> {
     let mut probe = [0; PROBE_BYTES];
     stream.set_nonblocking(false)?;
-    stream.set_read_timeout(Some(PROBE_PATIENCE))?;
+    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
     stream.read_exact(&mut probe)?;
     stream.write_all(&probe::answer(Some(description), &probe, directory, Description::empty))
 }
@@ -75,7 +75,7 @@ fn serve(mut stream: TcpStream, description: &Description, directory: u64) -> io
 /// Decides on one answer per listed node, or returns the reason to wait.
 fn decide(
     description: &Description,
-    answers: &[Result<(u64, Standing), String>],
+    answers: &[Result<(u64, ProbeState), String>],
     directory: u64,
     has_identity: bool,
 ) -> Result<(Step, Option<String>), String> {
@@ -87,14 +87,16 @@ fn decide(
     let (mut obstacles, mut directories) = (Vec::new(), BTreeSet::new());
     for (address, answer) in listed() {
         let obstacle = match answer {
-            Ok((_, Standing::Admitting(fingerprint))) if knows_itself => {
+            Ok((_, ProbeState::Admitting(fingerprint))) if knows_itself => {
                 let token = [&description.token_secret()[..], fingerprint].concat();
                 return Ok((Step::Join { address: address.clone(), token }, own));
             }
-            Ok((_, Standing::Admitting(_))) => {
+            Ok((_, ProbeState::Admitting(_))) => {
                 "a member; to join without being listed, give --name and --advertise"
             }
-            Ok((_, Standing::Member)) => "a member, whose cluster needs a majority to admit nodes",
+            Ok((_, ProbeState::Member)) => {
+                "a member, whose cluster needs a majority to admit nodes"
+            }
             Ok((_, empty)) if *empty != description.empty() => "it has another list of members",
             Ok((id, _)) if !directories.insert(id) => "it is listed under two names",
             Ok(_) => continue,
@@ -127,11 +129,11 @@ mod tests {
         for last in [
             Err("down".into()),
             empty(2),
-            Ok((3, Standing::Member)),
-            Ok((3, Standing::Empty(vec![]))),
+            Ok((3, ProbeState::Member)),
+            Ok((3, ProbeState::Empty(vec![]))),
         ] {
             assert_eq!(step(1, last), None);
         }
-        assert!(matches!(step(1, Ok((3, Standing::Admitting(vec![])))), Some(Step::Join { .. })));
+        assert!(matches!(step(1, Ok((3, ProbeState::Admitting(vec![])))), Some(Step::Join { .. })));
     }
 }

@@ -100,7 +100,7 @@ impl Here {
             address: self.address.clone(),
             cluster: Some(self.cluster),
             directory: Some(self.directory),
-            is_told: true,
+            knows_elsewhere: true,
         };
         let mut answer = self.ask(address, &here);
         if matches!(answer, Some(Answer::Refused(_)))

@@ -15,10 +15,10 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 /// How long to retry the `--join` address, whose node may still be starting.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a server may take for a PING.
-const PING_PATIENCE: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default peer port.
 const PEER_PORT: u16 = 6379 + PEER_PORT_OFFSET;
@@ -217,7 +217,7 @@ fn ask(
                     peer_address(address)
                 )));
             }
-            Err(error) if began.elapsed() >= PATIENCE => return Err(failed(error.to_string())),
+            Err(error) if began.elapsed() >= TIMEOUT => return Err(failed(error.to_string())),
             Err(error) => {
                 tracing::warn!("no answer from {address}, trying again: {error}");
                 std::thread::sleep(AGAIN);
@@ -261,7 +261,7 @@ fn is_for_clients(address: &str, error: &std::io::Error) -> bool {
 
 fn answers_clients(address: &str) -> std::io::Result<bool> {
     let mut stream = call::connect(address)?;
-    stream.set_read_timeout(Some(PING_PATIENCE))?;
+    stream.set_read_timeout(Some(PING_TIMEOUT))?;
     stream.write_all(b"PING\r\n")?;
     let mut first = [0];
     stream.read_exact(&mut first)?;

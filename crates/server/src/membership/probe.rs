@@ -27,13 +27,13 @@ const ANSWER_BYTES: usize = 9 + DETAIL_BYTES + TAG_BYTES;
 
 /// How long either side of a probe waits.
 /// At the bound: the node counts as unreachable in this round.
-pub(super) const PROBE_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) type Probe = [u8; PROBE_BYTES];
 pub(super) const PROBE_BYTES: usize = MAGIC.len() + SECRET_BYTES + TAG_BYTES;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum ProbeState {
     /// With a digest of its list of members.
     Empty(Vec<u8>),
     /// A member whose cluster has no token for the secret yet.
@@ -44,11 +44,11 @@ pub(super) enum Standing {
 
 impl Description {
     /// Returns the directory id and the standing of the node at `address`.
-    pub(super) fn probe(&self, address: &str) -> io::Result<(u64, Standing)> {
+    pub(super) fn probe(&self, address: &str) -> io::Result<(u64, ProbeState)> {
         let mut sent = [&MAGIC[..], &super::secret()?].concat();
         sent.extend(hmac::sign(&self.key, &sent).as_ref());
         let (mut stream, mut answer) = (call::connect(address)?, [0; ANSWER_BYTES]);
-        stream.set_read_timeout(Some(PROBE_PATIENCE))?;
+        stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
         stream.write_all(&sent)?;
         stream
             .read_exact(&mut answer)
@@ -58,16 +58,16 @@ impl Description {
         }
         let (directory, rest) = answer.split_first_chunk().expect("its length is fixed");
         let standing = match (rest[0], rest[1..=DETAIL_BYTES].to_vec()) {
-            (0, digest) => Standing::Empty(digest),
-            (2, fingerprint) => Standing::Admitting(fingerprint),
-            _ => Standing::Member,
+            (0, digest) => ProbeState::Empty(digest),
+            (2, fingerprint) => ProbeState::Admitting(fingerprint),
+            _ => ProbeState::Member,
         };
         Ok((u64::from_le_bytes(*directory), standing))
     }
 
     /// Returns the standing of an empty node with this description.
-    pub(super) fn empty(&self) -> Standing {
-        Standing::Empty(tls::hash(self.members.join(",").as_bytes())[..DETAIL_BYTES].to_vec())
+    pub(super) fn empty(&self) -> ProbeState {
+        ProbeState::Empty(tls::hash(self.members.join(",").as_bytes())[..DETAIL_BYTES].to_vec())
     }
 
     /// Returns the secret of the join token, which is sent only over TLS.
@@ -86,15 +86,15 @@ pub(super) fn answer(
     description: Option<&Description>,
     probe: &Probe,
     directory: u64,
-    standing: impl FnOnce(&Description) -> Standing,
+    standing: impl FnOnce(&Description) -> ProbeState,
 ) -> Vec<u8> {
     let Some(description) = description.filter(|it| it.is_signed(probe)) else {
         return vec![0; ANSWER_BYTES];
     };
     let (state, detail) = match standing(description) {
-        Standing::Empty(digest) => (0, digest),
-        Standing::Member => (1, vec![0; DETAIL_BYTES]),
-        Standing::Admitting(fingerprint) => (2, fingerprint),
+        ProbeState::Empty(digest) => (0, digest),
+        ProbeState::Member => (1, vec![0; DETAIL_BYTES]),
+        ProbeState::Admitting(fingerprint) => (2, fingerprint),
     };
     let mut signed = [&probe[..], &directory.to_le_bytes(), &[state], &detail].concat();
     signed.extend(hmac::sign(&description.key, &signed).as_ref());

@@ -3,7 +3,7 @@
 //! The peers cannot tell such a node from a clone that runs while the original is down. So the process
 //! sends a random token to the address that the cluster has for the node. A clone never receives it.
 
-use super::{CONNECT_PATIENCE, HANDSHAKE_PATIENCE, Shared};
+use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Shared};
 use crate::serve::Fatal;
 use quorate_base::ids::NodeId;
 use quorate_client::dial::{self, Name};
@@ -47,9 +47,9 @@ impl Echo {
     async fn check(&self, address: String, token: [u8; 8]) -> io::Result<()> {
         let (mut name, arrived) = (Name::new(address), self.arrived.notified());
         self.awaited.set(Some(token));
-        let mut stream = dial::connect(name.addresses().await?, CONNECT_PATIENCE).await?;
+        let mut stream = dial::connect(name.addresses().await?, CONNECT_TIMEOUT).await?;
         stream.write_all(&token).await?;
-        Ok(tokio::time::timeout(HANDSHAKE_PATIENCE, arrived).await?)
+        Ok(tokio::time::timeout(HANDSHAKE_TIMEOUT, arrived).await?)
     }
 }
 

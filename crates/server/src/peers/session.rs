@@ -1,7 +1,7 @@
 //! A session: one connection of a link to a peer.
 
 use super::line::Line;
-use super::{Outbox, Shared, Stranger};
+use super::{HandshakeGuard, Outbox, Shared};
 use crate::inbox::Input;
 use crate::tls::{LinkTrust, Tls};
 use crate::wire::Wire;
@@ -84,7 +84,7 @@ pub(super) struct Session<'a> {
     /// Never borrowed across an await.
     line: Rc<RefCell<Line>>,
     /// Set while an accepted connection's peer is unidentified.
-    stranger: Option<Stranger<'a>>,
+    stranger: Option<HandshakeGuard<'a>>,
     /// The exchange of process identities in progress, and its deadline.
     greeting: Option<(Greeting, Millis)>,
     up: Option<Up>,
@@ -111,7 +111,7 @@ impl<'a> Session<'a> {
     pub(super) fn new(
         shared: &'a Shared,
         wire: Wire,
-        expected: Result<NodeId, Stranger<'a>>,
+        expected: Result<NodeId, HandshakeGuard<'a>>,
     ) -> Self {
         let now = shared.clock.now().mono;
         let (expected, stranger) = match expected {

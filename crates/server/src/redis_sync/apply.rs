@@ -34,7 +34,7 @@ const SOCKET_BYTES: usize = 32 << 10;
 
 /// Time spent retrying without progress.
 /// At the bound: a full sync starts.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause between retries.
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
@@ -245,7 +245,7 @@ impl Drop for Applier {
 }
 
 /// The outcome of a command.
-enum Fate {
+enum Outcome {
     /// Executed, possibly with an error.
     Executed(Option<Vec<u8>>),
     /// Not executed, and safe to resend.
@@ -322,18 +322,18 @@ impl Rounds {
     fn execute(&mut self, commands: &[Command], orders: &[Order]) -> Result<(), String> {
         let mut left: Vec<usize> =
             (0..commands.len()).filter(|&at| !commands[at].bytes.is_empty()).collect();
-        let (mut since, mut was_told) = (Instant::now(), false);
+        let (mut since, mut was_logged) = (Instant::now(), false);
         while !left.is_empty() {
             let fates = self.send(commands, &left)?;
             let mut again = Vec::new();
             let mut reason = None;
-            for (&at, fate) in left.iter().zip(fates) {
-                match fate {
-                    Fate::NotExecuted(why) => {
+            for (&at, outcome) in left.iter().zip(fates) {
+                match outcome {
+                    Outcome::NotExecuted(why) => {
                         again.push(at);
                         reason.get_or_insert(why);
                     }
-                    Fate::Executed(error) => {
+                    Outcome::Executed(error) => {
                         let is_late = |&earlier: &usize| {
                             orders[at] != Order::Free && orders[earlier] == orders[at]
                         };
@@ -350,10 +350,10 @@ impl Rounds {
                 if again.len() < left.len() {
                     since = Instant::now();
                 }
-                if !std::mem::replace(&mut was_told, true) {
+                if !std::mem::replace(&mut was_logged, true) {
                     tracing::info!("retrying commands from the source: {why}");
                 }
-                if since.elapsed() >= PATIENCE || !self.queue.pause() {
+                if since.elapsed() >= TIMEOUT || !self.queue.pause() {
                     return Err(why);
                 }
             }
@@ -404,7 +404,7 @@ impl Rounds {
     }
 
     /// Sends the commands at the indexes `which`, and resolves their outcomes.
-    fn send(&mut self, commands: &[Command], which: &[usize]) -> Result<Vec<Fate>, String> {
+    fn send(&mut self, commands: &[Command], which: &[usize]) -> Result<Vec<Outcome>, String> {
         for &at in which {
             self.make_known(commands[at].database)?;
         }
@@ -436,7 +436,7 @@ impl Rounds {
         })?;
         let decide = |(error, &at): (Option<Vec<u8>>, &usize)| match error {
             Some(error) => self.decide(error, commands[at].is_copy),
-            None => Ok(Fate::Executed(None)),
+            None => Ok(Outcome::Executed(None)),
         };
         replies.into_iter().zip(which).map(decide).collect()
     }
@@ -484,7 +484,7 @@ impl Rounds {
             self.node.socket.write_all(&request).map_err(|error| error.to_string())?;
             match self.reply(&read)? {
                 Ok(answer) => return Ok(answer),
-                Err(error) if since.elapsed() >= PATIENCE || !self.queue.pause() => {
+                Err(error) if since.elapsed() >= TIMEOUT || !self.queue.pause() => {
                     return Err(String::from_utf8_lossy(&error).into_owned());
                 }
                 Err(_) => {}
@@ -493,7 +493,7 @@ impl Rounds {
     }
 
     /// Resolves a command's outcome from its error reply.
-    fn decide(&mut self, error: Vec<u8>, is_copy: bool) -> Result<Fate, String> {
+    fn decide(&mut self, error: Vec<u8>, is_copy: bool) -> Result<Outcome, String> {
         let text = String::from_utf8_lossy(&error).into_owned();
         let is = |kinds: &[&[u8]]| is_any(&error, kinds);
         let is_unknown = is(&[b"UNKNOWN "]);
@@ -501,21 +501,21 @@ impl Rounds {
             return Err(text);
         }
         if is(&RETRYABLE) || is(&PARTIAL) {
-            return Ok(Fate::NotExecuted(text));
+            return Ok(Outcome::NotExecuted(text));
         }
         if !is_unknown {
-            return Ok(Fate::Executed(Some(error)));
+            return Ok(Outcome::Executed(Some(error)));
         }
         // Query even idempotent commands: this stops the first attempt from executing late.
         let id = text.split(' ').nth(1).unwrap_or_default();
         let outcome = |reply: &[u8]| match reply.strip_prefix(b"*2\r\n$8\r\nEXECUTED\r\n") {
             // A nested UNKNOWN means that the reply was too long to retain.
-            Some(reply) => Ok(Some(Fate::Executed(
+            Some(reply) => Ok(Some(Outcome::Executed(
                 error_in(reply).filter(|error| !error.starts_with(b"UNKNOWN")),
             ))),
             None if reply.starts_with(b"-") => Err(error_in(reply).unwrap_or_default()),
             None if is_copy || reply == b"*1\r\n$12\r\nNOT-EXECUTED\r\n" => {
-                Ok(Some(Fate::NotExecuted(text.clone())))
+                Ok(Some(Outcome::NotExecuted(text.clone())))
             }
             None => Ok(None),
         };

@@ -14,7 +14,7 @@ const PIECE_BYTES: usize = 256 << 10;
 
 /// Time for a receiver to accept one chunk of an RDB file.
 /// At the bound: it is disconnected.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Heartbeat interval after the transfer.
 const PING_PAUSE: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ impl Receiver {
     /// Prepares the socket and announces the full sync; `None` if the client has disconnected.
     pub(super) fn greet(mut self, id: &str) -> Option<Self> {
         let is_ready = self.socket.set_nonblocking(false).is_ok()
-            && self.socket.set_write_timeout(Some(PATIENCE)).is_ok()
+            && self.socket.set_write_timeout(Some(TIMEOUT)).is_ok()
             && self.socket.set_read_timeout(Some(PING_PAUSE)).is_ok();
         let greeting = if self.names { format!("+FULLRESYNC {id} 0\r\n") } else { String::new() };
         (is_ready && self.say(greeting.as_bytes())).then_some(self)

@@ -5,7 +5,7 @@
 
 use crate::queue::Micros;
 use quorate_base::text::escape_html;
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 use std::collections::BTreeMap;
 
 /// Pixels from one row to the next.
@@ -253,24 +253,24 @@ impl Tone {
 }
 
 /// How a message between nodes is labelled.
-pub(crate) fn label(says: Says) -> (String, Tone) {
+pub(crate) fn label(says: MessageKind) -> (String, Tone) {
     let (label, tone) = match says {
-        Says::Heartbeat => ("heartbeat", Tone::Plain),
-        Says::Entries => ("append", Tone::Plain),
-        Says::Appended(true) => ("ack", Tone::Plain),
-        Says::Appended(false) => ("behind", Tone::Plain),
-        Says::PreVote => ("pre-vote?", Tone::Strong),
-        Says::Vote(term) => return (format!("vote? term {term}"), Tone::Strong),
-        Says::PreVoted(true) | Says::Voted(true) => ("yes", Tone::Strong),
-        Says::PreVoted(false) | Says::Voted(false) => ("no", Tone::Strong),
-        Says::NewerLog => ("newer log", Tone::Strong),
-        Says::TakeOver => ("take over", Tone::Strong),
-        Says::Snapshot => ("snapshot", Tone::Strong),
-        Says::Request => ("request", Tone::Plain),
-        Says::Outcome => ("outcome?", Tone::Plain),
-        Says::Answer => ("answer", Tone::Plain),
-        Says::Byzantine(name) => (name, Tone::Plain),
-        Says::Changes => ("changes", Tone::Plain),
+        MessageKind::Heartbeat => ("heartbeat", Tone::Plain),
+        MessageKind::Entries => ("append", Tone::Plain),
+        MessageKind::Appended(true) => ("ack", Tone::Plain),
+        MessageKind::Appended(false) => ("behind", Tone::Plain),
+        MessageKind::PreVote => ("pre-vote?", Tone::Strong),
+        MessageKind::Vote(term) => return (format!("vote? term {term}"), Tone::Strong),
+        MessageKind::PreVoted(true) | MessageKind::Voted(true) => ("yes", Tone::Strong),
+        MessageKind::PreVoted(false) | MessageKind::Voted(false) => ("no", Tone::Strong),
+        MessageKind::NewerLog => ("newer log", Tone::Strong),
+        MessageKind::TakeOver => ("take over", Tone::Strong),
+        MessageKind::Snapshot => ("snapshot", Tone::Strong),
+        MessageKind::Request => ("request", Tone::Plain),
+        MessageKind::Outcome => ("outcome?", Tone::Plain),
+        MessageKind::Answer => ("answer", Tone::Plain),
+        MessageKind::Byzantine(name) => (name, Tone::Plain),
+        MessageKind::Changes => ("changes", Tone::Plain),
     };
     (label.into(), tone)
 }

@@ -14,12 +14,12 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::{Note, NoteKind};
 use quorate_base::{ShardId, Term};
 use quorate_node::ReplicaView;
-use quorate_node::peer::{Gist, Says};
+use quorate_node::peer::{MessageKind, MessageSummary};
 use quorate_resp::Value;
 
 /// How long an experiment waits for an expected event.
 /// At the bound: it fails and names the event.
-const PATIENCE_US: Micros = 60 * SECOND;
+const TIMEOUT_US: Micros = 60 * SECOND;
 
 /// Unanswered commands of a steady load.
 /// At the bound: the load pauses.
@@ -175,14 +175,14 @@ impl Bench {
         what: &str,
         mut has_happened: impl FnMut(&Self) -> bool,
     ) -> Result<(), Error> {
-        let end = self.now() + PATIENCE_US;
+        let end = self.now() + TIMEOUT_US;
         while !has_happened(self) {
             if let Some(failure) = self.cluster.failure() {
                 return Err(Error::Stopped(failure.into()));
             } else if self.now() >= end {
                 return Err(Error::Stopped(format!(
                     "timed out after {} waiting for {what}",
-                    span(PATIENCE_US)
+                    span(TIMEOUT_US)
                 )));
             }
             self.tick(TICK_US);
@@ -302,7 +302,7 @@ impl Bench {
 
     /// Retries a command until it succeeds, without recording it. No load may be running.
     pub(super) fn peek(&mut self, node: usize, command: &str) -> Result<Value, Error> {
-        let (words, end) = (command.split(' ').collect::<Vec<_>>(), self.now() + PATIENCE_US);
+        let (words, end) = (command.split(' ').collect::<Vec<_>>(), self.now() + TIMEOUT_US);
         loop {
             let told = self.record.messages.len();
             let reply = self.cluster.ask(node, &words);
@@ -310,7 +310,13 @@ impl Bench {
             // Keep unrelated messages in the record.
             let since = self.record.messages.split_off(told).into_iter();
             let may_be_ours = |says| {
-                matches!(says, Says::Request | Says::Answer | Says::Entries | Says::Appended(_))
+                matches!(
+                    says,
+                    MessageKind::Request
+                        | MessageKind::Answer
+                        | MessageKind::Entries
+                        | MessageKind::Appended(_)
+                )
             };
             self.record.messages.extend(since.filter(|message| !may_be_ours(message.says)));
             match reply {
@@ -329,7 +335,7 @@ impl Bench {
         &mut self,
         is_true: impl Fn(&mut Self) -> Result<bool, Error>,
     ) -> Result<bool, Error> {
-        let end = self.now() + PATIENCE_US;
+        let end = self.now() + TIMEOUT_US;
         while !is_true(self)? {
             if self.now() >= end {
                 return Ok(false);
@@ -541,7 +547,7 @@ impl Bench {
                     if bytes > 0 {
                         self.record.frames.push(Frame { at, from, to, arrives, flaw });
                     }
-                    for Gist { shard, says } in gists {
+                    for MessageSummary { shard, says } in gists {
                         if shard.is_none_or(|shard| self.shards.contains(&shard)) {
                             let message = Message { at, from, to, arrives, says, shard, flaw };
                             self.record.messages.push(message);

@@ -8,7 +8,7 @@ use super::settings::{Settings, Who};
 use super::words::{capital, count, form, nodes, span};
 use super::{Error, Experiment, leaders};
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -148,13 +148,13 @@ fn served_after(bench: &Bench, load: usize, at: Micros) -> Option<Micros> {
 /// Returns the time and sender of the first pre-vote request after `since`.
 fn first_campaign(bench: &Bench, since: Micros) -> Option<(Micros, usize)> {
     let mut messages = bench.record.messages.iter().filter(|it| it.at >= since);
-    messages.find(|it| it.says == Says::PreVote).map(|it| (it.at, it.from))
+    messages.find(|it| it.says == MessageKind::PreVote).map(|it| (it.at, it.from))
 }
 
 /// Draws and narrates the leader's latest heartbeats.
 fn narrate_heartbeats(bench: &mut Bench) {
     let period = bench.now() - HEARTBEATS_US..bench.now();
-    let is_beat = |it: &&Message| it.says == Says::Heartbeat && period.contains(&it.at);
+    let is_beat = |it: &&Message| it.says == MessageKind::Heartbeat && period.contains(&it.at);
     let beats: Vec<_> = bench.record.messages.iter().filter(is_beat).copied().collect();
     bench.record.heartbeats = period;
     let Some(last) = beats.last() else { return };
@@ -204,7 +204,7 @@ fn narrate_campaigns(bench: &mut Bench, outage: Range<Micros>) {
     }
     let mut told = BTreeSet::new();
     for message in bench.record.messages.clone() {
-        if let Says::Vote(term) = message.says
+        if let MessageKind::Vote(term) = message.says
             && told.insert((message.from, term))
         {
             let rule = match told.len() {

@@ -9,7 +9,7 @@ use super::words::{capital, count, form, nodes, span};
 use super::{Error, Experiment, leaders};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_node::ShardEventKind;
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "gray",
@@ -132,13 +132,14 @@ fn play(settings: &Settings) -> Result<Report, Error> {
 /// Narrates the first write that a quorum of followers acknowledges before the leader's sync.
 fn narrate_own_sync(bench: &mut Bench, began: Micros) -> Option<()> {
     let ((leader, _), record) = (bench.first_leader?, &bench.record);
-    let append = record.messages.iter().find(|it| it.at > began && it.says == Says::Entries)?;
+    let append =
+        record.messages.iter().find(|it| it.at > began && it.says == MessageKind::Entries)?;
     let acked_at = |node| {
         let synced = record
             .syncs
             .iter()
             .find(|it| it.node == node && it.done && Some(it.at) > append.arrives)?;
-        let is_ack = |it: &&Message| it.from == node && it.says == Says::Appended(true);
+        let is_ack = |it: &&Message| it.from == node && it.says == MessageKind::Appended(true);
         record.messages.iter().filter(is_ack).find(|it| it.at >= synced.at)?.arrives
     };
     let followers = (0..bench.cluster.nodes()).filter(|node| *node != leader);
@@ -164,7 +165,7 @@ fn narrate_slow_leader(bench: &mut Bench, began: Micros) {
     let Some(asked) = events.find(|it| it.kind == ShardEventKind::LeadershipTransferred) else {
         return;
     };
-    let is_beat = |it: &&Message| it.from == asked.node && it.says == Says::Heartbeat;
+    let is_beat = |it: &&Message| it.from == asked.node && it.says == MessageKind::Heartbeat;
     let beats = bench.record.messages.iter().filter(is_beat);
     let text = format!(
         "For {}, node {} has looked healthy to its followers: it has sent them {}. Only the \

@@ -8,7 +8,7 @@ use super::settings::Roles;
 use super::words::{capital, list, nodes};
 use crate::queue::Micros;
 use quorate_node::ShardEventKind as Kind;
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 use std::collections::BTreeSet;
 
 /// Adds a step for each change of leader so far.
@@ -111,11 +111,11 @@ fn text(record: &Record, roles: &Roles, event: &Event) -> Option<String> {
 
 /// The nodes whose votes had reached the winner of an election.
 fn voters(record: &Record, won: &Event) -> BTreeSet<usize> {
-    let is_call = |it: &&Message| it.from == won.node && it.says == Says::Vote(won.term);
+    let is_call = |it: &&Message| it.from == won.node && it.says == MessageKind::Vote(won.term);
     let since = record.messages.iter().find(is_call).map_or(0, |call| call.at);
     let is_vote = |it: &&Message| {
         let in_time = it.at >= since && it.arrives.is_some_and(|at| at <= won.at);
-        it.to == won.node && it.says == Says::Voted(true) && in_time
+        it.to == won.node && it.says == MessageKind::Voted(true) && in_time
     };
     record.messages.iter().filter(is_vote).map(|vote| vote.from).collect()
 }

@@ -13,7 +13,7 @@ use super::{Error, Experiment, leaders};
 use crate::fault::Noise;
 use crate::html::diagram::{Arrow, Drawn, Mark, Party, Tone};
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 use quorate_protocol::peer_session::LinkError;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
@@ -227,7 +227,9 @@ fn narrate_retry(bench: &mut Bench, writes: &Calls) {
     let attempts = |call: &Call| {
         let meanwhile =
             bench.record.messages.iter().filter(|it| (call.sent..call.ended).contains(&it.at));
-        meanwhile.filter(|it| it.from == call.client.node && it.says == Says::Request).count()
+        meanwhile
+            .filter(|it| it.from == call.client.node && it.says == MessageKind::Request)
+            .count()
     };
     if let Some(call) = writes.0.iter().find(|call| call.is_acknowledged() && attempts(call) > 1) {
         let text = format!(

@@ -7,7 +7,7 @@ use super::settings::{Settings, Who};
 use super::words::{self, span};
 use super::{Error, Experiment, leaders};
 use crate::queue::{MILLISECOND, Micros, SECOND};
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "lost-reply",
@@ -119,7 +119,8 @@ fn between_nodes(
     let call = bench.send(alice, "INCR n");
     if lost == Lost::Answer {
         bench.wait_until("the request to arrive", |bench| {
-            let requests = bench.record.messages.iter().filter(|it| it.says == Says::Request);
+            let requests =
+                bench.record.messages.iter().filter(|it| it.says == MessageKind::Request);
             requests.filter_map(|it| it.arrives).any(|at| (began..=bench.now()).contains(&at))
         })?;
     }

@@ -11,7 +11,7 @@ use super::{Error, Experiment, leaders};
 use crate::manual::Setup;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_log::ElectionRule;
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 use std::collections::BTreeSet;
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
@@ -172,7 +172,7 @@ fn star(settings: &Settings, elections: ElectionRule) -> Result<Outcome, Error> 
 
 /// Narrates the responses to the hub's campaign.
 fn narrate_campaign(bench: &mut Bench, hub: usize, began: Micros) {
-    let heard = |says: Says| {
+    let heard = |says: MessageKind| {
         let messages = bench.record.messages.iter().filter(|it| it.at >= began && it.to == hub);
         let mut heard =
             messages.filter(|it| it.says == says).filter_map(|it| Some((it.arrives?, it.from)));
@@ -183,7 +183,7 @@ fn narrate_campaign(bench: &mut Bench, hub: usize, began: Micros) {
         let senders: BTreeSet<usize> = round.iter().map(|(_, from)| *from).chain([from]).collect();
         Some((round.last().map_or(first, |(at, _)| *at), nodes(&Vec::from_iter(senders))))
     };
-    let (refused, helped) = (heard(Says::PreVoted(false)), heard(Says::NewerLog));
+    let (refused, helped) = (heard(MessageKind::PreVoted(false)), heard(MessageKind::NewerLog));
     let won = leaders::elected_after(bench, began).map_or(Micros::MAX, |won| won.at);
     if let Some((at, voters)) = refused.filter(|(at, _)| *at < won && helped.is_none()) {
         let text = format!(
@@ -193,7 +193,7 @@ fn narrate_campaign(bench: &mut Bench, hub: usize, began: Micros) {
     }
     let is_stuck = won == Micros::MAX && bench.roles().majority() > 2;
     let is_yes =
-        |it: &&Message| it.at >= began && it.from == hub && it.says == Says::PreVoted(true);
+        |it: &&Message| it.at >= began && it.from == hub && it.says == MessageKind::PreVoted(true);
     if let Some(yes) = bench.record.messages.iter().find(is_yes).filter(|_| is_stuck) {
         let text = format!(
             "Node {} campaigns, and the hub would vote for it. But it can reach no other \

@@ -11,7 +11,7 @@ use crate::html::diagram::{self, Arrow, Band, Drawn, Mark, Party, Tone};
 use crate::queue::{MILLISECOND, Micros};
 use quorate_base::{ShardId, Term};
 use quorate_node::ShardEventKind;
-use quorate_node::peer::Says;
+use quorate_node::peer::MessageKind;
 use quorate_protocol::peer_session::LinkError;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -114,7 +114,7 @@ pub(super) struct Message {
     pub(super) to: usize,
     /// `None` if it is lost.
     pub(super) arrives: Option<Micros>,
-    pub(super) says: Says,
+    pub(super) says: MessageKind,
     pub(super) shard: Option<ShardId>,
     pub(super) flaw: Option<Flaw>,
 }
@@ -201,9 +201,9 @@ impl Record {
         let Message { at, from, to, arrives, says, shard, flaw } = *message;
         let (mut label, mut tone) = diagram::label(says);
         let weight = match says {
-            Says::Heartbeat if self.heartbeats.contains(&at) => Weight::Always,
-            Says::Heartbeat if arrives.is_some() => return None,
-            Says::Outcome => Weight::Command,
+            MessageKind::Heartbeat if self.heartbeats.contains(&at) => Weight::Always,
+            MessageKind::Heartbeat if arrives.is_some() => return None,
+            MessageKind::Outcome => Weight::Command,
             _ => Weight::Routine(format!("{says:?}")),
         };
         if let Some(shard) = shard.filter(|_| !has_one_shard) {

@@ -6,9 +6,9 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_plan::{Domain, Failure, FailureProof};
 use quorate_resp::Value;
 
-/// Writes that have not resumed after this time, and [`PATIENCE_STEPS`], count as stopped.
-const PATIENCE_US: Micros = 8 * SECOND;
-const PATIENCE_STEPS: u64 = 60;
+/// Writes that have not resumed after this time, and [`TIMEOUT_STEPS`], count as stopped.
+const TIMEOUT_US: Micros = 8 * SECOND;
+const TIMEOUT_STEPS: u64 = 60;
 
 const POLL_US: Micros = 20 * MILLISECOND;
 
@@ -125,7 +125,7 @@ impl Trial<'_> {
     /// Returns how long each probe took to succeed.
     fn write(&mut self, probes: &[Probe]) -> Vec<Option<Micros>> {
         let start = self.cluster.now();
-        let end = start + PATIENCE_US + PATIENCE_STEPS * self.slowest_step_us();
+        let end = start + TIMEOUT_US + TIMEOUT_STEPS * self.slowest_step_us();
         let mut times = vec![None; probes.len()];
         probes.iter().for_each(|probe| self.cluster.send(probe.conn, &probe.command));
         while times.contains(&None) && self.cluster.now() < end {

@@ -214,8 +214,8 @@ impl World {
                 Effect::Reply { ticket: NO_CLIENT, .. } => {}
                 Effect::Reply { ticket, reply } => {
                     let client = self.member_process(node).waiting.remove(&ticket);
-                    let (worker, conn, slot) = client.expect("a request gets one reply");
-                    self.deliver(node, worker, Input::ByzantineReply(conn, slot, reply));
+                    let (worker, conn, reply_id) = client.expect("a request gets one reply");
+                    self.deliver(node, worker, Input::ByzantineReply(conn, reply_id, reply));
                 }
                 Effect::Notice(notice) => self.check_notice(node, notice),
             }

@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 const TOKEN: &[u8] = b"token";
 
 /// The timeout before a request is retried.
-const PATIENCE: Micros = 2 * SECOND;
+const TIMEOUT: Micros = 2 * SECOND;
 
 /// Tickets above this belong to the operator, the others to the nodes.
 const FIRST_TICKET: u64 = 1 << 32;
@@ -89,9 +89,9 @@ impl World {
         let now = self.now;
         let Some(growth) = &mut self.growth else { return };
         if let Some((_, since)) = growth.asked
-            && now < since + PATIENCE
+            && now < since + TIMEOUT
         {
-            let at = since + PATIENCE;
+            let at = since + TIMEOUT;
             return self.queue.push(at, What::Grow);
         }
         growth.asked = None;
@@ -124,7 +124,7 @@ impl World {
             growth.step = Step::Open(newcomer);
         }
         growth.asked = Some((0, now));
-        self.queue.push(now + PATIENCE, What::Grow);
+        self.queue.push(now + TIMEOUT, What::Grow);
         if running.is_empty() {
             return;
         }
@@ -246,7 +246,7 @@ impl World {
             let worker = home(self.shape.shards, self.shape.workers);
             self.deliver(at, worker, Input::Change(ticket, Box::new(change)));
         }
-        self.queue.push(now + PATIENCE, What::Grow);
+        self.queue.push(now + TIMEOUT, What::Grow);
     }
 
     /// Handles the reply to a change.

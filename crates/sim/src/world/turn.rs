@@ -203,8 +203,8 @@ impl World {
             | Effect::Control { .. }
             | Effect::RedisSync { .. }
             | Effect::Replicate { .. } => self.cue(Cue::Effect { node, worker, effect }),
-            Effect::Byzantine { conn, slot, task } => {
-                self.on_byzantine_task(node, (worker, conn, slot), *task);
+            Effect::Byzantine { conn, reply_id, task } => {
+                self.on_byzantine_task(node, (worker, conn, reply_id), *task);
             }
             Effect::CatchUp(request) => self.ask_journal(node, journal::Request::CatchUp(request)),
             Effect::OpenTable { shard } => self.ask_store(node, store::Request::Open(shard)),
@@ -213,7 +213,7 @@ impl World {
             Effect::ReadAhead(ahead) => {
                 let us = machine.prng.below(READ_US_MAX);
                 let at = now + machine.disk_fault.stretch(now, us);
-                let input = Box::new(Input::WasRead(ahead.read()));
+                let input = Box::new(Input::ReadAheadResult(ahead.read()));
                 self.queue.push(at, What::Mail { node, life, worker, input });
             }
             // Simulated nodes never convert from standalone to cluster.
@@ -298,7 +298,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::Ended(conn) => Event::Ended { conn },
         Input::Disconnected(conn) => Event::Disconnected { conn },
         Input::Observed(job, runtime) => Event::Observed { job, runtime },
-        Input::Controlled { conn, slot, reply } => Event::Controlled { conn, slot, reply },
+        Input::Controlled { conn, reply_id, reply } => Event::Controlled { conn, reply_id, reply },
         Input::Message(from, message) => Event::Message { from, message },
         Input::Persisted(ticket) => Event::Persisted { ticket },
         Input::Flushed(shard, mark) => Event::Flushed { shard, mark },
@@ -314,13 +314,15 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::JournalRead(read, entries) => Event::JournalRead(read, entries),
         Input::Wiped => Event::Wiped,
         Input::ByzantineSpace(space) => Event::ByzantineSpaces(vec![*space]),
-        Input::ByzantineReply(conn, slot, reply) => Event::ByzantineReply { conn, slot, reply },
+        Input::ByzantineReply(conn, reply_id, reply) => {
+            Event::ByzantineReply { conn, reply_id, reply }
+        }
         Input::Tick => Event::Tick,
         Input::Shutdown => Event::Shutdown,
         Input::Change(ticket, change) => Event::Change { ticket, change },
         Input::Map(map) => Event::Map(map),
         Input::TableOpened(shard, table) => Event::TableOpened { shard, table: Box::new(table) },
-        Input::WasRead(stretch) => Event::WasRead(stretch),
+        Input::ReadAheadResult(stretch) => Event::ReadAheadResult(stretch),
     };
     worker.step(time, event, effects);
 }
@@ -355,24 +357,24 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
         Input::TableDamaged(shard, _) => trace.add([61, u64::from(*shard)]),
         Input::Wiped => trace.add([41]),
         Input::ByzantineSpace(_) => trace.add([42]),
-        Input::ByzantineReply(conn, slot, _) => trace.add([43, *conn, *slot]),
+        Input::ByzantineReply(conn, reply_id, _) => trace.add([43, *conn, *reply_id]),
         Input::Tick => trace.add([12]),
         Input::Shutdown => trace.add([13]),
         Input::Change(ticket, _) => trace.add([16, *ticket]),
         Input::Map(map) => trace.add([21, map.version]),
         Input::TableOpened(shard, _) => trace.add([18, u64::from(*shard)]),
-        Input::WasRead(stretch) => trace.add([19, stretch.ticket]),
+        Input::ReadAheadResult(stretch) => trace.add([19, stretch.ticket]),
         Input::Ended(conn) => trace.add([22, *conn]),
         Input::Observed(job, _) => trace.add([23, *job]),
-        Input::Controlled { conn, slot, .. } => trace.add([24, *conn, *slot]),
+        Input::Controlled { conn, reply_id, .. } => trace.add([24, *conn, *reply_id]),
     }
 }
 
 fn message_kind(message: &quorate_node::Message) -> u64 {
     use quorate_node::Message as M;
     match message {
-        M::Forward(forwarded) => 100 + forwarded.slot,
-        M::Reply { slot, .. } => 200 + slot,
+        M::Forward(forwarded) => 100 + forwarded.reply_id,
+        M::Reply { reply_id, .. } => 200 + reply_id,
         M::Borrow { job, .. } | M::Lend { job, .. } | M::Wake { job } => 300 + job,
         M::Return { shards } => shards.len() as u64,
         _ => 0,

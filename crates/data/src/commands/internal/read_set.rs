@@ -348,17 +348,17 @@ mod tests {
         let mut h = Harness::new(1);
         h.check("SET a 1", "+OK|");
         let ask = |h: &mut Harness, kind: &str| {
-            let mut asked = vec![b"keys|await".to_vec(), kind.as_bytes().to_vec()];
+            let mut command = vec![b"keys|await".to_vec(), kind.as_bytes().to_vec()];
             for key in ["a", "b"] {
                 let (live, token) = h.db.shard(0).token(key.as_bytes()).unwrap();
-                asked.push(key.as_bytes().to_vec());
-                asked.extend([u64::from(live), token].map(|n| n.to_string().into_bytes()));
+                command.push(key.as_bytes().to_vec());
+                command.extend([u64::from(live), token].map(|n| n.to_string().into_bytes()));
             }
-            asked
+            command
         };
         let (list, any) = (ask(&mut h, "list"), ask(&mut h, "any"));
-        let check = |h: &mut Harness, asked: &[Vec<u8>], reply: &[u8]| {
-            let args: Vec<&[u8]> = asked.iter().map(Vec::as_slice).collect();
+        let check = |h: &mut Harness, command: &[Vec<u8>], reply: &[u8]| {
+            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
             h.db.pin(Some(0));
             assert_eq!(h.run_args(&args), reply);
             h.db.pin(None);

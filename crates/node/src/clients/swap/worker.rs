@@ -47,10 +47,11 @@ impl Worker {
         let is_late = now >= self.swapping.since + READY_MS;
         self.swapping.check_at = now + if is_late { REPEAT_MS } else { CHECK_MS };
         for (caller, error) in self.swapping.take_answered(now) {
-            let (conn, slot, version) = (caller.conn, caller.slot, self.functions.known.version);
+            let (conn, reply_id, version) =
+                (caller.conn, caller.reply_id, self.functions.known.version);
             match error {
-                Some(text) => self.on_reply(conn, slot, replies::error(text)),
-                None => rollout::begin(self, conn, slot, Answer::Swapped, version),
+                Some(text) => self.on_reply(conn, reply_id, replies::error(text)),
+                None => rollout::begin(self, conn, reply_id, Answer::Swapped, version),
             }
         }
         drain(self);
@@ -104,7 +105,7 @@ fn drain(worker: &mut Worker) {
             return false;
         };
         // A blocked command may wait indefinitely. It restarts after the swap.
-        let is_blocked = |slot| conn.parked == Some(Parked::Slot(slot));
+        let is_blocked = |reply_id| conn.parked == Some(Parked::Reply(reply_id));
         conn.output.first_owed().is_some_and(|first| first <= *last && !is_blocked(first))
     });
     let (swapping, id) = (&worker.swapping, worker.id);

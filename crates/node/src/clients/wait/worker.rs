@@ -26,15 +26,15 @@ impl Worker {
             let others = if conn.in_exec { 0 } else { self.links.reachable().count() };
             return write(conn.reply(), answer, others as u64);
         }
-        let slot = conn.output.reserve(0);
-        conn.parked = Some(Parked::Slot(slot));
+        let reply_id = conn.output.reserve(0);
+        conn.parked = Some(Parked::Reply(reply_id));
         let waits = &mut self.cluster.waits;
         let number = FIRST + waits.count;
         waits.count += 1;
         let now = self.turn.now.mono;
         let wait = ReplicaWait {
             conn: conn.id,
-            slot,
+            reply_id,
             proto: conn.proto,
             answer,
             wanted,
@@ -54,9 +54,9 @@ impl Worker {
         let is_short =
             |(_, (index, nodes)): &(&ShardId, &(Index, u64))| *index == 0 || *nodes < wanted;
         let short = wait.shards.iter().filter(is_short);
-        let asked: Vec<_> = short.map(|(&shard, &(index, _))| (shard, index)).collect();
-        wait.missing = asked.len();
-        for (shard, index) in asked {
+        let polled: Vec<_> = short.map(|(&shard, &(index, _))| (shard, index)).collect();
+        wait.missing = polled.len();
+        for (shard, index) in polled {
             let origin = Origin::Gather { worker: self.id, gather: number, shard };
             let args = Args::new(&[COPIES, index.to_string().as_bytes()]);
             self.request(shard, origin, Proto::Resp2, Body::Command(args));
@@ -68,10 +68,10 @@ impl Worker {
     pub(crate) fn on_replica_count(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
         let now = self.turn.now.mono;
         let Some(wait) = self.cluster.waits.running.get_mut(&number) else { return };
-        let told = members_of(reply).map_or(Vec::new(), |(_, members)| bulks(members));
-        let told: Vec<u64> =
-            told.into_iter().filter_map(|text| Some(integer(text)? as u64)).collect();
-        if let [index, nodes] = told[..] {
+        let counts = members_of(reply).map_or(Vec::new(), |(_, members)| bulks(members));
+        let counts: Vec<u64> =
+            counts.into_iter().filter_map(|text| Some(integer(text)? as u64)).collect();
+        if let [index, nodes] = counts[..] {
             wait.shards.insert(shard, (index, nodes));
         }
         wait.missing = wait.missing.saturating_sub(1);
@@ -92,9 +92,9 @@ impl Worker {
         }
         let mut out = Vec::new();
         write(Reply::new(&mut out, wait.proto), wait.answer, wait.nodes());
-        let (conn, slot) = (wait.conn, wait.slot);
+        let (conn, reply_id) = (wait.conn, wait.reply_id);
         self.cluster.waits.running.remove(&number);
-        self.on_reply(conn, slot, out);
+        self.on_reply(conn, reply_id, out);
     }
 
     pub(crate) fn tick_waits(&mut self) {
@@ -117,16 +117,16 @@ impl Worker {
     }
 
     /// Replies with the number of other replicas that have reached the requested index.
-    pub(crate) fn reply_replica_count(&mut self, asked: PendingRequest, args: &[&[u8]]) {
+    pub(crate) fn reply_replica_count(&mut self, wanted: PendingRequest, args: &[&[u8]]) {
         let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
         let (index, nodes) =
-            self.replicator().count_caught_up_replicas(asked.shard, index).unwrap_or_else(|| {
-                let index = if index == 0 { self.shards.latest_index(asked.shard) } else { index };
-                let log = &self.shards[asked.shard].log;
+            self.replicator().count_caught_up_replicas(wanted.shard, index).unwrap_or_else(|| {
+                let index = if index == 0 { self.shards.latest_index(wanted.shard) } else { index };
+                let log = &self.shards[wanted.shard].log;
                 let mut followers = log.followers();
                 if let Some(map) = self.topology.cluster_map() {
                     // No failover can use a reader's copy.
-                    let readers = map.readers_among(asked.shard, &log.members());
+                    let readers = map.readers_among(wanted.shard, &log.members());
                     followers.retain(|follower| !readers.contains(&follower.node));
                 }
                 (index, followers.iter().filter(|follower| follower.matched >= index).count())
@@ -136,6 +136,6 @@ impl Worker {
         out.array(2);
         out.bulk_int(index as i64);
         out.bulk_int(nodes as i64);
-        self.hold_behind_all(asked, reply);
+        self.hold_behind_all(wanted, reply);
     }
 }

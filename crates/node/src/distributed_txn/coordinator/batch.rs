@@ -19,7 +19,7 @@ pub(crate) const AT_DECISION: ShardId = ShardId::MAX;
 /// A client's command or transaction at its coordinator.
 #[derive(Debug)]
 pub(crate) struct Member {
-    pub(crate) asked: PendingRequest,
+    pub(crate) request: PendingRequest,
     pub(crate) exec: bool,
     pub(crate) part: Part,
     pub(crate) class: Class,
@@ -127,7 +127,7 @@ pub(crate) struct Batch {
     pub(crate) stage: Stage,
     pub(crate) started_at: Millis,
     /// When the current stage began, and the shards that have yet to answer in it.
-    pub(crate) asked_at: Millis,
+    pub(crate) requested_at: Millis,
     pub(crate) missing: BTreeSet<ShardId>,
     /// How often its scripts have shown that they need more.
     pub(crate) rounds: u32,
@@ -167,7 +167,7 @@ impl Batch {
             claims,
             stage: Stage::Watching,
             started_at: now,
-            asked_at: now,
+            requested_at: now,
             missing: BTreeSet::new(),
             rounds: 0,
             division: Division::default(),
@@ -189,7 +189,7 @@ impl Batch {
 
     pub(crate) fn begin_stage(&mut self, stage: Stage, now: Millis) {
         assert!(self.missing.is_empty(), "a stage ends when all shards have answered");
-        (self.stage, self.asked_at) = (stage, now);
+        (self.stage, self.requested_at) = (stage, now);
     }
 
     /// Returns the hold that its reads take in a shard.

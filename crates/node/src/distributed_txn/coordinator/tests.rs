@@ -5,10 +5,10 @@ use quorate_protocol::plan::Part;
 use quorate_protocol::request::{BatchClients, PendingRequest};
 use quorate_resp::Proto;
 
-const PATIENCE_MS: Millis = 5_000;
+const TIMEOUT_MS: Millis = 5_000;
 
 fn push(coordinator: &mut Coordinator, ticket: u64, client: u64, access: Access, keys: &[u64]) {
-    let asked = PendingRequest {
+    let request = PendingRequest {
         shard: 0,
         reply_to: ReplyTo::Here(ticket),
         name: None,
@@ -27,7 +27,7 @@ fn push(coordinator: &mut Coordinator, ticket: u64, client: u64, access: Access,
         author: None,
     };
     let member = Member {
-        asked,
+        request,
         exec: false,
         part: Part::default(),
         class,
@@ -48,13 +48,13 @@ fn push(coordinator: &mut Coordinator, ticket: u64, client: u64, access: Access,
 }
 
 fn tickets(members: &[Member]) -> Vec<u64> {
-    members.iter().map(|member| member.asked.reply_to.ticket()).collect()
+    members.iter().map(|member| member.request.reply_to.ticket()).collect()
 }
 
 /// Starts what can start, and returns the tickets of each new batch.
 fn start(coordinator: &mut Coordinator) -> Vec<Vec<u64>> {
     let mut started = Vec::new();
-    for formed in coordinator.form_batches(0, PATIENCE_MS).batches {
+    for formed in coordinator.form_batches(0, TIMEOUT_MS).batches {
         started.push(tickets(&formed.1));
         let id = TransactionId { coordinator: 0, request: coordinator.next_id(0, || 1) };
         let claims = coordinator.claim(formed.0, &formed.1);
@@ -115,7 +115,7 @@ fn a_batch_is_bounded_and_a_request_does_not_wait_for_ever() {
     (0..=MEMBERS_MAX as u64)
         .for_each(|ticket| push(&mut coordinator, ticket, ticket, Access::Write, &[10]));
     assert_eq!(Vec::from_iter(start(&mut coordinator).iter().map(Vec::len)), [MEMBERS_MAX]);
-    assert!(coordinator.tick(PATIENCE_MS));
-    let formed = coordinator.form_batches(PATIENCE_MS, PATIENCE_MS);
+    assert!(coordinator.tick(TIMEOUT_MS));
+    let formed = coordinator.form_batches(TIMEOUT_MS, TIMEOUT_MS);
     assert_eq!(tickets(&formed.ended), [MEMBERS_MAX as u64]);
 }

@@ -35,9 +35,14 @@ impl Worker {
     // --- at the client's worker --------------------------------------------------------------
 
     /// Begins a client's transaction, or defers it while earlier commands are not answered.
-    pub(crate) fn begin_after_earlier(&mut self, conn: &mut Conn, slot: u64, division: Division) {
+    pub(crate) fn begin_after_earlier(
+        &mut self,
+        conn: &mut Conn,
+        reply_id: u64,
+        division: Division,
+    ) {
         let follows_in_line = conn.unsettled && conn.line.is_some();
-        let origin = Origin::Slot { conn: conn.id, slot };
+        let origin = Origin::Reply { conn: conn.id, reply_id };
         let what = self.driver().new_request(origin, conn.proto, division);
         if conn.output.owed() > 1 && !follows_in_line {
             conn.deferred = Some(Box::new(what));
@@ -79,13 +84,13 @@ impl Driver<'_> {
     /// Records that a replanned transaction is leaving, so that later ones wait for its reply.
     pub(crate) fn note_departure(&mut self, origin: Origin) {
         match origin {
-            Origin::Slot { conn, slot } => {
-                if !self.await_reply(self.id, conn, slot) {
+            Origin::Reply { conn, reply_id } => {
+                if !self.await_reply(self.id, conn, reply_id) {
                     return;
                 }
             }
-            Origin::Remote { worker, conn, slot } => {
-                self.turn.send(worker, Message::AwaitsReply { conn, slot });
+            Origin::Remote { worker, conn, reply_id } => {
+                self.turn.send(worker, Message::AwaitsReply { conn, reply_id });
             }
             _ => return,
         }
@@ -93,8 +98,8 @@ impl Driver<'_> {
     }
 
     /// Records that a departed transaction was answered, or that its client disconnected.
-    pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, slot: u64) {
-        let origin = Origin::Slot { conn, slot }.seen_from(worker, self.id);
+    pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, reply_id: u64) {
+        let origin = Origin::Reply { conn, reply_id }.seen_from(worker, self.id);
         let transactions = &mut *self.transactions;
         transactions.departed.unanswered.retain(|other| *other != origin);
         transactions.note_end(origin);
@@ -115,21 +120,21 @@ impl Driver<'_> {
     // --- at the client's worker --------------------------------------------------------------
 
     /// Subscribes another worker to the arrival of a reply.
-    pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, slot: u64) {
-        if !self.await_reply(from, conn, slot) {
-            self.turn.send(from, Message::Replied { conn, slot });
+    pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, reply_id: u64) {
+        if !self.await_reply(from, conn, reply_id) {
+            self.turn.send(from, Message::Replied { conn, reply_id });
         }
     }
 
     /// Notes that a worker waits for a reply; false if it has come, or never will.
-    fn await_reply(&mut self, by: WorkerId, conn: ConnId, slot: u64) -> bool {
+    fn await_reply(&mut self, by: WorkerId, conn: ConnId, reply_id: u64) -> bool {
         let is_owed = self
             .clients
             .connected
             .get(&conn)
-            .is_some_and(|client| client.conn.output.is_owed(slot));
+            .is_some_and(|client| client.conn.output.is_owed(reply_id));
         if is_owed {
-            self.transactions.departed.awaited.push((conn, slot, by));
+            self.transactions.departed.awaited.push((conn, reply_id, by));
         }
         is_owed
     }
@@ -141,13 +146,14 @@ impl Driver<'_> {
         if awaited.is_empty() {
             return;
         }
-        let is_it =
-            |&mut (conn, slot, _): &mut _| conn == client && place.is_none_or(|at| at == slot);
-        for (conn, slot, worker) in awaited.extract_if(.., is_it).collect::<Vec<_>>() {
+        let is_it = |&mut (conn, reply_id, _): &mut _| {
+            conn == client && place.is_none_or(|at| at == reply_id)
+        };
+        for (conn, reply_id, worker) in awaited.extract_if(.., is_it).collect::<Vec<_>>() {
             if worker == self.id {
-                self.on_replied(worker, conn, slot);
+                self.on_replied(worker, conn, reply_id);
             } else {
-                self.turn.send(worker, Message::Replied { conn, slot });
+                self.turn.send(worker, Message::Replied { conn, reply_id });
             }
         }
     }

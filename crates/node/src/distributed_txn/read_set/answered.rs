@@ -8,7 +8,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::Error;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::remote_key::{REMOTE, WHOLE};
-use quorate_protocol::plan::{Division, Whole};
+use quorate_protocol::plan::{Division, ReadSetCommands};
 use quorate_protocol::replies;
 use std::collections::BTreeMap;
 
@@ -75,7 +75,7 @@ pub(crate) fn fetched_keys(
 }
 
 impl FetchedKeys {
-    /// Decodes a reply to [`Whole::ask_for`]. Returns `None` if it is malformed.
+    /// Decodes a reply to [`ReadSetCommands::ask_for`]. Returns `None` if it is malformed.
     fn take(&mut self, shard: ShardId, args: &[&[u8]], answer: &[u8]) -> Option<()> {
         let (time, mut reader) = (answer.first_chunk::<8>()?, Reader::new(answer.get(8..)?));
         match reader.u8()? {
@@ -83,10 +83,10 @@ impl FetchedKeys {
             REMOTE => {
                 self.add(shard, *time, reader.bytes()?);
                 let effects = reader.bytes()?.to_vec();
-                let asked = Vec::from_iter(args.iter().skip(5).map(|command| command.to_vec()));
-                let replies = tried_replies(&mut reader, asked.len())?;
+                let tried = Vec::from_iter(args.iter().skip(5).map(|command| command.to_vec()));
+                let replies = tried_replies(&mut reader, tried.len())?;
                 let bytes = reader.varint().unwrap_or(0).try_into().ok()?;
-                let remote = RemoteKey::new(asked, replies, effects, bytes);
+                let remote = RemoteKey::new(tried, replies, effects, bytes);
                 self.remote.insert(args.get(1)?.to_vec(), remote);
             }
             _ => return None,
@@ -95,7 +95,7 @@ impl FetchedKeys {
     }
 
     /// Whether a key that must be fetched is too big.
-    fn lacks_bulky(&self, whole: &Whole) -> bool {
+    fn lacks_bulky(&self, whole: &ReadSetCommands) -> bool {
         whole.bulky.iter().any(|key| self.remote.contains_key(key))
     }
 }

@@ -14,7 +14,7 @@ use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_cluster::config::Limits;
 use quorate_data::Db;
 use quorate_data::command::flag;
-use quorate_protocol::plan::{Chance, Whole};
+use quorate_protocol::plan::{ReadSetCommands, ScriptInputs};
 use quorate_protocol::request::Args;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,13 +23,13 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub(crate) struct Execution {
     read_set: ActiveReadSet,
-    chance: Chance,
+    chance: ScriptInputs,
     shards: Vec<ShardId>,
     fetched_bytes: usize,
     proto: Proto,
     mode: Mode,
     replies: Vec<Result<Vec<u8>, usize>>,
-    /// See [`Whole::ended`].
+    /// See [`ReadSetCommands::ended`].
     ended: BTreeMap<usize, Vec<u8>>,
 }
 
@@ -37,13 +37,13 @@ impl Execution {
     /// Returns `None` if the read set is malformed.
     pub(crate) fn new(
         worker: &mut Worker,
-        whole: &mut Whole,
+        whole: &mut ReadSetCommands,
         (proto, retried): (Proto, bool),
         copied: FetchedKeys,
         scouting: Option<Scouting>,
     ) -> Option<Self> {
         let turn = &mut worker.turn;
-        let chance = *whole.chance.get_or_insert_with(|| Chance {
+        let chance = *whole.chance.get_or_insert_with(|| ScriptInputs {
             time_us: turn.next_time_us(),
             now: Db::time_of_read_set(&copied.items, turn.now.wall),
             seed: turn.prng.next_u64(),
@@ -97,7 +97,12 @@ impl Execution {
     }
 
     /// Executes the remaining commands, until one fails or waits for a step, or the stopwatch is over.
-    pub(crate) fn run(mut self, worker: &mut Worker, whole: &Whole, stopwatch: &Stopwatch) -> Self {
+    pub(crate) fn run(
+        mut self,
+        worker: &mut Worker,
+        whole: &ReadSetCommands,
+        stopwatch: &Stopwatch,
+    ) -> Self {
         std::mem::swap(&mut worker.shards.db, &mut self.read_set.db);
         worker.cluster.transactions.read_set = Some(self.read_set);
         let real = worker.turn.override_chance(self.chance);
@@ -112,7 +117,7 @@ impl Execution {
                 self.replies.push(Ok(reply.clone()));
                 continue;
             }
-            let proto = whole.riders.get(at).map_or(self.proto, |rider| rider.proto);
+            let proto = whole.members.get(at).map_or(self.proto, |member| member.proto);
             let reply = execute_or_defer(worker, args, &self.shards, self.mode, proto);
             let read_set = active(worker);
             if read_set.scouting.as_ref().is_some_and(Scouting::is_suspended) {
@@ -127,7 +132,7 @@ impl Execution {
             self.replies.push(reply);
             let read_set = active(worker);
             // Each script of a batch is an atomic unit of its own, and has rolled itself back.
-            read_set.failure.take_if(|_| !whole.riders.is_empty());
+            read_set.failure.take_if(|_| !whole.members.is_empty());
             if read_set.failure.is_some() {
                 break;
             }
@@ -144,7 +149,7 @@ impl Execution {
     }
 
     /// Returns the result, and records in `whole` what the next execution reuses.
-    pub(crate) fn finish(self, limits: &Limits, whole: &mut Whole) -> Executed {
+    pub(crate) fn finish(self, limits: &Limits, whole: &mut ReadSetCommands) -> Executed {
         let Self { mut read_set, replies, ended, fetched_bytes, .. } = self;
         assert!(read_set.scouting.is_none(), "a scouting execution has no result");
         whole.ended.extend(ended);

@@ -8,19 +8,19 @@ use quorate_base::ShardId;
 use quorate_data::Db;
 use quorate_data::remote_key::Trial;
 use quorate_data::settings::Settings;
-use quorate_protocol::plan::Chance;
+use quorate_protocol::plan::ScriptInputs;
 use std::collections::BTreeMap;
 
 /// The remote keys on which an execution tries its commands.
 pub(crate) struct Trials {
     /// The coordinator's shard.
     shard: ShardId,
-    chance: Chance,
+    chance: ScriptInputs,
     open: BTreeMap<Vec<u8>, Trial>,
 }
 
 impl Trials {
-    pub(super) fn new(shard: ShardId, chance: Chance) -> Self {
+    pub(super) fn new(shard: ShardId, chance: ScriptInputs) -> Self {
         Self { shard, chance, open: BTreeMap::new() }
     }
 

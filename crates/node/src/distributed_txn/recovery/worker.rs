@@ -1,7 +1,7 @@
 //! The worker's side of `recovery.rs`.
 
 use crate::distributed_txn::participant::Participant;
-use crate::distributed_txn::recovery::{AGAIN_MS, Duties, FORGET_MS, Grace, PATIENCE_MS};
+use crate::distributed_txn::recovery::{AGAIN_MS, FORGET_MS, Grace, RecoveryTasks, TIMEOUT_MS};
 use crate::executor::Done;
 use crate::gateway::REQUEST_ROUND_TRIPS;
 use crate::replication::proposer::Proposer;
@@ -22,7 +22,7 @@ impl Worker {
         if !self.shards.is_primary(shard) || self.stopping {
             let duties = &mut self.shards.replica(shard).duties;
             if duties.taken_up {
-                *duties = Duties::default();
+                *duties = RecoveryTasks::default();
             }
             return;
         }
@@ -40,27 +40,27 @@ impl Worker {
         while let Some((_, id, to)) = duties.again.pop_front_if(|(at, ..)| *at <= now) {
             again.push((id, to));
         }
-        let mut asked = Vec::new();
+        let mut queries = Vec::new();
         while let Some((_, id, grace)) = duties.ask.pop_front_if(|(at, ..)| *at <= now) {
-            asked.push((id, grace));
+            queries.push((id, grace));
         }
         for id in agreed {
             self.send_decision(shard, id);
             coordinator::on_committed(self, shard, id);
         }
         again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
-        if !asked.is_empty() {
+        if !queries.is_empty() {
             self.break_cycles(shard);
         }
         let waiting =
-            (!asked.is_empty()).then(|| self.shards.replica(shard).waiting.transactions());
-        for (id, grace) in asked {
+            (!queries.is_empty()).then(|| self.shards.replica(shard).waiting.transactions());
+        for (id, grace) in queries {
             let is_prepared = self.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
             let waits = waiting.as_ref().is_some_and(|waiting| waiting.contains(&id));
             if !is_prepared && !waits && !self.shards.replica(shard).holds.has(id) {
                 continue;
             }
-            self.shards.replica(shard).duties.ask.push_back((now + PATIENCE_MS, id, grace));
+            self.shards.replica(shard).duties.ask.push_back((now + TIMEOUT_MS, id, grace));
             if grace.is_some_and(|grace| grace.lasts(now, &self.links)) {
                 continue;
             }
@@ -68,7 +68,7 @@ impl Worker {
             let is_over =
                 self.topology.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
             if is_over && self.topology.has(Feature::ShardEndsAfterTransactions) {
-                self.on_fate(shard, id, b":0\r\n");
+                self.on_outcome(shard, id, b":0\r\n");
             } else {
                 self.driver().ask_shard_for(
                     InternalRequest::RequestState { shard, id },
@@ -104,7 +104,7 @@ impl Worker {
     }
 
     /// Settles a transaction that `shard` has prepared, according to the coordinator's reply.
-    pub(crate) fn on_fate(&mut self, shard: ShardId, id: TransactionId, reply: &[u8]) {
+    pub(crate) fn on_outcome(&mut self, shard: ShardId, id: TransactionId, reply: &[u8]) {
         let committed = match reply {
             b":1\r\n" => true,
             b":0\r\n" => false,
@@ -123,31 +123,31 @@ impl Participant<'_> {
     /// Schedules a query to the coordinator of a prepared transaction.
     pub(crate) fn expect_settling(
         &mut self,
-        asked: PendingRequest,
+        queries: PendingRequest,
         id: TransactionId,
         round_trip_ms: Millis,
     ) {
-        let PendingRequest { shard, reply_to: gateway, .. } = asked;
+        let PendingRequest { shard, reply_to: gateway, .. } = queries;
         let until = self.turn.now.mono + REQUEST_ROUND_TRIPS * round_trip_ms;
-        let at = self.turn.now.mono + PATIENCE_MS;
+        let at = self.turn.now.mono + TIMEOUT_MS;
         let author = self.shards.db.author();
         let duties = &mut self.shards.replica(shard).duties;
         // A query does not abort a running batch.
-        let grace = asked.on_behalf_of.is_none().then_some(Grace { gateway, until });
+        let grace = queries.on_behalf_of.is_none().then_some(Grace { gateway, until });
         duties.ask.push_back((at, id, grace));
         duties.authors.extend(author.map(|author| (id, author)));
     }
 
     /// Schedules a decision to be sent once the current batch commits.
     pub(crate) fn expect_settled(&mut self, shard: ShardId, id: RequestId) {
-        let slot = &self.shards[shard];
-        let index = slot.log.next_index();
+        let local = &self.shards[shard];
+        let index = local.log.next_index();
         self.shards.replica(shard).duties.fresh.push_back((index, id));
     }
 
     /// Resumes the transactions that earlier leaders left.
     fn take_up_transactions(&mut self, shard: ShardId) {
-        let at = self.turn.now.mono + PATIENCE_MS;
+        let at = self.turn.now.mono + TIMEOUT_MS;
         let keyspace = self.shards.db.get(shard).expect("log and data stay together");
         let ask: VecDeque<_> = keyspace.prepared().map(|id| (at, id, None)).collect();
         let mut fresh: Vec<(Index, RequestId)> =
@@ -159,7 +159,8 @@ impl Participant<'_> {
         if !fresh.is_empty() {
             self.turn.mark(RarePath::DecisionTakenUp);
         }
-        let duties = Duties { taken_up: true, fresh: fresh.into(), ask, ..Duties::default() };
+        let duties =
+            RecoveryTasks { taken_up: true, fresh: fresh.into(), ask, ..RecoveryTasks::default() };
         self.shards.replica(shard).duties = duties;
     }
 
@@ -211,11 +212,11 @@ impl Participant<'_> {
             // The participant asks again.
             return Done { reply: b":-1\r\n".to_vec(), changed: false, observed: 0 };
         }
-        if keyspace.fate(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
+        if keyspace.request_state(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
             keyspace.void_request(id);
             self.turn.mark(RarePath::TransactionTimedOut);
             self.turn.mark(RarePath::TransactionVoid);
-        } else if keyspace.fate(id) == RequestState::NoSession && !is_own {
+        } else if keyspace.request_state(id) == RequestState::NoSession && !is_own {
             // It is a batch of an earlier leader.
             self.turn.mark(RarePath::TransactionVoid);
         }

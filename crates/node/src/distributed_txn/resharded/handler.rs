@@ -17,17 +17,17 @@ const OVERTAKEN: &str = "TRYAGAIN keys of this command migrated to another shard
 impl Driver<'_> {
     /// Whether a known migration is about to separate a request's keys.
     #[inline]
-    pub(crate) fn will_be_parted(&self, body: &Body) -> bool {
+    pub(crate) fn will_be_resharded(&self, body: &Body) -> bool {
         let map = self.shards.db.map();
         if map.moving().is_empty() {
             return false;
         }
-        let (mut first, mut is_parted) = (None, false);
+        let (mut first, mut is_resharded) = (None, false);
         self.commands.for_each_key(body, |key| {
             let shard = map.destination(key);
-            is_parted |= *first.get_or_insert(shard) != shard;
+            is_resharded |= *first.get_or_insert(shard) != shard;
         });
-        is_parted
+        is_resharded
     }
 
     /// Holds a returned request, to plan it again as a transaction if its keys now span shards.
@@ -77,7 +77,7 @@ impl Driver<'_> {
         let mut what = TransactionRequest::new(origin, proto, division, until);
         what.limits = timeout_ms.map(|ms| WaitLimits::new(self.turn.now.mono, ms));
         if worker == self.id {
-            self.keep_parted(what);
+            self.keep_resharded(what);
         } else {
             self.turn.send(worker, Message::Parted(Box::new(what)));
         }
@@ -86,39 +86,40 @@ impl Driver<'_> {
 
     /// Holds a request until the next map or tick, since the current map might route it to the same
     /// shard.
-    pub(crate) fn keep_parted(&mut self, what: TransactionRequest) {
-        if let Origin::Slot { conn, slot } = what.origin {
-            self.transactions.parted.entry(conn).or_default().insert(slot, what);
+    pub(crate) fn keep_resharded(&mut self, what: TransactionRequest) {
+        if let Origin::Reply { conn, reply_id } = what.origin {
+            self.transactions.resharded.entry(conn).or_default().insert(reply_id, what);
         }
     }
 
     /// Extends the deadlines of a client's held requests after a reply, and tries to resume them.
-    pub(crate) fn resume_parted_after(&mut self, client: ConnId, slot: u64) {
-        let Some(kept) = self.transactions.parted.get_mut(&client) else { return };
+    pub(crate) fn resume_resharded_after(&mut self, client: ConnId, reply_id: u64) {
+        let Some(kept) = self.transactions.resharded.get_mut(&client) else { return };
         let now = self.turn.now.mono;
         for what in kept.values_mut().filter(|what| what.until > now) {
             what.until = now + REQUEST_MS;
         }
-        self.resume_parted_of(client);
-        self.transactions.note_end(Origin::Slot { conn: client, slot });
+        self.resume_resharded_of(client);
+        self.transactions.note_end(Origin::Reply { conn: client, reply_id });
     }
 
     /// Tries to resume all held requests. Runs periodically and after a map change.
-    pub(crate) fn resume_parted(&mut self) {
-        let clients: Vec<ConnId> = self.transactions.parted.keys().copied().collect();
-        clients.into_iter().for_each(|client| self.resume_parted_of(client));
+    pub(crate) fn resume_resharded(&mut self) {
+        let clients: Vec<ConnId> = self.transactions.resharded.keys().copied().collect();
+        clients.into_iter().for_each(|client| self.resume_resharded_of(client));
     }
 
     /// Fails overtaken and expired requests. Replans the first of the rest once the client has
     /// nothing else in flight.
-    fn resume_parted_of(&mut self, client: ConnId) {
+    fn resume_resharded_of(&mut self, client: ConnId) {
         let transactions = &mut *self.transactions;
-        let Some(mut kept) = transactions.parted.remove(&client) else { return };
+        let Some(mut kept) = transactions.resharded.remove(&client) else { return };
         let conn = self.clients.connected.get_mut(&client).map(|client| &mut client.conn);
         let answered = conn.as_ref().and_then(|conn| conn.output.last_filled());
         let now = self.turn.now.mono;
-        let is_hopeless =
-            |slot: &u64, what: &mut TransactionRequest| Some(*slot) < answered || what.until <= now;
+        let is_hopeless = |reply_id: &u64, what: &mut TransactionRequest| {
+            Some(*reply_id) < answered || what.until <= now
+        };
         for (_, what) in kept.extract_if(.., is_hopeless) {
             self.turn.replies.push((
                 what.origin,
@@ -133,7 +134,7 @@ impl Driver<'_> {
             }
         }
         if !kept.is_empty() {
-            transactions.parted.insert(client, kept);
+            transactions.resharded.insert(client, kept);
         }
     }
 }

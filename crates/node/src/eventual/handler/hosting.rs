@@ -112,12 +112,12 @@ impl Worker {
 
     /// Whether this node's table and log are those of replica `id`, and not of a predecessor.
     fn may_have_writes(&mut self, shard: ShardId, id: ReplicaId) -> bool {
-        let (slot, keyspace) = (&self.shards.logs[shard], self.shards.db.shard(shard));
-        match slot.log.copy() {
-            _ if slot.log.last_index() == 0 => false,
+        let (local, keyspace) = (&self.shards.logs[shard], self.shards.db.shard(shard));
+        match local.log.copy() {
+            _ if local.log.last_index() == 0 => false,
             Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => true,
             Some(ReplicaName::NONE) => keyspace.table_knows_replica(id) != Ok(false),
-            name => name.is_some_and(|name| name.id == id) && !slot.log.is_lost(),
+            name => name.is_some_and(|name| name.id == id) && !local.log.is_lost(),
         }
     }
 
@@ -146,7 +146,7 @@ impl Worker {
         }
         let (now, eventual) = (self.turn.now.mono, self.shards.eventual_mut(shard));
         let epoch = eventual.copies.epoch;
-        eventual.asked = Some((epoch, now));
+        eventual.last_request = Some((epoch, now));
         self.submit_change(Change::ReplicaSet { shard, epoch, change });
         true
     }
@@ -518,7 +518,7 @@ impl EventualView<'_> {
         let is_due = |eventual: &crate::eventual::EventualShard| {
             let is_over =
                 |(epoch, at)| epoch != eventual.copies.epoch || self.turn.now.mono >= at + AGAIN_MS;
-            eventual.asked.is_none_or(is_over)
+            eventual.last_request.is_none_or(is_over)
         };
         self.topology.kind(shard) == SpaceKind::Eventual
             && !self.stopping

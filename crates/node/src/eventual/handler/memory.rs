@@ -23,7 +23,8 @@ impl Replicator<'_> {
                 && self.shards.merged(*shard).backlog().changes() > CHANGES_MIN
         };
         let changes_max = keeps_much(&shard).then(|| {
-            let sharing = self.shards.iter().map(|slot| slot.id).filter(keeps_much).count() as u64;
+            let sharing =
+                self.shards.iter().map(|local| local.id).filter(keeps_much).count() as u64;
             let bytes = self.config.worker_memory_bytes() / MEMORY_PARTS / sharing.max(1);
             (bytes / CHANGE_BYTES).max(CHANGES_MIN)
         });

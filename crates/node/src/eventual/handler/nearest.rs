@@ -151,8 +151,8 @@ impl Replicator<'_> {
     /// Sends a gateway the version vector that the following replies may expose, if it has changed.
     pub(crate) fn send_seen(&mut self, shard: ShardId, node: NodeId, link: u64) {
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        let told = (link, own.durable_index);
-        if own.told.insert(node, told) != Some(told) {
+        let announced = (link, own.durable_index);
+        if own.announced.insert(node, announced) != Some(announced) {
             let seen = own.durable.clone();
             self.links.post_to_replica(node, shard, EventualMessage::Seen(seen));
         }

@@ -19,8 +19,8 @@ const INDEX_BITS: u32 = 44;
 
 impl Worker {
     /// Replies with the local replica's recorded conflicts, newest first.
-    pub(crate) fn reply_conflicts(&mut self, asked: PendingRequest, proto: Proto) {
-        let shard = asked.shard;
+    pub(crate) fn reply_conflicts(&mut self, last_request: PendingRequest, proto: Proto) {
+        let shard = last_request.shard;
         let merged = self.shards.db.get(shard).and_then(|keyspace| keyspace.eventual());
         let conflicts: Vec<_> = merged.into_iter().flat_map(|it| it.conflicts().last()).collect();
         let mut out = Vec::new();
@@ -42,7 +42,7 @@ impl Worker {
                 reply.int(dot.ms() as i64);
             }
         }
-        self.hold_behind_all(asked, out);
+        self.hold_behind_all(last_request, out);
     }
 }
 

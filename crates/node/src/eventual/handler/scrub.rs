@@ -94,17 +94,19 @@ impl Worker {
     }
 
     /// Handles the primary's id, the number of its check and its question.
-    pub(super) fn on_compare(&mut self, shard: ShardId, asked: (ReplicaId, u64, Question)) {
+    pub(super) fn on_compare(&mut self, shard: ShardId, pending_check: (ReplicaId, u64, Question)) {
         if let Some(own) = self.shards.local_replica_mut(shard) {
-            own.scrub.asked = Some(asked);
+            own.scrub.pending_check = Some(pending_check);
             self.compare(shard);
         }
     }
 
     /// Compares the primary's last digests with the local data, once this replica has caught up.
     pub(super) fn compare(&mut self, shard: ShardId) {
-        let asked = self.shards.local_replica_mut(shard).and_then(|own| own.scrub.asked.take());
-        let Some((primary, check, question)) = asked.filter(|_| self.shards.is_serving(shard))
+        let pending_check =
+            self.shards.local_replica_mut(shard).and_then(|own| own.scrub.pending_check.take());
+        let Some((primary, check, question)) =
+            pending_check.filter(|_| self.shards.is_serving(shard))
         else {
             return;
         };
@@ -123,7 +125,9 @@ impl Worker {
         self.check_damage(shard);
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
         let same = match comparison {
-            Ok(Comparison::Later) => return own.scrub.asked = Some((primary, check, question)),
+            Ok(Comparison::Later) => {
+                return own.scrub.pending_check = Some((primary, check, question));
+            }
             Ok(Comparison::Missed) | Err(_) => return,
             Ok(comparison) => comparison == Comparison::Same,
         };

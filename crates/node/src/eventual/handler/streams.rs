@@ -306,16 +306,16 @@ impl Replicator<'_> {
     /// released.
     pub(crate) fn note_durable(&mut self, shard: ShardId) {
         let (node, is_serving) = (self.links.node, self.shards.is_serving(shard));
-        let slot = &mut self.shards.logs[shard];
-        let Some(eventual) = slot.replica.as_mut().and_then(|it| it.eventual.as_mut()) else {
+        let local = &mut self.shards.logs[shard];
+        let Some(eventual) = local.replica.as_mut().and_then(|it| it.eventual.as_mut()) else {
             return;
         };
         let Some(own) = &mut eventual.own else { return };
         let merged = self.shards.db.get(shard).and_then(Keyspace::eventual);
         if let Some(merged) = merged.filter(|_| is_serving) {
-            own.note_logged(slot.log.last_index(), merged.seen());
+            own.note_logged(local.log.last_index(), merged.seen());
         }
-        if own.note_commit(slot.log.commit()) {
+        if own.note_commit(local.log.commit()) {
             eventual.nearest.on_durable(node, &own.durable);
         }
         let (me, index, seen) = (own.id, own.durable_index, &own.durable);
@@ -332,7 +332,7 @@ impl Replicator<'_> {
     /// Logs a batch that is in memory already.
     pub(super) fn log_merged(&mut self, shard: ShardId, batch: Vec<u8>) {
         let index = self.shards[shard].log.propose(batch).expect("only a replica with data merges");
-        self.shards.replica(shard).memory = index;
+        self.shards.replica(shard).applied_index = index;
     }
 
     /// Logs a *statement*, a batch that acknowledges what this replica has applied, if peers wait

@@ -48,10 +48,10 @@ impl Worker {
         if wanted.0.is_empty() {
             return conn.reply().raw(&done(makes.then(Token::default)));
         }
-        let slot = conn.output.reserve(0);
-        conn.parked = Some(Parked::Slot(slot));
+        let reply_id = conn.output.reserve(0);
+        conn.parked = Some(Parked::Reply(reply_id));
         let until = self.turn.now.mono.saturating_add(timeout_ms);
-        let number = self.cluster.tokens.begin((conn.id, slot), wanted, makes, until);
+        let number = self.cluster.tokens.begin((conn.id, reply_id), wanted, makes, until);
         self.ask_for_token(number);
     }
 
@@ -65,10 +65,10 @@ impl Worker {
             .keys()
             .copied()
             .filter(|shard| self.topology.kind(*shard) == SpaceKind::Eventual);
-        let asked: Vec<ShardId> = known.collect();
-        wait.note_asked(self.turn.now.mono, asked.len());
+        let queried: Vec<ShardId> = known.collect();
+        wait.note_query(self.turn.now.mono, queried.len());
         self.cluster.tokens.running.insert(number, wait);
-        for shard in asked {
+        for shard in queried {
             let origin = Origin::Gather { worker: self.id, gather: number, shard };
             self.request(shard, origin, Proto::Resp2, Body::Command(Args::new(&[SEEN])));
         }
@@ -91,7 +91,7 @@ impl Worker {
             Some(_) => replies::error(NO_REPLICA),
             None => replies::error(NOT_YET),
         };
-        self.on_reply(wait.conn, wait.slot, reply);
+        self.on_reply(wait.conn, wait.reply_id, reply);
     }
 
     pub(crate) fn tick_tokens(&mut self) {
@@ -111,12 +111,13 @@ impl Worker {
     }
 
     /// Replies with the local replica's version vector, once that is durable.
-    pub(crate) fn reply_applied(&mut self, asked: PendingRequest) {
-        self.proposer().propose_one(asked.shard);
+    pub(crate) fn reply_applied(&mut self, queried: PendingRequest) {
+        self.proposer().propose_one(queried.shard);
         let (mut applied, mut reply) = (Applied::default(), Vec::new());
-        if let Some(merged) = self.shards.db.get(asked.shard).and_then(Keyspace::eventual) {
+        if let Some(merged) = self.shards.db.get(queried.shard).and_then(Keyspace::eventual) {
             applied.seen = merged.seen().clone();
-            if let Some(copies) = self.shards.eventual(asked.shard).map(|eventual| &eventual.copies)
+            if let Some(copies) =
+                self.shards.eventual(queried.shard).map(|eventual| &eventual.copies)
                 && !copies.has_retired()
                 && merged.is_complete_in(copies.epoch)
             {
@@ -125,7 +126,7 @@ impl Worker {
             }
         }
         Reply::new(&mut reply, Proto::Resp2).bulk(&applied.encode());
-        self.hold_behind_all(asked, reply);
+        self.hold_behind_all(queried, reply);
     }
 }
 

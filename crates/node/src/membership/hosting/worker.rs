@@ -33,7 +33,7 @@ impl Worker {
             // Another process may have the shard's only replica.
             SpaceKind::Strong if self.links.is_turned_away() => false,
             SpaceKind::Strong => {
-                let replica = self.shards.get(shard).and_then(|slot| slot.replica.as_ref());
+                let replica = self.shards.get(shard).and_then(|local| local.replica.as_ref());
                 replica.is_none_or(|replica| replica.locations.reaches)
             }
             SpaceKind::Eventual => !self.shards.eventual_ref(shard).nearest.is_lost,
@@ -42,8 +42,8 @@ impl Worker {
 
     /// Re-evaluates which members are reachable.
     pub(crate) fn check_reachability(&mut self, shard: ShardId) {
-        let Some(slot) = self.shards.get(shard) else { return };
-        let Some(replica) = slot.replica.as_ref() else { return };
+        let Some(local) = self.shards.get(shard) else { return };
+        let Some(replica) = local.replica.as_ref() else { return };
         match replica.kind() {
             SpaceKind::Strong => {}
             SpaceKind::Eventual => {
@@ -74,14 +74,14 @@ impl Worker {
 
     /// Handles changes of members or leader after a shard's log has been drained.
     pub(crate) fn check_members(&mut self, shard: ShardId) {
-        let slot = &mut self.shards[shard];
-        let index = slot.log.members_index();
-        let (leads, term) = (slot.log.is_leader(), slot.log.term());
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let local = &mut self.shards[shard];
+        let index = local.log.members_index();
+        let (leads, term) = (local.log.is_leader(), local.log.term());
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         let known =
             replica.locations.index == index && !replica.locations.members.voters.is_empty();
         if !known {
-            let members = slot.log.members();
+            let members = local.log.members();
             let before: Vec<NodeId> = replica.locations.all().collect();
             (replica.locations.members, replica.locations.index) = (members, index);
             let now: Vec<NodeId> = replica.locations.all().collect();
@@ -96,8 +96,8 @@ impl Worker {
             self.check_reachability(shard);
         }
         let locations = &mut self.shards.replica(shard).locations;
-        if leads && locations.told != (term, index) {
-            locations.told = (term, index);
+        if leads && locations.announced != (term, index) {
+            locations.announced = (term, index);
             for node in self.links.nodes.clone() {
                 self.membership().announce_leader(shard, node);
             }
@@ -138,10 +138,10 @@ impl Worker {
     pub(crate) fn tick_hosting(&mut self, shard: ShardId) {
         self.resume_leaving(shard);
         self.membership().check_leader_link(shard);
-        let Some(slot) = self.shards.get(shard) else { return };
-        let Some(replica) = slot.replica.as_ref() else { return };
+        let Some(local) = self.shards.get(shard) else { return };
+        let Some(replica) = local.replica.as_ref() else { return };
         match replica.kind() {
-            SpaceKind::Strong if slot.log.is_leader() => {
+            SpaceKind::Strong if local.log.is_leader() => {
                 return self.membership().invite_new_members(shard);
             }
             SpaceKind::Strong => {}
@@ -152,9 +152,9 @@ impl Worker {
         // The leader that this replica follows may have been removed too while its node stays up,
         // or may have stopped sending to it. An idle replica notices neither.
         let is_left_behind = here
-            && (replica.locations.term > slot.log.term()
-                || replica.locations.left_out > slot.log.members_index()
-                || !names(&slot.log.members(), self.links.node));
+            && (replica.locations.term > local.log.term()
+                || replica.locations.left_out > local.log.members_index()
+                || !names(&local.log.members(), self.links.node));
         let knows_leader = self.shards.leader_of(shard).is_some_and(|node| self.links.is_up(node));
         if wanted && (is_left_behind || !knows_leader) {
             self.membership().ask_who_leads(shard, here);
@@ -163,8 +163,8 @@ impl Worker {
 
     /// Starts a new replica once its empty table is open.
     pub(crate) fn on_table_opened(&mut self, shard: ShardId, table: Box<dyn Table>) {
-        let slot = self.shards.get(shard);
-        let replica = slot.and_then(|slot| slot.replica.as_ref());
+        let local = self.shards.get(shard);
+        let replica = local.and_then(|local| local.replica.as_ref());
         let Some(Phase::Opening { voters, founds, copy }) = replica.map(|replica| &replica.phase)
         else {
             return;
@@ -186,19 +186,19 @@ impl Worker {
         let log = log.expect("an empty log always opens");
         drop(self.shards.db.remove(shard));
         self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
-        let slot = &mut self.shards[shard];
-        (slot.log, slot.durability) = (log, durability);
+        let local = &mut self.shards[shard];
+        (local.log, local.durability) = (log, durability);
         let mut outputs = Outputs::default();
-        slot.log.take(&mut outputs);
-        slot.log.applied(outputs.commit);
+        local.log.take(&mut outputs);
+        local.log.applied(outputs.commit);
         self.shards.commits[shard as usize] = outputs.commit;
         let replica = self.shards.replica(shard);
-        (replica.memory, replica.told) = (outputs.commit, outputs.commit);
+        (replica.applied_index, replica.reported_index) = (outputs.commit, outputs.commit);
         replica.phase = if founds { Phase::Founding } else { Phase::Serving };
         replica.locations.members = Members::default();
         if !outputs.persist.is_empty() {
-            let slot = &mut self.shards[shard];
-            slot.persists += 1;
+            let local = &mut self.shards[shard];
+            local.persists += 1;
             self.journal.write(&mut outputs.persist);
             self.journal.notify(shard, outputs.seq);
         }
@@ -218,20 +218,20 @@ impl Worker {
 
     /// Handles a leader's notice that this node is not a member as of `index`.
     pub(crate) fn on_removed(&mut self, shard: ShardId, index: Index) {
-        let slot = &self.shards[shard];
-        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
+        let local = &self.shards[shard];
+        let replica = local.replica.as_ref().expect("shards of a cluster have replicas");
         let can = match &replica.phase {
             Phase::Serving | Phase::Incomplete | Phase::Damaged { .. } => true,
             Phase::Installing(install) => !install.is_writing(),
             _ => false,
         };
-        let (members, known) = (slot.log.members(), slot.log.members_index());
+        let (members, known) = (local.log.members(), local.log.members_index());
         let is_member = names(&members, self.links.node);
         // Makes the replica ask again if it cannot be removed now.
         let left_out = &mut self.shards.replica(shard).locations.left_out;
         *left_out = index.max(*left_out);
-        let slot = &self.shards[shard];
-        if !can || slot.log.is_leader() || index < known || index == known && is_member {
+        let local = &self.shards[shard];
+        if !can || local.log.is_leader() || index < known || index == known && is_member {
             return;
         }
         self.turn.mark(RarePath::ReplicaRemoved);
@@ -249,16 +249,16 @@ impl Worker {
 
     /// Finishes removing a replica once it has no journal write or flush in flight.
     pub(crate) fn resume_leaving(&mut self, shard: ShardId) {
-        let Some(slot) = self.shards.logs.get_mut(shard) else { return };
-        let leaves = slot.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
-        if !leaves || slot.persists > 0 || self.shards.db.shard(shard).is_flushing() {
+        let Some(local) = self.shards.logs.get_mut(shard) else { return };
+        let leaves = local.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
+        if !leaves || local.persists > 0 || self.shards.db.shard(shard).is_flushing() {
             return;
         }
-        self.turn.keep_reached(slot.log.reached());
-        slot.log = Box::new(NoLog::default());
-        slot.persists += 1;
-        let replica = slot.replica.as_mut().expect("it was just seen");
-        (replica.memory, replica.told, replica.opening) = (0, 0, None);
+        self.turn.keep_reached(local.log.reached());
+        local.log = Box::new(NoLog::default());
+        local.persists += 1;
+        let replica = local.replica.as_mut().expect("it was just seen");
+        (replica.applied_index, replica.reported_index, replica.term_start_index) = (0, 0, None);
         (replica.phase, replica.dropping) = (Phase::Absent, true);
         drop(self.shards.db.remove(shard));
         let table = Box::new(NoTable);
@@ -306,13 +306,13 @@ impl Membership<'_> {
 
     /// Frees the state of a shard that is over, unless it has pending work. Its id is never reused.
     pub(crate) fn forget_shard(&mut self, shard: ShardId) {
-        let slot = &self.shards[shard];
-        let replica = slot.replica.as_ref().expect("shards of a cluster have replicas");
+        let local = &self.shards[shard];
+        let replica = local.replica.as_ref().expect("shards of a cluster have replicas");
         let is_idle = matches!(replica.phase, Phase::Absent)
             && !replica.dropping
             && replica.deadline.is_none()
             && !replica.gateway.has_requests()
-            && slot.persists == 0
+            && local.persists == 0
             && !self.turn.touched.contains(&shard)
             && !self.shards.ready.contains(&shard);
         if is_idle {
@@ -322,22 +322,22 @@ impl Membership<'_> {
     }
 
     fn put_absent(&mut self, shard: ShardId, replica: Replica) {
-        let mut slot = Shard::new(shard, Box::new(NoLog::default()), Durability::Sync);
-        slot.replica = Some(Box::new(replica));
+        let mut local = Shard::new(shard, Box::new(NoLog::default()), Durability::Sync);
+        local.replica = Some(Box::new(replica));
         let table = Box::new(NoTable);
         self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
         self.shards.commits[shard as usize] = 0;
-        self.shards.put(Box::new(slot));
+        self.shards.put(Box::new(local));
     }
 
     /// Announces to `node` that this node leads the shard, if it does.
     pub(crate) fn announce_leader(&mut self, shard: ShardId, node: NodeId) {
-        let Some(slot) = self.shards.get(shard) else { return };
-        if !self.topology.is_dynamic() || !slot.log.is_leader() || node == self.links.node {
+        let Some(local) = self.shards.get(shard) else { return };
+        if !self.topology.is_dynamic() || !local.log.is_leader() || node == self.links.node {
             return;
         }
         let (term, index, members) =
-            (slot.log.term(), slot.log.members_index(), slot.log.members());
+            (local.log.term(), local.log.members_index(), local.log.members());
         let message = PeerMessage::Leads { term, index, members };
         self.links.post(node, Address::Shard(shard), &message);
     }
@@ -352,13 +352,13 @@ impl Membership<'_> {
 
     /// On the leader: asks members that have acknowledged nothing to create their replicas.
     fn invite_new_members(&mut self, shard: ShardId) {
-        let slot = &self.shards[shard];
-        let new = slot.log.followers().into_iter().filter(|follower| follower.matched == 0);
+        let local = &self.shards[shard];
+        let new = local.log.followers().into_iter().filter(|follower| follower.matched == 0);
         let new: Vec<NodeId> = new.map(|follower| follower.node).collect();
         if new.is_empty() {
             return;
         }
-        let (index, members) = (slot.log.members_index(), slot.log.members());
+        let (index, members) = (local.log.members_index(), local.log.members());
         for node in new {
             let message = PeerMessage::Host { index, members: members.clone() };
             self.links.post(node, Address::Shard(shard), &message);
@@ -367,12 +367,12 @@ impl Membership<'_> {
 
     /// Answers a node that asks who leads a shard and whether its replica, if any, is a member.
     pub(crate) fn on_member(&mut self, from: NodeId, shard: ShardId, here: bool) {
-        let Some(slot) = self.shards.get(shard) else { return };
-        if !slot.log.is_leader() {
+        let Some(local) = self.shards.get(shard) else { return };
+        if !local.log.is_leader() {
             return;
         }
-        if here && !names(&slot.log.members(), from) {
-            let index = slot.log.members_index();
+        if here && !names(&local.log.members(), from) {
+            let index = local.log.members_index();
             self.links.post(from, Address::Shard(shard), &PeerMessage::Removed { index });
         } else {
             self.announce_leader(shard, from);

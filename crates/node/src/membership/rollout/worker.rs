@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) fn begin(
     worker: &mut Worker,
     conn: ConnId,
-    slot: u64,
+    reply_id: u64,
     answer: Answer,
     version: Version,
 ) {
@@ -30,12 +30,19 @@ pub(crate) fn begin(
         worker.links.post_in_order(*node, Address::Worker(0), message);
     }
     let until = worker.turn.now.mono + CONFIRM_MS;
-    worker.cluster.rollouts.replies.push(HeldReply { conn, slot, answer, version, missing, until });
+    worker.cluster.rollouts.replies.push(HeldReply {
+        conn,
+        reply_id,
+        answer,
+        version,
+        missing,
+        until,
+    });
     release_replies(worker);
 }
 
 /// Handles another node's request to confirm a version. Worker 0 receives and broadcasts it.
-pub(crate) fn on_asked(worker: &mut Worker, asker: Asker) {
+pub(crate) fn on_confirmation_request(worker: &mut Worker, asker: Asker) {
     if worker.id == 0 {
         worker.turn.broadcast(&worker.topology, &|| Message::AwaitVersion(asker));
     }
@@ -80,10 +87,10 @@ pub(crate) fn release_replies(worker: &mut Worker) {
         now >= reply.until || reply.missing.keys().all(|node| links.session(*node).is_none())
     };
     let due: Vec<_> = worker.cluster.rollouts.replies.extract_if(.., is_due).collect();
-    for HeldReply { conn, slot, answer, .. } in due {
+    for HeldReply { conn, reply_id, answer, .. } in due {
         match answer {
-            Answer::Change(answer) => reply_to_change(worker, conn, slot, &answer),
-            Answer::Swapped => worker.on_reply(conn, slot, b"+OK\r\n".to_vec()),
+            Answer::Change(answer) => reply_to_change(worker, conn, reply_id, &answer),
+            Answer::Swapped => worker.on_reply(conn, reply_id, b"+OK\r\n".to_vec()),
         }
     }
 }

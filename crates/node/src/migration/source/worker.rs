@@ -18,7 +18,7 @@ use quorate_cluster::undo::{CancelStage, UndoChange};
 use quorate_cluster::{Change, Feature, SpaceKind};
 use quorate_data::Error;
 use quorate_data::db::migration::{Limits, first_unmergeable};
-use quorate_data::keyspace::slot_ownership::{Role, Share, Standing};
+use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
 use quorate_data::place::Migration;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{WorkerId, home};
@@ -72,10 +72,10 @@ impl Worker {
 
     /// Returns a debug description of a shard's migrations, if this node leads it.
     pub fn migrations(&self, shard: ShardId) -> Option<String> {
-        let slot = self.shards.get(shard)?;
-        let replica = slot.replica.as_ref().filter(|_| self.shards.is_primary(shard))?;
+        let local = self.shards.get(shard)?;
+        let replica = local.replica.as_ref().filter(|_| self.shards.is_primary(shard))?;
         let ownership = self.shards.db.get(shard)?.ownership();
-        let (members, followers) = (slot.log.members(), slot.log.followers());
+        let (members, followers) = (local.log.members(), local.log.followers());
         let outgoing = &replica.moves.outgoing;
         Some(format!("{outgoing:?}, {ownership:?}, {members:?}, {followers:?}"))
     }
@@ -129,7 +129,7 @@ impl Worker {
                 least: usize::MAX,
                 rounds: 0,
                 waits: false,
-                asked: 0,
+                requested_at: 0,
                 ready: false,
                 drain: LockDrain::default(),
                 sealed: None,
@@ -162,8 +162,8 @@ impl Worker {
         }
         if !outgoing.ready && outgoing.from == Some(outgoing.migration.part.places().start) {
             // Wait for the target's replicas: keys copied earlier would need a snapshot for each.
-            if now >= outgoing.asked + LOOK_MS {
-                outgoing.asked = now;
+            if now >= outgoing.requested_at + LOOK_MS {
+                outgoing.requested_at = now;
                 self.send_piece(shard, Piece::Keys(Vec::new()));
             }
             return;
@@ -276,10 +276,12 @@ impl Worker {
         let (sealed, seals) = (outgoing.sealed.is_some(), is_due && !locked);
         let (attempt, now) = (outgoing.attempt, self.turn.now.mono);
         // Until it may seal, the source polls the target's readiness.
-        let idle =
-            items.is_empty() && is_last && !sealed && (seals || now < outgoing.asked + LOOK_MS);
+        let idle = items.is_empty()
+            && is_last
+            && !sealed
+            && (seals || now < outgoing.requested_at + LOOK_MS);
         if !idle {
-            outgoing.asked = now;
+            outgoing.requested_at = now;
         }
         self.shards.replica(shard).moves.outgoing = Some(outgoing);
         if seals && !sealed {
@@ -311,9 +313,9 @@ impl Worker {
 
     /// Parks the commands that are blocked on sealed keys, so that they follow the keys.
     pub(crate) fn park_sealed_waiters(&mut self, shard: ShardId) {
-        for id in self.jobs.jobs_asked(shard, |_| true) {
+        for id in self.jobs.jobs_of_requests(shard, |_| true) {
             let job = &self.jobs.by_id[&id];
-            let (Origin::PendingRequest(asked), Work::Command { args, .. }) =
+            let (Origin::PendingRequest(request), Work::Command { args, .. }) =
                 (job.origin, &job.work)
             else {
                 continue;
@@ -323,12 +325,12 @@ impl Worker {
             let is_sealed = |key: &Vec<u8>| {
                 let map = self.shards.db.map();
                 let space = &map.space_of(key).prefix;
-                ownership.standing(space, map.place(key).hash, key) == Standing::Sealed
+                ownership.standing(space, map.place(key).hash, key) == KeyOwnership::Sealed
             };
             if job.keys.iter().any(is_sealed) {
                 // Nothing follows a command that blocks.
                 let (proto, body) = (job.proto, Body::Command(args.clone()));
-                let parked = ParkedRequest { asked, proto, body, has_other_keys: false };
+                let parked = ParkedRequest { request, proto, body, has_other_keys: false };
                 self.cancel(id);
                 self.shards.replica(shard).moves.parked.push(parked);
             }
@@ -413,8 +415,8 @@ impl Worker {
         moves.outgoing = None;
         let parked = std::mem::take(&mut moves.parked);
         self.shards.db.shard(shard).interest().end_change_tracking();
-        for ParkedRequest { asked, .. } in parked {
-            self.send_on(asked, migration.to);
+        for ParkedRequest { request, .. } in parked {
+            self.redirect_to_shard(request, migration.to);
         }
         self.shards.replica(shard).waiting.wake();
         self.migrator().hurry(shard);
@@ -433,10 +435,10 @@ impl Worker {
                         && (!map.stays(shard) || share.id > map.last_migration)
                         && self.migrator().has_decisions(shard) => {}
                 Role::Given if !known => {
-                    let (now, told) =
-                        (self.turn.now.mono, &mut self.shards.replica(shard).moves.told);
-                    if told.0 != share.id || now >= told.1 + REPEAT_MS {
-                        *told = (share.id, now);
+                    let (now, announced) =
+                        (self.turn.now.mono, &mut self.shards.replica(shard).moves.announced);
+                    if announced.0 != share.id || now >= announced.1 + REPEAT_MS {
+                        *announced = (share.id, now);
                         self.submit_change(Change::MigrationComplete(share.id));
                     }
                 }
@@ -624,8 +626,8 @@ impl Migrator<'_> {
 
     /// Returns the index of this turn's entry.
     fn log_index(&self, shard: ShardId) -> Index {
-        let slot = &self.shards[shard];
-        slot.log.next_index()
+        let local = &self.shards[shard];
+        local.log.next_index()
     }
 
     /// Records a migration's state in the shard's log.

@@ -28,7 +28,7 @@ impl Worker {
         let KeyNotifications { events, changes } =
             self.notifications.events.release(|shard, index| {
                 // The commit index of an unserved shard no longer advances.
-                let is_lost = shards.get(shard).is_some_and(|slot| slot.damage.is_unserved());
+                let is_lost = shards.get(shard).is_some_and(|local| local.damage.is_unserved());
                 index <= shards.commits[shard as usize] || is_lost
             });
         if !changes.is_empty() {
@@ -133,8 +133,9 @@ impl Proposer<'_> {
     /// have committed changes without reporting them.
     pub(crate) fn invalidate_on_new_leader(&mut self, shard: ShardId, start: Index) {
         if self.shards.db.follows_changes() {
-            let told = KeyNotifications { events: Vec::new(), changes: Changes::everything() };
-            self.events.hold(std::iter::once((shard, start, told)));
+            let notifications =
+                KeyNotifications { events: Vec::new(), changes: Changes::everything() };
+            self.events.hold(std::iter::once((shard, start, notifications)));
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_protocol::ids::WorkerId;
-use quorate_protocol::message::{AskedSubscribers, SubscriberCounts};
+use quorate_protocol::message::{SubscriberCounts, SubscriberQuery};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::Reply;
@@ -43,8 +43,8 @@ impl Worker {
         for (_, survey) in over {
             let mut out = Vec::new();
             let reply = Reply::new(&mut out, survey.proto);
-            write(reply, &survey.asked, survey.shape, &survey.found);
-            self.on_reply(survey.conn, survey.slot, out);
+            write(reply, &survey.query, survey.shape, &survey.found);
+            self.on_reply(survey.conn, survey.reply_id, out);
         }
     }
 }
@@ -55,30 +55,30 @@ impl Notifier<'_> {
     pub(crate) fn reply_subscribers(
         &mut self,
         conn: &mut Conn,
-        asked: AskedSubscribers,
+        query: SubscriberQuery,
         shape: Shape,
     ) {
-        let found = self.notifications.pubsub.find(&asked);
+        let found = self.notifications.pubsub.find(&query);
         let knows = |node: &NodeId| {
             self.links.supports(*node, Feature::SubscriberCounts, self.topology.cluster_map())
                 == Some(true)
         };
         let missing: BTreeSet<NodeId> = self.links.reachable().filter(knows).collect();
         if missing.is_empty() || conn.in_exec || self.clients.splits_answers(conn) {
-            return write(conn.reply(), &asked, shape, &found);
+            return write(conn.reply(), &query, shape, &found);
         }
-        let slot = conn.output.reserve(0);
-        conn.parked = Some(Parked::Soon(slot));
+        let reply_id = conn.output.reserve(0);
+        conn.parked = Some(Parked::Soon(reply_id));
         let surveys = &mut *self.surveys;
         surveys.last += 1;
         let ticket = surveys.last;
         for &node in &missing {
             let message =
-                PeerMessage::Subscribers { ticket, worker: self.id, asked: asked.clone() };
+                PeerMessage::Subscribers { ticket, worker: self.id, query: query.clone() };
             self.links.post_in_order(node, Address::Worker(0), message);
         }
         let (conn, proto, until) = (conn.id, conn.proto, self.turn.now.mono + ANSWER_MS);
-        let survey = Survey { conn, slot, proto, asked, shape, found, missing, until };
+        let survey = Survey { conn, reply_id, proto, query, shape, found, missing, until };
         surveys.running.insert(ticket, survey);
     }
 
@@ -88,9 +88,9 @@ impl Notifier<'_> {
         from: NodeId,
         worker: WorkerId,
         ticket: u64,
-        asked: &AskedSubscribers,
+        query: &SubscriberQuery,
     ) {
-        let found = self.notifications.pubsub.find(asked);
+        let found = self.notifications.pubsub.find(query);
         let message = PeerMessage::Subscribed { ticket, found };
         self.links.post_in_order(from, Address::Worker(worker), message);
     }
@@ -98,14 +98,14 @@ impl Notifier<'_> {
 
 impl PubSub {
     /// Counts the local subscribers that match a query.
-    fn find(&self, asked: &AskedSubscribers) -> SubscriberCounts {
-        if asked.exact {
-            let count = |name: &Vec<u8>| (name.clone(), self.count(asked.kind, name) as u64);
-            return asked.names.iter().map(count).collect();
+    fn find(&self, query: &SubscriberQuery) -> SubscriberCounts {
+        if query.exact {
+            let count = |name: &Vec<u8>| (name.clone(), self.count(query.kind, name) as u64);
+            return query.names.iter().map(count).collect();
         }
-        let pattern = asked.names.first().map_or(&b"*"[..], Vec::as_slice);
+        let pattern = query.names.first().map_or(&b"*"[..], Vec::as_slice);
         let fits = |name: &[u8]| quorate_data::parse::glob(pattern, name);
-        let all = self.all(asked.kind).filter(|(name, _)| fits(name));
+        let all = self.all(query.kind).filter(|(name, _)| fits(name));
         all.map(|(name, count)| (name.to_vec(), count as u64)).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Tracks clients' reads and delivers invalidations.
 
-use super::{ASK_AGAIN_MS, Asked, CONFIRM_MS, ClientTracking, Tracking};
+use super::{ASK_AGAIN_MS, CONFIRM_MS, ClientTracking, PendingConfirmation, Tracking};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
 use crate::executor::keys_of;
@@ -285,26 +285,29 @@ impl Worker {
 
     /// Handles the confirmation of worker `by`, one of `of` workers at node `from`.
     pub(crate) fn on_tracked(&mut self, from: NodeId, ticket: u64, by: WorkerId, of: WorkerId) {
-        let Some(asked) = self.notifications.tracking.asked.get_mut(&from) else { return };
-        if asked.ticket != ticket {
+        let Some(unconfirmed) = self.notifications.tracking.unconfirmed.get_mut(&from) else {
+            return;
+        };
+        if unconfirmed.ticket != ticket {
             return;
         }
-        asked.confirmed.insert(by);
-        if asked.confirmed.len() < usize::from(of) {
+        unconfirmed.confirmed.insert(by);
+        if unconfirmed.confirmed.len() < usize::from(of) {
             return;
         }
-        self.notifications.tracking.asked.remove(&from);
+        self.notifications.tracking.unconfirmed.remove(&from);
         // Earlier changes at that node went unreported.
         self.forget_all();
         self.answer_confirmed();
     }
 
     fn answer_confirmed(&mut self) {
-        let (now, is_complete) = (self.turn.now.mono, self.notifications.tracking.asked.is_empty());
+        let (now, is_complete) =
+            (self.turn.now.mono, self.notifications.tracking.unconfirmed.is_empty());
         let is_over = |waits: &mut (ConnId, u64, u64)| is_complete || waits.2 <= now;
         let over: Vec<_> = self.notifications.tracking.waiting.extract_if(.., is_over).collect();
-        for (conn, slot, _) in over {
-            self.on_reply(conn, slot, b"+OK\r\n".to_vec());
+        for (conn, reply_id, _) in over {
+            self.on_reply(conn, reply_id, b"+OK\r\n".to_vec());
         }
     }
 
@@ -316,7 +319,7 @@ impl Worker {
         if is_up {
             self.notifier().request_changes(node);
         } else {
-            self.notifications.tracking.asked.remove(&node);
+            self.notifications.tracking.unconfirmed.remove(&node);
             self.forget_all();
             self.answer_confirmed();
         }
@@ -324,9 +327,13 @@ impl Worker {
 
     pub(crate) fn tick_tracking(&mut self) {
         let now = self.turn.now.mono;
-        let asked =
-            self.notifications.tracking.asked.iter().filter(|(_, asked)| asked.again <= now);
-        for node in asked.map(|(node, _)| *node).collect::<Vec<_>>() {
+        let unconfirmed = self
+            .notifications
+            .tracking
+            .unconfirmed
+            .iter()
+            .filter(|(_, unconfirmed)| unconfirmed.again <= now);
+        for node in unconfirmed.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.notifier().request_changes(node);
         }
         self.answer_confirmed();
@@ -411,7 +418,7 @@ impl Notifier<'_> {
         let tracking = ClientTracking { options, redirect_worker, is_broken, is_marked };
         conn.tracking = Some(Box::new(tracking));
         self.notifications.tracking.trackers.insert(conn.id);
-        let asked = self.notifications.tracking.asked.len();
+        let unconfirmed = self.notifications.tracking.unconfirmed.len();
         if self.notifications.tracking.trackers.len() == 1 {
             self.links
                 .reachable()
@@ -419,12 +426,16 @@ impl Notifier<'_> {
                 .into_iter()
                 .for_each(|n| self.request_changes(n));
         }
-        if self.notifications.tracking.asked.is_empty() && asked == 0 || conn.in_exec {
+        if self.notifications.tracking.unconfirmed.is_empty() && unconfirmed == 0 || conn.in_exec {
             return conn.reply().ok();
         }
-        let slot = conn.output.reserve(0);
-        conn.parked = Some(Parked::Soon(slot));
-        self.notifications.tracking.waiting.push((conn.id, slot, self.turn.now.mono + CONFIRM_MS));
+        let reply_id = conn.output.reserve(0);
+        conn.parked = Some(Parked::Soon(reply_id));
+        self.notifications.tracking.waiting.push((
+            conn.id,
+            reply_id,
+            self.turn.now.mono + CONFIRM_MS,
+        ));
     }
 
     /// Disables tracking for a connection.
@@ -442,7 +453,7 @@ impl Notifier<'_> {
         }
         self.notifications.tracking.keys.clear();
         self.notifications.tracking.key_bytes = 0;
-        self.notifications.tracking.asked.clear();
+        self.notifications.tracking.unconfirmed.clear();
         for node in self.links.reachable().collect::<Vec<_>>() {
             let message = PeerMessage::Track { ticket: 0, worker: self.id };
             self.links.post_in_order(node, Address::Worker(0), message);
@@ -474,9 +485,9 @@ impl Notifier<'_> {
             self.notifications.tracking.here.remove(&worker);
         }
         if options.is_some_and(|options| options.no_loop) {
-            self.notifications.tracking.spared.insert(client);
+            self.notifications.tracking.noloop.insert(client);
         } else {
-            self.notifications.tracking.spared.remove(&client);
+            self.notifications.tracking.noloop.remove(&client);
         }
         let broadcasts = &mut self.notifications.tracking.broadcasts;
         match options.filter(|options| options.mode == TrackingMode::Broadcast) {
@@ -500,8 +511,8 @@ impl Notifier<'_> {
         let again = self.turn.now.mono + ASK_AGAIN_MS;
         self.notifications
             .tracking
-            .asked
-            .insert(node, Asked { ticket, confirmed: BTreeSet::new(), again });
+            .unconfirmed
+            .insert(node, PendingConfirmation { ticket, confirmed: BTreeSet::new(), again });
         let message = PeerMessage::Track { ticket, worker: self.id };
         self.links.post_in_order(node, Address::Worker(0), message);
     }
@@ -584,8 +595,8 @@ fn broadcast(
 /// Queues a push behind all pending replies. A blocked client also gets it immediately.
 fn write_behind(conn: &mut Conn, write: impl Fn(&mut Reply<'_>)) {
     let proto = conn.proto;
-    if let Some(Parked::Slot(slot)) = conn.parked {
-        conn.output.write_before(slot, |out| write(&mut Reply::new(out, proto)));
+    if let Some(Parked::Reply(reply_id)) = conn.parked {
+        conn.output.write_before(reply_id, |out| write(&mut Reply::new(out, proto)));
     }
     write(&mut Reply::new(conn.output.buffer(), proto));
 }

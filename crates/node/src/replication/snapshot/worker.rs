@@ -50,9 +50,9 @@ impl Worker {
     /// Starts sending a snapshot to `peer`, unless one is in progress.
     pub(crate) fn begin_sending(&mut self, shard: ShardId, peer: NodeId) {
         // A new leader may need this follower before it can commit anything.
-        let slot = &self.shards[shard];
-        let may_send = match log_kind(&*slot.log) {
-            SpaceKind::Strong => slot.log.is_leader(),
+        let local = &self.shards[shard];
+        let may_send = match log_kind(&*local.log) {
+            SpaceKind::Strong => local.log.is_leader(),
             SpaceKind::Eventual => true,
         };
         if !may_send || !self.shards.is_serving(shard) {
@@ -63,10 +63,10 @@ impl Worker {
         let transfer = self.turn.prng.next_u64();
         let reachable = self.links.is_up(peer);
         let waits = self.maintenance.ahead.is_waiting(shard, Reader::Snapshot(peer));
-        let slot = &mut self.shards[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let local = &mut self.shards[shard];
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         let running = replica.sending.get(&peer).map(|sending| &sending.tail).is_some_and(|tail| {
-            (waits || !tail.is_stalled(now)) && slot.log.term_at(tail.after).is_some()
+            (waits || !tail.is_stalled(now)) && local.log.term_at(tail.after).is_some()
         });
         if running || !reachable {
             return;
@@ -141,19 +141,19 @@ impl Worker {
 
     /// Handles a received snapshot chunk.
     pub(crate) fn on_chunk(&mut self, from: NodeId, shard: ShardId, chunk: Chunk) {
-        let slot = &mut self.shards[shard];
-        let is_old = chunk.mark.applied <= slot.log.commit() && !slot.log.is_lost();
+        let local = &mut self.shards[shard];
+        let is_old = chunk.mark.applied <= local.log.commit() && !local.log.is_lost();
         // An eventual replica accepts a snapshot only when it joins.
-        let old = match log_kind(&*slot.log) {
+        let old = match log_kind(&*local.log) {
             SpaceKind::Strong => is_old,
             SpaceKind::Eventual => {
-                !slot.log.is_lost() || slot.log.copy() == Some(ReplicaName::NONE)
+                !local.log.is_lost() || local.log.copy() == Some(ReplicaName::NONE)
             }
         };
         if chunk.number == 0 {
             // A stopping node would drop its table for a transfer that it may not finish.
-            let keeps_table = self.stopping && !slot.log.is_lost();
-            if old || keeps_table || slot.log.is_leader() {
+            let keeps_table = self.stopping && !local.log.is_lost();
+            if old || keeps_table || local.log.is_leader() {
                 return;
             }
             self.begin_install(from, shard, &chunk);
@@ -189,19 +189,19 @@ impl Worker {
         if !ready {
             self.shards[shard].damage = Damage::default();
             self.maintainer().abort_flush(shard);
-            let slot = &mut self.shards[shard];
-            slot.log.begin_install();
+            let local = &mut self.shards[shard];
+            local.log.begin_install();
             self.drain(shard);
         }
     }
 
     /// Writes the next chunk, if that is possible now.
     pub(crate) fn install_more(&mut self, shard: ShardId) {
-        let slot = &mut self.shards.logs[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let local = &mut self.shards.logs[shard];
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         let Phase::Installing(install) = &mut replica.phase else { return };
         if !install.ready {
-            if slot.persists > 0 || self.shards.db.shard(shard).is_flushing() {
+            if local.persists > 0 || self.shards.db.shard(shard).is_flushing() {
                 return self.turn.mark(RarePath::SnapshotWaited);
             }
             install.ready = true;
@@ -213,7 +213,7 @@ impl Worker {
         install.writing = Some((chunk.transfer, chunk.number, chunk.last));
         let mark = if chunk.last { chunk.mark } else { Checkpoint::default() };
         // An eventual replica records only the requests that it has executed itself.
-        let forget = match log_kind(&*slot.log) {
+        let forget = match log_kind(&*local.log) {
             SpaceKind::Strong => mutation::active(Mutation::ForgetRequests),
             SpaceKind::Eventual => true,
         };
@@ -265,11 +265,11 @@ impl Worker {
             // keeping a backlog for this one.
             return self.shards.replica(shard).phase = Phase::Serving;
         }
-        let slot = &mut self.shards[shard];
-        slot.damage = Damage::default();
-        slot.log.install(mark.applied, mark.term);
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
-        (replica.memory, replica.told) = (mark.applied, mark.applied);
+        let local = &mut self.shards[shard];
+        local.damage = Damage::default();
+        local.log.install(mark.applied, mark.term);
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
+        (replica.applied_index, replica.reported_index) = (mark.applied, mark.applied);
         replica.phase = Phase::Serving;
         if let Err(error) = loaded {
             self.on_failed_opening(shard, &error);
@@ -287,26 +287,26 @@ impl Worker {
              other nodes. Check the disk"
         )));
         self.shards[shard].damage = Damage::unserved(why.to_owned());
-        self.suspend(shard, Phase::Damaged { told: false, ask_at: self.turn.now.mono });
+        self.suspend(shard, Phase::Damaged { is_logged: false, ask_at: self.turn.now.mono });
     }
 
     /// Compacts a leader's log up to `unneeded`, except for the entries that follow its snapshots.
     pub(crate) fn compact_behind_snapshots(&mut self, shard: ShardId, unneeded: Index) {
-        let replicas = self.shards.iter().filter_map(|slot| slot.replica.as_ref());
+        let replicas = self.shards.iter().filter_map(|local| local.replica.as_ref());
         let senders = replicas.filter(|replica| !replica.sending.is_empty()).count();
         let (now, bytes_max) = (self.turn.now.mono, KEPT_BYTES_MAX / senders.max(1));
-        let slot = &mut self.shards[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
-        let upto = keep_tails(&mut replica.sending, &*slot.log, now, unneeded, bytes_max);
-        slot.log.compact(upto);
+        let local = &mut self.shards[shard];
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
+        let upto = keep_tails(&mut replica.sending, &*local.log, now, unneeded, bytes_max);
+        local.log.compact(upto);
     }
 
     /// Advances the repair of a damaged replica: transfers its leadership, marks it as lost and
     /// requests a snapshot.
     pub(crate) fn tick_damage(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
-        let slot = &mut self.shards[shard];
-        let replica = slot.replica.as_mut().expect("shards of a cluster have replicas");
+        let local = &mut self.shards[shard];
+        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         if let Phase::Installing(install) = &mut replica.phase
             && install.stalls_at() <= now
         {
@@ -321,17 +321,17 @@ impl Worker {
             // The link broke, and the leader may believe that this replica is up to date.
             return self.ask_for_state(shard);
         }
-        let Phase::Damaged { told, ask_at } = &mut replica.phase else { return };
-        match log_kind(&*slot.log) {
+        let Phase::Damaged { is_logged, ask_at } = &mut replica.phase else { return };
+        match log_kind(&*local.log) {
             SpaceKind::Strong => {}
             // An eventual replica retires, and a new one takes its place.
             SpaceKind::Eventual => return *ask_at = now + ASK_MS,
         }
-        let leads = slot.log.is_leader();
-        if !leads && !std::mem::replace(told, true) {
+        let leads = local.log.is_leader();
+        if !leads && !std::mem::replace(is_logged, true) {
             // Do this immediately: another damaged replica must not transfer leadership to this
             // one.
-            slot.log.begin_install();
+            local.log.begin_install();
             return self.shards.mark_ready(shard);
         }
         if *ask_at > now {

@@ -3,7 +3,7 @@
 
 use super::network::{Lane, Network};
 use super::without;
-use crate::distributed_txn::recovery::PATIENCE_MS;
+use crate::distributed_txn::recovery::TIMEOUT_MS;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::distributed_txn::{GATEWAY_LEVEL, key_in, reached};
@@ -19,7 +19,7 @@ fn a_transaction_reported_as_not_committed_never_commits() {
         // The request to decide arrives after the participant has asked for the outcome.
         net.delay(2, 1, Lane::Requests(1));
         let client = net.send(2, &format!("MSET {a} new {b} new"));
-        net.advance(PATIENCE_MS + 100);
+        net.advance(TIMEOUT_MS + 100);
         assert_eq!(reached(&net.cluster, RarePath::FateAsked), 1);
         net.release(2, 1, Lane::Requests(1));
         assert_eq!(net.reply(client), "+OK|");
@@ -39,7 +39,7 @@ fn a_transaction_that_becomes_void_while_it_waits_for_a_lock_is_not_decided() {
         let blocker = net.send(0, &format!("MSET {b} other {c} other"));
         net.settle();
         let client = net.send(2, &format!("MSET {a} new {b} new"));
-        net.advance(PATIENCE_MS + 100);
+        net.advance(TIMEOUT_MS + 100);
         assert_eq!(reached(&net.cluster, RarePath::TransactionVoid), 1);
         net.release(0, 2, Lane::Requests(2));
         net.release(1, 2, Lane::Requests(2));

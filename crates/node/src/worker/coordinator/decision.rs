@@ -1,6 +1,6 @@
 //! Commits a batch: one entry in the coordinator's log holds the decision and each member's reply.
 
-use super::failure::{self, Failure, Fate};
+use super::failure::{self, Disposition, Failure};
 use super::{Step, release, state};
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::executor::Done;
@@ -52,9 +52,9 @@ pub(super) fn decide(worker: &mut Worker, batch: &mut Batch) -> Step {
             || member.keys.iter().any(|key| changed.contains(key))
         {
             member.class.access = Access::Held;
-            return Fate::Retry;
+            return Disposition::Retry;
         }
-        Fate::Done { reply, is_write }
+        Disposition::Done { reply, is_write }
     });
     if !changed.is_empty() {
         worker.turn.mark(RarePath::MultiShardReadRetried);
@@ -71,10 +71,10 @@ pub(super) fn decide(worker: &mut Worker, batch: &mut Batch) -> Step {
 
 /// Sends a member its reply, once everything that the reply shows has committed.
 pub(super) fn answer(worker: &mut Worker, member: &Member, reply: Vec<u8>, is_write: bool) {
-    match member.asked.name {
-        Some(_) => worker.finish(member.asked, Done { reply, changed: true, observed: 0 }),
-        None if is_write => worker.hold_changed(member.asked, reply),
-        None => worker.hold_answer(member.asked, 0, 0, reply),
+    match member.request.name {
+        Some(_) => worker.finish(member.request, Done { reply, changed: true, observed: 0 }),
+        None if is_write => worker.hold_changed(member.request, reply),
+        None => worker.hold_answer(member.request, 0, 0, reply),
     }
 }
 
@@ -85,8 +85,8 @@ fn check(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
     if batch
         .members
         .iter()
-        .filter_map(|it| it.asked.name)
-        .any(|(id, _)| keyspace.fate(id) != RequestState::New)
+        .filter_map(|it| it.request.name)
+        .any(|(id, _)| keyspace.request_state(id) != RequestState::New)
     {
         return Err(Failure::Voided);
     }
@@ -126,7 +126,7 @@ fn compose(worker: &mut Worker, batch: &mut Batch) -> Result<Vec<Vec<u8>>, Failu
             Reply::new(&mut reply, proto).array(count);
         }
         steps.by_ref().take(count).for_each(|step| step.compose(&batch.replies, proto, &mut reply));
-        if member.asked.reply_to.peer().is_some()
+        if member.request.reply_to.peer().is_some()
             && reply.len() >= worker.config.limits.peer_reply_bytes
         {
             worker.unit.roll_back(&mut worker.shards.db);
@@ -149,7 +149,8 @@ fn report_positions(worker: &mut Worker, batch: &mut Batch) {
     if shown.is_empty() {
         return;
     }
-    for peer in BTreeSet::from_iter(batch.members.iter().map(|member| member.asked.reply_to.peer()))
+    for peer in
+        BTreeSet::from_iter(batch.members.iter().map(|member| member.request.reply_to.peer()))
     {
         match peer {
             Some(node) => {

@@ -48,7 +48,7 @@ pub(super) enum Failure {
 }
 
 /// What becomes of one member.
-pub(super) enum Fate {
+pub(super) enum Disposition {
     Stay,
     /// Back to the front of the queue.
     Retry,
@@ -70,15 +70,17 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
     if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
         // A member may go back to its client's node with these names.
         for member in &mut batch.members {
-            let rules = rules.of_client(member.asked.reply_to.peer());
+            let rules = rules.of_client(member.request.reply_to.peer());
             member.needs.keys.retain(|key| rules.check_key(key).is_ok());
         }
     }
     let missing = std::mem::take(&mut batch.missing);
     let mut voided = BTreeSet::new();
     if matches!(failure, Failure::Voided) {
-        let ids = batch.members.iter().filter_map(|member| member.asked.name).map(|(id, _)| id);
-        voided.extend(ids.filter(|id| worker.shards.db.shard(own).fate(*id) != RequestState::New));
+        let ids = batch.members.iter().filter_map(|member| member.request.name).map(|(id, _)| id);
+        voided.extend(
+            ids.filter(|id| worker.shards.db.shard(own).request_state(*id) != RequestState::New),
+        );
     }
     let is_named = |member: &Member| match failure {
         Failure::Contended((_, keys)) => member.keys.iter().any(|key| keys.contains(key)),
@@ -86,7 +88,7 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
             member.shards.contains(shard)
         }
         Failure::Stalled => member.shards.iter().any(|shard| missing.contains(shard)),
-        Failure::Voided => member.asked.name.is_some_and(|(id, _)| voided.contains(&id)),
+        Failure::Voided => member.request.name.is_some_and(|(id, _)| voided.contains(&id)),
         _ => false,
     };
     let suspects_all = !batch.members.iter().any(is_named);
@@ -99,7 +101,7 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
     });
     dissolve(worker, batch, |member| {
         if matches!(failure, Failure::Awaited) {
-            return Fate::Retry;
+            return Disposition::Retry;
         }
         let is_suspect = suspects_all || is_named(member);
         member.attempts += 1;
@@ -107,22 +109,22 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
         match failure {
             _ if !can_answer => {}
             Failure::Contended((other, _)) if *other != own && (is_suspect || is_weary) => {
-                return Fate::Returned(contended(*other, &[]));
+                return Disposition::Returned(contended(*other, &[]));
             }
-            Failure::Ending => return Fate::Returned(vec![MOVED]),
-            _ if !is_suspect => return Fate::Retry,
-            Failure::Voided => return Fate::Returned(vec![MOVED]),
+            Failure::Ending => return Disposition::Returned(vec![MOVED]),
+            _ if !is_suspect => return Disposition::Retry,
+            Failure::Voided => return Disposition::Returned(vec![MOVED]),
             Failure::Moved(_) | Failure::Error(..) if member.is_plain => {
-                return Fate::Returned(vec![MOVED]);
+                return Disposition::Returned(vec![MOVED]);
             }
             Failure::Dragging if member.is_plain && member.is_script => {
-                return Fate::Returned(vec![MOVED]);
+                return Disposition::Returned(vec![MOVED]);
             }
-            Failure::Error(_, reply) if is_alone => return Fate::Refused(reply.clone()),
-            Failure::Unsupported if is_alone => return Fate::Returned(unsupported(member)),
+            Failure::Error(_, reply) if is_alone => return Disposition::Refused(reply.clone()),
+            Failure::Unsupported if is_alone => return Disposition::Returned(unsupported(member)),
             Failure::Error(..) | Failure::Unsupported => {
                 (member.class.cohort, member.needs) = (Cohort::Alone, Needs::default());
-                return Fate::Retry;
+                return Disposition::Retry;
             }
             Failure::Dragging => member.class.cohort = Cohort::Alone,
             Failure::Stalled => member.class.cohort = Cohort::Stalled,
@@ -133,7 +135,7 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
         if is_weary {
             member.retry_at = now + RETRY_MS;
         }
-        Fate::Retry
+        Disposition::Retry
     });
 }
 
@@ -152,7 +154,7 @@ fn remember_needs(worker: &Worker, batch: &mut Batch) {
 
 /// The answer that makes the client's node execute a request itself.
 fn unsupported(member: &Member) -> Vec<u8> {
-    if member.asked.sequence.is_none() {
+    if member.request.sequence.is_none() {
         return vec![MOVED];
     }
     let mut answer = vec![MORE_KEYS];
@@ -164,9 +166,9 @@ fn unsupported(member: &Member) -> Vec<u8> {
 pub(super) fn dissolve(
     worker: &mut Worker,
     mut batch: Batch,
-    fate: impl FnMut(&mut Member) -> Fate,
+    disposition: impl FnMut(&mut Member) -> Disposition,
 ) {
-    sort_out(worker, &mut batch, fate);
+    sort_out(worker, &mut batch, disposition);
     assert!(batch.members.is_empty(), "a member stays in a batch that has ended");
     end(worker, &mut batch);
 }
@@ -175,54 +177,59 @@ pub(super) fn dissolve(
 pub(super) fn sort_out(
     worker: &mut Worker,
     batch: &mut Batch,
-    mut fate: impl FnMut(&mut Member) -> Fate,
+    mut disposition: impl FnMut(&mut Member) -> Disposition,
 ) {
     let (shard, now) = (batch.id.coordinator, worker.turn.now.mono);
     let (mut retried, mut delayed, mut returned) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for mut member in std::mem::take(&mut batch.members) {
-        let (asked, sender) = (member.asked, member.asked.sender());
-        let fate = match fate(&mut member) {
-            _ if sender.is_some_and(|it| returned.contains(&it)) => Fate::Returned(vec![MOVED]),
-            Fate::Returned(answer) => Fate::Returned(answer),
-            _ if sender.is_some_and(|it| delayed.contains(&it)) => Fate::Retry,
-            fate => fate,
+        let (request, sender) = (member.request, member.request.sender());
+        let disposition = match disposition(&mut member) {
+            _ if sender.is_some_and(|it| returned.contains(&it)) => {
+                Disposition::Returned(vec![MOVED])
+            }
+            Disposition::Returned(answer) => Disposition::Returned(answer),
+            _ if sender.is_some_and(|it| delayed.contains(&it)) => Disposition::Retry,
+            disposition => disposition,
         };
-        if !matches!(fate, Fate::Stay | Fate::Retry) {
-            state(worker, shard).dismiss(&member, matches!(fate, Fate::Done { .. }).then_some(now));
+        if !matches!(disposition, Disposition::Stay | Disposition::Retry) {
+            state(worker, shard)
+                .dismiss(&member, matches!(disposition, Disposition::Done { .. }).then_some(now));
         }
-        match fate {
-            Fate::Stay => batch.members.push(member),
-            Fate::Retry => {
+        match disposition {
+            Disposition::Stay => batch.members.push(member),
+            Disposition::Retry => {
                 delayed.extend(sender);
                 retried.push(member);
             }
-            Fate::Done { reply, is_write } => decision::answer(worker, &member, reply, is_write),
-            Fate::BrokenWatch
-                if asked.name.is_some_and(|(id, _)| {
-                    worker.shards.db.shard(shard).fate(id) != RequestState::New
+            Disposition::Done { reply, is_write } => {
+                decision::answer(worker, &member, reply, is_write)
+            }
+            Disposition::BrokenWatch
+                if request.name.is_some_and(|(id, _)| {
+                    worker.shards.db.shard(shard).request_state(id) != RequestState::New
                 }) =>
             {
                 returned.extend(sender);
-                worker.give_back(asked, vec![MOVED]);
+                worker.give_back(request, vec![MOVED]);
             }
-            Fate::BrokenWatch => {
+            Disposition::BrokenWatch => {
                 worker.shards.touch(&mut worker.turn, shard);
                 let reply = replies::nil(member.class.proto);
-                worker.finish(asked, Done { reply, changed: false, observed: 0 });
+                worker.finish(request, Done { reply, changed: false, observed: 0 });
             }
-            Fate::Refused(reply) => worker.refuse_part(asked, reply),
-            Fate::Returned(answer) => {
+            Disposition::Refused(reply) => worker.refuse_part(request, reply),
+            Disposition::Returned(answer) => {
                 returned.extend(sender);
-                worker.give_back(asked, answer);
+                worker.give_back(request, answer);
             }
         }
     }
     if !returned.is_empty() {
         let follows =
-            |member: &Member| member.asked.sender().is_some_and(|it| returned.contains(&it));
+            |member: &Member| member.request.sender().is_some_and(|it| returned.contains(&it));
         for member in state(worker, shard).take_queued(follows) {
             state(worker, shard).dismiss(&member, None);
-            worker.give_back(member.asked, vec![MOVED]);
+            worker.give_back(member.request, vec![MOVED]);
         }
     }
     if !retried.is_empty() {

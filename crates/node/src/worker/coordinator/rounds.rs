@@ -6,7 +6,7 @@
 //!           └─ divisible reads: fetch ─────────────────────────┘
 //! ```
 
-use super::failure::{self, Failure, Fate};
+use super::failure::{self, Disposition, Failure};
 use super::{Step, state};
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
@@ -37,7 +37,7 @@ use quorate_protocol::peer::answer::{
 use quorate_protocol::peer::message::{Body, Hold};
 use quorate_protocol::peer::stale::Shown;
 use quorate_protocol::plan::args_of;
-use quorate_protocol::plan::{self, Division, Part, Whole};
+use quorate_protocol::plan::{self, Division, Part, ReadSetCommands};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
 use std::collections::{BTreeMap, BTreeSet};
@@ -180,9 +180,13 @@ fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
         if watched.any(|(key, live, token)| current.get(key) != Some(&(*live, *token))) {
             // An answer would overtake the connection's earlier requests.
             let is_first = member.sender.is_none_or(|sender| !senders.contains(&sender));
-            return if is_first && can_answer { Fate::BrokenWatch } else { Fate::Retry };
+            return if is_first && can_answer {
+                Disposition::BrokenWatch
+            } else {
+                Disposition::Retry
+            };
         } else if member.part.watched.iter().any(|(key, ..)| writes_any || written.contains(key)) {
-            return Fate::Retry;
+            return Disposition::Retry;
         }
         senders.extend(member.sender);
         for args in &member.part.commands {
@@ -192,7 +196,7 @@ fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
                 commands.for_each_key_of(args, |key| _ = written.insert(key.to_vec()));
             }
         }
-        Fate::Stay
+        Disposition::Stay
     });
     if batch.members.is_empty() { Step::End } else { Step::Plan }
 }
@@ -207,11 +211,18 @@ pub(super) fn plan(worker: &mut Worker, batch: &mut Batch) -> Step {
         let listed = batch.members.iter().flat_map(|member| &member.needs.shards);
         let listed = Vec::from_iter(listed.copied().filter(|it| is_listable(worker, *it)));
         batch.division = Division::default();
-        let client_node = batch.members[0].asked.reply_to.peer();
+        let client_node = batch.members[0].request.reply_to.peer();
         return fetch_read_set(
             worker,
             batch,
-            Whole { exec: true, watched, commands, more, client_node, ..Whole::default() },
+            ReadSetCommands {
+                exec: true,
+                watched,
+                commands,
+                more,
+                client_node,
+                ..ReadSetCommands::default()
+            },
             &listed,
         );
     };
@@ -276,7 +287,7 @@ fn check_rules(
     batch: &Batch,
     division: &Division,
 ) -> Result<(), Failure> {
-    for peer in BTreeSet::from_iter(batch.members.iter().map(|it| it.asked.reply_to.peer())) {
+    for peer in BTreeSet::from_iter(batch.members.iter().map(|it| it.request.reply_to.peer())) {
         let checked = rules.of_client(peer).check_transaction(division);
         checked.map_err(|text| Failure::Error(None, replies::error(&text)))?;
     }
@@ -288,7 +299,7 @@ fn check_rules(
     }
     // Each member may need another.
     let [only] = &batch.members[..] else { return Err(Failure::Unsupported) };
-    let shards = rules.of_client(only.asked.reply_to.peer()).strict_shards_of(division);
+    let shards = rules.of_client(only.request.reply_to.peer()).strict_shards_of(division);
     let is_led_inside = |shard: &ShardId| {
         worker.route_to(*shard).is_some_and(|leader| rules.of_peer(leader).may_read(*shard))
     };
@@ -308,7 +319,7 @@ fn is_listable(worker: &Worker, shard: ShardId) -> bool {
 fn fetch_read_set(
     worker: &mut Worker,
     batch: &mut Batch,
-    whole: Whole,
+    whole: ReadSetCommands,
     listed: &[ShardId],
 ) -> Step {
     let mut names = Division { whole: Some(whole), ..Division::default() };
@@ -468,7 +479,7 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
             Vec::from_iter(shards.iter().copied().filter(|it| rules.of_client(node).may_read(*it)))
         };
         let visible = view(whole.client_node);
-        if batch.members.iter().any(|member| view(member.asked.reply_to.peer()) != visible) {
+        if batch.members.iter().any(|member| view(member.request.reply_to.peer()) != visible) {
             return Some(Step::Abort(Failure::Unsupported));
         }
         shards = visible;

@@ -26,14 +26,14 @@ struct Steps {
     /// What the ordinary execution before it has lacked.
     lacked: MissingInputs,
     /// The requests of the current step, and their answers.
-    asked: Division,
+    queries: Division,
     answers: BTreeMap<ShardId, Vec<u8>>,
 }
 
 impl Scouts {
     pub(super) fn begin(&mut self, id: TransactionId, execution: Execution, lacked: MissingInputs) {
-        let (asked, answers) = (Division::default(), BTreeMap::new());
-        self.0.insert(id, Steps { execution, lacked, asked, answers });
+        let (queries, answers) = (Division::default(), BTreeMap::new());
+        self.0.insert(id, Steps { execution, lacked, queries, answers });
     }
 
     pub(super) fn end(&mut self, id: TransactionId) {
@@ -44,10 +44,10 @@ impl Scouts {
     pub(super) fn on_answer(&mut self, id: TransactionId, shard: ShardId, answer: Vec<u8>) {
         let steps = self.0.get_mut(&id).expect("it is scouting");
         steps.answers.insert(shard, answer);
-        if steps.answers.len() == steps.asked.parts.len() {
+        if steps.answers.len() == steps.queries.parts.len() {
             let fetched =
-                fetched_keys(&steps.asked, |shard| replies_of(&steps.answers[&shard], true));
-            let keys = steps.asked.parts.values().flat_map(|part| &part.commands);
+                fetched_keys(&steps.queries, |shard| replies_of(&steps.answers[&shard], true));
+            let keys = steps.queries.parts.values().flat_map(|part| &part.commands);
             let keys = keys.map(|args| args.slices()[1].to_vec());
             if fetched.ok().and_then(|fetched| steps.execution.add(keys, fetched)).is_none() {
                 steps.execution.end_steps();
@@ -71,10 +71,10 @@ pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
         }
         return widen(worker, batch, lacked);
     }
-    let mut asked = Division::default();
+    let mut queries = Division::default();
     if awaited.iter().all(|(key, _)| may_fetch(worker, batch, key)) {
         for (key, commands) in &awaited {
-            asked.add(
+            queries.add(
                 worker.shards.db.map().place(key).shard,
                 ask_to_try(whole, &worker.config.limits, key, commands),
             );
@@ -85,10 +85,10 @@ pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
     }
     worker.turn.mark(RarePath::ScriptStepped);
     batch.begin_stage(Stage::Stepping, worker.turn.now.mono);
-    for (shard, part) in &asked.parts {
+    for (shard, part) in &queries.parts {
         ask_to_fetch(worker, batch, *shard, part.clone());
     }
-    let steps = Steps { execution, lacked, asked, answers: BTreeMap::new() };
+    let steps = Steps { execution, lacked, queries, answers: BTreeMap::new() };
     worker.cluster.scouts.0.insert(batch.id, steps);
     if batch.missing.is_empty() { Step::Scout } else { Step::Wait }
 }

@@ -38,14 +38,14 @@ pub(super) fn post(worker: &mut Worker, shard: ShardId, peer: NodeId, says: Repa
 
 /// Takes the next step if the current one is complete or overdue.
 pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
-    let (now, slot) = (worker.turn.now.mono, &worker.shards[shard]);
+    let (now, local) = (worker.turn.now.mono, &worker.shards[shard]);
     let is_active = !worker.stopping && worker.shards.is_home(shard);
-    let Some(repair) = slot.damage.repair().filter(|_| is_active) else { return };
-    let (memory, is_blocked) = (slot.applied_index(), repair.blocked_after().is_some());
-    let phase = slot.replica.as_ref().map(|replica| &replica.phase);
+    let Some(repair) = local.damage.repair().filter(|_| is_active) else { return };
+    let (memory, is_blocked) = (local.applied_index(), repair.blocked_after().is_some());
+    let phase = local.replica.as_ref().map(|replica| &replica.phase);
     let can_replay = matches!(phase, Some(Phase::Serving | Phase::Incomplete));
     let is_flushing = worker.shards.db.get(shard).is_some_and(Keyspace::is_flushing);
-    if is_blocked && slot.log.bytes() > BLOCKED_BYTES_MAX {
+    if is_blocked && local.log.bytes() > BLOCKED_BYTES_MAX {
         return worker.abandon_table(shard, "its table stays unreadable");
     }
     match *repair.step() {
@@ -60,7 +60,7 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
         {
             fail(worker, shard);
         }
-        Step::Resigning(peer) if can_replay && (is_blocked || !slot.log.is_leader()) => {
+        Step::Resigning(peer) if can_replay && (is_blocked || !local.log.is_leader()) => {
             ask(worker, shard, peer);
         }
         // It has become the leader meanwhile.
@@ -273,7 +273,7 @@ fn resume(worker: &mut Worker, shard: ShardId) {
 fn resume_replay(worker: &mut Worker, shard: ShardId) {
     let replica = worker.shards.replica(shard);
     let (memory, can_replay) =
-        (replica.memory, matches!(replica.phase, Phase::Serving | Phase::Incomplete));
+        (replica.applied_index, matches!(replica.phase, Phase::Serving | Phase::Incomplete));
     if can_replay && worker.shards.kind(shard) == SpaceKind::Strong {
         worker.shards[shard].log.replay_after(memory);
     }

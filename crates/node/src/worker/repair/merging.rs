@@ -38,9 +38,9 @@ const EXCERPTS_BYTES_MAX: usize = 128 << 20;
 
 /// Asks a peer for the unreadable places that no excerpt has yet, first those that the log needs.
 pub(super) fn request(worker: &mut Worker, shard: ShardId, peer: NodeId) {
-    let (slot, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
-    let (Some(name), Some(repair)) = (slot.log.copy(), slot.damage.repair()) else { return };
-    let log = slot.entries_after(keyspace.durable().applied);
+    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let (Some(name), Some(repair)) = (local.log.copy(), local.damage.repair()) else { return };
+    let log = local.entries_after(keyspace.durable().applied);
     let seen = keyspace.seen_with(log.iter().map(|entry| &entry.payload[..]));
     let needed = places_in(keyspace.skipped()).without(&repair.supplied());
     let others = places_in(repair.unreadable()).without(&repair.supplied()).without(&needed);
@@ -163,10 +163,10 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
 
 /// Installs the ranges of collections that `elements` repair, if there are any.
 fn flush_elements(worker: &mut Worker, shard: ShardId, elements: &Elements) -> bool {
-    let (slot, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
-    let me = slot.log.copy().expect("the shard is eventual").id;
-    let unreadable = slot.damage.repair().expect("the table is being repaired").unreadable();
-    let entries = slot.entries_after(keyspace.durable().applied);
+    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let me = local.log.copy().expect("the shard is eventual").id;
+    let unreadable = local.damage.repair().expect("the table is being repaired").unreadable();
+    let entries = local.entries_after(keyspace.durable().applied);
     let log = entries.iter().map(|entry| &entry.payload[..]);
     let Some(patch) = keyspace.patch_elements(me, log, elements, unreadable) else { return false };
     let step = Step::Flushing(patch.mark.applied, patch.ranges.clone());
@@ -191,10 +191,10 @@ fn replay(
     lacking: &[Batch],
 ) -> Result<(), ReplayError> {
     let durable = worker.reopen(shard);
-    let (slot, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
-    let me = slot.log.copy().expect("the shard is eventual").id;
+    let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let me = local.log.copy().expect("the shard is eventual").id;
     keyspace.open_skipping(me).map_err(ReplayError::Table)?;
-    for entry in slot.entries_after(durable) {
+    for entry in local.entries_after(durable) {
         keyspace.replay_skipping(entry.index, &entry.payload)?;
     }
     // As in a stream, nothing is accepted from a replica that has left the roster.
@@ -202,13 +202,13 @@ fn replay(
         |it: &Keyspace| it.eventual().zip(source).is_some_and(|(it, id)| it.roster().has(id));
     for batch in lacking {
         if is_member(keyspace) && matches!(keyspace.arrival(batch), Ok(Arrival::Next)) {
-            keyspace.replay_skipping(slot.log.next_index(), batch)?;
-            slot.log.propose(batch.to_vec()).expect("a replica under repair is not lost");
+            keyspace.replay_skipping(local.log.next_index(), batch)?;
+            local.log.propose(batch.to_vec()).expect("a replica under repair is not lost");
         }
     }
-    let (last, causes) = (slot.log.last_index(), keyspace.causes_of_skipping().clone());
+    let (last, causes) = (local.log.last_index(), keyspace.causes_of_skipping().clone());
     keyspace.take_damage();
-    worker.shards.replica(shard).memory = last;
+    worker.shards.replica(shard).applied_index = last;
     worker.shards.mark_ready(shard);
     let now = worker.turn.now.mono;
     causes.iter().for_each(|range| repair(worker, shard).add(&range, now));
@@ -217,9 +217,9 @@ fn replay(
 
 /// Adds an excerpt to the earlier ones, and installs all if they cover what was skipped.
 fn flush(worker: &mut Worker, shard: ShardId, excerpt: Option<Excerpt>) -> bool {
-    let (slot, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
-    let applied = slot.applied();
-    let repair = slot.damage.repair_mut().expect("the table is being repaired");
+    let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let applied = local.applied();
+    let repair = local.damage.repair_mut().expect("the table is being repaired");
     let (mut patches, mut covered, mut bytes) = (Vec::new(), KeyRanges::default(), 0);
     repair.keep_excerpts(excerpt, |excerpt| {
         bytes += excerpt.bytes();

@@ -23,12 +23,12 @@ pub(super) fn on_ask(
     attempt: u64,
     least: Index,
 ) {
-    let (now, slot) = (worker.turn.now.mono, &worker.shards[shard]);
-    let members = slot.log.members();
+    let (now, local) = (worker.turn.now.mono, &worker.shards[shard]);
+    let members = local.log.members();
     let is_member = [members.voters, members.learners, members.outgoing].concat().contains(&peer);
     let least = least.max(1);
     let will_flush = worker.shards.is_serving(shard)
-        && slot.damage.replay_limit().is_none_or(|limit| limit >= least);
+        && local.damage.replay_limit().is_none_or(|limit| limit >= least);
     let offer = match worker.shards.kind(shard) {
         SpaceKind::Eventual => None,
         SpaceKind::Strong if !is_member || !super::keeps_table(&worker.shards, shard) => None,
@@ -49,7 +49,7 @@ pub(super) fn on_ask(
 
 fn flush_for(worker: &mut Worker, shard: ShardId, least: Index) {
     let replica = worker.shards.replica(shard);
-    if replica.memory >= least && !worker.shards.db.shard(shard).is_flushing() {
+    if replica.applied_index >= least && !worker.shards.db.shard(shard).is_flushing() {
         worker.maintainer().want_flush(shard);
     }
 }

@@ -97,11 +97,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         PeerMessage::Subscribers {
             ticket: 300,
             worker: 2,
-            asked: AskedSubscribers {
-                kind: Kind::Sharded,
-                exact: true,
-                names: vec![b"c".to_vec()],
-            },
+            query: SubscriberQuery { kind: Kind::Sharded, exact: true, names: vec![b"c".to_vec()] },
         },
         PeerMessage::Subscribed { ticket: 300, found: [(b"c".to_vec(), 300)].into() },
         PeerMessage::Events(vec![(b"set".to_vec(), b"k".to_vec())]),
@@ -173,7 +169,7 @@ fn messages_round_trip_and_a_truncated_one_is_rejected() {
             let shorter = match &cut {
                 Some(PeerMessage::Chunk(chunk)) => chunk.pairs.is_empty(),
                 Some(PeerMessage::Report(report)) => report.cut.is_none(),
-                Some(PeerMessage::Subscribers { asked, .. }) => asked.names.is_empty(),
+                Some(PeerMessage::Subscribers { query, .. }) => query.names.is_empty(),
                 Some(PeerMessage::Subscribed { found, .. }) => found.is_empty(),
                 Some(PeerMessage::Events(events)) => events.is_empty(),
                 Some(PeerMessage::Sizes { sizes, .. }) => sizes.len() < 2,

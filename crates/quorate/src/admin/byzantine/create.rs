@@ -8,7 +8,7 @@ use quorate_base::text::printable;
 use quorate_byzantine::{Access, Charter, Member, Profile, RULES};
 use quorate_client::args::At;
 use quorate_client::os::random;
-use quorate_client::survey::{Asked, Survey};
+use quorate_client::survey::{Survey, SurveyedNode};
 use quorate_cluster::regions;
 use quorate_cluster::reserved::check_name;
 use quorate_placement::spread;
@@ -207,11 +207,11 @@ fn candidates(at: &At) -> Result<Vec<Candidate>, String> {
     let mut all: Vec<Candidate> = Vec::new();
     for address in &at.nodes {
         let mut survey = Survey::take(&only(at, address));
-        survey.nodes.sort_by_key(|asked| asked.address.as_ref() != Some(address));
+        survey.nodes.sort_by_key(|surveyed| surveyed.address.as_ref() != Some(address));
         if let Err(silence) = &survey.nodes[0].answer {
             return Err(format!("cannot reach {address}: {}", silence.why));
         }
-        for new in survey.nodes.iter().filter_map(|asked| Candidate::of(&survey, asked)) {
+        for new in survey.nodes.iter().filter_map(|surveyed| Candidate::of(&survey, surveyed)) {
             if all.iter().all(|old| old.name != new.name) {
                 all.push(new);
             }
@@ -221,9 +221,9 @@ fn candidates(at: &At) -> Result<Vec<Candidate>, String> {
 }
 
 impl Candidate {
-    fn of(survey: &Survey, asked: &Asked) -> Option<Self> {
-        let (facts, client_address) = (asked.facts()?, asked.address.clone()?);
-        let member = survey.member(asked.node);
+    fn of(survey: &Survey, surveyed: &SurveyedNode) -> Option<Self> {
+        let (facts, client_address) = (surveyed.facts()?, surveyed.address.clone()?);
+        let member = survey.member(surveyed.node);
         let hosted = facts.byzantine.iter().filter(|space| !space.member.is_empty());
         Some(Self {
             name: member.map_or(&client_address, |it| &it.name).clone(),

@@ -1,6 +1,6 @@
 //! Checks a new residency rule, and waits until it is enforced.
 
-use super::{PATIENCE, SETTLING_PATIENCE, SETTLING_PAUSE, ask, field};
+use super::{SETTLING_PAUSE, SETTLING_TIMEOUT, TIMEOUT, ask, field};
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
 use quorate_backup::call;
 use quorate_base::text::prefix_pattern;
@@ -13,7 +13,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// How long the node may lack the changed map before the space is taken not to be strict.
-const MAP_PATIENCE: Duration = Duration::from_secs(2);
+const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails if another database has keys with the prefix of a space that is to become strict. They would
 /// stay outside, and clients could no longer reach them.
@@ -25,7 +25,7 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
         SpaceVerb::Alter { name, options, .. } if options.strict => (name, None),
         _ => return Ok(()),
     };
-    let mut session = Session::open(&args.at, PATIENCE)?;
+    let mut session = Session::open(&args.at, TIMEOUT)?;
     let rules = Rules::ask(&mut session)?;
     let unruled = || rules.map.spaces.iter().filter(|space| space.residency.is_none());
     let altered = unruled().find(|space| space.name == *name && space.database() == 0);
@@ -76,7 +76,7 @@ pub(super) fn wait(
     report: String,
 ) -> Result<String, String> {
     let (start, mut shown) = (Instant::now(), String::new());
-    while start.elapsed() < SETTLING_PATIENCE {
+    while start.elapsed() < SETTLING_TIMEOUT {
         match ask(args, &["SHOW", name]).ok().filter(|space| has_change(space, options)) {
             Some(space) if field(&space, "residency") != shown => {
                 if shown.is_empty() {
@@ -95,7 +95,7 @@ pub(super) fn wait(
                 }
             }
             Some(_) if shown.is_empty() => return Ok(report),
-            None if shown.is_empty() && !options.strict && start.elapsed() > MAP_PATIENCE => {
+            None if shown.is_empty() && !options.strict && start.elapsed() > MAP_TIMEOUT => {
                 return Ok(report);
             }
             _ => {}

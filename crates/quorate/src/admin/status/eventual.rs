@@ -4,7 +4,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
 use quorate_client::health::LAG_MS_MAX;
 use quorate_client::survey::Survey;
-use quorate_client::survey::eventual::Lack;
+use quorate_client::survey::eventual::Lag;
 use quorate_client::terminal::{Cell, Line, Style, age, bytes, cell, duration, folded, short};
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::{EventualShardStatus, EventualStatus, ListedReplicaStatus};
@@ -54,9 +54,9 @@ pub(super) fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
 /// maximum.
 fn sum_of_shards(survey: &Survey, space: SpaceId, of: fn(&EventualStatus) -> u64) -> u64 {
     let mut most: BTreeMap<ShardId, u64> = BTreeMap::new();
-    for told in survey.copies().filter(|told| told.shard.space == space) {
-        let most = most.entry(told.shard.shard).or_default();
-        *most = of(told.copy).max(*most);
+    for report in survey.copies().filter(|report| report.shard.space == space) {
+        let most = most.entry(report.shard.shard).or_default();
+        *most = of(report.copy).max(*most);
     }
     most.values().sum()
 }
@@ -73,7 +73,7 @@ pub(super) fn lag(survey: &Survey, width: usize) -> Option<Vec<Line>> {
         let way = |to: &NodeId| match pairs.get(&(*from, *to)) {
             None => (Style::Dim, "·".into()),
             Some(lack) if lack.changes == 0 => (Style::Good, "0".into()),
-            Some(&Lack { changes, age_ms, .. }) => {
+            Some(&Lag { changes, age_ms, .. }) => {
                 let (style, time) = match age_ms {
                     0..=LAG_MS_MAX => (Style::Good, duration(Some(age_ms * 1_000))),
                     _ => (Style::Warn, age(age_ms)),
@@ -89,7 +89,7 @@ pub(super) fn lag(survey: &Survey, width: usize) -> Option<Vec<Line>> {
 /// Lists each replica's lag, or its state if it is not serving.
 pub(super) fn copies(
     listed: &EventualShardStatus,
-    lacks: &BTreeMap<(ShardId, NodeId), Lack>,
+    lacks: &BTreeMap<(ShardId, NodeId), Lag>,
 ) -> Cell {
     let serves = |copy: &ListedReplicaStatus| copy.state == EventualState::Serving.name();
     let part = |copy: &ListedReplicaStatus| {

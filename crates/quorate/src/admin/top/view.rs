@@ -3,7 +3,7 @@
 use crate::admin::status::{leader, number, state, verdict};
 use quorate_base::ShardId;
 use quorate_client::health::{Problem, problems};
-use quorate_client::survey::{Asked, Led, Survey};
+use quorate_client::survey::{Led, Survey, SurveyedNode};
 use quorate_client::terminal::{Cell, Line, Style, cell, duration, fitted, short, short_bytes};
 use quorate_cluster::status::{Latency, NodeStatus, ShardStatus};
 use std::cmp::Reverse;
@@ -150,7 +150,7 @@ impl View {
 
     fn nodes(&self, survey: &Survey, width: usize) -> Vec<Line> {
         let led = survey.shards();
-        let rows = survey.nodes.iter().map(|asked| self.node(asked, survey, &led)).collect();
+        let rows = survey.nodes.iter().map(|surveyed| self.node(surveyed, survey, &led)).collect();
         // Columns with higher ranks are dropped first on a narrow screen.
         let mut titles = vec![
             (">NODE", 0),
@@ -173,15 +173,15 @@ impl View {
         fitted(&titles, rows, width)
     }
 
-    fn node(&self, asked: &Asked, survey: &Survey, led: &[Led<'_>]) -> Vec<Cell> {
-        let address = cell(asked.address.as_deref().unwrap_or("?"));
-        let member = survey.member(asked.node);
-        let mut row = vec![cell(number(asked.node))];
+    fn node(&self, surveyed: &SurveyedNode, survey: &Survey, led: &[Led<'_>]) -> Vec<Cell> {
+        let address = cell(surveyed.address.as_deref().unwrap_or("?"));
+        let member = survey.member(surveyed.node);
+        let mut row = vec![cell(number(surveyed.node))];
         row.extend(member.map(|member| cell(&member.name)));
         if member.is_none() && !survey.members().is_empty() {
             row.push(cell("-"));
         }
-        let Some(facts) = asked.facts() else {
+        let Some(facts) = surveyed.facts() else {
             row.push((Style::Bad, "away".into()));
             row.extend((0..10).map(|_| cell("-")));
             row.push(address);

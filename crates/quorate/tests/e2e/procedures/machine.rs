@@ -13,7 +13,7 @@
 
 use crate::support::free_ports;
 use crate::support::node::{answers, quorate, without_settings};
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TIMEOUT, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, Permissions};
 use std::net::SocketAddr;
@@ -135,7 +135,7 @@ impl Machine {
     /// Repeats a printed command until it succeeds and prints what is wanted.
     pub(crate) fn repeat(&mut self, line: &str, wanted: impl Fn(&str) -> bool) -> String {
         let mut last = Err(String::new());
-        for _ in 0..3 * PATIENCE.as_millis() / PAUSE.as_millis() {
+        for _ in 0..3 * TIMEOUT.as_millis() / PAUSE.as_millis() {
             last = self.attempt(line);
             match last {
                 Ok(said) if wanted(&said) => return said,

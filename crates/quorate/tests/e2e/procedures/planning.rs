@@ -2,7 +2,7 @@
 
 use super::machine::{CLIENTS, Machine};
 use super::pages::blocks;
-use crate::support::{Client, PATIENCE, alone, http};
+use crate::support::{Client, TIMEOUT, alone, http};
 use serde_json::Value;
 
 #[test]
@@ -87,7 +87,7 @@ fn the_printed_commands_build_a_cluster_that_fails_as_planned() {
     let judge = "quorate plan --at 6379 --survive region --json";
     let judged = json(&first.repeat(judge, |said| outline(&json(said)) == outline(&planned)));
     assert_eq!(judged["verdict"], "This cluster survives the loss of any one region.");
-    let mut client = Client::connect(first.address(CLIENTS), PATIENCE).unwrap();
+    let mut client = Client::connect(first.address(CLIENTS), TIMEOUT).unwrap();
     for key in ["a", "user:1", "cart:1"] {
         assert_eq!(client.call(&["INCR", key]).number(), Some(1));
     }

@@ -110,11 +110,11 @@ pub(crate) struct Client {
 const READ_BYTES: usize = 16 << 10;
 
 impl Client {
-    /// Connects. Every wait for a reply is bounded by `patience`.
-    pub(crate) fn connect(address: SocketAddr, patience: Duration) -> io::Result<Self> {
+    /// Connects. Every wait for a reply is bounded by `timeout`.
+    pub(crate) fn connect(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
         Ok(Self { stream, replies: ReplyDecoder::default(), unsent: Vec::new() })
     }
 

@@ -1,13 +1,13 @@
 //! A minimal HTTP client and metrics parser.
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 pub(crate) fn send(address: SocketAddr, request: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(address).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
     stream.write_all(request).expect("it takes the request");
     stream
 }

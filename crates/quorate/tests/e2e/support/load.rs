@@ -29,7 +29,7 @@ const PADDING_MAX: u64 = 2_000;
 
 /// How long a writer waits for a reply before it goes to another node: longer than the time within
 /// which a node answers every command.
-const REPLY_PATIENCE: Duration = Duration::from_secs(8);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a writer waits before it tries the next node.
 const RECONNECT: Duration = Duration::from_millis(10);
@@ -179,7 +179,7 @@ impl Load {
 impl Writer {
     /// Writes until the connection breaks or the load ends.
     fn write(&mut self, address: SocketAddr, stop: &AtomicBool, pulse: &Pulse) -> io::Result<()> {
-        let mut client = Client::connect(address, REPLY_PATIENCE)?;
+        let mut client = Client::connect(address, REPLY_TIMEOUT)?;
         while !stop.load(Ordering::SeqCst) {
             let depth = if self.patient { 1 } else { 1 + self.random.below(DEPTH_MAX) };
             let first = self.writes.len();

@@ -2,7 +2,7 @@
 
 use super::free_ports;
 use crate::support::node::quorate;
-use crate::support::{Node, PATIENCE};
+use crate::support::{Node, TIMEOUT};
 use std::path::PathBuf;
 use std::process::Output;
 use std::time::{Duration, Instant};
@@ -81,7 +81,7 @@ pub(crate) fn wait_for(node: &Node, line: &str, words: &str) {
 pub(crate) fn wait_until_healthy(node: &Node) {
     let mut page = String::new();
     let start = Instant::now();
-    while start.elapsed() < 3 * PATIENCE {
+    while start.elapsed() < 3 * TIMEOUT {
         let output = run(node, &["status"]);
         if output.status.success() {
             return;
@@ -96,7 +96,7 @@ pub(crate) fn wait_until_healthy(node: &Node) {
 pub(crate) fn wait_until_empty(node: &Node) {
     let (start, mut client) = (Instant::now(), node.client());
     while !client.line("QUORATE SHARDS").items().is_empty() {
-        assert!(start.elapsed() < 3 * PATIENCE, "the node at {} is not emptied", node.address);
+        assert!(start.elapsed() < 3 * TIMEOUT, "the node at {} is not emptied", node.address);
         std::thread::sleep(Duration::from_millis(100));
     }
 }

@@ -1,6 +1,6 @@
 //! A Quorate process.
 
-use super::{Client, PATIENCE, eventually, free_address};
+use super::{Client, TIMEOUT, eventually, free_address};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::net::SocketAddr;
@@ -74,7 +74,7 @@ pub(crate) fn without_settings(command: &mut Command) -> &mut Command {
 
 /// Returns whether a node answers, even if only to demand a password or TLS.
 pub(crate) fn answers(address: SocketAddr) -> bool {
-    let pong = Client::connect(address, PATIENCE).and_then(|mut client| client.try_call(&["PING"]));
+    let pong = Client::connect(address, TIMEOUT).and_then(|mut client| client.try_call(&["PING"]));
     let known = ["PONG", "NOAUTH", "ERR this node accepts only TLS"];
     pong.is_ok_and(|pong| known.iter().any(|known| pong.text().starts_with(known)))
 }
@@ -175,7 +175,7 @@ impl Node {
 
     /// A new connection.
     pub(crate) fn client(&self) -> Client {
-        Client::connect(self.address, PATIENCE).expect("the node accepts connections")
+        Client::connect(self.address, TIMEOUT).expect("the node accepts connections")
     }
 
     /// Returns the standard output so far.

@@ -3,7 +3,7 @@
 use super::network::Network;
 use crate::support::client::{Client, Value};
 use crate::support::node::{self, Exit};
-use crate::support::{PATIENCE, eventually, free_ports};
+use crate::support::{TIMEOUT, eventually, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -75,7 +75,7 @@ impl Cluster {
 
     /// A new connection to a node.
     pub(crate) fn client(&self, at: usize) -> Client {
-        Client::connect(self.nodes[at].place.client, PATIENCE).expect("the node takes connections")
+        Client::connect(self.nodes[at].place.client, TIMEOUT).expect("the node takes connections")
     }
 
     /// Where a node keeps its data.
@@ -140,7 +140,7 @@ impl Cluster {
             if !shards.items().is_empty() && behind.is_empty() {
                 return;
             }
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 let others = (0..NODES).filter(|at| self.nodes[*at].child.is_some());
                 let views = others.map(|at| (at + 1, self.client(at).line("QUORATE SHARDS")));
                 let views: Vec<_> = views.collect();

@@ -1,6 +1,6 @@
 //! A Redis process, the oracle for replies.
 
-use super::{Client, PATIENCE, eventually, free_address};
+use super::{Client, TIMEOUT, eventually, free_address};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -70,7 +70,7 @@ impl Redis {
                 if redis.child.try_wait().expect("a child of ours").is_some() {
                     return Some(false);
                 }
-                let mut client = Client::connect(redis.address, PATIENCE).ok()?;
+                let mut client = Client::connect(redis.address, TIMEOUT).ok()?;
                 (client.try_call(&["PING"]).ok()?.bytes() == b"PONG").then_some(true)
             });
             if ready {
@@ -82,7 +82,7 @@ impl Redis {
 
     /// A new connection.
     pub(crate) fn client(&self) -> Client {
-        Client::connect(self.address, PATIENCE).expect("Redis accepts connections")
+        Client::connect(self.address, TIMEOUT).expect("Redis accepts connections")
     }
 }
 

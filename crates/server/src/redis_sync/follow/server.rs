@@ -7,28 +7,28 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 /// How long connecting may take.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const READ_BYTES: usize = 256 << 10;
 
 pub(super) struct Server {
     pub(super) address: String,
     pub(super) socket: TcpStream,
-    patience: Duration,
+    timeout: Duration,
     buffer: Vec<u8>,
     /// The consumed part of the buffer.
     at: usize,
 }
 
 impl Server {
-    /// `patience` is the timeout of each read and write.
-    pub(super) fn connect(address: &str, patience: Duration) -> Result<Self, String> {
+    /// `timeout` is the timeout of each read and write.
+    pub(super) fn connect(address: &str, timeout: Duration) -> Result<Self, String> {
         let failed = |error: std::io::Error| error.to_string();
-        let socket = connect_now(address, CONNECT_PATIENCE).map_err(failed)?;
+        let socket = connect_now(address, CONNECT_TIMEOUT).map_err(failed)?;
         socket.set_nodelay(true).map_err(failed)?;
-        socket.set_read_timeout(Some(patience)).map_err(failed)?;
-        socket.set_write_timeout(Some(patience)).map_err(failed)?;
-        Ok(Self { address: address.to_owned(), socket, patience, buffer: Vec::new(), at: 0 })
+        socket.set_read_timeout(Some(timeout)).map_err(failed)?;
+        socket.set_write_timeout(Some(timeout)).map_err(failed)?;
+        Ok(Self { address: address.to_owned(), socket, timeout, buffer: Vec::new(), at: 0 })
     }
 
     pub(super) fn log_in(&mut self, login: &[String]) -> Result<(), String> {
@@ -107,7 +107,7 @@ impl Server {
             Ok(0) => Err("the source closed the connection".into()),
             Ok(_) => Ok(&self.buffer),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                Err(format!("the source sent nothing for {} s", self.patience.as_secs()))
+                Err(format!("the source sent nothing for {} s", self.timeout.as_secs()))
             }
             Err(error) => Err(error.to_string()),
         }

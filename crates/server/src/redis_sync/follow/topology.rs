@@ -13,7 +13,7 @@ const PRIMARIES_MAX: usize = 256;
 
 /// How long a primary may take to answer `CLUSTER NODES`.
 /// At the bound: it counts as unreachable for this poll.
-const POLL_PATIENCE: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One node's view of its cluster.
 #[derive(Clone, Debug)]
@@ -97,7 +97,7 @@ impl Topology {
     /// Asks all primaries in parallel, so that unreachable ones cost one timeout together.
     fn poll(&self, login: &[String]) -> Vec<Result<Option<String>, String>> {
         let ask = |address: &str| {
-            let mut server = Server::connect(address, POLL_PATIENCE)?;
+            let mut server = Server::connect(address, POLL_TIMEOUT)?;
             server.log_in(login)?;
             Ok::<_, String>(self.change_to(Self::query(&mut server)?.as_ref()))
         };
@@ -113,7 +113,7 @@ impl Topology {
     }
 
     /// Lines are `id ip:port@bus flags primary ping pong epoch link slot…`.
-    fn parse(text: &str, asked: &str) -> Option<Self> {
+    fn parse(text: &str, queried: &str) -> Option<Self> {
         let mut topology = Self { primaries: Vec::new(), is_migrating: false };
         for line in text.lines() {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -135,7 +135,7 @@ impl Topology {
             let is_myself = flags.split(',').any(|flag| flag == "myself");
             let address = match address.split(['@', ',']).next()?.rsplit_once(':')? {
                 // A node that has met no other does not know its own address.
-                ("", _) if is_myself => asked.to_owned(),
+                ("", _) if is_myself => queried.to_owned(),
                 (host, port) => address_of(host, port.parse().ok()?),
             };
             topology.primaries.push(Primary { address, id: id.into(), slots, is_myself });

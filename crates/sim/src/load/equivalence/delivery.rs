@@ -31,8 +31,8 @@ impl Stream {
                 let what = closing.or_else(|| Some(format!("sent {}", pair.ledger.outstanding()?)));
                 Some(format!("client {client} has not been {}", what?))
             });
-            let patience = if cluster.was_healthy(began) { DELIVERY } else { DELIVERY_WITH_FAULTS };
-            outstanding.is_none() || cluster.now() >= since + patience
+            let timeout = if cluster.was_healthy(began) { DELIVERY } else { DELIVERY_WITH_FAULTS };
+            outstanding.is_none() || cluster.now() >= since + timeout
         };
         cluster.until(has_waited).await;
         let is_healthy = cluster.was_healthy(began);
