@@ -31,7 +31,8 @@ pub struct MemoryTable(Arc<Mutex<Content>>);
 
 #[derive(Debug, Default)]
 struct Content {
-    pairs: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Shared with snapshots.
+    pairs: Arc<BTreeMap<Vec<u8>, Vec<u8>>>,
     mark: Checkpoint,
     /// The keys that cannot be read.
     damaged: KeyRanges,
@@ -53,22 +54,22 @@ impl MemoryTable {
     pub fn apply(&self, flush: &Flush) {
         let mut content = self.content();
         if flush.clear {
-            content.pairs.clear();
+            Arc::make_mut(&mut content.pairs).clear();
             content.damaged = KeyRanges::default();
         }
         for op in &flush.ops {
             match op {
                 TableOp::DeletePrefix(prefix) => {
-                    content.pairs.retain(|key, _| !key.starts_with(prefix));
+                    Arc::make_mut(&mut content.pairs).retain(|key, _| !key.starts_with(prefix));
                 }
                 TableOp::DeleteRange(range) => {
-                    content.pairs.retain(|key, _| !range.contains(key));
+                    Arc::make_mut(&mut content.pairs).retain(|key, _| !range.contains(key));
                     content.damaged.remove(range);
                 }
-                TableOp::Delete(key) => drop(content.pairs.remove(key)),
+                TableOp::Delete(key) => drop(Arc::make_mut(&mut content.pairs).remove(key)),
                 TableOp::Run(run) => run.each(|key, value| {
                     if value.is_none() {
-                        content.pairs.remove(key);
+                        Arc::make_mut(&mut content.pairs).remove(key);
                     }
                 }),
                 TableOp::Put(..) => {}
@@ -77,12 +78,12 @@ impl MemoryTable {
         for op in &flush.ops {
             match op {
                 TableOp::Put(key, value) => {
-                    content.pairs.insert(key.clone(), value.clone());
+                    Arc::make_mut(&mut content.pairs).insert(key.clone(), value.clone());
                 }
                 TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
                 TableOp::Run(run) => run.each(|key, value| {
                     if let Some(value) = value {
-                        content.pairs.insert(key.to_vec(), value.to_vec());
+                        Arc::make_mut(&mut content.pairs).insert(key.to_vec(), value.to_vec());
                     }
                 }),
             }
@@ -125,7 +126,7 @@ impl MemoryTable {
 
     /// All pairs in order.
     pub fn pairs(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.content().pairs.clone().into_iter().collect()
+        (*self.content().pairs).clone().into_iter().collect()
     }
 
     /// Counts the gets and scans, without those of snapshots.
@@ -200,7 +201,7 @@ impl Table for MemoryTable {
 
     fn snapshot(&self) -> Box<dyn Table> {
         let content = self.content();
-        let (pairs, damaged) = (content.pairs.clone(), content.damaged.clone());
+        let (pairs, damaged) = (Arc::clone(&content.pairs), content.damaged.clone());
         let rewritten = content.rewritten.clone();
         let copy = Content { pairs, damaged, rewritten, reads: Cell::default(), ..*content };
         Box::new(Self(Arc::new(Mutex::new(copy))))

@@ -230,6 +230,10 @@ impl Net {
         self.last_session
     }
 
+    pub(crate) fn last_session(&self) -> u64 {
+        self.last_session
+    }
+
     /// The end of `node` in its session with `peer`.
     pub(crate) fn end(&mut self, node: usize, peer: usize) -> &mut Option<End> {
         &mut self.lanes[node * self.nodes + peer].end

@@ -200,6 +200,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         // Older feature levels do not order pipelines.
         "pipelines" => shape.level = quorate_cluster::LEVEL,
         "cold" => shape.knobs.memory_bytes = 12 << 10,
+        "lists" if options.far => shape.fit_growing_lists(),
         "feeds" => shape.fit_big_streams(),
         // After a jump of over 10 s an expired key may reappear, as `docs/durability.md` says.
         "expiry" => shape.kinds.retain(|kind| *kind != Kind::Clock),

@@ -22,11 +22,13 @@ pub(crate) struct Clones {
     backup: Option<Machine>,
     /// When the running clone is stopped.
     ends_at: Micros,
+    /// The sessions up to this one began before it started.
+    earlier_session: u64,
 }
 
 impl Clones {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { prng: part(seed, 20), backup: None, ends_at: 0 }
+        Self { prng: part(seed, 20), backup: None, ends_at: 0, earlier_session: 0 }
     }
 }
 
@@ -39,6 +41,12 @@ impl World {
     /// Whether a machine runs a clone.
     pub(crate) fn is_clone(&self, machine: usize) -> bool {
         machine >= self.shape.nodes
+    }
+
+    /// Whether a session of `machine` is that of an earlier clone, which may have been of another node.
+    pub(super) fn is_of_earlier_clone(&self, machine: usize, session: u64) -> bool {
+        self.is_clone(machine)
+            && self.clones.as_ref().is_some_and(|it| session <= it.earlier_session)
     }
 
     /// Returns the node id that a machine claims.
@@ -89,6 +97,7 @@ impl World {
             if ppm(&mut clones.prng, 400_000) && self.may_damage(node) {
                 return self.roll_back(node, backup);
             }
+            self.clones.as_mut().expect("it has clones").earlier_session = self.net.last_session();
             *self.happened.entry("cloned nodes started").or_default() += 1;
             let what = format!("a clone of node {} starts", node + 1);
             self.trace.record(now, || NoteKind::Fault { node: None, what });

@@ -108,7 +108,9 @@ impl World {
                 self.transmit(to, from, session, Payload::Accept);
                 self.begin_session(to, from, session);
             }
-            Payload::Accept if known.is_none() => self.begin_session(to, from, session),
+            Payload::Accept if known.is_none() && !self.is_of_earlier_clone(to, session) => {
+                self.begin_session(to, from, session)
+            }
             Payload::Accept => self.transmit(to, from, session, Payload::Reset),
             Payload::Reset if known == Some(session) => self.end_session(to, from, false),
             Payload::Frame(bytes) if known == Some(session) => self.on_frame(to, from, &bytes),

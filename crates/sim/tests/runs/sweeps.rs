@@ -993,3 +993,19 @@ fn a_replica_that_has_lost_its_backlog_does_not_take_a_slower_one_for_divergent(
     };
     assert_sound(&run_seed(8_100_193, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_clone_does_not_take_over_the_dials_of_an_earlier_one() {
+    let options = Options { copies: true, far: true, faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(469_025_157_914, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_migration_to_a_far_region_outpaces_clients_near_its_source() {
+    let (load, faults_us) = (Some("lists"), 10 * SECOND);
+    let options =
+        Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(469_153_157_914, &options));
+}

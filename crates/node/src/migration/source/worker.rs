@@ -124,7 +124,7 @@ impl Worker {
                 attempt,
                 begun: false,
                 from: None,
-                pace: Pace::new(),
+                pace: Pace::new(self.config.piece_bytes),
                 draft: None,
                 least: usize::MAX,
                 rounds: 0,
