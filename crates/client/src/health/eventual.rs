@@ -31,7 +31,8 @@ pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
     let is_silent = |node: &NodeId| survey.answers().all(|facts| facts.node != *node);
     let away: BTreeSet<_> = unserved.iter().flat_map(|it| it.servers()).filter(is_silent).collect();
     Some(if away.is_empty() {
-        let advice = "if this persists, check the logs of the nodes that host their replicas";
+        let advice = "if this persists, check the logs of the nodes that host their replicas; to \
+             give up a replica that is beyond repair, stop its node and run `quorate recover`";
         Problem::new(Down, &[], what, advice).run(explain)
     } else {
         let away = called(&Vec::from_iter(away));

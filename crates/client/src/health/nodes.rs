@@ -126,6 +126,9 @@ fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mu
         {
             "it repairs itself if another replica has the right data; if none has, restore a backup, \
              or salvage an only replica with `quorate check DIR --salvage NEW_DIR`. Check its disk and its log"
+        } else if state == ReplicaState::Rebuilding.name() {
+            "it catches up automatically; if this persists, check its log. If the other replicas \
+             are damaged too, stop all their nodes but the best one, and run `quorate recover`"
         } else {
             "it catches up automatically; if this persists, check its log"
         };

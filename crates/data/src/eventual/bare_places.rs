@@ -7,18 +7,23 @@
 //! - The receiver's backlog names those writes, except for ones that every replica has.
 //! - The source's later batches have seen its whole table. The receiver's have seen all that it has merged.
 //! - A third replica must have stated that it has those writes. The receiver has its earlier batches.
+//!
+//! A concurrent batch needs no history either if it only adds, or if another one replaces the key.
 
-use super::batch::{Batch, Operation};
+use super::batch::{Batch, Change, Operation};
 use super::dot::{ReplicaId, VersionVector};
 use super::places::between;
+use super::repair::PairTable;
+use super::stored_collection::read_record;
 use super::supply::Supply;
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
 use crate::keyspace::flush::EVENTUAL_KEY;
 use crate::place::place_hash;
 use crate::table::{KeyRanges, Pair};
+use crate::value::entry::{Entry, Kind};
 use quorate_base::Index;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Keyspace {
     /// Removes from a supply of replica `source` the bare places that may have needed their histories.
@@ -63,18 +68,55 @@ impl Keyspace {
                 unstable.extend((!stable.has(batch.dot)).then(|| between(place, place + 1)));
             }
         }
-        for batch in later.into_iter().filter(|it| !it.context().covers(&stored)) {
-            let mut places = self.places_of(batch)?;
-            places.retain(|place| !batch.context().covers(writes.get(place).unwrap_or(&trimmed)));
-            unstable.extend(places.into_iter().map(|place| between(place, place + 1)));
+        let pairs = [&excerpt.pairs[..], supply.elements.as_ref().map_or(&[], |it| &it.pairs)];
+        let (table, mut doubtful) = (PairTable::new(&pairs.concat()), BTreeSet::new());
+        let (after, concurrent): (Vec<&Batch<'_>>, _) =
+            later.into_iter().partition(|it| it.context().covers(&stored));
+        for batch in concurrent {
+            self.places_of(batch)?;
+            for (place, operation) in self.operations_of(batch) {
+                let has_seen = batch.context().covers(writes.get(&place).unwrap_or(&trimmed));
+                let record = || read_record(&table, place).ok().flatten();
+                if !has_seen && !record().is_some_and(|record| only_adds(&operation, &record)) {
+                    doubtful.insert(place);
+                }
+            }
         }
+        for (place, operation) in after.into_iter().flat_map(|batch| self.operations_of(batch)) {
+            if let Operation::Set { sum: None, keeps_expiry: false, .. }
+            | Operation::Delete { because_expired: false, .. } = operation
+            {
+                doubtful.remove(&place);
+            }
+        }
+        unstable.extend(doubtful.into_iter().map(|place| between(place, place + 1)));
         Some(unstable)
+    }
+
+    fn operations_of<'a>(&self, batch: &Batch<'a>) -> impl Iterator<Item = (u64, Operation<'a>)> {
+        let seed = self.index.seed();
+        batch.operations().filter_map(move |it| Some((place_hash(seed, it.key()?), it)))
     }
 
     /// Returns the places that a batch touches, or `None` if it clears the shard.
     fn places_of(&self, batch: &Batch<'_>) -> Option<Vec<u64>> {
-        let keys = batch.operations().filter_map(|operation| operation.key());
         let clears = batch.operations().any(|operation| matches!(operation, Operation::Clear));
-        (!clears).then(|| keys.map(|key| place_hash(self.index.seed(), key)).collect())
+        (!clears).then(|| self.operations_of(batch).map(|(place, _)| place).collect())
     }
+}
+
+/// Whether an operation has the same effect on the key in `record`, whichever of its writes it had seen.
+fn only_adds(operation: &Operation<'_>, record: &Entry) -> bool {
+    let adds = match operation {
+        Operation::Set { sum, .. } => sum.is_some() && record.kind() == Kind::String,
+        Operation::Open { kind, changes, .. } => {
+            let adds = |change| match change {
+                Change::Put { sum, .. } => sum.is_some() || matches!(kind, Kind::Set | Kind::List),
+                Change::Remove { .. } => false,
+            };
+            record.kind() == *kind && changes.merged(*kind).all(adds)
+        }
+        _ => false,
+    };
+    adds && !operation.ends_lifetime() && operation.inherited_expiry() == record.expiry()
 }

@@ -167,6 +167,19 @@ impl Keyspace {
         Some(repaired)
     }
 
+    /// Begins the flush that deletes the `unreadable` parts of the CRDT state, which a replica without
+    /// peers does not need. Returns their keys, unless there are none. The keyspace must be new.
+    pub fn begin_flush_without_state(&mut self, unreadable: &KeyRanges) -> Option<KeyRanges> {
+        let state = KeyRange { from: BACKLOG_PREFIX.to_vec(), ..section(TIMESTAMPS_PREFIX) };
+        let mut ranges = unreadable.within(&KeyRanges::from_iter([state]));
+        // A history is valid only with all its deltas.
+        ranges.extend(prefixed(HISTORY_PREFIX, &places_in(&ranges)).iter());
+        (!ranges.is_empty()).then_some(())?;
+        let patch = Patch { ranges: ranges.clone(), mark: self.durable, ..Patch::default() };
+        self.begin_flush_of(patch);
+        Some(ranges)
+    }
+
     /// Loads nothing but the readable batches of the table and of `log`, so that a replica that is given
     /// up can offer them for adoption. The keyspace must be new.
     pub fn salvage_backlog<'a>(&mut self, log: impl Iterator<Item = (Index, &'a [u8])>) {

@@ -233,7 +233,7 @@ fn record(
     }
     let mut elements = None;
     if let Entry::Coll(coll) = &mut entry {
-        summary::read(table, place, coll)?;
+        summary::read(table, place, coll);
         if depth == Depth::Elements
             && let Some((range, _)) = coll.lacks(&Range::first(b"", usize::MAX))
         {

@@ -9,13 +9,17 @@ use crate::value::sorted::Sub;
 use quorate_base::{Index, Term};
 
 impl Keyspace {
-    /// Returns the part of `ranges` of which memory holds all that the table does.
+    /// Returns the part of `ranges` of which memory holds all that the table does, or that holds only
+    /// derived data.
     pub fn rewritable(&self, ranges: &KeyRanges) -> KeyRanges {
         match self.eventual() {
             _ if !self.skipped().is_empty() => KeyRanges::default(),
             Some(eventual) => eventual.rewritable(ranges, self.resident),
             None if self.resident => ranges.clone(),
-            None => KeyRanges::default(),
+            None => {
+                let data = KeyRange { from: Vec::new(), to: REQUESTS_KEY.to_vec() };
+                ranges.without(&KeyRanges::from_iter([data]))
+            }
         }
     }
 

@@ -7,7 +7,7 @@
 //! A summary is derived data, and counts only while its version is that of the record. So releases
 //! that know nothing of it can store, copy and change a table that has one.
 
-use crate::table::{Table, TableError, TableOp};
+use crate::table::{Table, TableOp};
 use crate::value::entry::{Coll, Kind};
 use crate::value::partial::End;
 use crate::value::sorted::Sub;
@@ -35,9 +35,10 @@ pub(crate) fn write(place: u64, coll: &Coll, removals: usize) -> Option<TableOp>
     Some(TableOp::Put(key(place, coll.generation), value))
 }
 
-/// Adds its summary to a collection that was just decoded.
-pub(crate) fn read(table: &dyn Table, place: u64, coll: &mut Coll) -> Result<(), TableError> {
-    let value = table.get(&key(place, coll.generation))?.unwrap_or_default();
+/// Adds its summary to a collection that was just decoded. An unreadable one counts as absent, and the
+/// scrub reports the damage.
+pub(crate) fn read(table: &dyn Table, place: u64, coll: &mut Coll) {
+    let value = table.get(&key(place, coll.generation)).unwrap_or_default().unwrap_or_default();
     let mut reader = Reader::new(&value);
     if reader.u64() == Some(coll.version)
         && let (Some(len), Some(rest)) = (reader.varint(), &mut coll.rest)
@@ -46,5 +47,4 @@ pub(crate) fn read(table: &dyn Table, place: u64, coll: &mut Coll) -> Result<(),
         rest.is_big = true;
         rest.add(Sub::from_slice(coll.kind.ranked_prefix().0), End::before(reader.rest()));
     }
-    Ok(())
 }

@@ -20,6 +20,9 @@ const SWITCH_MS: Millis = 1_000;
 /// The delay before a failed switch is retried, while the old replica serves.
 const REST_MS: Millis = 10_000;
 
+/// How long a replica may refuse requests, as during a repair, before another is preferred.
+const REFUSING_MS: Millis = 1_000;
+
 /// A replica and its node.
 pub(crate) type Place = (ReplicaId, NodeId);
 
@@ -31,6 +34,8 @@ pub(crate) struct Nearest {
     pub(crate) floor: VersionVector,
     switch: Option<Switch>,
     rests_until: Millis,
+    /// The node that has refused requests last, and the times of its first and last refusal in a row.
+    refusals: Option<(NodeId, Millis, Millis)>,
     /// No replica is reachable.
     pub(crate) is_lost: bool,
 }
@@ -89,6 +94,20 @@ impl Nearest {
         if let Some(switch) = self.switch.as_mut().filter(|switch| switch.to.1 == node) {
             switch.has.join(seen);
         }
+    }
+
+    /// Records that the replica of a node is not serving.
+    pub(crate) fn on_refused(&mut self, node: NodeId, now: Millis) {
+        let run =
+            self.refusals.filter(|(other, _, last)| *other == node && now < last + REFUSING_MS);
+        self.refusals = Some((node, run.map_or(now, |(_, first, _)| first), now));
+    }
+
+    /// Whether the replica of a node has lately refused requests for long.
+    pub(crate) fn avoids(&self, node: NodeId, now: Millis) -> bool {
+        self.refusals.is_some_and(|(other, first, last)| {
+            other == node && last >= first + REFUSING_MS && now < last + REST_MS
+        })
     }
 
     /// Resets the floor, once all sessions that used the shard are closed.

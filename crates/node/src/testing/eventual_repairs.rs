@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, settle, until};
 use quorate_cluster::config::Config;
+use quorate_cluster::replica_sets::EventualState;
 use quorate_data::table::{Flush, KeyRange, Table, TableError, TableOp};
 use quorate_protocol::event::Event;
 use quorate_protocol::shard_event::ShardEventKind;
@@ -438,6 +439,49 @@ fn a_replica_that_has_lost_its_histories_supplies_keys_that_need_none() {
     leave_only_a_bare_copy(&mut cluster, "e:n0");
     assert_repaired(&mut cluster, 0);
     everywhere(&mut cluster, "GET e:n0", "$3|111|");
+}
+
+#[test]
+fn concurrent_increments_need_no_history() {
+    let mut cluster = cold();
+    cluster.isolate(1, true);
+    at_once(&mut cluster, 1, "INCRBY e:n0 10", ":110|");
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    cluster.advance(1_000);
+    flush(&mut cluster, 0);
+    leave_only_a_bare_copy(&mut cluster, "e:n0");
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:n0", "$3|111|");
+}
+
+#[test]
+fn a_sole_replica_starts_without_its_backlog_and_histories() {
+    let config = Config { flush_bytes: 1 << 20, ..config(1) };
+    let mut cluster = cluster_with(1, config, "SHARDS 1");
+    at_once(&mut cluster, 0, "INCR e:n", ":1|");
+    flush(&mut cluster, 0);
+    at_once(&mut cluster, 0, "INCR e:n", ":2|");
+    cluster.crash(0);
+    damage_range(&cluster, 0, KeyRange { from: vec![0x84], to: vec![0x86] });
+    cluster.restart(0);
+    until(&mut cluster, "readable", |it| !it.nodes[0].tables[SHARD as usize].is_damaged());
+    assert_eq!(super::eventual::ask(&mut cluster, 0, "INCR e:n"), ":3|");
+}
+
+#[test]
+fn a_node_without_a_replica_leaves_one_that_stays_damaged() {
+    let config = Config { flush_bytes: 1 << 20, ..config(1) };
+    let mut cluster = cluster_with(3, config, "SHARDS 1 REPLICAS 2");
+    let holders = super::eventual::places(&cluster, SHARD, EventualState::Serving);
+    let gateway = NODES.into_iter().find(|at| !holders.contains(at)).unwrap();
+    assert_eq!(super::eventual::ask(&mut cluster, gateway, "SET e:k 1"), "+OK|");
+    settle(&mut cluster);
+    let nearest = &cluster.nodes[gateway].workers[0].shards.eventual(SHARD).unwrap().nearest;
+    let chosen = nearest.current.unwrap().1 as usize - 1;
+    flush(&mut cluster, chosen);
+    cluster.nodes[chosen].workers[0].shards.db.shard(SHARD).unload();
+    damage_range(&cluster, chosen, KeyRange::all());
+    assert_eq!(super::eventual::ask(&mut cluster, gateway, "GET e:k"), "$1|1|");
 }
 
 #[test]

@@ -274,6 +274,26 @@ fn what_is_in_memory_is_rewritten_without_a_peer_or_a_new_leader() {
 }
 
 #[test]
+fn a_source_whose_own_records_are_unreadable_rewrites_them_for_blocked_peers() {
+    let mut cluster = cold();
+    assert_eq!(ask(&mut cluster, "APPEND k1 x"), ":3|");
+    cluster.nodes[0].turn(0, vec![Event::FlushWanted { shard: 0 }]);
+    cluster.advance(300);
+    let lost = [1, 2].map(|at| {
+        cluster.crash(at);
+        (at, damage(&cluster, at, "k1", None))
+    });
+    let last_block = KeyRange { from: vec![0x80], to: vec![0xff] };
+    cluster.nodes[0].workers[0].shards.db.shard(0).unload();
+    cluster.nodes[0].tables[0].damage_range(last_block.clone());
+    scrub(&mut cluster, 0, last_block);
+    [1, 2].into_iter().for_each(|at| cluster.restart(at));
+    lost.into_iter().for_each(|(at, range)| scrub(&mut cluster, at, range));
+    assert_repaired(&mut cluster);
+    assert_eq!(ask(&mut cluster, "GET k1"), "$3|v1x|");
+}
+
+#[test]
 fn a_standalone_node_is_degraded_until_it_can_read_again() {
     let mut node = Node::with_shards(1, 1);
     let client = node.client();

@@ -295,6 +295,12 @@ impl Worker {
         ticket: u64,
         why: Refusal,
     ) {
+        if let Some(node) = from
+            && why == Refusal::NotLeader
+            && self.shards.eventual(shard).is_some()
+        {
+            self.shards.eventual_mut(shard).nearest.on_refused(node, self.turn.now.mono);
+        }
         let gateway = self.shards.gateway(shard);
         if gateway.on_refused(&mut self.turn, from, shard, (round, ticket), why) {
             self.pump_requests(shard);

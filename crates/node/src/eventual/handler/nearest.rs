@@ -41,7 +41,10 @@ impl Worker {
         let is_busy = is_there && self.shards.gateway(shard).awaits_answers();
         let eventual = self.shards.eventual_mut(shard);
         let current = eventual.nearest.current.and_then(|(id, _)| eventual.copies.get(id));
-        let stays = is_there && current.is_some_and(|it| it.state == EventualState::Serving);
+        let serves = |it: &Listed| {
+            it.state == EventualState::Serving && !eventual.nearest.avoids(it.node, now)
+        };
+        let stays = is_there && current.is_some_and(serves);
         if active(Mutation::Eventual(EventualBug::ForgetSessions)) {
             eventual.nearest.forget_floor();
         }
@@ -136,6 +139,7 @@ impl EventualView<'_> {
         let place = |copy: &Listed| (copy.name.id, copy.node);
         let rank = |copy: &&Listed| {
             (
+                eventual.nearest.avoids(copy.node, self.turn.now.mono),
                 copy.state != EventualState::Serving,
                 self.topology.distance(copy.node),
                 Some(place(copy)) != eventual.nearest.current,

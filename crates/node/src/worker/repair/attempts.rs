@@ -132,6 +132,10 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             }
             advance(worker, shard);
         }
+        None if worker.shards[shard].damage.is_lasting(now)
+            && merging::is_blocked_alone(&worker.shards, worker.links.node, shard)
+            && !worker.shards.db.shard(shard).is_flushing()
+            && merging::drop_state(worker, shard) => {}
         // No source has helped, so an eventual replica serves what it can read.
         None if worker.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
         None if repair(worker, shard).needs_snapshot() => {

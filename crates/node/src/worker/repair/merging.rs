@@ -12,12 +12,15 @@
 
 use super::Worker;
 use super::attempts::{advance, enter, fail, post, repair};
-use crate::replication::replica::Phase;
+use crate::eventual::EventualShard;
+use crate::replication::replica::{Phase, Replica};
+use crate::shards::Shards;
 use crate::shards::repair::Step;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::SpaceKind;
+use quorate_cluster::replica_sets::EventualState;
 use quorate_data::Keyspace;
 use quorate_data::eventual::{
     Arrival, Elements, Excerpt, ReplicaId, Request, Supply, places_in, wanted_elements,
@@ -173,6 +176,29 @@ fn flush_elements(worker: &mut Worker, shard: ShardId, elements: &Elements) -> b
     keyspace.begin_flush_of(patch);
     enter(worker, shard, step);
     worker.turn.mark(RarePath::ElementsRepaired);
+    worker.maintainer().resume_flush(shard);
+    true
+}
+
+/// Whether the replica cannot start, and no other has data. Nothing can then be merged with it.
+pub(super) fn is_blocked_alone(shards: &Shards, node: NodeId, shard: ShardId) -> bool {
+    let is_alone = |it: &EventualShard| {
+        it.copies.all.iter().all(|it| it.node == node || it.state == EventualState::Joining)
+            && it.copies.at(node).is_some_and(|it| it.state.writes())
+    };
+    let is_blocked = |it: &Replica| matches!(it.phase, Phase::Incomplete);
+    shards.eventual(shard).is_some_and(is_alone)
+        && shards[shard].replica.as_deref().is_some_and(is_blocked)
+}
+
+/// Deletes the unreadable CRDT state of such a replica. Returns false if there is none.
+pub(super) fn drop_state(worker: &mut Worker, shard: ShardId) -> bool {
+    let durable = worker.reopen(shard);
+    let unreadable = repair(worker, shard).unreadable().clone();
+    let Some(ranges) = worker.shards.db.shard(shard).begin_flush_without_state(&unreadable) else {
+        return false;
+    };
+    enter(worker, shard, Step::Flushing(durable, ranges));
     worker.maintainer().resume_flush(shard);
     true
 }
