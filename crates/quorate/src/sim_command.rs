@@ -398,7 +398,9 @@ mod tests {
         let switches = switches.filter(|it| !it.get_action().takes_values());
         let switches = switches.filter_map(clap::Arg::get_long);
         let mut lines = vec![String::new()];
-        for switch in switches.filter(|it| !["no-shrink", "list-modes"].contains(it)) {
+        // Like `--workers`, `--short-turns` tunes any mode and is not one.
+        for switch in switches.filter(|it| !["no-shrink", "list-modes", "short-turns"].contains(it))
+        {
             lines.extend(lines.clone().iter().map(|line| format!("{line} --{switch}")));
         }
         let mut accepted = BTreeSet::new();

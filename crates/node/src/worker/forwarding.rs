@@ -295,11 +295,13 @@ impl Worker {
         ticket: u64,
         why: Refusal,
     ) {
-        if let Some(node) = from
-            && why == Refusal::NotLeader
-            && self.shards.eventual(shard).is_some()
-        {
-            self.shards.eventual_mut(shard).nearest.on_refused(node, self.turn.now.mono);
+        if let (Some(node), Refusal::NotLeader) = (from, &why) {
+            match self.shards.kind(shard) {
+                SpaceKind::Eventual => {
+                    self.shards.eventual_mut(shard).nearest.on_refused(node, self.turn.now.mono);
+                }
+                SpaceKind::Strong => {}
+            }
         }
         let gateway = self.shards.gateway(shard);
         if gateway.on_refused(&mut self.turn, from, shard, (round, ticket), why) {
