@@ -111,7 +111,10 @@ fn only_adds(operation: &Operation<'_>, record: &Entry) -> bool {
         Operation::Set { sum, .. } => sum.is_some() && record.kind() == Kind::String,
         Operation::Open { kind, changes, .. } => {
             let adds = |change| match change {
-                Change::Put { sum, .. } => sum.is_some() || matches!(kind, Kind::Set | Kind::List),
+                // The order of `LSET`s, and a score's `GT` or `LT`, are known only from the history.
+                Change::Put { sum, .. } => {
+                    *kind == Kind::Set || *kind == Kind::Hash && sum.is_some()
+                }
                 Change::Remove { .. } => false,
             };
             record.kind() == *kind && changes.merged(*kind).all(adds)

@@ -169,12 +169,27 @@ impl Keyspace {
 
     /// Begins the flush that deletes the `unreadable` parts of the CRDT state, which a replica without
     /// peers does not need. Returns their keys, unless there are none. The keyspace must be new.
-    pub fn begin_flush_without_state(&mut self, unreadable: &KeyRanges) -> Option<KeyRanges> {
+    ///
+    /// Histories are kept if `log` has a batch that is concurrent with the table, whose merge needs them.
+    pub fn begin_flush_without_state<'a>(
+        &mut self,
+        unreadable: &KeyRanges,
+        log: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<KeyRanges> {
         let state = KeyRange { from: BACKLOG_PREFIX.to_vec(), ..section(TIMESTAMPS_PREFIX) };
         let mut ranges = unreadable.within(&KeyRanges::from_iter([state]));
         // A history is valid only with all its deltas.
         ranges.extend(prefixed(HISTORY_PREFIX, &places_in(&ranges)).iter());
-        (!ranges.is_empty()).then_some(())?;
+        let stored = self.stored_eventual().ok()?.map(|it| it.seen).unwrap_or_default();
+        let is_concurrent = |batch: Batch<'_>| {
+            let mut seen = batch.context().clone();
+            seen.add(batch.dot);
+            !seen.covers(&stored)
+        };
+        let mut batches = log.filter_map(|payload| Batch::parse(payload).ok());
+        if ranges.is_empty() || !places_in(&ranges).is_empty() && batches.any(is_concurrent) {
+            return None;
+        }
         let patch = Patch { ranges: ranges.clone(), mark: self.durable, ..Patch::default() };
         self.begin_flush_of(patch);
         Some(ranges)

@@ -439,7 +439,7 @@ fn push_message(conn: &mut Conn, message: &Published) {
 pub(crate) fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
     match conn.parked {
         Some(Parked::Reply(reply_id) | Parked::Soon(reply_id)) => {
-            conn.output.write_before(reply_id, write)
+            conn.output.write_before(reply_id, write);
         }
         _ => write(conn.output.buffer()),
     }

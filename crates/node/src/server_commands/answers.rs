@@ -230,7 +230,7 @@ impl Worker {
             Question::ClientKill(filter, old_form) => {
                 let total = if *old_form { Total::Found } else { Total::Count };
                 inquiries::reply(self, conn, &[KILL, &filter.encode()], total(sum(&answers)));
-                if matches_filter(&filter, conn, true, self.turn.now.mono) {
+                if matches_filter(filter, conn, true, self.turn.now.mono) {
                     conn.parked = Some(Parked::Closing);
                 }
             }
@@ -269,7 +269,7 @@ impl Worker {
     fn client_lines(&self, filter: &ClientFilter, asker: Option<&Conn>) -> Vec<(ConnId, String)> {
         let here = self.clients.connected.values().map(|client| (&client.conn, false));
         here.chain(asker.map(|conn| (conn, true)))
-            .filter(|(conn, asks)| matches_filter(&filter, conn, *asks, self.turn.now.mono))
+            .filter(|(conn, asks)| matches_filter(filter, conn, *asks, self.turn.now.mono))
             .map(|(conn, _)| (conn.id, self.client_line(conn)))
             .collect()
     }

@@ -455,6 +455,52 @@ fn concurrent_increments_need_no_history() {
 }
 
 #[test]
+fn a_concurrent_lset_is_not_merged_without_its_history() {
+    let mut cluster = cold();
+    at_once(&mut cluster, 0, "RPUSH e:l first", ":1|");
+    settle(&mut cluster);
+    cluster.isolate(1, true);
+    at_once(&mut cluster, 1, "LSET e:l 0 earlier", "+OK|");
+    cluster.advance(100);
+    at_once(&mut cluster, 0, "LSET e:l 0 later", "+OK|");
+    cluster.advance(1_000);
+    flush(&mut cluster, 0);
+    leave_only_a_bare_copy(&mut cluster, "e:l");
+    cluster.advance(5_000);
+    assert!(cluster.nodes[1].tables[SHARD as usize].is_damaged());
+    cluster.nodes[0].tables[SHARD as usize].heal();
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "LINDEX e:l 0", "$5|later|");
+}
+
+#[test]
+fn a_batch_whose_timestamps_are_unreadable_is_not_adopted_in_part() {
+    let mut cluster = cluster_with(3, Config { backlog_bytes: 20_000, ..config(1) }, "SHARDS 1");
+    cluster.isolate(2, true);
+    at_once(&mut cluster, 2, "MSET e:a 1 e:b 1", "+OK|");
+    cluster.advance(3_000);
+    for key in 0..100 {
+        at_once(&mut cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
+        cluster.advance(50);
+    }
+    assert_eq!(super::eventual::places(&cluster, SHARD, EventualState::Retired), [2]);
+    flush(&mut cluster, 0);
+    let place = cluster.nodes[0].config.map.place(b"e:b").hash;
+    let name = quorate_base::hash::hash64(place, b"e:b").to_be_bytes();
+    for generation in 0..4_u32 {
+        let from = [&[0x87][..], &generation.to_be_bytes(), &name].concat();
+        damage_range(&cluster, 0, KeyRange { to: [&from[..], &[0]].concat(), from });
+    }
+    cluster.isolate(2, false);
+    until(&mut cluster, "adopted", |it| {
+        super::eventual::has_told(it, ShardEventKind::WritesAdopted)
+    });
+    settle(&mut cluster);
+    assert!(!super::eventual::has_told(&cluster, ShardEventKind::ReplicaDiffers));
+    everywhere(&mut cluster, "MGET e:a e:b", "*2|$1|1|$1|1|");
+}
+
+#[test]
 fn a_sole_replica_starts_without_its_backlog_and_histories() {
     let config = Config { flush_bytes: 1 << 20, ..config(1) };
     let mut cluster = cluster_with(1, config, "SHARDS 1");

@@ -386,6 +386,11 @@ impl Worker {
                     Ok(own) => {
                         own.into_iter().for_each(|own| self.replicator().log_merged(shard, own));
                     }
+                    // The keyspace may hold a part of the batch, which the log lacks.
+                    Err(error) if error.unreadable().is_some() => {
+                        keyspace.take_damage();
+                        return self.on_failed_replay(shard, "an adopted batch", &error);
+                    }
                     Err(_) if self.check_damage(shard) => return,
                     // The batch is malformed, so a retry would not help.
                     Err(_) => return self.after_merging(shard),

@@ -202,7 +202,7 @@ pub(super) fn sort_out(
                 retried.push(member);
             }
             Disposition::Done { reply, is_write } => {
-                decision::answer(worker, &member, reply, is_write)
+                decision::answer(worker, &member, reply, is_write);
             }
             Disposition::BrokenWatch
                 if request.name.is_some_and(|(id, _)| {

@@ -195,7 +195,10 @@ pub(super) fn is_blocked_alone(shards: &Shards, node: NodeId, shard: ShardId) ->
 pub(super) fn drop_state(worker: &mut Worker, shard: ShardId) -> bool {
     let durable = worker.reopen(shard);
     let unreadable = repair(worker, shard).unreadable().clone();
-    let Some(ranges) = worker.shards.db.shard(shard).begin_flush_without_state(&unreadable) else {
+    let entries = worker.shards[shard].entries_after(durable);
+    let log = entries.iter().map(|entry| &entry.payload[..]);
+    let Some(ranges) = worker.shards.db.shard(shard).begin_flush_without_state(&unreadable, log)
+    else {
         return false;
     };
     enter(worker, shard, Step::Flushing(durable, ranges));
