@@ -542,7 +542,7 @@ impl<W> MembershipDriver<W> {
     ) {
         match (then, result) {
             (Continuation::Token(who), result) => {
-                notices.push(Notice::Token(who, result.map(drop)))
+                notices.push(Notice::Token(who, result.map(drop)));
             }
             (Continuation::Rotation(who), result) => notices.push(Notice::Rotation(who, result)),
             (Continuation::Confirmed, _) => {}

@@ -109,7 +109,7 @@ impl World {
                 self.begin_session(to, from, session);
             }
             Payload::Accept if known.is_none() && !self.is_of_earlier_clone(to, session) => {
-                self.begin_session(to, from, session)
+                self.begin_session(to, from, session);
             }
             Payload::Accept => self.transmit(to, from, session, Payload::Reset),
             Payload::Reset if known == Some(session) => self.end_session(to, from, false),
