@@ -8,6 +8,22 @@ use quorate_base::Index;
 use std::collections::BTreeSet;
 
 impl Keyspace {
+    /// Returns the keys of the batches in `log` whose authors had not seen all earlier writes. A
+    /// salvage has no histories to merge them by. The keyspace must be new, over the damaged table.
+    pub fn concurrent_keys<'a>(&self, log: impl Iterator<Item = &'a [u8]>) -> BTreeSet<Vec<u8>> {
+        let mut seen = self.stored_eventual().ok().map(|it| it.unwrap_or_default().seen);
+        let mut keys = BTreeSet::new();
+        for batch in log.filter_map(|payload| Batch::parse(payload).ok()) {
+            let mut known = batch.context().clone();
+            known.add(batch.dot);
+            if !seen.as_ref().is_some_and(|seen| known.covers(seen)) {
+                keys.extend(batch.operations().filter_map(|it| it.key().map(<[u8]>::to_vec)));
+            }
+            seen.iter_mut().for_each(|seen| seen.join(&known));
+        }
+        keys
+    }
+
     pub(crate) fn salvage_batch(
         &mut self,
         index: Index,

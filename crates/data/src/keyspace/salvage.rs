@@ -28,6 +28,8 @@ pub struct Loss {
     pub keys: BTreeSet<Vec<u8>>,
     /// The metadata, which holds function libraries, is unreadable.
     pub has_metadata: bool,
+    /// The keys that may have the wrong one of concurrent values ([`Keyspace::concurrent_keys`]).
+    pub unmerged: BTreeSet<Vec<u8>>,
 }
 
 /// An unreadable range of a table.

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, settle, until};
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
-use quorate_data::table::{Flush, KeyRange, Table, TableError, TableOp};
+use quorate_data::table::{Flush, KeyRange, KeyRanges, Table, TableError, TableOp};
 use quorate_protocol::event::Event;
 use quorate_protocol::shard_event::ShardEventKind;
 
@@ -498,6 +498,27 @@ fn a_batch_whose_timestamps_are_unreadable_is_not_adopted_in_part() {
     settle(&mut cluster);
     assert!(!super::eventual::has_told(&cluster, ShardEventKind::ReplicaDiffers));
     everywhere(&mut cluster, "MGET e:a e:b", "*2|$1|1|$1|1|");
+}
+
+#[test]
+fn histories_stay_while_the_log_has_a_concurrent_write_and_a_salvage_names_its_key() {
+    let config = Config { flush_bytes: 1 << 20, ..config(1) };
+    let mut cluster = cluster_with(3, config, "SHARDS 1");
+    isolate_all(&mut cluster, true);
+    at_once(&mut cluster, 1, "SET e:both 1", "+OK|");
+    at_once(&mut cluster, 0, "SET e:both 2", "+OK|");
+    flush(&mut cluster, 0);
+    at_once(&mut cluster, 0, "SET e:own 1", "+OK|");
+    isolate_all(&mut cluster, false);
+    settle(&mut cluster);
+    let shards = &mut cluster.nodes[0].workers[0].shards;
+    let table = shards.db.shard(SHARD).table_snapshot();
+    let entries = shards[SHARD].entries_after(table.mark().applied);
+    let log = || entries.iter().map(|entry| &entry.payload[..]);
+    let mut keyspace = quorate_data::Keyspace::new(SHARD, 0, table);
+    assert_eq!(Vec::from_iter(keyspace.concurrent_keys(log())), [b"e:both"]);
+    let histories = KeyRanges::from_iter([KeyRange { from: vec![0x85], to: vec![0x86] }]);
+    assert_eq!(keyspace.begin_flush_without_state(&histories, log()), None);
 }
 
 #[test]

@@ -156,6 +156,7 @@ impl ShardReport {
             "ranges": self.loss.ranges.iter().map(range).collect::<Vec<_>>(),
             "keys": self.loss.keys.iter().map(key).collect::<Vec<_>>(),
             "functions_lost": self.loss.has_metadata,
+            "unmerged_keys": self.loss.unmerged.iter().map(key).collect::<Vec<_>>(),
         })
     }
 
@@ -184,6 +185,10 @@ impl ShardReport {
             self.loss.keys.iter().map(|key| format!("lost: {}", key_name(key))),
             "more key",
         ));
+        let unmerged = self.loss.unmerged.iter().map(|key| {
+            format!("may be wrong, since its concurrent writes were not merged: {}", key_name(key))
+        });
+        lines.extend(listed(unmerged, "more key"));
         let indented = lines.into_iter().map(|line| format!("  {line}"));
         [format!("\nshard {}", self.shard)].into_iter().chain(indented).collect()
     }

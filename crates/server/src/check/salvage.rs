@@ -118,7 +118,12 @@ impl Tables {
             (mark.applied, mark.term) = end;
             let mut keyspace = Keyspace::new(shard, self.seed, self.store.table(shard));
             keyspace.load_requests()?;
-            for entry in source.entries.committed(shard, kind)? {
+            let entries = source.entries.committed(shard, kind)?;
+            if kind == SpaceKind::Eventual {
+                let damaged = Keyspace::new(shard, self.seed, source.store.table(shard));
+                loss.unmerged = damaged.concurrent_keys(entries.iter().map(|it| &it.payload[..]));
+            }
+            for entry in entries {
                 let (index, replayed) =
                     (entry.index, keyspace.salvage(entry.index, &entry.payload, &mut loss));
                 replayed.map_err(|error| format!("entry {index} of shard {shard}: {error}"))?;
