@@ -135,16 +135,19 @@ fn a_rolled_back_node_catches_up_if_its_only_replica_has_been_replicated_since()
     let mut live = backed_up(&place);
     start_again(&mut live);
     let create = ["space", "create", "x", "--prefix", "x:", "--replicas", "1", "--shards", "3"];
-    assert!(run(&live[0], &create).status.success());
     let replicas = |node: &Node| node.client().line("QUORATE SHARDS").items().len();
-    let sole = eventually("it has a replica", || live.iter().position(|it| replicas(it) > 2));
+    let before = replicas(&live[0]);
+    assert!(run(&live[0], &create).status.success());
+    let sole = eventually("it has a replica", || live.iter().position(|it| replicas(it) > before));
     wait_until_healthy(&live[0]);
     assert!(live[sole].terminate().status.success());
     copy(&place, NAMES[sole], "snapshot");
     live[sole].start_again();
     wait_until_healthy(&live[0]);
     assert!(run(&live[0], &["space", "alter", "x", "--replicas", "3"]).status.success());
-    eventually("it is replicated", || live.iter().all(|it| replicas(it) == 5).then_some(()));
+    eventually("it is replicated", || {
+        live.iter().all(|it| replicas(it) == before + 3).then_some(())
+    });
     wait_until_healthy(&live[0]);
     assert_eq!(live[0].client().line("SET x:k new").bytes(), b"OK");
     live[sole].kill();
