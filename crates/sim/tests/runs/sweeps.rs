@@ -507,7 +507,8 @@ fn replicas_that_are_all_damaged_repair_each_other() {
     let kinds = vec![Kind::Rot];
     let options = Options { nodes: Some(3), kinds, faults_us: 6 * SECOND, ..Options::default() };
     let mut stats = Stats::default();
-    for seed in 0..8 {
+    // Few seeds read a table during the read errors.
+    for seed in (0..8).chain([27, 33]) {
         let outcome = run_seed(seed, &options);
         assert_sound(&outcome);
         stats.add(&outcome.stats);
