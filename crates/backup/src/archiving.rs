@@ -4,9 +4,7 @@
 //! for an archiver only briefly. Other threads upload (`uploads.rs`).
 
 use crate::maintenance::{DeepChecks, Maintained, maintain};
-use crate::nodes::{
-    Caller, Found, REPLY_TIMEOUT, RESIDENCY, record_target, report_to_nodes, send_marker,
-};
+use crate::nodes::{Caller, Found, REPLY_TIMEOUT, record_target, report_to_nodes, send_marker};
 use crate::other_replicas::Collector;
 use crate::rate_limit::Pace;
 use crate::replicas::Replicas;
@@ -19,6 +17,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_client::connection::Session;
 use quorate_client::os::random;
 use quorate_client::terminal::{age, bytes, count};
+use quorate_resp::ErrorCode;
 use quorate_resp::{Value, write_request};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal as _;
@@ -342,7 +341,9 @@ impl Archiving<'_> {
                 let answer = self.examine(ask.as_ref(), bytes)?;
                 self.restrict(answer)?
             }
-            Value::Error(error) if ask == Some(Ask::About) && error.starts_with(RESIDENCY) => {
+            Value::Error(error)
+                if ask == Some(Ask::About) && ErrorCode::of(&error) == ErrorCode::Residency =>
+            {
                 return Err(error);
             }
             Value::Bulk(bytes) => Some(self.examine(ask.as_ref(), bytes)?),
@@ -351,14 +352,16 @@ impl Archiving<'_> {
                 self.marked_at = Instant::now();
                 Some(marker.to_string().into_bytes())
             }
-            Value::Error(error) if error.starts_with("NOPERM") || error.starts_with("NOAUTH") => {
+            Value::Error(error)
+                if matches!(ErrorCode::of(&error), ErrorCode::NoPerm | ErrorCode::NoAuth) =>
+            {
                 return Err(error);
             }
-            Value::Error(error)
-                if error.starts_with(STORE_FAILED)
+            Value::Error(ref error)
+                if let Some(cause) = error.strip_prefix(STORE_FAILED)
                     && let Some(source) = ask.as_ref().and_then(source_of) =>
             {
-                self.note_damage(source, &error[STORE_FAILED.len()..])?;
+                self.note_damage(source, cause)?;
                 None
             }
             Value::Error(error) => {
@@ -422,7 +425,7 @@ impl Archiving<'_> {
             if let Err(error) = record_target(self.plan.caller, region, &self.repository.location())
             {
                 let why = format!("cannot record the backup in the residency ledger: {error}");
-                if !error.starts_with("NOPERM") && !error.starts_with("ERR") {
+                if !matches!(ErrorCode::of(&error), ErrorCode::NoPerm | ErrorCode::Err) {
                     return self.note_trouble(&why).map(|()| None);
                 }
                 self.fatal = Some(why.clone().into());

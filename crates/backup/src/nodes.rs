@@ -6,14 +6,12 @@ use quorate_base::Millis;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::host::Host;
-use quorate_resp::{Value, write_request};
+use quorate_client::legacy;
+use quorate_resp::{ErrorCode, Value, write_request};
 use std::time::Duration;
 
 /// The reply timeout, after which another node is tried.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The start of an error that a residency rule causes.
-pub(crate) const RESIDENCY: &str = "RESIDENCY ";
 
 /// Who started the archiver.
 #[derive(Clone, Copy)]
@@ -39,9 +37,9 @@ impl<'a> Caller<'a> {
             about(&mut session)
         };
         match (ask(self.session()?), self) {
-            (Err(why), Self::Command(at, _)) if why.starts_with(RESIDENCY) => {
+            (Err(why), Self::Command(at, _)) if ErrorCode::of(&why) == ErrorCode::Residency => {
                 let connect = |node: &String| Session::connect(at, node, REPLY_TIMEOUT);
-                at.nodes.iter().find_map(|node| connect(node).and_then(ask).ok()).ok_or(why)
+                at.nodes.iter().find_map(|node| ask(connect(node).ok()?).ok()).ok_or(why)
             }
             (answer, _) => answer,
         }
@@ -59,7 +57,9 @@ impl<'a> Caller<'a> {
         let examine = |mut session| {
             declare_region(&mut session, self.region())?;
             let about = match about(&mut session) {
-                Err(why) if why.starts_with(RESIDENCY) => return Ok(Found::Forbidden(why)),
+                Err(why) if ErrorCode::of(&why) == ErrorCode::Residency => {
+                    return Ok(Found::Forbidden(why));
+                }
                 answer => answer?,
             };
             Ok(match about.cluster {
@@ -72,7 +72,10 @@ impl<'a> Caller<'a> {
         let (mut other_cluster, mut is_other_history, mut failures) = (None, false, Vec::new());
         let mut refusals = 0;
         for address in &at.nodes {
-            match Session::connect(at, address, REPLY_TIMEOUT).and_then(examine) {
+            match Session::connect(at, address, REPLY_TIMEOUT)
+                .map_err(String::from)
+                .and_then(examine)
+            {
                 Ok(Found::OtherCluster(other)) => other_cluster = other_cluster.or(Some(other)),
                 Ok(Found::OtherHistory) => is_other_history = true,
                 Ok(Found::Forbidden(why)) if refusals + 1 < at.nodes.len() => {
@@ -130,7 +133,7 @@ fn knows(session: &mut Session, marker: Millis) -> Result<bool, String> {
     match call(session, &["QUORATE", "ARCHIVE", "HISTORY"])? {
         Value::Bulk(bytes) => Ok(History::decode(&bytes).is_some_and(|it| it.contains(marker))),
         // Nodes of release 8da1496 know only the newest marker, and only until they all restart.
-        Value::Error(error) if error.starts_with("ERR QUORATE ARCHIVE has") => {
+        Value::Error(error) if legacy::usage_of("ARCHIVE", &error).is_some() => {
             Ok(send_marker(session, 0)? > marker)
         }
         other => Err(unexpected(other)),
@@ -158,7 +161,7 @@ pub(crate) fn about(session: &mut Session) -> Result<About, String> {
         Value::Bulk(bytes) => {
             About::decode(&bytes).ok_or_else(|| "malformed reply from the node".into())
         }
-        Value::Error(error) if error.starts_with("ERR unknown subcommand") => {
+        Value::Error(error) if legacy::lacks_group(&error) => {
             Err("the node's release does not support backups: upgrade it first".into())
         }
         other => Err(unexpected(other)),
@@ -170,7 +173,7 @@ pub fn call<A: AsRef<[u8]>>(session: &mut Session, command: &[A]) -> Result<Valu
     let mut request = Vec::new();
     write_request(&mut request, command);
     session.send(&request)?;
-    session.receive_value()
+    Ok(session.receive_value()?)
 }
 
 fn unexpected(reply: Value) -> String {

@@ -10,6 +10,7 @@ use quorate_client::connection::Session;
 use quorate_cluster::replica_sets::ReplicaSet;
 use quorate_cluster::{ClusterMap, Member};
 use quorate_data::eventual::VersionVector;
+use quorate_resp::ErrorCode;
 use quorate_resp::{Value, write_request};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -118,7 +119,7 @@ impl Collector {
 }
 
 fn unreached_warning(node: &str, error: &str) -> String {
-    if error.starts_with("RESIDENCY") {
+    if ErrorCode::of(error) == ErrorCode::Residency {
         return format!(
             "a strict space is moving away from node {node}; that node's writes to eventual spaces \
              reach the backup once they have replicated"

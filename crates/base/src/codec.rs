@@ -4,6 +4,38 @@
 //! Decoding returns `None` for truncated or malformed input. It never panics and never allocates
 //! more than the input's size.
 
+/// Declares the tag bytes of an encoded enum. Two variants with one number do not compile.
+#[macro_export]
+macro_rules! wire_tags {
+    ($(#[$meta:meta])* $vis:vis enum $name:ident {
+        $($(#[$variant_meta:meta])* $variant:ident = $byte:literal,)*
+    }) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        $vis enum $name {
+            $($(#[$variant_meta])* $variant = $byte,)*
+        }
+
+        impl $name {
+            /// Reads a tag. Returns `None` if it is unknown.
+            #[inline]
+            $vis fn read(reader: &mut $crate::codec::Reader<'_>) -> Option<Self> {
+                match reader.u8()? {
+                    $($byte => Some(Self::$variant),)*
+                    _ => None,
+                }
+            }
+
+            /// Appends the tag.
+            #[inline]
+            $vis fn put(self, out: &mut Vec<u8>) {
+                out.push(self as u8);
+            }
+        }
+    };
+}
+
 /// Appends `value` as a LEB128 varint (1 to 10 bytes).
 #[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {

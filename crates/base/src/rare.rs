@@ -205,6 +205,10 @@ rare_paths! {
         "An eventual replica replaced unreadable keys with another's, merged with its own batches.";
     ElementsRepaired, "eventual elements repaired from a peer",
         "An eventual replica replaced a range of a collection that no replica could send whole.";
+    GapFilled, "journal gap filled from a peer",
+        "A replica without a leader fetched the entries that its journal had lost.";
+    LostReplicaResumed, "damaged eventual replica resumed",
+        "An eventual replica that had lost journal entries resumed, since no peer was intact.";
     RangeRewritten, "key range repaired from memory",
         "A replica rewrote an unreadable key range.";
     ReplayBlocked, "replay stopped by damage",

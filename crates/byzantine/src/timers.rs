@@ -7,7 +7,7 @@ use crate::wire::{Heartbeat, Phase, Round};
 use quorate_base::Millis;
 use std::collections::BTreeMap;
 
-/// How often the timeout doubles, once per round.
+/// How often the timeout doubles, once per round after the first f+1.
 const DOUBLINGS_MAX: u32 = 4;
 
 pub(crate) struct Timers {
@@ -88,7 +88,9 @@ impl Timers {
         engine: &Engine,
     ) -> Option<Option<Phase>> {
         let round = engine.round();
-        let timeout_ms = charter.timeout_ms << round.min(DOUBLINGS_MAX);
+        // The first f proposers may all be faulty, so their rounds say nothing about the network.
+        let doublings = round.saturating_sub(charter.weak_quorum() as Round - 1);
+        let timeout_ms = charter.timeout_ms << doublings.min(DOUBLINGS_MAX);
         // Once every replica has had its turn, rounds that cannot succeed must not spin.
         let may_hurry = round < charter.replicas().count() as Round;
         let length = |phase: Option<Phase>| match phase {

@@ -5,7 +5,9 @@ use crate::certificates::{self, TlsError};
 use crate::dial::connect_now;
 use crate::environment;
 use crate::server::{self, Server};
-use quorate_resp::{ReplyDecoder, Value as Reply, write_request};
+use quorate_resp::{
+    self as resp, ErrorCode, ErrorReply, ReplyDecoder, Value as Reply, write_request,
+};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Map, Number, Value};
@@ -46,6 +48,8 @@ pub enum Cause {
     NotQuorate,
     /// The user or the password is wrong.
     LoginRejected,
+    /// The node has reached its limit of connections.
+    TooManyClients,
     /// A running server failed the request in another way.
     Refused,
 }
@@ -68,8 +72,49 @@ impl std::fmt::Display for StatusError {
 }
 
 impl From<StatusError> for String {
-    fn from(silence: StatusError) -> Self {
-        silence.why
+    fn from(error: StatusError) -> Self {
+        error.why
+    }
+}
+
+/// Why a command has no result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RequestError {
+    /// No node has replied, for this reason.
+    Connection(String),
+    /// A node has replied with this error.
+    Reply(ErrorReply),
+}
+
+impl RequestError {
+    /// Returns the text of an error reply, with its code.
+    pub fn reply(&self) -> Option<&str> {
+        if let Self::Reply(text) = self { Some(text) } else { None }
+    }
+
+    /// Returns the code of an error reply.
+    pub fn code(&self) -> Option<ErrorCode> {
+        self.reply().map(ErrorCode::of)
+    }
+
+    /// Returns the kind of an error reply, if it has one.
+    pub fn kind(&self) -> Option<resp::ErrorKind> {
+        self.reply().and_then(resp::ErrorKind::of)
+    }
+}
+
+impl std::fmt::Display for RequestError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Connection(why) => f.write_str(why),
+            Self::Reply(text) => f.write_str(text.trim_start_matches("ERR ")),
+        }
+    }
+}
+
+impl From<RequestError> for String {
+    fn from(error: RequestError) -> Self {
+        error.to_string()
     }
 }
 
@@ -78,7 +123,7 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, StatusError> {
     let why = match request(at, address, &["QUORATE", "STATUS"], ANSWER_TIMEOUT)? {
         Ok(status @ Value::Object(_)) => return Ok(status),
         Ok(_) => "invalid answer".into(),
-        Err(error) if error.starts_with("NOPERM") => {
+        Err(error) if error.code() == ErrorCode::NoPerm => {
             format!("the user may not run QUORATE STATUS: {error}")
         }
         Err(error) => format!("QUORATE STATUS failed: {error}"),
@@ -87,20 +132,20 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, StatusError> {
 }
 
 /// Sends a command to each node of `at` until one replies.
-pub fn ask_any(at: &At, args: &[&str], timeout: Duration) -> Result<Value, String> {
-    try_each(at, |address| request(at, address, args, timeout))?
-        .map_err(|error| error.trim_start_matches("ERR ").to_owned())
+pub fn ask_any(at: &At, args: &[&str], timeout: Duration) -> Result<Value, RequestError> {
+    let reply = try_each(at, |address| request(at, address, args, timeout));
+    reply.map_err(RequestError::Connection)?.map_err(RequestError::Reply)
 }
 
-/// Sends a command to the node at `address`. The outer error is a connection failure, and the inner
-/// one an error reply.
+/// Sends a command to the node at `address`.
 pub fn command(
     at: &At,
     address: &str,
     args: &[&str],
     timeout: Duration,
-) -> Result<Result<Value, String>, String> {
-    Ok(request(at, address, args, timeout)?)
+) -> Result<Value, RequestError> {
+    let reply = request(at, address, args, timeout);
+    reply.map_err(|error| RequestError::Connection(error.why))?.map_err(RequestError::Reply)
 }
 
 fn request(
@@ -108,8 +153,8 @@ fn request(
     address: &str,
     args: &[&str],
     timeout: Duration,
-) -> Result<Result<Value, String>, StatusError> {
-    Session::log_in(at, address, timeout)?.call(args).map(to_json)
+) -> Result<Result<Value, ErrorReply>, StatusError> {
+    Session::connect(at, address, timeout)?.call(args).map(to_json)
 }
 
 /// Returns the first success among the addresses of `at`, or the failure at each. A node that
@@ -119,7 +164,7 @@ fn try_each<T>(at: &At, attempt: impl Fn(&str) -> Result<T, StatusError>) -> Res
     for address in &at.nodes {
         let StatusError { why, cause } = match attempt(address) {
             Ok(result) => return Ok(result),
-            Err(silence) => silence,
+            Err(error) => error,
         };
         has_found_node |= cause == Cause::LoginRejected;
         parts.push(match cause {
@@ -151,57 +196,12 @@ pub struct Session {
 impl Session {
     /// Connects to the first node of `at` that answers, with a timeout for each reply.
     pub fn open(at: &At, timeout: Duration) -> Result<Self, String> {
-        try_each(at, |address| Self::log_in(at, address, timeout))
+        try_each(at, |address| Self::connect(at, address, timeout))
     }
 
-    /// Connects to `address` with the TLS options of `at`.
-    pub fn connect(at: &At, address: &str, timeout: Duration) -> Result<Self, String> {
-        Ok(Self::log_in(at, address, timeout)?)
-    }
-
-    /// Wraps a socket that needs neither TLS nor a login.
-    pub fn over(socket: TcpStream, timeout: Duration) -> Result<Self, String> {
-        socket.set_read_timeout(Some(timeout)).map_err(|error| error.to_string())?;
-        Ok(Self::new(Box::new(socket), "this node", timeout))
-    }
-
-    /// Asks the server what it is. Requests that are not `QUORATE` commands work on Redis too, so
-    /// a subcommand calls this before it sends any that write.
-    pub fn identify(&mut self) -> Result<&Server, String> {
-        match self.call(&["INFO", "server"])? {
-            Reply::Bulk(info) => self.server.on_info(&String::from_utf8_lossy(&info)),
-            // The user may lack INFO. Redis reports an unknown command before it checks rights.
-            _ => match self.call(&["QUORATE", "HELP"]) {
-                Err(silence) if silence.cause != Cause::NotQuorate => return Err(silence.why),
-                _ => {}
-            },
-        }
-        Ok(&self.server)
-    }
-
-    /// Sends requests.
-    pub fn send(&mut self, requests: &[u8]) -> Result<(), String> {
-        Ok(self.write(requests)?)
-    }
-
-    /// Reads the next reply, preserving binary data.
-    pub fn receive_value(&mut self) -> Result<Reply, String> {
-        Ok(self.read()?)
-    }
-
-    /// Reads the next reply as JSON; an error reply is the inner error.
-    pub fn receive(&mut self) -> Result<Result<Value, String>, String> {
-        self.receive_value().map(to_json)
-    }
-
-    fn new(stream: Box<dyn Stream>, address: &str, timeout: Duration) -> Self {
-        let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
-        Self { stream, replies, timeout, server: Server::at(address) }
-    }
-
-    /// Waits for the reply to `HELLO`: a command sent behind a failed login would run as the
-    /// default user.
-    fn log_in(at: &At, address: &str, timeout: Duration) -> Result<Self, StatusError> {
+    /// Connects to `address` with the TLS options of `at`. It waits for the reply to `HELLO`, because a
+    /// command sent behind a failed login would run as the default user.
+    pub fn connect(at: &At, address: &str, timeout: Duration) -> Result<Self, StatusError> {
         let socket = connect(address).map_err(|why| StatusError::new(Cause::Unreachable, why))?;
         let refused = |why| StatusError::new(Cause::Refused, why);
         let timeout = ANSWER_TIMEOUT.max(timeout);
@@ -228,19 +228,34 @@ impl Session {
         Ok(session)
     }
 
-    fn call(&mut self, args: &[&str]) -> Result<Reply, StatusError> {
-        let mut request = Vec::new();
-        write_request(&mut request, args);
-        self.write(&request)?;
-        self.read()
+    /// Wraps a socket that needs neither TLS nor a login.
+    pub fn over(socket: TcpStream, timeout: Duration) -> Result<Self, String> {
+        socket.set_read_timeout(Some(timeout)).map_err(|error| error.to_string())?;
+        Ok(Self::new(Box::new(socket), "this node", timeout))
     }
 
-    fn write(&mut self, requests: &[u8]) -> Result<(), StatusError> {
+    /// Asks the server what it is. Requests that are not `QUORATE` commands work on Redis too, so
+    /// a subcommand calls this before it sends any that write.
+    pub fn identify(&mut self) -> Result<&Server, StatusError> {
+        match self.call(&["INFO", "server"])? {
+            Reply::Bulk(info) => self.server.on_info(&String::from_utf8_lossy(&info)),
+            // The user may lack INFO. Redis reports an unknown command before it checks rights.
+            _ => match self.call(&["QUORATE", "HELP"]) {
+                Err(error) if error.cause != Cause::NotQuorate => return Err(error),
+                _ => {}
+            },
+        }
+        Ok(&self.server)
+    }
+
+    /// Sends requests.
+    pub fn send(&mut self, requests: &[u8]) -> Result<(), StatusError> {
         let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
         sent.map_err(|error| describe_io_error(&error, self.timeout))
     }
 
-    fn read(&mut self) -> Result<Reply, StatusError> {
+    /// Reads the next reply, preserving binary data.
+    pub fn receive_value(&mut self) -> Result<Reply, StatusError> {
         let reply = read_value(&mut self.stream, &mut self.replies)
             .map_err(|error| describe_io_error(&error, self.timeout))?;
         match &reply {
@@ -251,18 +266,38 @@ impl Session {
             _ => Ok(reply),
         }
     }
+
+    /// Reads the next reply as JSON; an error reply is the inner error.
+    pub fn receive(&mut self) -> Result<Result<Value, ErrorReply>, StatusError> {
+        self.receive_value().map(to_json)
+    }
+
+    fn new(stream: Box<dyn Stream>, address: &str, timeout: Duration) -> Self {
+        let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
+        Self { stream, replies, timeout, server: Server::at(address) }
+    }
+
+    fn call(&mut self, args: &[&str]) -> Result<Reply, StatusError> {
+        let mut request = Vec::new();
+        write_request(&mut request, args);
+        self.send(&request)?;
+        self.receive_value()
+    }
 }
 
 /// Describes an error reply to `HELLO`.
 fn describe_rejection(error: &str) -> StatusError {
-    if error.starts_with("NOAUTH") || error.starts_with("WRONGPASS") {
+    let kind = resp::ErrorKind::of(error);
+    if matches!(ErrorCode::of(error), ErrorCode::NoAuth | ErrorCode::WrongPass) {
         let why = "authentication failed: check QUORATE_PASSWORD, and QUORATE_USER unless you use \
                    the default user";
         StatusError::new(Cause::LoginRejected, why)
-    } else if error.contains("only TLS") {
+    } else if kind == Some(resp::ErrorKind::TlsRequired) {
         StatusError::new(Cause::Refused, "it accepts only TLS: use --tls, or --cacert FILE")
     } else {
-        StatusError::new(Cause::Refused, format!("it rejected the connection: {error}"))
+        let is_full = kind == Some(resp::ErrorKind::TooManyClients);
+        let cause = if is_full { Cause::TooManyClients } else { Cause::Refused };
+        StatusError::new(cause, format!("it rejected the connection: {error}"))
     }
 }
 
@@ -364,13 +399,13 @@ fn read_value(stream: &mut impl Read, replies: &mut ReplyDecoder) -> Result<Repl
 }
 
 /// Converts a reply to JSON, or returns the first error in it.
-fn to_json(reply: Reply) -> Result<Value, String> {
+fn to_json(reply: Reply) -> Result<Value, ErrorReply> {
     let text = |key: Value| match key {
         Value::String(text) => text,
         other => other.to_string(),
     };
     Ok(match reply {
-        Reply::Error(text) => return Err(text),
+        Reply::Error(text) => return Err(text.into()),
         Reply::Simple(text) | Reply::BigNumber(text) => text.into(),
         Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into(),
         Reply::Int(number) => number.into(),
@@ -384,7 +419,7 @@ fn to_json(reply: Reply) -> Result<Value, String> {
         }
         Reply::Map(pairs) => {
             let pair = |(key, value)| Ok((text(to_json(key)?), to_json(value)?));
-            Value::Object(pairs.into_iter().map(pair).collect::<Result<Map<_, _>, String>>()?)
+            Value::Object(pairs.into_iter().map(pair).collect::<Result<Map<_, _>, ErrorReply>>()?)
         }
     })
 }
@@ -394,7 +429,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn decode(text: &str) -> Result<Result<Value, String>, Error> {
+    fn decode(text: &str) -> Result<Result<Value, ErrorReply>, Error> {
         read_value(&mut text.as_bytes(), &mut ReplyDecoder::new(ANSWER_BYTES_MAX)).map(to_json)
     }
 

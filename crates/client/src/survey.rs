@@ -239,8 +239,16 @@ impl Survey {
         if is_led(led.shard) {
             return Some(led.node);
         }
-        let leader = led.shard.leader?;
+        let leader = led.shard.leader.filter(|_| self.leader_without_replica(led).is_none())?;
         self.link(led.node, leader).is_some_and(|peer| peer.up).then_some(leader)
+    }
+
+    /// Returns the node that a shard's replicas follow, if it says that it has no replica. That happens to
+    /// a sole voter whose volume is rolled back to before the shard existed.
+    pub fn leader_without_replica(&self, led: &Led<'_>) -> Option<u64> {
+        let leader = led.shard.leader.filter(|_| !led.is_eventual() && led.shard.voters == 1)?;
+        let facts = self.answers().find(|facts| facts.node == leader)?;
+        facts.shards.iter().all(|it| it.shard != led.shard.shard).then_some(leader)
     }
 }
 

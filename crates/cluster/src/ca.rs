@@ -26,6 +26,7 @@ use super::ClusterMap;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{self, Mutation};
+use quorate_base::wire_tags;
 use std::collections::BTreeSet;
 
 /// The rotations of a cluster's authority.
@@ -139,6 +140,14 @@ impl Phase {
     }
 }
 
+wire_tags! {
+    /// The kind of an encoded [`CaChange`].
+    enum Tag {
+        Start = 1,
+        Confirm = 2,
+    }
+}
+
 impl CaChange {
     /// Applies the change and returns the current generation.
     pub(super) fn apply(&self, map: &mut ClusterMap) -> u64 {
@@ -162,12 +171,12 @@ impl CaChange {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Start { generation, authority } => {
-                out.push(1);
+                Tag::Start.put(out);
                 put_varint(out, *generation);
                 put_bytes(out, authority);
             }
             Self::Confirm { node, step } => {
-                out.push(2);
+                Tag::Confirm.put(out);
                 put_varint(out, *node);
                 put_varint(out, step.generation);
                 out.push(step.phase as u8);
@@ -176,13 +185,14 @@ impl CaChange {
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(match reader.u8()? {
-            1 => Self::Start { generation: reader.varint()?, authority: reader.bytes()?.to_vec() },
-            2 => Self::Confirm {
+        Some(match Tag::read(reader)? {
+            Tag::Start => {
+                Self::Start { generation: reader.varint()?, authority: reader.bytes()?.to_vec() }
+            }
+            Tag::Confirm => Self::Confirm {
                 node: reader.varint()?,
                 step: Step { generation: reader.varint()?, phase: Phase::decode(reader)? },
             },
-            _ => return None,
         })
     }
 }

@@ -1,5 +1,7 @@
 //! Changes to the cluster map, and how the meta group's leader applies them.
 
+mod codec;
+
 use super::ca::{self, CaChange};
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::ledger::LedgerRequest;
@@ -7,17 +9,16 @@ use super::locality::NewLocality;
 use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
 use super::undo::UndoChange;
-use super::{ClusterMap, Member, Token, elections};
+use super::{ClusterMap, Member, Token};
 use crate::Feature;
 use crate::definitions;
 use crate::definitions::Definitions;
 use crate::users::is_action_rule;
-use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
 use quorate_base::{Millis, ShardId};
-use quorate_data::database::DATABASES;
 use quorate_log::ElectionRule;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// Join tokens that are valid at one time.
 const TOKENS_MAX: usize = 64;
@@ -27,30 +28,6 @@ pub const NODES_MAX: usize = 1024;
 
 /// Bytes of a name or an address.
 const TEXT_BYTES_MAX: usize = 255;
-
-/// Tags the election rule that may precede an encoded space change.
-const OF_ELECTIONS: u8 = 42;
-
-/// Tags the size limit that may precede an encoded space change.
-const OF_SIZE: u8 = 43;
-
-/// Tags the consistency options that may precede an encoded space change.
-const OF_CONSISTENCY: u8 = 47;
-
-/// Tags the split-transactions flag that may precede an encoded space change.
-const OF_TRANSACTIONS: u8 = 51;
-
-/// Tags the locality settings that may precede an encoded space change.
-const OF_LOCALITY: u8 = 53;
-
-/// Precedes a change of a space that has residency options.
-const OF_RESIDENCY: u8 = 55;
-
-/// Precedes a change of a space that confirms a `*` in its prefix.
-const OF_LITERAL_PREFIX: u8 = 70;
-
-/// Tags the minimum of shards that may precede an altered space.
-const OF_SHARDS_MIN: u8 = 72;
 
 /// The reply to a change that arrives before the first map exists.
 pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
@@ -203,272 +180,6 @@ pub enum Change {
 pub type Candidate = Member;
 
 impl Change {
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        if let Some(rule) = self.elections() {
-            // Older releases never receive this: see `Change::level`.
-            out.extend([OF_ELECTIONS, elections::number_of(rule)]);
-        }
-        if let (Self::CreateSpace(_) | Self::AlterSpace(_), Some(size)) = (self, self.size()) {
-            out.push(OF_SIZE);
-            size.encode(out);
-        }
-        if let Some(consistency) = self.consistency() {
-            out.push(OF_CONSISTENCY);
-            consistency.encode(out);
-            if let Some(splits) = consistency.splits_transactions {
-                out.extend([OF_TRANSACTIONS, u8::from(splits)]);
-            }
-        }
-        if let Some(locality) = self.locality() {
-            out.push(OF_LOCALITY);
-            locality.encode(out);
-        }
-        if let Some(residency) = self.residency() {
-            out.push(OF_RESIDENCY);
-            residency.encode(out);
-        }
-        out.extend(self.confirms_prefix().then_some(OF_LITERAL_PREFIX));
-        if let Some(shards) = self.shards_min() {
-            put_numbers(out, OF_SHARDS_MIN, [u64::from(shards)]);
-        }
-        match self {
-            Self::Residency(change) => {
-                out.push(56);
-                change.encode(out);
-            }
-            Self::ReplicaSet { shard, epoch, change } => {
-                put_numbers(out, 48, [u64::from(*shard), *epoch]);
-                change.encode(out);
-            }
-            Self::Undo(change) => {
-                out.push(71);
-                change.encode(out);
-            }
-            Self::Ledger(request) => {
-                out.push(60);
-                request.encode(out);
-            }
-            Self::Reserve(name, prefix) => {
-                out.push(61);
-                put_bytes(out, name.as_bytes());
-                put_bytes(out, prefix);
-            }
-            Self::SetByzantineMember(node, is_member) => {
-                out.push(63);
-                put_varint(out, *node);
-                out.push(u8::from(*is_member));
-            }
-            Self::Unreserve(name) => {
-                out.push(62);
-                put_bytes(out, name.as_bytes());
-            }
-            Self::Ca(change) => {
-                out.push(49);
-                change.encode(out);
-            }
-            Self::SetOrigin { shard, region } => {
-                put_numbers(out, 54, [u64::from(*shard)]);
-                put_bytes(out, region.as_bytes());
-            }
-            Self::Found(map) => {
-                out.push(1);
-                put_bytes(out, &map.encode());
-            }
-            Self::Admit { hash, candidate, newer_than } => {
-                out.push(if newer_than.is_some() { 52 } else { 2 });
-                put_bytes(out, hash);
-                put_member(out, candidate);
-                newer_than.iter().for_each(|node| put_varint(out, *node));
-            }
-            Self::Introduce { node, candidate } => {
-                out.push(3);
-                put_varint(out, *node);
-                put_member(out, candidate);
-            }
-            Self::AddToken { hash, lasts, region } => {
-                out.push(if region.is_empty() { 4 } else { 58 });
-                put_bytes(out, hash);
-                put_varint(out, *lasts);
-                if !region.is_empty() {
-                    put_bytes(out, region.as_bytes());
-                }
-            }
-            Self::Drain { node, on } => {
-                out.push(5);
-                put_bytes(out, node.as_bytes());
-                out.push(u8::from(*on));
-            }
-            Self::Remove { node } => {
-                out.push(6);
-                put_bytes(out, node.as_bytes());
-            }
-            Self::KeepSecrets(bytes) => {
-                out.push(7);
-                put_bytes(out, bytes);
-            }
-            Self::AlterSpace(altered) => {
-                out.push(8);
-                altered.encode(out);
-            }
-            Self::Forget { node } => {
-                out.push(20);
-                put_bytes(out, node.as_bytes());
-            }
-            Self::SetRepairAfter(ms) => {
-                out.push(9);
-                put_varint(out, *ms);
-            }
-            Self::CreateSpace(new) => {
-                out.push(10);
-                new.encode(out);
-            }
-            Self::DropSpace(name) => {
-                out.push(11);
-                put_bytes(out, name.as_bytes());
-            }
-            Self::DiscardSpace(name) => {
-                out.push(50);
-                put_bytes(out, name.as_bytes());
-            }
-            Self::Split { shard, at, founder } => {
-                put_numbers(out, 12, [u64::from(*shard), u64::from(*at), *founder]);
-            }
-            Self::Merge { left, right } => {
-                put_numbers(out, 13, [u64::from(*left), u64::from(*right)]);
-            }
-            Self::MigrationComplete(id) => put_numbers(out, 14, [*id]),
-            Self::MayFound(shard, node) => put_numbers(out, 15, [u64::from(*shard), *node]),
-            Self::Founded(shard, node) => put_numbers(out, 16, [u64::from(*shard), *node]),
-            Self::FoundElsewhere(shard, node) => put_numbers(out, 17, [u64::from(*shard), *node]),
-            Self::SetShardBytes(bytes) => put_numbers(out, 18, [*bytes]),
-            Self::SetShardLoad(load) => put_numbers(out, 19, [*load]),
-            Self::Functions(change) => {
-                out.push(40);
-                put_bytes(out, change);
-            }
-            Self::SizeDefault(size) => {
-                out.push(44);
-                size.encode(out);
-            }
-            Self::UseDatabase(database) => put_numbers(out, 45, [u64::from(*database)]),
-            Self::DatabaseReady(database) => put_numbers(out, 46, [u64::from(*database)]),
-            Self::BecomeDrill { id, name } => {
-                put_numbers(out, 41, [*id]);
-                put_bytes(out, name.as_bytes());
-            }
-        }
-    }
-
-    /// Returns `None` if the change is malformed.
-    pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let (mut elections, mut size, mut kind) = (None, NewSize::default(), reader.u8()?);
-        if kind == OF_ELECTIONS {
-            elections = Some(elections::numbered(reader.u8()?)?);
-            kind = reader.u8()?;
-        }
-        if kind == OF_SIZE {
-            size = NewSize::decode(reader)?;
-            kind = reader.u8()?;
-        }
-        let mut consistency = NewConsistency::default();
-        if kind == OF_CONSISTENCY {
-            consistency = NewConsistency::decode(reader)?;
-            kind = reader.u8()?;
-        }
-        if kind == OF_TRANSACTIONS {
-            consistency.splits_transactions = Some(reader.u8()? != 0);
-            kind = reader.u8()?;
-        }
-        let mut locality = NewLocality::default();
-        if kind == OF_LOCALITY {
-            locality = NewLocality::decode(reader)?;
-            kind = reader.u8()?;
-        }
-        let mut residency = NewResidency::default();
-        if kind == OF_RESIDENCY {
-            residency = NewResidency::decode(reader)?;
-            kind = reader.u8()?;
-        }
-        let is_literal = kind == OF_LITERAL_PREFIX;
-        if is_literal {
-            kind = reader.u8()?;
-        }
-        let mut shards_min = None;
-        if kind == OF_SHARDS_MIN {
-            shards_min = Some(reader.varint()?.try_into().ok()?);
-            kind = reader.u8()?;
-        }
-        let mut change = match kind {
-            1 => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
-            kind @ (2 | 52) => Self::Admit {
-                hash: reader.bytes()?.to_vec(),
-                candidate: member(reader)?,
-                newer_than: if kind == 2 { None } else { Some(reader.varint()?) },
-            },
-            3 => Self::Introduce { node: reader.varint()?, candidate: member(reader)? },
-            kind @ (4 | 58) => Self::AddToken {
-                hash: reader.bytes()?.to_vec(),
-                lasts: reader.varint()?,
-                region: if kind == 4 { String::new() } else { text(reader)? },
-            },
-            5 => Self::Drain { node: text(reader)?, on: reader.u8()? == 1 },
-            6 => Self::Remove { node: text(reader)? },
-            7 => Self::KeepSecrets(reader.bytes()?.to_vec()),
-            8 => Self::AlterSpace(Box::new(AlteredSpace::decode(reader)?)),
-            9 => Self::SetRepairAfter(reader.varint()?),
-            10 => Self::CreateSpace(Box::new(NewSpace::decode(reader)?)),
-            11 => Self::DropSpace(text(reader)?),
-            12 => Self::Split {
-                shard: id(reader)?,
-                at: reader.varint()?.try_into().ok()?,
-                founder: reader.varint()?,
-            },
-            13 => Self::Merge { left: id(reader)?, right: id(reader)? },
-            14 => Self::MigrationComplete(reader.varint()?),
-            15 => Self::MayFound(id(reader)?, reader.varint()?),
-            16 => Self::Founded(id(reader)?, reader.varint()?),
-            17 => Self::FoundElsewhere(id(reader)?, reader.varint()?),
-            18 => Self::SetShardBytes(reader.varint()?),
-            19 => Self::SetShardLoad(reader.varint()?),
-            40 => Self::Functions(reader.bytes()?.to_vec()),
-            20 => Self::Forget { node: text(reader)? },
-            45 => Self::UseDatabase(database(reader)?),
-            46 => Self::DatabaseReady(database(reader)?),
-            41 => Self::BecomeDrill { id: reader.varint()?, name: text(reader)? },
-            44 => Self::SizeDefault(NewSize::decode(reader)?),
-            48 => Self::ReplicaSet {
-                shard: id(reader)?,
-                epoch: reader.varint()?,
-                change: ReplicaSetChange::decode(reader)?,
-            },
-            49 => Self::Ca(CaChange::decode(reader)?),
-            50 => Self::DiscardSpace(text(reader)?),
-            54 => Self::SetOrigin { shard: id(reader)?, region: text(reader)? },
-            56 => Self::Residency(ResidencyChange::decode(reader)?),
-            71 => Self::Undo(UndoChange::decode(reader)?),
-            60 => Self::Ledger(LedgerRequest::decode(reader)?),
-            61 => Self::Reserve(text(reader)?, reader.bytes()?.to_vec()),
-            62 => Self::Unreserve(text(reader)?),
-            63 => Self::SetByzantineMember(reader.varint()?, reader.u8()? != 0),
-            _ => return None,
-        };
-        let said = (elections, size, consistency, locality, residency);
-        match &mut change {
-            Self::AlterSpace(it) => {
-                (it.has_literal_prefix, it.shards) = (is_literal, shards_min);
-                (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
-            }
-            _ if shards_min.is_some() => return None,
-            Self::CreateSpace(it) => {
-                it.has_literal_prefix = is_literal;
-                (it.elections, it.size, it.consistency, it.locality, it.residency) = said;
-            }
-            _ if is_literal || said != Default::default() => return None,
-            _ => {}
-        }
-        Some(change)
-    }
-
     /// Returns the election rule that the change sets, if any.
     fn elections(&self) -> Option<ElectionRule> {
         match self {
@@ -561,7 +272,7 @@ impl Change {
 
     /// Applies the change to `map` at Unix time `now` and returns the reply. An error leaves the
     /// map unchanged.
-    pub fn apply(&self, map: &mut Option<ClusterMap>, now: Millis) -> Result<i64, String> {
+    pub fn apply(&self, map: &mut Option<ClusterMap>, now: Millis) -> Result<i64, ErrorReply> {
         if let Self::Found(first) = self {
             return match map {
                 Some(map) if map.id != first.id => Err("ERR the cluster already exists".into()),
@@ -599,7 +310,7 @@ impl Change {
         Ok(answer)
     }
 
-    fn change(&self, map: &mut ClusterMap, now: Millis) -> Result<i64, String> {
+    fn change(&self, map: &mut ClusterMap, now: Millis) -> Result<i64, ErrorReply> {
         match self {
             Self::Found(_) | Self::Ledger(_) => {}
             Self::Reserve(name, prefix) => map.reserve(name, prefix)?,
@@ -612,53 +323,9 @@ impl Change {
                 return admit(map, hash, candidate, *newer_than, now);
             }
             Self::Introduce { node, candidate } => introduce(map, *node, candidate)?,
-            Self::AddToken { hash, lasts, region } => {
-                map.tokens.retain(|token| token.expires > now && token.hash != *hash);
-                if map.tokens.len() >= TOKENS_MAX {
-                    return Err(format!(
-                        "ERR a cluster has at most {TOKENS_MAX} valid join \
-                         tokens; reuse one, or wait until one expires"
-                    ));
-                }
-                let expires = now.saturating_add(*lasts);
-                map.tokens.push(Token { hash: hash.clone(), expires, region: region.clone() });
-            }
-            Self::Drain { node, on } => {
-                let node = find(map, node)?;
-                if map.nodes[&node].weight == 0 {
-                    let text = "ERR the node is a gateway and has no data to drain: stop it, \
-                         then run `quorate node remove`";
-                    return Err(text.into());
-                }
-                let stays = |(id, member): (&NodeId, &Member)| {
-                    *id != node && member.weight > 0 && !member.draining
-                };
-                if *on && !map.nodes.iter().any(stays) {
-                    return Err(
-                        "ERR no other node can take this node's replicas; add a node first".into(),
-                    );
-                }
-                map.nodes.get_mut(&node).expect("it was just found").draining = *on;
-            }
-            Self::Remove { node } => {
-                let node = find(map, node)?;
-                let member = &map.nodes[&node];
-                if member.weight > 0 && !member.draining {
-                    return Err(format!(
-                        "ERR node '{}' is a data node; drain it first: quorate node drain {}",
-                        member.name,
-                        shell_quote(&member.name)
-                    ));
-                }
-                if let copies @ 1.. = map.copies_on(node) {
-                    return Err(format!(
-                        "ERR node '{}' is draining and still has replicas of {copies} shards; \
-                         retry when it has none",
-                        member.name
-                    ));
-                }
-                map.nodes.remove(&node);
-            }
+            Self::AddToken { hash, lasts, region } => add_token(map, hash, *lasts, region, now)?,
+            Self::Drain { node, on } => drain(map, node, *on)?,
+            Self::Remove { node } => remove(map, node)?,
             Self::Functions(change) => {
                 let newer = "ERR The libraries and users were written by a newer release";
                 let mut definitions = Definitions::decode(&map.functions.1).ok_or(newer)?;
@@ -710,13 +377,69 @@ impl Change {
     }
 }
 
+fn add_token(
+    map: &mut ClusterMap,
+    hash: &[u8],
+    lasts: Millis,
+    region: &str,
+    now: Millis,
+) -> Result<(), ErrorReply> {
+    map.tokens.retain(|token| token.expires > now && token.hash != hash);
+    if map.tokens.len() >= TOKENS_MAX {
+        return Err(error_reply!(
+            "ERR a cluster has at most {TOKENS_MAX} valid join \
+                         tokens; reuse one, or wait until one expires"
+        ));
+    }
+    let expires = now.saturating_add(lasts);
+    map.tokens.push(Token { hash: hash.to_vec(), expires, region: region.to_owned() });
+    Ok(())
+}
+
+fn drain(map: &mut ClusterMap, node: &str, on: bool) -> Result<(), ErrorReply> {
+    let node = find(map, node)?;
+    if map.nodes[&node].weight == 0 {
+        let text = "ERR the node is a gateway and has no data to drain: stop it, \
+                         then run `quorate node remove`";
+        return Err(text.into());
+    }
+    let stays =
+        |(id, member): (&NodeId, &Member)| *id != node && member.weight > 0 && !member.draining;
+    if on && !map.nodes.iter().any(stays) {
+        return Err("ERR no other node can take this node's replicas; add a node first".into());
+    }
+    map.nodes.get_mut(&node).expect("`find` returns members").draining = on;
+    Ok(())
+}
+
+fn remove(map: &mut ClusterMap, node: &str) -> Result<(), ErrorReply> {
+    let node = find(map, node)?;
+    let member = &map.nodes[&node];
+    if member.weight > 0 && !member.draining {
+        return Err(error_reply!(
+            "ERR node '{}' is a data node; drain it first: quorate node drain {}",
+            member.name,
+            shell_quote(&member.name)
+        ));
+    }
+    if let copies @ 1.. = map.copies_on(node) {
+        return Err(error_reply!(
+            "ERR node '{}' is draining and still has replicas of {copies} shards; \
+                         retry when it has none",
+            member.name
+        ));
+    }
+    map.nodes.remove(&node);
+    Ok(())
+}
+
 fn admit(
     map: &mut ClusterMap,
     hash: &[u8],
     candidate: &Candidate,
     newer_than: Option<NodeId>,
     now: Millis,
-) -> Result<i64, String> {
+) -> Result<i64, ErrorReply> {
     let Some(token) = map.tokens.iter().find(|it| it.hash == hash && it.expires > now) else {
         return Err(
             "ERR the token is not valid or has expired; run `quorate cluster token` on a node \
@@ -728,7 +451,7 @@ fn admit(
     let (newer_than, candidate) = (candidate.take_fence().or(newer_than), &candidate);
     check(candidate)?;
     if !token.region.is_empty() && token.region != candidate.region {
-        return Err(format!(
+        return Err(error_reply!(
             "ERR the token admits only nodes with --region {}",
             shell_quote(&token.region)
         ));
@@ -739,7 +462,7 @@ fn admit(
     let node = match (again, map.named(&candidate.name).filter(|_| replaced.is_none())) {
         (Some((id, _)), other) if other.is_none_or(|other| other == *id) => *id,
         (_, Some(other)) => {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR node {other} has the name '{}'; choose another with --name, or, if that \
                  node is permanently gone, drain it first, then remove it: quorate node drain {}",
                 candidate.name,
@@ -747,7 +470,7 @@ fn admit(
             ));
         }
         _ if map.nodes.len() >= NODES_MAX => {
-            return Err(format!("ERR a cluster has at most {NODES_MAX} nodes"));
+            return Err(error_reply!("ERR a cluster has at most {NODES_MAX} nodes"));
         }
         _ if newer_than.is_some_and(|node| has_removed_after(map, node)) => {
             return Err(
@@ -766,7 +489,7 @@ fn admit(
         && let Some(user) =
             definitions.users.iter().find(|user| user.rules().iter().any(|it| is_action_rule(it)))
     {
-        return Err(format!(
+        return Err(error_reply!(
             "ERR the ACL rules of user '{}' need feature level {level}; install a \
              newer release on this machine",
             user.name.escape_ascii(),
@@ -782,14 +505,14 @@ fn has_removed_after(map: &ClusterMap, node: NodeId) -> bool {
     (node..map.last_node).any(|before| !map.nodes.contains_key(&(before + 1)))
 }
 
-fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), String> {
+fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), ErrorReply> {
     check(now)?;
     check_level(map, now)?;
     if let Some(other) = map.named(&now.name).filter(|other| *other != node) {
-        return Err(format!("ERR node {other} has the name '{}'", now.name));
+        return Err(error_reply!("ERR node {other} has the name '{}'", now.name));
     }
     let Some(member) = map.nodes.get_mut(&node) else {
-        return Err(format!("ERR node {node} was removed from the cluster"));
+        return Err(error_reply!("ERR node {node} was removed from the cluster"));
     };
     let (weight, draining, other) = (member.weight, member.draining, member.other.clone());
     *member = Member { weight, draining, other, ..now.clone() };
@@ -798,9 +521,9 @@ fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), 
 
 /// Rejects a node below the cluster's feature level: rolling back is possible only until all nodes
 /// are upgraded.
-fn check_level(map: &ClusterMap, candidate: &Candidate) -> Result<(), String> {
+fn check_level(map: &ClusterMap, candidate: &Candidate) -> Result<(), ErrorReply> {
     if candidate.level < map.level {
-        return Err(format!(
+        return Err(error_reply!(
             "ERR this cluster uses features that release {} does not support; install a newer \
              release on this machine",
             candidate.version
@@ -809,7 +532,7 @@ fn check_level(map: &ClusterMap, candidate: &Candidate) -> Result<(), String> {
     Ok(())
 }
 
-fn check(candidate: &Candidate) -> Result<(), String> {
+fn check(candidate: &Candidate) -> Result<(), ErrorReply> {
     let texts = [
         ("name", &candidate.name),
         ("peer address", &candidate.peer_address),
@@ -820,10 +543,10 @@ fn check(candidate: &Candidate) -> Result<(), String> {
     ];
     for (what, text) in texts {
         if text.len() > TEXT_BYTES_MAX {
-            return Err(format!("ERR the {what} is longer than {TEXT_BYTES_MAX} bytes"));
+            return Err(error_reply!("ERR the {what} is longer than {TEXT_BYTES_MAX} bytes"));
         }
         if text.chars().any(char::is_control) {
-            return Err(format!("ERR the {what} contains a control character"));
+            return Err(error_reply!("ERR the {what} contains a control character"));
         }
     }
     if candidate.name.is_empty() || candidate.name.parse::<NodeId>().is_ok() {
@@ -836,35 +559,7 @@ fn check(candidate: &Candidate) -> Result<(), String> {
 }
 
 /// Looks up a node by name or id.
-fn find(map: &ClusterMap, node: &str) -> Result<NodeId, String> {
+fn find(map: &ClusterMap, node: &str) -> Result<NodeId, ErrorReply> {
     let by_id = || node.parse().ok().filter(|id| map.nodes.contains_key(id));
-    map.named(node).or_else(by_id).ok_or_else(|| format!("ERR no node '{node}'"))
-}
-
-fn put_numbers<const N: usize>(out: &mut Vec<u8>, kind: u8, numbers: [u64; N]) {
-    out.push(kind);
-    numbers.into_iter().for_each(|number| put_varint(out, number));
-}
-
-/// Reads the number of a database other than 0.
-fn database(reader: &mut Reader<'_>) -> Option<u8> {
-    reader.varint()?.try_into().ok().filter(|number| (1..DATABASES).contains(number))
-}
-
-fn id(reader: &mut Reader<'_>) -> Option<ShardId> {
-    reader.varint()?.try_into().ok()
-}
-
-fn put_member(out: &mut Vec<u8>, member: &Member) {
-    let mut bytes = Vec::new();
-    member.encode(&mut bytes);
-    put_bytes(out, &bytes);
-}
-
-fn member(reader: &mut Reader<'_>) -> Option<Box<Member>> {
-    Member::decode(&mut Reader::new(reader.bytes()?)).map(Box::new)
-}
-
-fn text(reader: &mut Reader<'_>) -> Option<String> {
-    String::from_utf8(reader.bytes()?.to_vec()).ok()
+    map.named(node).or_else(by_id).ok_or_else(|| error_reply!("ERR no node '{node}'"))
 }

@@ -22,7 +22,7 @@ use crate::users::{self, Users};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_data::database::DATABASES;
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorReply, Proto, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -307,7 +307,7 @@ impl Change {
     }
 
     /// Applies the change. On failure, returns Redis' error text and changes nothing.
-    pub fn apply(self, definitions: &mut Definitions) -> Result<(), String> {
+    pub fn apply(self, definitions: &mut Definitions) -> Result<(), ErrorReply> {
         match self {
             Self::Libraries(change) => change.apply(Arc::make_mut(&mut definitions.libraries)),
             Self::Users(change) => change.apply(Arc::make_mut(&mut definitions.users)),

@@ -7,6 +7,7 @@ use super::replica_sets::ReplicaSet;
 use super::{ClusterMap, Space, regions};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ impl ClusterMap {
     }
 
     /// Returns the shards that a backup in `region` holds, or why it has to wait.
-    pub fn shards_for_backup(&self, region: &str) -> Result<Vec<ShardId>, String> {
+    pub fn shards_for_backup(&self, region: &str) -> Result<Vec<ShardId>, ErrorReply> {
         let known = KnownMap::new(Arc::new(self.clone()));
         known.check_separated(region)?;
         let shards = self.shards_in_use().into_iter();
@@ -68,7 +69,7 @@ impl ClusterMap {
     }
 
     /// Rejects a map in which an outside node receives all keys of a Redis server.
-    pub(super) fn check_follower(&self) -> Result<(), String> {
+    pub(super) fn check_follower(&self) -> Result<(), ErrorReply> {
         let conflict = || {
             self.rules().next()?;
             let node = Definitions::decode(&self.functions.1)?.authority().server?.node;
@@ -76,7 +77,7 @@ impl ClusterMap {
             Some((member, self.spaces.iter().find(|space| space.forbids(&member.region))?))
         };
         let Some((member, space)) = conflict() else { return Ok(()) };
-        Err(format!(
+        Err(error_reply!(
             "RESIDENCY node '{}' cannot follow a Redis server while {}; send REPLICAOF to a node \
              there, or end it with REPLICAOF NO ONE",
             member.name,
@@ -92,13 +93,13 @@ impl KnownMap {
     }
 
     /// Fails while shards that are allowed in `region` may have data of a space that is not.
-    pub fn check_separated(&self, region: &str) -> Result<(), String> {
+    pub fn check_separated(&self, region: &str) -> Result<(), ErrorReply> {
         let pending = self.spaces.iter().filter(|it| it.forbids(region) && !it.is_enforced());
         let crossing = self.moving.iter().filter_map(|migration| {
             self.forbidding(migration.from, region).xor(self.forbidding(migration.to, region))
         });
         let Some(space) = pending.chain(crossing).next() else { return Ok(()) };
-        Err(format!(
+        Err(error_reply!(
             "TRYAGAIN a backup outside {} waits until the change of the strict space '{}' is \
              complete; see `quorate residency show`",
             space.regions.join(", "),

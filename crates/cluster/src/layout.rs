@@ -31,6 +31,7 @@ use quorate_data::database;
 use quorate_data::eviction::Eviction;
 use quorate_data::place::{META_PREFIX, Migration, Part, SpaceShards};
 use quorate_log::ElectionRule;
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
 /// Spaces of a cluster: SCAN queries one shard of each at a time, and ranked cursors hold this
@@ -120,7 +121,7 @@ pub struct NewConsistency {
 
 impl NewConsistency {
     /// Rejects options that do not apply to `kind`.
-    fn check(self, kind: SpaceKind, elections: Option<ElectionRule>) -> Result<(), String> {
+    fn check(self, kind: SpaceKind, elections: Option<ElectionRule>) -> Result<(), ErrorReply> {
         match kind {
             SpaceKind::Strong if self.allows_unsafe.is_some() => {
                 Err("ERR UNSAFE-COMMANDS is for eventual spaces: in a strong space all commands \
@@ -166,11 +167,11 @@ pub struct NewSize {
 
 impl NewSize {
     /// Returns `old` with these changes applied. `space` names the space in errors.
-    fn of(self, space: &str, old: SizeLimit) -> Result<SizeLimit, String> {
+    fn of(self, space: &str, old: SizeLimit) -> Result<SizeLimit, ErrorReply> {
         let bytes = self.bytes.unwrap_or(old.bytes);
         let eviction = self.eviction.unwrap_or(old.eviction);
         if eviction != Eviction::Never && bytes == 0 {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR Space '{space}' needs a MAXSIZE before it can evict keys by {}",
                 eviction.name()
             ));
@@ -243,20 +244,22 @@ impl ClusterMap {
         found.map(|(at, _)| at).expect("the empty prefix encloses every other")
     }
 
-    pub(super) fn check_at_rest(&self, space: &Space) -> Result<(), String> {
+    pub(super) fn check_at_rest(&self, space: &Space) -> Result<(), ErrorReply> {
         let busy = space.places().shards().any(|shard| self.is_moving(shard));
         if !busy && !space.leaving {
             return Ok(());
         }
-        Err(format!(
+        Err(error_reply!(
             "TRYAGAIN shards of space '{}' are migrating keys; nothing was changed",
             space.name
         ))
     }
 
-    pub(super) fn find_space(&self, name: &str) -> Result<usize, String> {
+    pub(super) fn find_space(&self, name: &str) -> Result<usize, ErrorReply> {
         let found = self.spaces.iter().position(|space| space.name == name);
-        found.ok_or_else(|| format!("ERR no space '{name}'; `quorate space list` shows all spaces"))
+        found.ok_or_else(|| {
+            error_reply!("ERR no space '{name}'; `quorate space list` shows all spaces")
+        })
     }
 
     /// Returns the nodes that may hold data restricted to these regions.
@@ -267,7 +270,7 @@ impl ClusterMap {
         nodes.map(|(id, _)| *id)
     }
 
-    pub(super) fn check_regions(&self, regions: &[String]) -> Result<(), String> {
+    pub(super) fn check_regions(&self, regions: &[String]) -> Result<(), ErrorReply> {
         if self.nodes_in(regions).next().is_some() {
             return Ok(());
         }
@@ -276,35 +279,35 @@ impl ClusterMap {
         known.sort_unstable();
         known.dedup();
         let hint = if known.is_empty() { "" } else { "; the regions are " };
-        Err(format!(
+        Err(error_reply!(
             "ERR no data node is available in {}{hint}{}",
             regions.join(", "),
             known.join(", ")
         ))
     }
 
-    pub(super) fn create_space(&mut self, new: &NewSpace) -> Result<i64, String> {
+    pub(super) fn create_space(&mut self, new: &NewSpace) -> Result<i64, ErrorReply> {
         check_name(&new.name)?;
         check_prefix(&new.prefix)?;
         let is_taken = |space: &&Space| space.name == new.name || space.prefix == new.prefix;
         if let Some(space) = self.spaces.iter().filter(is_taken).find(|space| space.leaving) {
             let name = &space.name;
-            return Err(format!(
+            return Err(error_reply!(
                 "TRYAGAIN space '{name}' is being dropped; its name and prefix are free once \
                  its keys have migrated; nothing was changed"
             ));
         }
         if self.spaces.iter().any(|space| space.name == new.name) {
-            return Err(format!("ERR space '{}' already exists", new.name));
+            return Err(error_reply!("ERR space '{}' already exists", new.name));
         }
         if let Some(space) = self.spaces.iter().find(|space| space.prefix == new.prefix) {
-            return Err(format!("ERR space '{}' already has this prefix", space.name));
+            return Err(error_reply!("ERR space '{}' already has this prefix", space.name));
         }
         if self.spaces.iter().filter(|space| space.database() == 0).count() >= SPACES_MAX {
-            return Err(format!("ERR a cluster has at most {SPACES_MAX} spaces"));
+            return Err(error_reply!("ERR a cluster has at most {SPACES_MAX} spaces"));
         }
         if !(1..=SPACE_SHARDS_MAX).contains(&new.shards) {
-            return Err(format!("ERR a space must start with 1 to {SPACE_SHARDS_MAX} shards"));
+            return Err(error_reply!("ERR a space must start with 1 to {SPACE_SHARDS_MAX} shards"));
         }
         let around = self.spaces[self.around(&new.prefix)].clone();
         self.check_at_rest(&around)?;
@@ -345,7 +348,7 @@ impl ClusterMap {
     }
 
     /// Adds a space, assigning its id, its shard ids and their founders.
-    fn add_space(&mut self, space: Space) -> Result<&Space, String> {
+    fn add_space(&mut self, space: Space) -> Result<&Space, ErrorReply> {
         let last = self.spaces.last().map_or(0, |space| space.id).max(self.last_space);
         let id: SpaceId = last.checked_add(1).ok_or("ERR the cluster has run out of space ids")?;
         let first = self.next_shard();
@@ -372,7 +375,7 @@ impl ClusterMap {
 
     /// Creates the space of a database, with the settings of the default space. No migration is
     /// needed, because the database cannot have keys yet.
-    pub(super) fn use_database(&mut self, number: u8) -> Result<i64, String> {
+    pub(super) fn use_database(&mut self, number: u8) -> Result<i64, ErrorReply> {
         if self.spaces.iter().any(|space| space.database() == number) {
             return Ok(0);
         }
@@ -400,12 +403,12 @@ impl ClusterMap {
         }
     }
 
-    pub(super) fn alter_space(&mut self, altered: &AlteredSpace) -> Result<i64, String> {
+    pub(super) fn alter_space(&mut self, altered: &AlteredSpace) -> Result<i64, ErrorReply> {
         let at = self.find_space(&altered.name)?;
         let before = self.spaces[at].clone();
         let kind = before.kind;
         if altered.consistency.kind.is_some_and(|wanted| wanted != kind) {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR space '{0}' is {1}, and its consistency cannot be altered because clients \
                  rely on it; DROP it with KEEP and CREATE it again",
                 altered.name,
@@ -444,13 +447,14 @@ impl ClusterMap {
     }
 
     /// Alters the locality of a space. The databases follow the default space.
-    fn alter_locality(&mut self, at: usize, new: &NewLocality) -> Result<(), String> {
+    fn alter_locality(&mut self, at: usize, new: &NewLocality) -> Result<(), ErrorReply> {
         self.spaces[at].locality = new.of(&self.spaces[at], self)?;
         self.spaces[at].prune_origins();
         for other in 0..self.spaces.len() {
             if self.spaces[at].prefix.is_empty() && self.spaces[other].database() > 0 {
                 let name = self.spaces[other].name.clone();
-                self.alter_locality(other, new).map_err(|why| format!("{why} (space '{name}')"))?;
+                self.alter_locality(other, new)
+                    .map_err(|why| error_reply!("{why} (space '{name}')"))?;
             }
         }
         Ok(())
@@ -476,7 +480,7 @@ impl ClusterMap {
         Some((space.kind, around.kind))
     }
 
-    pub(super) fn drop_space(&mut self, name: &str, disposal: Disposal) -> Result<i64, String> {
+    pub(super) fn drop_space(&mut self, name: &str, disposal: Disposal) -> Result<i64, ErrorReply> {
         let at = self.find_space(name)?;
         if self.is_undropping(&self.spaces[at]) {
             self.check_at_rest(&self.spaces[at])?;
@@ -485,13 +489,13 @@ impl ClusterMap {
         }
         let space = self.spaces[at].clone();
         if space.prefix.is_empty() {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR space '{name}' cannot be dropped: it holds all keys that \
                  belong to no other space"
             ));
         }
         if space.database() > 0 {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR '{name}' is a database and cannot be dropped; FLUSHDB empties it"
             ));
         }
@@ -518,12 +522,12 @@ impl ClusterMap {
         shard: ShardId,
         at: u16,
         founder: NodeId,
-    ) -> Result<i64, String> {
+    ) -> Result<i64, ErrorReply> {
         let space = self.space_at_rest(shard)?;
         let mut places = self.spaces[space].places();
         let (first, last) = places.slots(shard);
         if at <= first || at > last {
-            return Err(format!("ERR shard {shard} has slots {first} to {last}"));
+            return Err(error_reply!("ERR shard {shard} has slots {first} to {last}"));
         }
         let new = self.next_shard();
         self.last_shard = new;
@@ -542,7 +546,7 @@ impl ClusterMap {
     }
 
     /// Migrates all slots of `right` to its neighbour `left`.
-    pub(super) fn merge(&mut self, left: ShardId, right: ShardId) -> Result<i64, String> {
+    pub(super) fn merge(&mut self, left: ShardId, right: ShardId) -> Result<i64, ErrorReply> {
         let space = self.space_at_rest(left)?;
         if self.space_at_rest(right)? != space {
             return Err("ERR only shards of one space can be merged".into());
@@ -550,7 +554,7 @@ impl ClusterMap {
         let mut places = self.spaces[space].places();
         let ((_, last), (first, end)) = (places.slots(left), places.slots(right));
         if last + 1 != first {
-            return Err(format!("ERR shard {right} does not follow shard {left}"));
+            return Err(error_reply!("ERR shard {right} does not follow shard {left}"));
         }
         self.spaces[space].ranges = places.ranges().filter(|(_, other)| *other != right).collect();
         self.spaces[space].inherit_origin(right, left);
@@ -559,12 +563,12 @@ impl ClusterMap {
         Ok(0)
     }
 
-    fn space_at_rest(&self, shard: ShardId) -> Result<usize, String> {
+    fn space_at_rest(&self, shard: ShardId) -> Result<usize, ErrorReply> {
         let at = self.spaces.iter().position(|space| space.places().has(shard));
-        let at = at.ok_or_else(|| format!("ERR no space has shard {shard}"))?;
+        let at = at.ok_or_else(|| error_reply!("ERR no space has shard {shard}"))?;
         let is_undoing = self.cancelling_in(&self.spaces[at]).next().is_some();
         if self.is_moving(shard) || self.spaces[at].leaving || is_undoing {
-            return Err(format!("TRYAGAIN shard {shard} is migrating keys"));
+            return Err(error_reply!("TRYAGAIN shard {shard} is migrating keys"));
         }
         Ok(at)
     }
@@ -603,14 +607,14 @@ impl ClusterMap {
 
     /// Checks that `node` is the founder of a shard that is not founded yet. Returns its replica id
     /// for an eventual shard, and 0 otherwise.
-    pub(super) fn may_found(&self, shard: ShardId, node: NodeId) -> Result<i64, String> {
+    pub(super) fn may_found(&self, shard: ShardId, node: NodeId) -> Result<i64, ErrorReply> {
         if self.founders.get(&shard) == Some(&node) {
             return self.copies.get(&shard).map_or(Ok(0), ReplicaSet::next_id).map(i64::from);
         }
-        Err(format!("ERR node {node} is not the designated founder of shard {shard}"))
+        Err(error_reply!("ERR node {node} is not the designated founder of shard {shard}"))
     }
 
-    pub(super) fn founded(&mut self, shard: ShardId, node: NodeId) -> Result<i64, String> {
+    pub(super) fn founded(&mut self, shard: ShardId, node: NodeId) -> Result<i64, ErrorReply> {
         self.may_found(shard, node)?;
         self.founders.remove(&shard);
         if let Some(copies) = self.copies.get_mut(&shard) {
@@ -621,9 +625,13 @@ impl ClusterMap {
 
     /// Assigns an unfounded shard a new id and a new founder. The old founder may have created a
     /// replica already, which must never be mistaken for the new shard.
-    pub(super) fn found_elsewhere(&mut self, shard: ShardId, node: NodeId) -> Result<i64, String> {
+    pub(super) fn found_elsewhere(
+        &mut self,
+        shard: ShardId,
+        node: NodeId,
+    ) -> Result<i64, ErrorReply> {
         if self.founders.remove(&shard).is_none() {
-            return Err(format!("ERR shard {shard} is already founded"));
+            return Err(error_reply!("ERR shard {shard} is already founded"));
         }
         let new = self.next_shard();
         self.last_shard = new;
@@ -660,19 +668,19 @@ impl ClusterMap {
     }
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+fn check_name(name: &str) -> Result<(), ErrorReply> {
     let is_sound = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || name.len() > TEXT_BYTES_MAX || !name.bytes().all(is_sound) {
-        return Err(format!(
+        return Err(error_reply!(
             "ERR a space's name must be 1 to {TEXT_BYTES_MAX} letters, digits, '-', '_' or '.'"
         ));
     }
     Ok(())
 }
 
-pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), String> {
+pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), ErrorReply> {
     if prefix.is_empty() || prefix.len() > TEXT_BYTES_MAX {
-        return Err(format!("ERR a space's prefix must be 1 to {TEXT_BYTES_MAX} bytes long"));
+        return Err(error_reply!("ERR a space's prefix must be 1 to {TEXT_BYTES_MAX} bytes long"));
     }
     if prefix.starts_with(META_PREFIX) || META_PREFIX.starts_with(prefix) {
         return Err("ERR keys that begin with \\0quorate: are the cluster's own".into());
@@ -687,9 +695,9 @@ pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-fn check_replicas(replicas: u8) -> Result<(), String> {
+fn check_replicas(replicas: u8) -> Result<(), ErrorReply> {
     if !(1..=REPLICAS_MAX).contains(&replicas) {
-        return Err(format!("ERR a space must have 1 to {REPLICAS_MAX} replicas"));
+        return Err(error_reply!("ERR a space must have 1 to {REPLICAS_MAX} replicas"));
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::{ClusterMap, Space};
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
+use quorate_base::wire_tags;
 use quorate_ledger::{Backup, Cluster, Node, Rule, RuleState, STATEMENT_INTERVAL_MS, Signed, View};
 
 /// The end of the ledger. Every node stores it, so the meta group notices if it loses records.
@@ -73,22 +74,34 @@ impl LedgerMark {
     }
 }
 
+wire_tags! {
+    /// The kind of an encoded [`LedgerRequest`].
+    enum Tag {
+        Head = 1,
+        Read = 2,
+        Attest = 3,
+        Daily = 4,
+        Statement = 5,
+        Backup = 6,
+    }
+}
+
 impl LedgerRequest {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Head => out.push(1),
+            Self::Head => Tag::Head.put(out),
             Self::Read(index) => {
-                out.push(2);
+                Tag::Read.put(out);
                 put_varint(out, *index);
             }
-            Self::Attest => out.push(3),
-            Self::Daily => out.push(4),
+            Self::Attest => Tag::Attest.put(out),
+            Self::Daily => Tag::Daily.put(out),
             Self::Statement(signed) => {
-                out.push(5);
+                Tag::Statement.put(out);
                 put_bytes(out, &signed.encode());
             }
             Self::Backup(backup) => {
-                out.push(6);
+                Tag::Backup.put(out);
                 put_bytes(out, backup.region.as_bytes());
                 put_bytes(out, backup.location.as_bytes());
             }
@@ -96,14 +109,13 @@ impl LedgerRequest {
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(match reader.u8()? {
-            1 => Self::Head,
-            2 => Self::Read(reader.varint()?),
-            3 => Self::Attest,
-            4 => Self::Daily,
-            5 => Self::Statement(Box::new(Signed::decode(reader.bytes()?)?)),
-            6 => Self::Backup(Backup { region: text(reader)?, location: text(reader)? }),
-            _ => return None,
+        Some(match Tag::read(reader)? {
+            Tag::Head => Self::Head,
+            Tag::Read => Self::Read(reader.varint()?),
+            Tag::Attest => Self::Attest,
+            Tag::Daily => Self::Daily,
+            Tag::Statement => Self::Statement(Box::new(Signed::decode(reader.bytes()?)?)),
+            Tag::Backup => Self::Backup(Backup { region: text(reader)?, location: text(reader)? }),
         })
     }
 }

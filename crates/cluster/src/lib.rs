@@ -24,7 +24,6 @@ pub mod config;
 pub mod definitions;
 pub mod elections;
 mod exports;
-mod feature;
 pub mod histogram;
 mod kind;
 pub mod known;
@@ -52,7 +51,7 @@ pub mod undo;
 pub mod users;
 
 pub use change::{Candidate, Change};
-pub use feature::{Feature, LEVEL};
+pub use quorate_base::feature::{Feature, LEVEL};
 
 use crate::config::{Durability, SizeLimit};
 use ca::CaState;
@@ -228,6 +227,12 @@ pub struct Token {
 }
 
 impl ClusterMap {
+    /// Whether every node supports `feature`.
+    #[inline]
+    pub fn has(&self, feature: Feature) -> bool {
+        self.level >= feature.level()
+    }
+
     /// Returns the mapping from keys to shards.
     pub fn places(&self) -> SpaceMap {
         let spaces = self.spaces.iter().map(Space::places).collect();

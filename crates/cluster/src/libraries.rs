@@ -13,7 +13,7 @@
 
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::script_flags::Flags;
-use quorate_resp::Reply;
+use quorate_resp::{ErrorReply, Reply, error_reply};
 use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
@@ -158,7 +158,7 @@ impl Change {
     }
 
     /// Applies the change atomically, or returns the error reply.
-    pub fn apply(self, all: &mut Libraries) -> Result<(), String> {
+    pub fn apply(self, all: &mut Libraries) -> Result<(), ErrorReply> {
         match self {
             Self::Flush => all.0.clear(),
             Self::Delete(name) => {
@@ -172,7 +172,7 @@ impl Change {
                 }
                 let bytes: usize = next.0.values().map(|library| library.code.len()).sum();
                 if bytes > LIBRARIES_BYTES_MAX {
-                    return Err(format!(
+                    return Err(error_reply!(
                         "ERR The libraries would total {bytes} bytes; the limit is \
                          {LIBRARIES_BYTES_MAX}"
                     ));
@@ -185,23 +185,23 @@ impl Change {
 }
 
 impl Libraries {
-    fn add(&mut self, policy: Policy, name: Vec<u8>, library: Library) -> Result<(), String> {
+    fn add(&mut self, policy: Policy, name: Vec<u8>, library: Library) -> Result<(), ErrorReply> {
         if let Some(old) = self.0.get(&name) {
             match policy {
                 Policy::LoadReplace | Policy::Replace => {}
                 Policy::LoadAgain if *old == library => return Ok(()),
                 Policy::Load | Policy::LoadAgain => {
-                    return Err(format!("ERR Library '{}' already exists", show(&name)));
+                    return Err(error_reply!("ERR Library '{}' already exists", show(&name)));
                 }
                 Policy::Append | Policy::Flush => {
-                    return Err(format!("ERR Library {} already exists", show(&name)));
+                    return Err(error_reply!("ERR Library {} already exists", show(&name)));
                 }
             }
             self.0.remove(&name);
         }
         let taken = |function: &&Function| self.function(&function.name).is_some();
         if let Some(function) = library.functions.iter().find(taken) {
-            return Err(format!("ERR Function {} already exists", show(&function.name)));
+            return Err(error_reply!("ERR Function {} already exists", show(&function.name)));
         }
         self.0.insert(name, library);
         Ok(())
@@ -254,7 +254,7 @@ mod tests {
             (Change::Delete(b"A".to_vec()), "ERR Library not found"),
         ] {
             assert_eq!(Change::decode(&change.encode()).as_ref(), Some(&change));
-            assert_eq!(change.apply(&mut all), Err(error.to_owned()));
+            assert_eq!(change.apply(&mut all), Err(error.into()));
             assert_eq!(all, before);
         }
         assert_eq!(Libraries::decode(&all.encode()), Some(all.clone()));

@@ -8,6 +8,7 @@ use super::layout::AlteredSpace;
 use super::{Change, ClusterMap, Space};
 use crate::Feature;
 use quorate_base::prefix::{self, Wildcard};
+use quorate_resp::{ErrorReply, error_reply};
 
 impl Space {
     /// Fails if the prefix looks like a pattern, unless the operator has confirmed it.
@@ -19,7 +20,7 @@ impl Space {
 impl Change {
     /// Rejects a change that sets or narrows a rule on an unconfirmed pattern. A rule that exists can
     /// still be inherited, widened and lifted.
-    pub fn check_rule_prefix(&self, map: &ClusterMap) -> Result<(), String> {
+    pub fn check_rule_prefix(&self, map: &ClusterMap) -> Result<(), ErrorReply> {
         let (checked, previous, is_strict, regions) = match self {
             _ if self.confirms_prefix() => return Ok(()),
             Self::CreateSpace(new) => {
@@ -40,7 +41,7 @@ impl Change {
         };
         let narrows = |it: &Space| it.residency.is_some() && !it.is_confined_to(regions);
         if is_strict.unwrap_or(!regions.is_empty() && previous.is_some_and(narrows)) {
-            checked.map_err(|wildcard| format!("ERR {}", wildcard.refusal()))?;
+            checked.map_err(|wildcard| error_reply!("ERR {}", wildcard.refusal()))?;
         }
         Ok(())
     }

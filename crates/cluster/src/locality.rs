@@ -4,6 +4,7 @@ use super::layout::{put_texts, text, texts};
 use super::{ClusterMap, Space, SpaceKind, regions};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Millis, ShardId, units};
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
 /// A staleness bound.
@@ -155,7 +156,7 @@ impl Locality {
     }
 
     /// Checks that the settings agree with each other and with the space's regions.
-    fn check(&self, allowed: &[String]) -> Result<(), String> {
+    fn check(&self, allowed: &[String]) -> Result<(), ErrorReply> {
         let leaders = Vec::from_iter(self.leaders.region().map(str::to_owned));
         for (option, named, outer, within) in [
             ("VOTERS", &self.voters, "REGIONS", allowed),
@@ -164,7 +165,7 @@ impl Locality {
             ("LEADERS", &leaders, "VOTERS", &self.voters),
         ] {
             if let Some(region) = named.iter().find(|region| !regions::allows(within, region)) {
-                return Err(format!(
+                return Err(error_reply!(
                     "ERR region '{region}' of {option} is not among the space's {outer} ({}); \
                      one command can change both",
                     within.join(", ")
@@ -180,7 +181,7 @@ impl Locality {
 
 impl NewLocality {
     /// Returns the locality of `space` with these changes applied.
-    pub(super) fn of(&self, space: &Space, map: &ClusterMap) -> Result<Locality, String> {
+    pub(super) fn of(&self, space: &Space, map: &ClusterMap) -> Result<Locality, ErrorReply> {
         let old = space.locality.clone();
         let stale_ms = self.stale_ms.or(old.stale_ms).filter(|ms| *ms > 0);
         let new = Locality {

@@ -17,6 +17,7 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_data::eventual::{REPLICA_ID_MAX, ReplicaId};
 use quorate_log::ReplicaName;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// The replicas of one eventual shard. Empty until the shard is founded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -117,9 +118,10 @@ impl ReplicaSet {
         self.nodes(EventualState::Retired).next().is_some()
     }
 
-    pub(super) fn next_id(&self) -> Result<ReplicaId, String> {
-        let used_up =
-            || format!("ERR a shard can have at most {REPLICA_ID_MAX} replicas over its lifetime");
+    pub(super) fn next_id(&self) -> Result<ReplicaId, ErrorReply> {
+        let used_up = || {
+            error_reply!("ERR a shard can have at most {REPLICA_ID_MAX} replicas over its lifetime")
+        };
         self.last_id.checked_add(1).filter(|id| *id <= REPLICA_ID_MAX).ok_or_else(used_up)
     }
 
@@ -138,7 +140,7 @@ impl ReplicaSet {
         }
     }
 
-    fn change(&mut self, change: ReplicaSetChange) -> Result<(), String> {
+    fn change(&mut self, change: ReplicaSetChange) -> Result<(), ErrorReply> {
         let before = self.all.clone();
         let state_of = |id| self.get(id).map(|copy| copy.state);
         let is_last =
@@ -268,9 +270,9 @@ impl ClusterMap {
         shard: ShardId,
         epoch: u64,
         change: ReplicaSetChange,
-    ) -> Result<(), String> {
+    ) -> Result<(), ErrorReply> {
         let Some(copies) = self.copies.get_mut(&shard).filter(|it| it.epoch == epoch) else {
-            return Err(format!("TRYAGAIN the replica set of shard {shard} has changed"));
+            return Err(error_reply!("TRYAGAIN the replica set of shard {shard} has changed"));
         };
         match change {
             ReplicaSetChange::Found(node) | ReplicaSetChange::Add(node)

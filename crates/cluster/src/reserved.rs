@@ -3,6 +3,7 @@
 
 use super::ClusterMap;
 use super::layout::check_prefix;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// Byzantine spaces of a node or cluster.
 /// At the bound: an error.
@@ -35,14 +36,14 @@ pub fn check_name(name: &str) -> Result<(), String> {
 pub fn check_apart<'a>(
     (name, prefix): (&str, &[u8]),
     others: impl Iterator<Item = (&'a str, &'a [u8])>,
-) -> Result<(), String> {
-    check_name(name).map_err(|why| format!("ERR {why}"))?;
+) -> Result<(), ErrorReply> {
+    check_name(name).map_err(|why| error_reply!("ERR {why}"))?;
     check_prefix(prefix)?;
     for (other, its) in others {
         if other == name {
-            return Err(format!("ERR space '{name}' already exists"));
+            return Err(error_reply!("ERR space '{name}' already exists"));
         } else if !its.is_empty() && (its.starts_with(prefix) || prefix.starts_with(its)) {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR the prefixes of '{name}' and '{other}' overlap; a byzantine space cannot \
                  contain another space or lie within one"
             ));
@@ -52,11 +53,11 @@ pub fn check_apart<'a>(
 }
 
 impl ClusterMap {
-    pub(super) fn reserve(&mut self, name: &str, prefix: &[u8]) -> Result<(), String> {
+    pub(super) fn reserve(&mut self, name: &str, prefix: &[u8]) -> Result<(), ErrorReply> {
         self.reserved.retain(|other, its| other != name || its != prefix);
         check_apart((name, prefix), self.reserved.iter().map(|it| (it.0.as_str(), &it.1[..])))?;
         if self.reserved.len() >= BYZANTINE_SPACES_MAX {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR a cluster has at most {BYZANTINE_SPACES_MAX} byzantine spaces"
             ));
         }
@@ -65,14 +66,14 @@ impl ClusterMap {
     }
 
     /// Rejects a map in which a space or a residency rule covers a reserved prefix.
-    pub(super) fn check_reserved(&self) -> Result<(), String> {
+    pub(super) fn check_reserved(&self) -> Result<(), ErrorReply> {
         for (name, prefix) in &self.reserved {
             check_apart(
                 (name, prefix),
                 self.spaces.iter().map(|it| (it.name.as_str(), &it.prefix[..])),
             )?;
             if let Some(strict) = self.space_covering(prefix).filter(|it| it.residency.is_some()) {
-                return Err(format!(
+                return Err(error_reply!(
                     "RESIDENCY the strict space '{}' cannot enclose the byzantine space '{name}', \
                      whose charter alone decides where its data is",
                     strict.name

@@ -15,6 +15,7 @@ pub use lookup::{RuleIndex, outside};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::{Millis, ShardId};
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
 /// The state of a strict space. [`Space::regions`] says where its data may be.
@@ -126,7 +127,7 @@ impl Space {
 }
 
 impl ResidencyChange {
-    pub(super) fn apply(&self, map: &mut ClusterMap) -> Result<i64, String> {
+    pub(super) fn apply(&self, map: &mut ClusterMap) -> Result<i64, ErrorReply> {
         match self {
             Self::Confirm { node, stage, round } => {
                 for rule in map.spaces.iter_mut().filter_map(|space| space.residency.as_mut()) {
@@ -175,7 +176,7 @@ impl ClusterMap {
         space: &Space,
         previous: &Space,
         new: NewResidency,
-    ) -> Result<Option<Rule>, String> {
+    ) -> Result<Option<Rule>, ErrorReply> {
         let is_strict =
             new.is_strict.unwrap_or(previous.residency.is_some() && !space.regions.is_empty());
         if is_strict && space.regions.is_empty() {
@@ -219,13 +220,13 @@ impl ClusterMap {
     }
 
     /// Rejects a rule that would not cover all keys with the space's prefix.
-    fn check_nested(&self, space: &Space) -> Result<(), String> {
+    fn check_nested(&self, space: &Space) -> Result<(), ErrorReply> {
         let nested = self.uncovered_by(space);
         nested.iter().filter(|it| it.leaving).try_for_each(|it| self.check_at_rest(it))?;
         if nested.is_empty() {
             return Ok(());
         }
-        Err(format!(
+        Err(error_reply!(
             "RESIDENCY these nested spaces are not confined to {}: {}; confine them first, or exempt \
              them with --release (RELEASE yes)",
             space.regions.join(", "),
@@ -239,12 +240,12 @@ impl ClusterMap {
         at: usize,
         before: &Space,
         new: NewResidency,
-    ) -> Result<(), String> {
+    ) -> Result<(), ErrorReply> {
         let rule = self.rule_for(&self.spaces[at], before, new)?;
         if rule == before.residency {
             return Ok(());
         } else if before.leaving {
-            return Err(format!("ERR space '{}' is being dropped", before.name));
+            return Err(error_reply!("ERR space '{}' is being dropped", before.name));
         }
         let new = NewResidency { is_strict: Some(rule.is_some()), ..new };
         self.spaces[at].residency = rule;
@@ -263,7 +264,7 @@ impl ClusterMap {
         &mut self,
         (at, around): (usize, usize),
         disposal: Disposal,
-    ) -> Result<(), String> {
+    ) -> Result<(), ErrorReply> {
         let [space, parent] =
             self.spaces.get_disjoint_mut([at, around]).expect("no space encloses itself");
         if space.residency.is_some() && disposal == Disposal::Discard {
@@ -355,7 +356,11 @@ pub(super) fn isolate_released(old: &ClusterMap, new: &ClusterMap) -> Option<Clu
 }
 
 /// Checks a change of the map against the rules, and advances those whose stage is complete.
-pub(super) fn advance(old: &ClusterMap, new: &mut ClusterMap, now: Millis) -> Result<(), String> {
+pub(super) fn advance(
+    old: &ClusterMap,
+    new: &mut ClusterMap,
+    now: Millis,
+) -> Result<(), ErrorReply> {
     for at in 0..new.spaces.len() {
         let space = &new.spaces[at];
         let Some(mut rule) = space.residency.clone() else { continue };
@@ -382,28 +387,31 @@ pub(super) fn advance(old: &ClusterMap, new: &mut ClusterMap, now: Millis) -> Re
 }
 
 /// Rejects a change of a node's region, and a new outside replica that was planned under an older map.
-fn check_nodes(old: &ClusterMap, new: &ClusterMap, space: &Space) -> Result<(), String> {
+fn check_nodes(old: &ClusterMap, new: &ClusterMap, space: &Space) -> Result<(), ErrorReply> {
     let places = space.places();
     for (&node, member) in &new.nodes {
         if let Some(before) = old.nodes.get(&node).filter(|it| it.region != member.region) {
-            return Err(format!(
+            return Err(error_reply!(
                 "RESIDENCY node '{}' cannot leave region '{}' while space '{}' is strict",
-                before.name, before.region, space.name
+                before.name,
+                before.region,
+                space.name
             ));
         }
         let is_new = |shard| new.assigns(shard, node) && !old.assigns(shard, node);
         if !space.regions.contains(&member.region) && places.shards().any(is_new) {
-            return Err(format!(
+            return Err(error_reply!(
                 "RESIDENCY node '{}' is outside the regions of space '{}'",
-                member.name, space.name
+                member.name,
+                space.name
             ));
         }
     }
     Ok(())
 }
 
-pub(super) fn needs_release(space: &Space, alternative: &str) -> String {
-    format!(
+pub(super) fn needs_release(space: &Space, alternative: &str) -> ErrorReply {
+    error_reply!(
         "RESIDENCY this would let keys of the strict space '{}' leave {}; confirm with --release \
          (RELEASE yes){alternative}",
         space.name,

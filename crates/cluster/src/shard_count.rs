@@ -5,6 +5,7 @@
 
 use super::{ClusterMap, SpaceKind};
 use crate::Feature;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// The initial shards of a space that load will not split: an eventual one, or any in a cluster whose
 /// splits are off.
@@ -36,11 +37,11 @@ impl ClusterMap {
     }
 
     /// Sets the number of shards below which the space at index `at` is not merged.
-    pub(super) fn set_shards_min(&mut self, at: usize, shards: u32) -> Result<(), String> {
+    pub(super) fn set_shards_min(&mut self, at: usize, shards: u32) -> Result<(), ErrorReply> {
         let (places, next_shard) = (self.spaces[at].places(), self.next_shard());
         let space = &mut self.spaces[at];
         if !(1..=places.count()).contains(&shards) {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR SHARDS must be from 1 to {}, the current number in space '{}': it sets the \
                  minimum, and shards split automatically",
                 places.count(),

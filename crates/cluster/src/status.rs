@@ -56,6 +56,8 @@ pub struct WorkerStatus {
     pub map: Option<Arc<ClusterMap>>,
     /// The known voters of the meta group.
     pub map_voters: Vec<NodeId>,
+    /// The state of this worker's replica of the meta group.
+    pub map_replica: Option<ReplicaState>,
     /// The strong shards, with or without a local replica, whose majority is unreachable.
     pub without_quorum: Vec<ShardId>,
     /// The strong shards that have long had no reachable leader.
@@ -198,6 +200,7 @@ impl NodeStatus {
             cluster: all.map.as_deref().map(|map| ClusterStatus {
                 voters: all.map_voters.len(),
                 voter_nodes: all.map_voters,
+                replica: all.map_replica,
                 placement: all.placement,
                 ..cluster(map)
             }),
@@ -425,6 +428,7 @@ impl WorkerStatus {
         if self.map_voters.is_empty() {
             self.map_voters = other.map_voters;
         }
+        self.map_replica = self.map_replica.or(other.map_replica);
         self.without_quorum.extend(other.without_quorum);
         self.without_leader.extend(other.without_leader);
         self.placement = self.placement.take().or(other.placement);

@@ -4,6 +4,7 @@ use super::*;
 use crate::Feature;
 use quorate_base::limits::SLOTS;
 use quorate_log::ElectionRule;
+use quorate_resp::ErrorReply;
 use std::sync::Arc;
 
 fn map() -> ClusterMap {
@@ -58,7 +59,7 @@ pub(super) fn apply(
     map: &mut Option<ClusterMap>,
     change: &Change,
     now: Millis,
-) -> Result<i64, String> {
+) -> Result<i64, ErrorReply> {
     let mut bytes = Vec::new();
     change.encode(&mut bytes);
     let mut reader = quorate_base::codec::Reader::new(&bytes);

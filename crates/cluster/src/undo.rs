@@ -17,7 +17,9 @@ use super::residency::needs_release;
 use super::{ClusterMap, Space, SpaceKind, layout};
 use crate::Feature;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::wire_tags;
 use quorate_data::place::Migration;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// How far the cancellation of a migration has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +66,16 @@ impl CancelStage {
     }
 }
 
+wire_tags! {
+    /// The kind of an encoded [`UndoChange`].
+    enum Tag {
+        Undrop = 1,
+        Confirm = 2,
+    }
+}
+
 impl UndoChange {
-    pub(super) fn apply(&self, map: &mut ClusterMap) -> Result<(), String> {
+    pub(super) fn apply(&self, map: &mut ClusterMap) -> Result<(), ErrorReply> {
         match self {
             Self::Undrop { name, releases } => map.undrop(name, *releases),
             Self::Confirm { migration, stage } => {
@@ -81,12 +91,12 @@ impl UndoChange {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Undrop { name, releases } => {
-                out.push(1);
+                Tag::Undrop.put(out);
                 put_bytes(out, name.as_bytes());
                 out.push(u8::from(*releases));
             }
             Self::Confirm { migration, stage } => {
-                out.push(2);
+                Tag::Confirm.put(out);
                 put_varint(out, *migration);
                 out.push(*stage as u8);
             }
@@ -94,13 +104,14 @@ impl UndoChange {
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(match reader.u8()? {
-            1 => Self::Undrop { name: layout::text(reader)?, releases: reader.u8()? != 0 },
-            2 => Self::Confirm {
+        Some(match Tag::read(reader)? {
+            Tag::Undrop => {
+                Self::Undrop { name: layout::text(reader)?, releases: reader.u8()? != 0 }
+            }
+            Tag::Confirm => Self::Confirm {
                 migration: reader.varint()?,
                 stage: CancelStage::from_number(reader.u8()?)?,
             },
-            _ => return None,
         })
     }
 }
@@ -135,14 +146,14 @@ impl ClusterMap {
         space.leaving && self.cancelling_in(space).any(|it| space.places().has(it.from))
     }
 
-    fn undrop(&mut self, name: &str, releases: bool) -> Result<(), String> {
+    fn undrop(&mut self, name: &str, releases: bool) -> Result<(), ErrorReply> {
         let space = self.spaces[self.find_space(name)?].clone();
         if !space.leaving {
-            return Err(format!("ERR space '{name}' is not being dropped"));
+            return Err(error_reply!("ERR space '{name}' is not being dropped"));
         }
         let parent = self.spaces[self.around(&space.prefix)].clone();
         if space.discards || !self.cancel_migrations(&space, &parent) {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR the drop of space '{name}' cannot be undone, because no key can block it; \
                  create the space again once it is gone"
             ));

@@ -15,6 +15,7 @@
 use crate::staleness::Setting;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_data::parse::glob;
+use quorate_resp::{ErrorReply, error_reply};
 use ring::digest::SHA256;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -229,7 +230,7 @@ impl Change {
     }
 
     /// Applies the change; on an error nothing has changed.
-    pub fn apply(self, users: &mut Users) -> Result<(), String> {
+    pub fn apply(self, users: &mut Users) -> Result<(), ErrorReply> {
         match self {
             Self::Remove(names) => names.iter().for_each(|name| drop(users.0.remove(name))),
             Self::Set(name, rules) => {
@@ -241,7 +242,7 @@ impl Change {
                     return Err("ERR These ACL rules cannot be stored".into());
                 }
                 if bytes.len() > USERS_BYTES_MAX {
-                    return Err(format!(
+                    return Err(error_reply!(
                         "ERR The users would exceed the total limit of {USERS_BYTES_MAX} bytes"
                     ));
                 }
@@ -254,12 +255,12 @@ impl Change {
 
 impl Users {
     /// Returns a copy of the user, or a new one, with these rules applied.
-    pub fn changed(&self, name: &[u8], rules: &[Vec<u8>]) -> Result<User, String> {
+    pub fn changed(&self, name: &[u8], rules: &[Vec<u8>]) -> Result<User, ErrorReply> {
         let mut user = self.get(name).map_or_else(|| User::new(name), |user| User::clone(user));
         for rule in rules {
             user.apply(rule).map_err(|why| {
                 let rule = String::from_utf8_lossy(rule);
-                format!("ERR Error in ACL SETUSER modifier '{rule}': {why}")
+                error_reply!("ERR Error in ACL SETUSER modifier '{rule}': {why}")
             })?;
         }
         Ok(user)

@@ -5,6 +5,7 @@
 //! matches on command names.
 
 mod ctx;
+pub(crate) mod demand;
 pub mod flag;
 mod keys;
 mod merging;
@@ -18,8 +19,10 @@ use crate::error::Error;
 use crate::keyspace::prepared::Foresee;
 use crate::parse;
 use crate::value::entry::Kind;
+use demand::Demand;
 use keys::KeyUses;
 use merging::Merged;
+use quorate_base::feature::Feature;
 
 /// Executes one command: writes exactly one reply, or blocks (see [`Ctx::block`]), or returns the
 /// error to reply instead of whatever was written. `args[0]` is the command's name; the arity has
@@ -58,6 +61,12 @@ pub struct Spec<R: 'static = Run> {
     pub halve: Option<Halve>,
     /// The behaviour in an eventual space.
     merged: Merged,
+    /// What must be in memory for the command to run.
+    pub(crate) demand: Demand,
+    /// What a node needs to know the command, unless every release does.
+    pub feature: Option<Feature>,
+    /// Whether the command exists to read or set access times, which only a leader keeps.
+    pub uses_access_times: bool,
     /// How the command blocks, if it can.
     pub wait: Option<Wait>,
     /// How the command uses pub/sub channels.
@@ -182,6 +191,9 @@ impl<R> Spec<R> {
             foresee: None,
             halve: None,
             merged: Merged::new(if reads { Some(Merging::Reads) } else { None }),
+            demand: Demand::Whole,
+            feature: None,
+            uses_access_times: false,
             wait: None,
             channels: Channels::None,
             categories: &[],
@@ -266,6 +278,24 @@ impl<R> Spec<R> {
     /// Sets the function that splits a move into single-key commands.
     pub(crate) const fn halved(mut self, halve: Halve) -> Self {
         self.halve = Some(halve);
+        self
+    }
+
+    /// Declares that the command uses less than all of its keys, or more than those.
+    pub(crate) const fn demands(mut self, demand: Demand) -> Self {
+        self.demand = demand;
+        self
+    }
+
+    /// See [`Spec::feature`].
+    pub(crate) const fn since(mut self, feature: Feature) -> Self {
+        self.feature = Some(feature);
+        self
+    }
+
+    /// See the field [`Spec::uses_access_times`].
+    pub(crate) const fn uses_access_times(mut self) -> Self {
+        self.uses_access_times = true;
         self
     }
 

@@ -1,6 +1,7 @@
 //! Error replies of commands, with Redis' prefixes and texts.
 
 use crate::table::TableError;
+use quorate_resp::ErrorReply;
 use std::borrow::Cow;
 use std::fmt;
 
@@ -79,6 +80,18 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+impl From<ErrorReply> for Error {
+    fn from(error: ErrorReply) -> Self {
+        Self::Text(error.into())
+    }
+}
+
+impl From<Error> for ErrorReply {
+    fn from(error: Error) -> Self {
+        error.to_string().into()
+    }
+}
 
 impl From<TableError> for Error {
     fn from(error: TableError) -> Self {

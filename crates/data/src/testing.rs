@@ -418,7 +418,7 @@ impl Harness {
     /// Removes keys that have expired from a shard, and looks at `limit` pairs of its table.
     pub fn expire_due(&mut self, shard: ShardId, limit: usize) {
         self.change(shard, |keyspace| {
-            keyspace.expire_due(limit);
+            keyspace.expire_due(limit, &|_| false);
             sweep(keyspace, limit + 1, KEEP_ALL).expect("the table can be read");
         });
     }

@@ -2,7 +2,7 @@
 
 mod journal;
 
-pub use journal::SpaceJournal;
+pub use journal::{BLOCKS, SpaceJournal};
 
 use quorate_base::Time;
 use quorate_base::hex::hex;

@@ -44,6 +44,10 @@ const GATHER: Micros = MILLISECOND;
 /// At the bound: its end is marked.
 const IDLE_MARK: Micros = 50 * MILLISECOND;
 
+/// How far the root may lag behind a journal that is never idle. It tells what damaged frames did not hold.
+/// At the bound: the root is rewritten, without a sync.
+const ROOT_LAG: Micros = SECOND;
+
 /// Bytes of queued frames in one append, to limit latency.
 /// At the bound: the next append takes the rest.
 const APPEND_BYTES_MAX: usize = 8 << 20;
@@ -213,6 +217,8 @@ pub struct JournalDriver<W> {
     active_at: Micros,
     /// The end of the journal is marked.
     is_end_marked: bool,
+    /// When an append last updated the root.
+    root_updated_at: Micros,
     unsynced_since: Option<Micros>,
     pace: Pace,
     wiping: Option<Wiping>,
@@ -277,6 +283,7 @@ impl<W> JournalDriver<W> {
             free_bytes: 0,
             active_at: now,
             is_end_marked: false,
+            root_updated_at: 0,
             unsynced_since: None,
             pace: Pace::default(),
             wiping: None,
@@ -435,6 +442,10 @@ impl<W> JournalDriver<W> {
         if self.batch.closes {
             self.doing = Operation::Ended;
             return journal.close();
+        }
+        if self.batch.sync && now >= self.root_updated_at + ROOT_LAG {
+            self.root_updated_at = now;
+            journal.update_root()?;
         }
         self.is_end_marked &= records == 0;
         self.doing = Operation::Nothing;

@@ -19,16 +19,20 @@
 #[cfg(test)]
 mod tests;
 
+mod legacy;
+
 use crate::{MILLISECOND, Micros, SECOND};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::ca::{CaChange, Step};
 use quorate_cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
 use quorate_cluster::config::SizeLimit;
+use quorate_cluster::replaced::STILL_LINKED;
 use quorate_cluster::{
     Change, ClusterMap, Feature, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space, elections,
 };
 use quorate_node::Config;
+use quorate_resp::{ErrorCode, ErrorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first node of a cluster.
@@ -241,6 +245,14 @@ pub fn first_map(
     .with_first_replicas(FOUNDER)
 }
 
+/// Whether a change may succeed if it is repeated, which is always safe.
+fn is_transient(error: &str) -> bool {
+    let ours = [BEING_FOUNDED, BEING_REPAIRED, STILL_LINKED];
+    matches!(ErrorCode::of(error), ErrorCode::NoQuorum | ErrorCode::Unknown)
+        || ours.iter().any(|it| error.starts_with(it))
+        || legacy::is_transient(error)
+}
+
 impl<W> MembershipDriver<W> {
     /// Creates a driver. `own` is the entry that `map` should have for `node`.
     pub fn new(node: NodeId, map: ClusterMap, own: Member, copy: Option<Copy>) -> Self {
@@ -411,19 +423,7 @@ impl<W> MembershipDriver<W> {
             Some(number) => number.parse::<u64>().map_err(|_| text.to_owned()),
             None => Err(text.trim_start_matches('-').to_owned()),
         };
-        // Transient errors, also as older releases word them. Every change is safe to retry.
-        let transient = [
-            "NOQUORUM",
-            "UNKNOWN",
-            BEING_FOUNDED,
-            "ERR the cluster is not founded",
-            quorate_cluster::replaced::STILL_LINKED,
-            BEING_REPAIRED,
-            //  From a leader of an older release whose map was overwritten. Its successor repairs it.
-            "WRONGTYPE",
-        ];
-        let is_transient =
-            result.as_ref().is_err_and(|e| transient.iter().any(|p| e.starts_with(p)));
+        let is_transient = result.as_ref().is_err_and(|error| is_transient(error));
         let is_own = matches!(pending.then, Continuation::Introduced | Continuation::NewIdentity);
         if is_transient && (is_own || now < pending.until) {
             pending.again = Some(now + RETRY_DELAY);
@@ -435,7 +435,7 @@ impl<W> MembershipDriver<W> {
             Continuation::Welcome { any_name: true, .. },
             Err(why),
         ) = (&pending.change, &pending.then, &result)
-            && why.contains("has the name")
+            && ErrorKind::of(why) == Some(ErrorKind::NameTaken)
         {
             let name = free_name(&self.map, &candidate.name);
             let candidate = Box::new(Member { name, ..(**candidate).clone() });

@@ -6,7 +6,7 @@
 //! nothing.
 //!
 //! An incomplete replica starts as *lost* if its shard has others: it keeps what is usable, and
-//! does not lead until it has caught up, nor vote unless its journal is intact (`quorate_log`). If it is
+//! does not lead until it has caught up, nor vote unless its votes are certain (`quorate_log`). If it is
 //! the only one, the node refuses to start. [`Start::salvaging`] plans a copy of the node instead, and
 //! leaves such replicas to its caller.
 //!
@@ -25,7 +25,7 @@ use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::{ClusterMap, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::table::{Checkpoint, Table, read_pairs};
-use quorate_log::raft::state_without_table;
+use quorate_log::raft::{state_with_gap, state_without_table};
 use quorate_log::{
     Body, ElectionRule, Engine, Entry, LocalLog, Log, Opening, Outputs, Record, RestoreError,
     Restored,
@@ -110,6 +110,8 @@ pub struct SoleReplica {
     pub entries: Vec<Entry>,
     /// Why it is incomplete, unless only a part of its table is unreadable.
     pub defect: Option<Defect>,
+    /// Non-voting replicas may have what it has lost.
+    pub has_learners: bool,
 }
 
 /// The replicas of a node, ready for its workers.
@@ -235,6 +237,8 @@ impl<'a> Start<'a> {
         let is_ahead =
             self.config.cluster.is_none() && journal.is_behind_table(shard, mark.applied);
         let (mut records, shortfall) = journal.take(shard, mark.applied);
+        // After a rollback, the rest of the journal is outdated too.
+        records.gap.take_if(|_| self.is_rolled_back || !is_readable);
         let is_rewritten = journal.damage().is_some();
         let may_be_stale = is_rewritten || self.is_rolled_back;
         let checked = match (self.open_log(shard, mark, &records, false), shortfall) {
@@ -248,11 +252,14 @@ impl<'a> Start<'a> {
         let checked =
             if self.is_rolled_back { checked.and(Err(Defect::RolledBack)) } else { checked };
         let is_lost = checked.is_err();
-        if self.damaged.as_ref().is_some_and(|damaged| is_lost || damaged.contains(&shard))
+        let is_incomplete = !checked.as_ref().is_ok_and(|log| !log.is_lost());
+        if self.damaged.as_ref().is_some_and(|damaged| is_incomplete || damaged.contains(&shard))
             && (checked.as_ref().is_ok_and(|log| self.is_only_voter(&**log))
                 || self.lost_state(shard, &records, may_be_stale).is_none())
         {
-            plan.sole.push(SoleReplica { shard, entries: records.entries, defect: checked.err() });
+            let has_learners = checked.as_ref().is_ok_and(|log| !log.members().learners.is_empty());
+            let (entries, defect) = (records.entries, checked.err());
+            plan.sole.push(SoleReplica { shard, entries, defect, has_learners });
             return Ok(());
         }
         let log = match checked {
@@ -261,15 +268,19 @@ impl<'a> Start<'a> {
                 if matches!(defect, Defect::Log(ref it) if !matches!(it, RestoreError::Gap { .. }))
                 {
                     plan.mismatched.insert(shard);
-                    mark = Checkpoint::default();
+                    (mark, records.gap) = (Checkpoint::default(), None);
                 }
                 let released = match shortfall {
                     _ if may_be_stale || LocalLog::has_written(&records.state) => None,
                     Some(Shortfall::Table(index)) => Some(index),
                     _ => matches!(defect, Defect::Table).then_some(0),
                 };
+                let end = records.gap.as_ref().and_then(|gap| gap.end);
+                let with_gap =
+                    end.and_then(|end| state_with_gap(&records.state, mark.applied, end));
                 let with_votes = released
-                    .and_then(|it| state_without_table(&records.state, &records.entries, it));
+                    .and_then(|it| state_without_table(&records.state, &records.entries, it))
+                    .or(with_gap);
                 let state = self
                     .lost_state(shard, &records, may_be_stale)
                     .map(|it| with_votes.unwrap_or(it));
@@ -284,7 +295,10 @@ impl<'a> Start<'a> {
         };
         plan.replayed += records.entries.iter().filter(|entry| entry.index > mark.applied).count();
         plan.logs.push((shard, log));
-        let RecoveredShard { state, entries } = records;
+        let RecoveredShard { state, mut entries, gap } = records;
+        // They may be the only copies that are left.
+        let last = entries.last().map_or(mark.applied, |entry| entry.index);
+        entries.extend(gap.unwrap_or_default().into_entries(last));
         let is_copied = is_rewritten || self.damaged.is_some();
         let state = ((is_lost || is_copied) && !state.is_empty()).then_some(Body::State(state));
         let entries = entries.into_iter().filter(|_| is_copied).map(Body::Entry);
@@ -362,6 +376,7 @@ impl<'a> Start<'a> {
             applied: mark.applied,
             applied_term: mark.term,
             lost,
+            gap: records.gap.clone(),
         };
         self.config.open_log(shard, restored, self.prng.next_u64())
     }

@@ -370,14 +370,15 @@ impl StoreDriver {
             Notice::Durable { shard, applied: mark.applied },
             Notice::CompactionWanted(shard),
         ]);
-        match self.jobs.front() {
-            Some(Job::Undurable) => {
-                let (shard, mark) =
-                    self.undurable.pop_front().expect("a flush awaits this persist");
-                notices.push(Notice::Flushed { shard, mark });
-            }
-            Some(Job::One(_) | Job::AnyOf(_)) => drop(self.jobs.pop_front()),
-            Some(Job::Largest | Job::Last(..)) | None => {}
+        // Any job may be the first to succeed after a failure.
+        if let Some(at) = self.undurable.iter().position(|(other, _)| *other == shard) {
+            notices.extend(
+                self.undurable.remove(at).map(|(shard, mark)| Notice::Flushed { shard, mark }),
+            );
+            self.jobs.extend((!self.undurable.is_empty()).then_some(Job::Undurable));
+        }
+        if let Some(Job::One(_) | Job::AnyOf(_)) = self.jobs.front() {
+            self.jobs.pop_front();
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 //! different replicas cannot be confused.
 //!
 //! ```text
-//! state   format u8 = 16 │ lost u8 │ replica varint │ life u64
+//! state   format u8 = 16 │ lost u8: 0, 1, or 2 if it has lost only entries │ replica varint │ life u64
 //! ```
 
 use crate::raft::RETAINED_BYTES_MAX;
@@ -52,6 +52,10 @@ pub struct LocalLog {
     shard: ShardId,
     name: ReplicaName,
     lost: bool,
+    /// It is lost, but its table and its entries are a part of its history, which a rollback could fork.
+    can_resume: bool,
+    /// The readable entries after a gap in the journal.
+    after_gap: Vec<Entry>,
     /// The state record must be written again.
     state_changed: bool,
     /// The entries in memory follow this index.
@@ -83,11 +87,15 @@ impl LocalLog {
     pub fn open(
         shard: ShardId,
         name: ReplicaName,
-        restored: Restored,
+        mut restored: Restored,
     ) -> Result<Self, RestoreError> {
-        let Restored { state, entries, applied, lost, .. } = restored;
+        let mut after_gap = restored.take_runs().concat();
+        let Restored { state, entries, applied, lost, gap, .. } = restored;
+        let could_resume = state.as_ref().is_some_and(|state| state.get(1) == Some(&2));
         let stored =
             state.map(|state| decode_state(&state).ok_or(RestoreError::State)).transpose()?;
+        let was_sound = could_resume || stored.is_none_or(|(_, lost)| !lost);
+        let can_resume = if lost { gap.is_some() && was_sound } else { could_resume };
         let (name, lost) = match stored {
             // Other replicas may hold batches that this one wrote and has lost.
             Some(_) if lost => (ReplicaName::NONE, true),
@@ -98,7 +106,9 @@ impl LocalLog {
             shard,
             name,
             lost,
-            state_changed: stored != Some((name, lost)),
+            can_resume,
+            after_gap: Vec::new(),
+            state_changed: stored != Some((name, lost)) || can_resume != could_resume,
             base: applied,
             entries: VecDeque::new(),
             bytes: 0,
@@ -133,6 +143,8 @@ impl LocalLog {
         (log.written, log.commit) = (log.last_index(), log.last_index());
         if is_nameless {
             log.delivered = log.commit;
+            after_gap.retain(|entry| entry.index > log.commit);
+            log.after_gap = after_gap;
         }
         Ok(log)
     }
@@ -150,7 +162,7 @@ impl LocalLog {
     }
 
     fn state(&self) -> Vec<u8> {
-        let mut out = vec![STATE_FORMAT, u8::from(self.lost)];
+        let mut out = vec![STATE_FORMAT, u8::from(self.lost) + u8::from(self.can_resume)];
         put_varint(&mut out, u64::from(self.name.id));
         out.extend_from_slice(&self.name.life.to_le_bytes());
         out
@@ -268,6 +280,20 @@ impl Log for LocalLog {
         (self.lost, self.state_changed) = (false, true);
         (self.base, self.written, self.commit, self.delivered) =
             (applied, applied, applied, applied);
+    }
+
+    fn entries_after_gap(&self) -> Vec<Entry> {
+        self.after_gap.clone()
+    }
+
+    fn can_resume(&self) -> bool {
+        self.can_resume
+    }
+
+    fn resume_as(&mut self, name: ReplicaName) {
+        assert!(std::mem::take(&mut self.can_resume), "the replica cannot resume");
+        (self.name, self.entries, self.after_gap, self.bytes) =
+            (name, VecDeque::new(), Vec::new(), 0);
     }
 
     fn is_lost(&self) -> bool {

@@ -74,6 +74,42 @@ pub struct Restored {
     /// then be stale or absent, and only the `entries` that follow `applied` without a gap are
     /// kept.
     pub lost: bool,
+    /// Set if the journal has lost entries, and the replica nothing else.
+    pub gap: Option<Gap>,
+}
+
+/// What a damaged journal still knows of a log beyond its first missing entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gap {
+    /// The readable entries, ascending. Those of one run are known to follow each other.
+    pub runs: Vec<Vec<Entry>>,
+    /// The term and index of the log's last entry, if that and the state are certain.
+    pub end: Option<(Term, Index)>,
+}
+
+impl Gap {
+    /// Returns the entries as a journal can store them after the index `last`. Adjacent entries there count
+    /// as following each other, so a run loses its first entry if that would touch the run before.
+    pub fn into_entries(self, mut last: Index) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        for run in self.runs {
+            entries.extend(run.into_iter().skip_while(|entry| entry.index == last + 1));
+            last = entries.last().map_or(last, |entry: &Entry| entry.index);
+        }
+        entries
+    }
+}
+
+impl Restored {
+    /// Removes the runs of a damaged journal, or else finds those that its successor has stored.
+    pub(crate) fn take_runs(&mut self) -> Vec<Vec<Entry>> {
+        if let Some(gap) = &mut self.gap {
+            return std::mem::take(&mut gap.runs);
+        }
+        let from = self.entries.partition_point(|entry| entry.index <= self.applied);
+        let runs = self.entries[from..].chunk_by(|a, b| a.index + 1 == b.index);
+        runs.filter(|run| run[0].index > self.applied + 1).map(<[Entry]>::to_vec).collect()
+    }
 }
 
 /// Why a replica cannot start from what it found on disk.

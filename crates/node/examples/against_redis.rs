@@ -5,6 +5,7 @@
 //! `b: GET k` is sent by client `b` (default: `a`) as an inline command; `sleep 100` waits 100
 //! milliseconds; `#` begins a comment.
 
+use quorate_node::ConnId;
 use quorate_node::testing::Node;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -16,7 +17,7 @@ const WAIT: Duration = Duration::from_millis(25);
 
 struct Pair {
     theirs: TcpStream,
-    ours: u64,
+    ours: ConnId,
 }
 
 fn main() {

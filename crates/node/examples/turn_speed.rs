@@ -12,7 +12,7 @@ use quorate_data::Keyspace;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::NoTable;
 use quorate_log::Restored;
-use quorate_node::{Config, Durability, Effect, Event, ShardStart, Time, Worker};
+use quorate_node::{Config, ConnId, Durability, Effect, Event, ShardStart, Time, Worker};
 use std::sync::Arc;
 
 const SHARDS: u32 = 16;
@@ -63,7 +63,7 @@ fn main() {
     let mut worker = Worker::new(0, Arc::new(config), starts, 1).expect("a new worker");
     let mut effects = Vec::new();
     let now = Time::from_us(1_700_000_000_000_000, 1_000);
-    let connected = Event::Connected { conn: 1, peer: "a:1".into(), local: "b:2".into() };
+    let connected = Event::Connected { conn: ConnId(1), peer: "a:1".into(), local: "b:2".into() };
     worker.step(now, connected, &mut effects);
     let mut prng = Prng::new(3);
     let value = "v".repeat(64);
@@ -76,7 +76,7 @@ fn main() {
             for bytes in turn {
                 worker.step(
                     now,
-                    Event::Received { conn: 1, bytes: bytes.as_bytes() },
+                    Event::Received { conn: ConnId(1), bytes: bytes.as_bytes() },
                     &mut effects,
                 );
             }

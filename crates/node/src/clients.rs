@@ -22,6 +22,7 @@ pub(crate) mod databases;
 pub(crate) mod departures;
 pub(crate) mod fanout;
 pub(crate) mod in_flight;
+pub(crate) mod interruptions;
 pub(crate) mod job;
 pub(crate) mod key_names;
 pub(crate) mod loan;

@@ -34,6 +34,7 @@ mod access;
 pub(crate) mod cache;
 pub(crate) mod delivery;
 pub(crate) mod handler;
+pub(crate) mod loss;
 pub(crate) mod nearest;
 pub(crate) mod progress;
 pub(crate) mod scrub;
@@ -42,6 +43,7 @@ pub(crate) mod tokens;
 
 use cache::CacheRole;
 use delivery::Deliveries;
+use loss::Loss;
 use nearest::Nearest;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
@@ -63,6 +65,8 @@ pub(crate) struct EventualShard {
     pub(crate) own: Option<LocalReplica>,
     /// The streams of a replica that is suspended. Its peers cannot tell, and keep their ends.
     pub(crate) suspended: Option<(ReplicaId, Streams)>,
+    /// What the local replica knows of its peers while it cannot serve.
+    pub(crate) loss: Loss,
     /// The epoch and time of the last change requested from the meta group.
     pub(crate) last_request: Option<(u64, Millis)>,
 }

@@ -117,6 +117,12 @@ impl Maintenance {
         self.hurry = true;
     }
 
+    /// Applies to a cluster, whose shards are never lent.
+    pub(crate) fn check_invariants(&self, shards: &Shards) {
+        let flushing = shards.db.iter().filter(|keyspace| keyspace.is_flushing()).count();
+        assert_eq!(self.flushes, flushing, "the flushes under way are miscounted");
+    }
+
     /// Makes all tasks due, after a change of settings.
     pub(crate) fn reschedule_all(&mut self) {
         (self.next, self.hurry) = (0, true);
@@ -225,10 +231,13 @@ impl Worker {
             }
             self.shards.touch(&mut self.turn, shard);
             let before = self.shards.batch_bytes(shard);
-            let removed = self.shards.db.shard(shard).expire_due(limit);
+            let (replica, keyspace) =
+                (&self.shards.logs[shard].replica, self.shards.db.shard(shard));
+            let is_held =
+                |key: &[u8]| replica.as_ref().is_some_and(|it| it.holds.holder(key).is_some());
+            let removed = keyspace.expire_due(limit, &is_held);
             self.metrics.stats.expired += removed as u64;
-            let keyspace = self.shards.db.shard(shard);
-            let removed = removed + keyspace.expire_fields(limit.saturating_sub(removed));
+            let removed = removed + keyspace.expire_fields(limit.saturating_sub(removed), &is_held);
             self.loader().note_reads(shard);
             self.shards.trace(&mut self.turn, shard, before);
             self.wake_waiters(shard);
@@ -293,7 +302,9 @@ impl Worker {
     // --- flushing ----------------------------------------------------------------------------
 
     pub(crate) fn on_flushed(&mut self, shard: ShardId, mark: Checkpoint) {
-        if self.on_chunk_written(shard) {
+        if self.on_chunk_written(shard)
+            || crate::worker::repair::lost::on_flushed(self, shard, mark)
+        {
             return;
         }
         let Some(local) = self.shards.get_mut(shard) else {

@@ -255,6 +255,11 @@ impl Worker {
     /// Executes an order, and checks its progress frequently until `until`.
     fn carry_out_order(&mut self, order: Order, until: Millis) {
         let Order { shard, epoch, action } = order;
+        if matches!(action, Action::Transfer { .. })
+            && self.topology.all_know(&self.links, Feature::MigratingWatches)
+        {
+            self.shards.log_watches(&mut self.turn, shard);
+        }
         self.proposer().propose_one(shard);
         let Some(local) = self.shards.get_mut(shard) else { return };
         if !local.log.is_leader() || local.log.members_index() != epoch {

@@ -212,7 +212,11 @@ impl Planner<'_> {
         };
         for (site, replica) in self.members(shard) {
             if let Role::Learner { instead_of } = replica.role {
-                diagnosis.learners.push((site, instead_of, replica.caught_up));
+                diagnosis.learners.push((
+                    site,
+                    instead_of,
+                    replica.caught_up && self.sites[site].alive,
+                ));
                 continue;
             }
             diagnosis.voters.push(site);
@@ -265,7 +269,7 @@ impl Planner<'_> {
     }
 
     /// Removes a learner that can no longer serve its purpose. No quorum depends on it, so there is
-    /// no delay.
+    /// no delay, unless it has the only copy besides a sole voter's.
     fn give_up_learner(&self, shard: usize, diagnosis: &Diagnosis) -> Option<(Action, String)> {
         let (site, why) = diagnosis.learners.iter().find_map(|(site, instead_of, _)| {
             let at = &self.sites[*site];
@@ -273,7 +277,12 @@ impl Planner<'_> {
             let is_wanted = diagnosis.voters.len() < diagnosis.wanted
                 || !diagnosis.leaving.is_empty()
                 || replaces.is_some_and(|old| diagnosis.voters.contains(&old));
-            let why = if !at.alive {
+            let is_last_copy = diagnosis.voters.len() == 1
+                && diagnosis.wanted > 1
+                && diagnosis.caught_up().next().is_none();
+            let why = if !at.alive && is_last_copy && !at.given_up && !at.draining {
+                return None;
+            } else if !at.alive {
                 "is unreachable, and no quorum depends on it"
             } else if !self.is_allowed(shard, *site) {
                 "is in a region that the space no longer allows"

@@ -182,6 +182,18 @@ fn from_one_to_three_replicas_two_are_added_before_either_votes() {
 }
 
 #[test]
+fn the_only_learner_of_a_sole_voter_is_kept_while_its_node_may_return() {
+    let mut world = World::new(&[("eu", "a", 1), ("eu", "b", 1)]);
+    let space = world.space(3);
+    world.shard(space, ALL, &[1]);
+    world.round();
+    world.lose(2);
+    none(&world);
+    world.wait(5 * MINUTE);
+    assert_eq!(only(&world).action, Action::Remove { node: 2 });
+}
+
+#[test]
 fn a_second_replica_waits_for_a_third_before_it_votes() {
     let mut world = World::new(&[("eu", "a", 1), ("eu", "b", 1)]);
     let space = world.space(3);

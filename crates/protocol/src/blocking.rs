@@ -25,6 +25,8 @@ pub struct WaitLimits {
     timeout_at: Millis,
     deadline: Millis,
     cutoff: Millis,
+    /// Until then the client may still read the reply of an attempt that has begun.
+    listens_until: Millis,
     attempts_left: u8,
     has_blocked: bool,
 }
@@ -38,6 +40,7 @@ impl WaitLimits {
             timeout_at,
             deadline,
             cutoff: Millis::MAX,
+            listens_until: Millis::MAX,
             attempts_left: ATTEMPTS_MIN,
             has_blocked: false,
         }
@@ -62,6 +65,7 @@ impl WaitLimits {
     /// Records that the client has left. Only a first attempt may continue until `cutoff`.
     pub fn on_departure(&mut self, cutoff: Millis) {
         self.deadline = 0;
+        self.listens_until = self.listens_until.min(cutoff);
         self.cutoff = if self.has_blocked { 0 } else { self.cutoff.min(cutoff) };
     }
 
@@ -98,7 +102,11 @@ impl WaitLimits {
 
     /// Returns how to cancel the requests of the current attempt.
     pub fn cancellation(&self, now: Millis) -> Cancellation {
-        Cancellation { how: Cancel::Error, keeps_attempt: !self.is_over(now), cutoff: self.cutoff }
+        Cancellation {
+            how: Cancel::Error,
+            keeps_attempt: !self.is_over(now),
+            cutoff: self.listens_until,
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::byzantine;
 use crate::catch_up::{CatchUpRequest, JournalRead};
 use crate::ids::JobId;
+use crate::ids::ReplyId;
 use crate::ids::{ConnId, WorkerId};
 use crate::message::Message;
 use crate::redis_sync::{CutTable, SaveFacts, SourceFacts, SyncTask};
@@ -12,7 +13,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::Cluster;
 use quorate_cluster::status::RuntimeFacts;
 use quorate_cluster::{Change, ClusterMap};
-use quorate_data::eventual::{Request, Supply, SupplyLimits};
+use quorate_data::eventual::{Holdings, Journalled, Request, Supply, SupplyLimits, VersionVector};
 use quorate_data::keyspace::fetching::{Fetch, Fetched};
 use quorate_data::table::{
     Checkpoint, Digest, Flush, KeyRange, Patch, Stretch, Table, TableError, read_stretch,
@@ -209,7 +210,7 @@ pub enum Event<'a> {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
         /// The reply in RESP.
         reply: Vec<u8>,
     },
@@ -218,7 +219,7 @@ pub enum Event<'a> {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
         /// The reply in RESP.
         reply: Vec<u8>,
     },
@@ -349,7 +350,7 @@ pub enum Effect {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
         /// The task.
         task: SyncTask,
     },
@@ -394,7 +395,7 @@ pub enum Effect {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
         /// The command.
         task: Box<byzantine::Task>,
     },
@@ -403,7 +404,7 @@ pub enum Effect {
         /// The connection.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
         /// The command.
         control: Control,
     },
@@ -464,6 +465,14 @@ pub enum ReadTask {
         request: Request,
         is_damaged: bool,
     },
+    /// Answers the probe of an eventual replica that has `known`. May read the whole table.
+    Holdings {
+        read: PatchRead,
+        table: Box<dyn Table>,
+        entries: Journalled,
+        known: VersionVector,
+        may_be_intact: bool,
+    },
 }
 
 /// A read of key ranges for a repair.
@@ -498,6 +507,7 @@ impl ReadAhead {
             patch: None,
             digest: None,
             supply: None,
+            holdings: None,
         };
         match self.task {
             // The actual read reports any error.
@@ -519,6 +529,11 @@ impl ReadAhead {
                 let limits = SupplyLimits { bytes: PATCH_BYTES_MAX, key_bytes };
                 let supply = Supply::read((&*table, &log), seed, &request, limits);
                 done.supply = Some(Box::new((read, supply)));
+            }
+            ReadTask::Holdings { read, table, entries, known, may_be_intact } => {
+                let holdings =
+                    Holdings::read((&*table, &entries), &known, may_be_intact, PATCH_BYTES_MAX);
+                done.holdings = Some(Box::new((read, holdings)));
             }
         }
         done
@@ -544,4 +559,5 @@ pub struct ReadAheadResult {
     pub patch: Option<Box<(PatchRead, Patch)>>,
     pub digest: Option<Box<Hashed>>,
     pub supply: Option<Box<(PatchRead, Supply)>>,
+    pub holdings: Option<Box<(PatchRead, Holdings)>>,
 }

@@ -1,15 +1,18 @@
 //! Identifiers within one node.
 
-use quorate_base::ShardId;
 pub use quorate_base::Time;
-pub use quorate_base::ids::WorkerId;
+pub use quorate_base::ids::{ConnId, WorkerId};
+use quorate_base::{ShardId, id_type};
 
-/// A client connection, unique over all workers and the whole life of the process; what
-/// `CLIENT ID` answers.
-pub type ConnId = u64;
+id_type! {
+    /// A job of one worker; never used twice.
+    JobId
+}
 
-/// A job of one worker; never used twice.
-pub type JobId = u64;
+id_type! {
+    /// The position of a reply among those of its connection.
+    ReplyId
+}
 
 /// The owner of an output buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -24,4 +27,7 @@ pub fn home(shard: ShardId, workers: WorkerId) -> WorkerId {
 }
 
 /// Marks an answer that no job waits for. Job ids start at 1.
-pub const NO_JOB: JobId = 0;
+pub const NO_JOB: JobId = JobId(0);
+
+/// Stands for no connection. Connection ids start at 1.
+pub const NO_CONN: ConnId = ConnId(0);

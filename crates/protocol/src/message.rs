@@ -2,6 +2,7 @@
 
 use crate::blocking::{Cancellation, WaitLimits};
 use crate::calls::{CallCounts, SlowCommand};
+use crate::ids::ReplyId;
 use crate::ids::{ConnId, JobId, WorkerId};
 use crate::marker::Marker;
 use crate::peer::message::Body;
@@ -37,7 +38,7 @@ pub enum Message {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
         /// The reply in RESP.
         bytes: Vec<u8>,
     },
@@ -65,21 +66,21 @@ pub enum Message {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
     },
     /// The client has that reply, or is gone.
     Replied {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
     },
     /// A client's command has blocked on keys.
     Waits {
         /// The client.
         conn: ConnId,
         /// The reply id.
-        reply_id: u64,
+        reply_id: ReplyId,
     },
     /// A shard's part of the reply to a command over the whole keyspace.
     Part {
@@ -404,7 +405,7 @@ pub struct Forwarded {
     /// The client.
     pub conn: ConnId,
     /// The reply id.
-    pub reply_id: u64,
+    pub reply_id: ReplyId,
     /// The command.
     pub args: Args,
     /// The protocol version of the reply.
@@ -639,7 +640,7 @@ pub enum Answer {
     Denials(Vec<Denial>),
     /// To `ClientList`, `Replicas`, `Recovery` and `Recover`: lines by the id of the client or
     /// shard.
-    Lines(Vec<(ConnId, String)>),
+    Lines(Vec<(u64, String)>),
     /// To `Status`.
     Status(Box<quorate_cluster::status::WorkerStatus>),
     /// To `Status`, `Info` and `Memory`, from the runtime.

@@ -28,8 +28,10 @@ mod released;
 pub mod repair;
 pub mod scope;
 pub mod stale;
+mod tag;
 
 pub use gist::{MessageKind, MessageSummary, gists};
+pub use tag::Tag;
 
 use crate::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -37,6 +39,11 @@ use quorate_base::{Millis, ShardId};
 
 /// The initial capacity of a message batch, enough for a few short messages.
 const MESSAGE_BATCH_BYTES_USUAL: usize = 512;
+
+const LOG: u8 = Tag::Log as u8;
+const BUSY: u8 = Tag::Busy as u8;
+const MARKER: u8 = Tag::Marker as u8;
+const RUNNING_SCRIPT: u8 = Tag::RunningScript as u8;
 
 /// The receiver of a message within a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +106,7 @@ pub fn running_script(worker: WorkerId, workers: WorkerId) -> Vec<u8> {
 /// Whether the sender of a message batch says that it may be silent for [`BUSY_MS`].
 pub fn says_busy(message_batch: &[u8]) -> bool {
     let mut reader = Reader::new(message_batch);
-    std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == [message::BUSY])
+    std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == [BUSY])
 }
 
 /// Splits a message batch into the messages that may overtake earlier ones, and the rest.
@@ -108,9 +115,9 @@ pub(crate) fn split_urgent(message_batch: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let (mut reader, mut rest) = (Reader::new(message_batch), message_batch);
     while let Some((_, body)) = next(&mut reader) {
         let is_urgent = match body {
-            [message::LOG, bytes @ ..] => quorate_log::raft::is_urgent(bytes),
-            [message::RUNNING_SCRIPT, ..] => true,
-            _ => body == [message::BUSY],
+            [LOG, bytes @ ..] => quorate_log::raft::is_urgent(bytes),
+            [RUNNING_SCRIPT, ..] => true,
+            _ => body == [BUSY],
         };
         let (message, after) = rest.split_at(rest.len() - reader.rest().len());
         if is_urgent { &mut urgent } else { &mut bulk }.extend_from_slice(message);
@@ -139,7 +146,7 @@ pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, V
         let before = reader.rest();
         let (address, body) = next(&mut reader)?;
         let message = &before[..before.len() - reader.rest().len()];
-        if matches!(body, [message::MARKER | message::RUNNING_SCRIPT, ..]) {
+        if matches!(body, [MARKER | RUNNING_SCRIPT, ..]) {
             // Every worker must see these, and a marker before any later message.
             for worker in 0..workers {
                 add(&mut parts, worker, message, share);

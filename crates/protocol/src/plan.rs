@@ -181,7 +181,7 @@ pub struct ReadSetCommands {
     /// The coordinator, which stays fixed when more shards are discovered. If `None`, the highest
     /// shard is chosen.
     pub coordinator: Option<ShardId>,
-    /// The time and seed for scripts, fixed across re-executions so that they use the same keys.
+    /// The time and seed for scripts, kept across re-executions so that they use the same keys.
     pub chance: Option<ScriptInputs>,
     /// The commands executed on remote keys, which are too big to fetch.
     pub remote: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
@@ -203,6 +203,10 @@ pub struct ReadSetCommands {
     pub listed: BTreeSet<Vec<u8>>,
     /// How many further pages of a `SCAN` are fetched before the next execution.
     pub pages_ahead: usize,
+    /// The small keys have been too much together, so each gets an equal share of the read set.
+    pub is_rationed: bool,
+    /// The number of keys that are being fetched.
+    pub key_count: usize,
 }
 
 /// Commands over all keys, with their replies once these are fetched.

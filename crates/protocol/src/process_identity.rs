@@ -50,6 +50,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::peer::Tag;
 use crate::peer::{Address, next, put};
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
@@ -60,9 +61,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// At the bound: a node that has missed more restarts than this rejects the directory.
 pub const STARTS_MAX: usize = 10_000;
 
-const INTRODUCTION: u8 = 30;
-const ANSWER: u8 = 31;
-const COMPANY: u8 = 32;
+const INTRODUCTION: u8 = Tag::Introduction as u8;
+const ANSWER: u8 = Tag::Verdict as u8;
+const COMPANY: u8 = Tag::Company as u8;
 
 /// The random bits of a start. Above them is its time in seconds, and the top byte is zero.
 const START_RANDOM_BITS: u32 = 24;
@@ -233,6 +234,11 @@ impl Starts {
         self.missed.extend(away.iter().map(|peer| (*peer, start)));
         self.is_settled = true;
         !away.is_empty()
+    }
+
+    /// Returns the peers that have met a later process of this node.
+    pub fn witnesses(&self) -> impl Iterator<Item = NodeId> {
+        self.witnesses.keys().copied()
     }
 
     /// Returns the witnesses of a rollback, each of which forbids all links.

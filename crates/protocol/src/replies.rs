@@ -4,7 +4,7 @@ use crate::peer::message::Cancel;
 use crate::request_ids::RequestIds;
 use quorate_base::ShardId;
 use quorate_data::requests::RequestId;
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorCode, ErrorKind, Proto, Reply};
 
 /// Refuses a write that would be deleted with its space.
 pub const BEING_DELETED: &str =
@@ -90,19 +90,13 @@ pub fn forgotten() -> Vec<u8> {
 
 /// Whether a reply rejects a write for a transient reason. The leader does not record such a reply,
 /// so a retry of the same request may execute.
-pub fn is_passing_refusal(reply: &[u8]) -> bool {
-    const BEGINNINGS: [&str; 10] = [
-        BEING_DELETED,
-        "RESIDENCY ",
-        "MISCONF ",
-        "OOM ",
-        "TRYAGAIN SWAPDB ",
-        "READONLY ",
-        "EXECABORT ",
-        "EVENTUAL The write was not executed",
-        "ERR The node is shutting down",
-        "ERR the store failed",
-    ];
+pub fn is_transient_rejection(reply: &[u8]) -> bool {
+    use ErrorCode::{ExecAbort, Misconf, Oom, ReadOnly, Residency};
+    use ErrorKind::{BeingDeleted, ReplicaRefusesWrites, ShuttingDown, StoreFailed, Swapping};
     let Some(text) = reply.strip_prefix(b"-") else { return false };
-    BEGINNINGS.iter().any(|beginning| text.starts_with(beginning.as_bytes()))
+    matches!(ErrorCode::of(text), Residency | Misconf | Oom | ReadOnly | ExecAbort)
+        || matches!(
+            ErrorKind::of(text),
+            Some(BeingDeleted | Swapping | ReplicaRefusesWrites | ShuttingDown | StoreFailed)
+        )
 }

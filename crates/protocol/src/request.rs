@@ -1,5 +1,6 @@
 //! The arguments, origin and reply address of a request.
 
+use crate::ids::ReplyId;
 use crate::ids::{ConnId, WorkerId};
 use crate::peer::message::{Cancel, Request, Sequence};
 use quorate_base::ShardId;
@@ -80,9 +81,9 @@ pub enum Origin {
     /// A client of this worker.
     Local(ConnId),
     /// A reserved reply of a client of this worker.
-    Reply { conn: ConnId, reply_id: u64 },
+    Reply { conn: ConnId, reply_id: ReplyId },
     /// A reserved reply of a client of another worker.
-    Remote { worker: WorkerId, conn: ConnId, reply_id: u64 },
+    Remote { worker: WorkerId, conn: ConnId, reply_id: ReplyId },
     /// A shard's part of a command over the whole keyspace.
     Gather { worker: WorkerId, gather: u64, shard: ShardId },
     /// A gateway of the cluster.
@@ -108,7 +109,7 @@ impl Origin {
     }
 
     /// Returns the client and the reply id of a request that comes directly from a client.
-    pub fn reply_id(self) -> Option<(ConnId, u64)> {
+    pub fn reply_id(self) -> Option<(ConnId, ReplyId)> {
         match self {
             Self::Reply { conn, reply_id } | Self::Remote { conn, reply_id, .. } => {
                 Some((conn, reply_id))

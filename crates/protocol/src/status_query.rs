@@ -6,11 +6,12 @@
 //! answer     42 │ body
 //! ```
 
+use crate::peer::Tag;
 use crate::peer::{Address, next, put};
 use quorate_base::codec::Reader;
 
-const QUESTION: u8 = 41;
-const ANSWER: u8 = 42;
+const QUESTION: u8 = Tag::StatusQuestion as u8;
+const ANSWER: u8 = Tag::StatusAnswer as u8;
 
 /// A status message with its body.
 #[derive(Clone, Debug, PartialEq, Eq)]

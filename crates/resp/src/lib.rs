@@ -3,6 +3,8 @@
 
 pub mod decode;
 mod double;
+mod error_reply;
+mod errors;
 mod inline;
 mod replies;
 pub mod reply;
@@ -12,6 +14,8 @@ mod token;
 mod value;
 
 pub use decode::{Decoder, Limits, ProtocolError, look_ahead};
+pub use error_reply::ErrorReply;
+pub use errors::{ErrorCode, ErrorKind};
 pub use replies::ReplyDecoder;
 pub use reply::{Proto, Reply};
 pub use request::write_request;

@@ -13,6 +13,7 @@
 
 mod admin;
 pub mod charter_file;
+pub(crate) mod check;
 pub mod directory;
 mod disk;
 pub mod export;

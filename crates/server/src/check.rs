@@ -30,6 +30,8 @@ const DAMAGED: u8 = 3;
 const NO_IDENTITY: &str = "--salvage needs the node's identity, which is lost. Restore a backup or, \
     in a cluster, replace the node";
 
+const ROLLED_BACK: &str = "the directory was rolled back: other nodes have seen a later state";
+
 const HELP: &str = "\
 Reads every file of the directory and changes none. For each damaged shard it lists the unreadable \
 ranges, the intact keys next to them, and the lost keys whose names are known.
@@ -54,6 +56,9 @@ pub struct CheckArgs {
     /// Copy everything that is intact to this new or empty directory
     #[arg(long, value_name = "NEW_DIR")]
     salvage: Option<PathBuf>,
+    /// Salvage a shard's only voter although that overwrites its non-voting replicas
+    #[arg(long, requires = "salvage")]
+    replace_replicas: bool,
     /// Print JSON, with all known names of lost keys
     #[arg(long)]
     json: bool,
@@ -99,8 +104,18 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     if args.salvage.is_some() && identity.is_none() {
         return Err(NO_IDENTITY.into());
     }
+    if crate::known::is_rolled_back(dir).unwrap_or(false) {
+        if args.salvage.is_some() {
+            return Err(format!("{ROLLED_BACK}. A salvage could contradict its cluster").into());
+        }
+        report.is_rolled_back = true;
+        report.files.push(ROLLED_BACK.into());
+    }
     let owner = identity.as_ref().map_or(0, |identity| identity.journal);
     let identity = identity.filter(|_| is_standalone);
+    // The definitions are stored in the shard of the empty key.
+    let definitions = identity.as_ref().map(|identity| identity.map().place(b"").shard);
+    report.lacks_journal = is_standalone && crate::damage::is_empty(&dir.join("journal"))?;
     let target = args.salvage.as_ref().zip(identity.clone());
     let mut target =
         target.map(|(new, identity)| salvage::Target::begin(dir, new, identity)).transpose()?;
@@ -137,6 +152,9 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
             None if !found.faults.is_empty() => found.loss = source.copy(&mut |_, _| {})?,
             None => {}
         }
+        // An older table may lack the newest definitions.
+        found.loss.has_metadata |=
+            Some(shard) == definitions && (found.is_table_lost || found.shortfall.is_some());
         report.shards.extend(Some(found).filter(|found| !found.is_intact()));
     }
     let has_byzantine = check_byzantine(dir, &mut report)?;
@@ -144,7 +162,12 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         (Some(target), _) => Some(target.finish(has_byzantine)?),
         (None, Some(new)) => {
             let unopened = unopened.into_keys().collect();
-            Some(member::salvage((dir, new), &store, &unopened, &mut report)?)
+            Some(member::salvage(
+                (dir, new),
+                &store,
+                (&unopened, args.replace_replicas),
+                &mut report,
+            )?)
         }
         (None, None) => None,
     };
@@ -198,20 +221,17 @@ fn scrub(
 
 /// Checks the files of the byzantine spaces. Returns whether there are any.
 fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
-    let spaces = match std::fs::read_dir(dir.join(byzantine::directory::ROOT)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        spaces => {
-            spaces?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<BTreeSet<_>>>()?
-        }
-    };
+    let spaces =
+        BTreeSet::from_iter(byzantine::directory::list(&dir.join(byzantine::directory::ROOT))?);
     for space in spaces.iter().filter(|space| space.is_dir()) {
         let disk = &mut FileDisk::reading(&space.join(byzantine::directory::JOURNAL));
-        report
-            .files
-            .extend(Contents::read(disk, Expected::AnyRoot)?.damage().map(ToString::to_string));
+        let journal = Contents::read(disk, Expected::AnyRoot)?;
         let path = space.join(byzantine::directory::STORE);
         let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| false)?;
-        report.files.extend(scrub(&store, 0, &unopened, &mut report.bytes));
+        let mut faults = byzantine::check::faults(space, journal, !store.shards().is_empty());
+        faults.extend(scrub(&store, 0, &unopened, &mut report.bytes));
+        report.has_byzantine_damage |= !faults.is_empty();
+        report.files.extend(faults);
     }
     Ok(!spaces.is_empty())
 }

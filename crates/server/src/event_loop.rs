@@ -45,6 +45,9 @@ const READ_BYTES: usize = 64 << 10;
 /// How long a closing client may stall its remaining replies before it is disconnected.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the input of a closed connection is still read and discarded.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Longest sleep before the clock is checked again, since tokio's timers stop during suspend.
 const CHECK_CLOCK: Duration = Duration::from_secs(1);
 
@@ -595,7 +598,7 @@ impl Shared {
         let address = |a: std::io::Result<std::net::SocketAddr>| {
             a.map_or_else(|_| unix.clone().unwrap_or("?:0".into()), |a| a.to_string())
         };
-        let conn = self.outlets.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
+        let conn = ConnId(self.outlets.last_conn.fetch_add(1, Ordering::Relaxed) + 1);
         let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
         let (reader, writer) = stream.into_split();
         let client = Rc::new(Client {
@@ -629,15 +632,15 @@ impl Shared {
         client: Rc<Client>,
         mut reader: OwnedReadHalf,
     ) {
-        loop {
+        let has_sent_all = loop {
             if let Some(ends) = client.lent.take() {
                 // The sender is dropped when the transfer ends.
                 let _ = ends.await;
-                break;
+                break false;
             }
             let unsent = !client.unsent.borrow().is_empty();
             if client.closing.get() && !unsent {
-                break;
+                break true;
             }
             let wants_input = self.wants_input(conn, &client);
             let reading = poll_fn(|context| self.poll_reads(context, &mut reader, conn, &client));
@@ -658,12 +661,17 @@ impl Shared {
                 }
             };
             if !alive {
-                break;
+                break false;
             }
-        }
+        };
         self.clients.borrow_mut().remove(&conn);
         self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
         self.step(Event::Disconnected { conn });
+        if has_sent_all && !client.ended.get() {
+            // Dropping the writer ends the output.
+            drop(client);
+            linger(reader).await;
+        }
     }
 
     /// Keeps reading until the client's state changes, which avoids rebuilding the task's other
@@ -751,6 +759,13 @@ impl Shared {
         self.step(Event::Backlog { conn, bytes });
         true
     }
+}
+
+/// Waits for the client to close its side. Closing a socket with unread input resets the connection, which
+/// drops the replies that the kernel has yet to send.
+async fn linger(mut reader: OwnedReadHalf) {
+    let mut sink = tokio::io::sink();
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(&mut reader, &mut sink)).await;
 }
 
 /// Disconnects a client that does not complete its TLS handshake in time.

@@ -7,7 +7,7 @@ use crate::config::Password;
 use crate::error::ServeError;
 use crate::inbox::Inboxes;
 use crate::redis_sync::trusted::Trusted;
-use quorate_resp::Value;
+use quorate_resp::{ErrorCode, Value};
 use std::time::{Duration, Instant};
 
 /// How long a node waits for its cluster to accept the password.
@@ -15,9 +15,6 @@ use std::time::{Duration, Instant};
 const PASSWORD_TIMEOUT: Duration = Duration::from_secs(60);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// Errors of a cluster that has no majority or no leader yet.
-const TRANSIENT_ERRORS: [&str; 3] = ["NOQUORUM", "UNKNOWN", "TRYAGAIN"];
 
 /// What the default user needs to log in.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,7 +41,7 @@ pub(crate) fn apply(password: &Password, inboxes: &Inboxes) -> Result<(), ServeE
                 "requirepass is ignored: the default user already has another password, or is off. \
                  Change that with CONFIG SET requirepass (docs/users.md)"
             ),
-            Err(why) if is_transient(&why) && Instant::now() < deadline => {
+            Err(why) if ErrorCode::of(&why).is_transient() && Instant::now() < deadline => {
                 if !std::mem::replace(&mut is_logged, true) {
                     tracing::info!("requirepass: clients wait until the cluster has the password");
                 }
@@ -55,10 +52,6 @@ pub(crate) fn apply(password: &Password, inboxes: &Inboxes) -> Result<(), ServeE
         }
         return Ok(());
     }
-}
-
-fn is_transient(error: &str) -> bool {
-    TRANSIENT_ERRORS.iter().any(|kind| error.starts_with(kind))
 }
 
 type Ask<'a> = dyn FnMut(&[&str]) -> Result<Value, String> + 'a;

@@ -7,6 +7,7 @@ use quorate_cluster::config::Cluster;
 use quorate_cluster::status::WorkerStatus;
 use quorate_cluster::{Change, ClusterMap};
 use quorate_data::table::{Checkpoint, Table, TableError};
+use quorate_node::ReplyId;
 use quorate_node::{
     Admission, Config, ConnId, Credentials, Message, ReadAheadResult, SaveFacts, SourceFacts,
     WorkerId,
@@ -91,11 +92,11 @@ pub(crate) enum Input {
     Map(Box<ClusterMap>),
     ByzantineSpaces(Vec<quorate_node::byzantine::Space>),
     /// Replies from byzantine spaces, each with its connection and reply id.
-    ByzantineReplies(Vec<(ConnId, u64, Vec<u8>)>),
+    ByzantineReplies(Vec<(ConnId, ReplyId, Vec<u8>)>),
     /// The reply to a command that the runtime executed.
     Controlled {
         conn: ConnId,
-        reply_id: u64,
+        reply_id: ReplyId,
         reply: Vec<u8>,
     },
     Shutdown,

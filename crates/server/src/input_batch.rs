@@ -57,15 +57,16 @@ mod tests {
     #[test]
     fn short_inputs_come_back_in_order_and_the_others_are_left_to_the_caller() {
         let mut gathered = InputBatch::default();
-        assert!(gathered.push(2, b"GET a\r\n") && gathered.push(1, b"GE"));
-        assert!(!gathered.push(1, &[0; INPUT_BYTES_MAX + 1]));
-        assert!(gathered.push(2, b"x"));
-        let expected: [(ConnId, &[u8]); 3] = [(2, b"GET a\r\n"), (1, b"GE"), (2, b"x")];
+        assert!(gathered.push(ConnId(2), b"GET a\r\n") && gathered.push(ConnId(1), b"GE"));
+        assert!(!gathered.push(ConnId(1), &[0; INPUT_BYTES_MAX + 1]));
+        assert!(gathered.push(ConnId(2), b"x"));
+        let expected: [(ConnId, &[u8]); 3] =
+            [(ConnId(2), b"GET a\r\n"), (ConnId(1), b"GE"), (ConnId(2), b"x")];
         assert_eq!(gathered.iter().collect::<Vec<_>>(), expected);
 
         gathered.clear();
-        assert!((0..GATHERED_MAX).all(|_| gathered.push(3, b"y")));
-        assert!(!gathered.push(3, b"z"));
-        assert!(gathered.iter().eq([(3, &b"y"[..]); GATHERED_MAX]));
+        assert!((0..GATHERED_MAX).all(|_| gathered.push(ConnId(3), b"y")));
+        assert!(!gathered.push(ConnId(3), b"z"));
+        assert!(gathered.iter().eq([(ConnId(3), &b"y"[..]); GATHERED_MAX]));
     }
 }

@@ -32,8 +32,6 @@ use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The peers' incarnations and processes.
 pub(crate) struct Known {
@@ -41,7 +39,9 @@ pub(crate) struct Known {
     nodes: RefCell<BTreeMap<NodeId, Incarnation>>,
     starts: RefCell<Starts>,
     /// The directory was rolled back, and this start could not make up for it.
-    is_stuck: Arc<AtomicBool>,
+    is_stuck: bool,
+    /// The peers that reject it as rolled back, until it has worked in a majority.
+    rollback: RefCell<Option<Vec<NodeId>>>,
 }
 
 /// The contents of `starts.json`.
@@ -103,6 +103,7 @@ impl Known {
             |met: KnownPeer| (met.node, Process { directory: met.directory, start: met.start });
         let met = file.met.into_iter().map(met).collect();
         let start = new_start(milliseconds_since_1970(), random().map_err(ServeError::Thread)?);
+        let rollback = file.rolled_back.then(|| file.unmet.clone());
         let unmet = if file.rolled_back { Vec::new() } else { file.unmet };
         let with_peers = |it: Starts| {
             it.with_unmet(unmet.clone())
@@ -110,7 +111,7 @@ impl Known {
                 .with_forked(file.forked.clone())
         };
         let mut starts = with_peers(Starts::begin(start, file.own, met));
-        if let Err(source) = StartsFile::of(&starts).write(dir) {
+        if let Err(source) = StartsFile::of(&starts, rollback.clone()).write(dir) {
             if !is_full(&source) {
                 let path = dir.to_owned();
                 return Err(ServeError::DataDir { doing: "write to", path, source });
@@ -122,22 +123,22 @@ impl Known {
             starts = with_peers(Starts::begin(last, own, starts.met().clone()));
         }
         let (nodes, starts) = (RefCell::new(nodes.collect()), RefCell::new(starts));
-        Ok(Self { dir: dir.to_owned(), nodes, starts, is_stuck: Arc::new(file.rolled_back.into()) })
+        Ok(Self {
+            dir: dir.to_owned(),
+            nodes,
+            starts,
+            is_stuck: file.rolled_back,
+            rollback: rollback.into(),
+        })
     }
 
     pub(crate) fn starts(&self) -> Ref<'_, Starts> {
         self.starts.borrow()
     }
 
-    /// Whether the peers say that the directory was rolled back, and a restart may make up for it.
-    pub(crate) fn should_catch_up(&self, nodes: usize) -> bool {
-        !self.is_stuck.load(Relaxed) && self.starts.borrow().seems_rolled_back(nodes)
-    }
-
-    /// Returns the flag that says that this start could not make up for a rollback. Clearing it allows
-    /// another try.
-    pub(crate) fn stuck_flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.is_stuck)
+    /// Whether this start could not make up for a rollback, because the node has a shard's only replica.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck
     }
 
     /// Passes a message batch to a handshake, and stores what that finds out about a rejected peer.
@@ -150,7 +151,8 @@ impl Known {
         let before = starts.forked().count();
         let greeted = greeting.take(&mut starts, message_batch);
         if starts.forked().count() > before
-            && let Err(error) = StartsFile::of(&starts).write(&self.dir)
+            && let Err(error) =
+                StartsFile::of(&starts, self.rollback.borrow().clone()).write(&self.dir)
         {
             tracing::warn!(%error, "cannot record that a node was rolled back");
         }
@@ -160,8 +162,8 @@ impl Known {
     /// Records that this process has worked in a majority.
     pub(crate) fn settle(&self, peers: Vec<NodeId>) -> std::io::Result<()> {
         let mut starts = self.starts.borrow_mut();
-        if starts.settle(peers.into_iter()) {
-            StartsFile::of(&starts).write(&self.dir)
+        if starts.settle(peers.into_iter()) | self.rollback.take().is_some() {
+            StartsFile::of(&starts, None).write(&self.dir)
         } else {
             Ok(())
         }
@@ -169,15 +171,14 @@ impl Known {
 
     /// Durably records a rollback for the next start, which must follow at once.
     pub(crate) fn begin_rollback(&self, peers: Vec<NodeId>) -> std::io::Result<()> {
-        let file = StartsFile::of(&self.starts.borrow());
-        StartsFile { rolled_back: true, unmet: peers, ..file }.write(&self.dir)
+        StartsFile::of(&self.starts.borrow(), Some(peers)).write(&self.dir)
     }
 
     /// Durably records a peer's process before its link comes up.
     pub(crate) fn meet(&self, node: NodeId, process: Process) -> std::io::Result<()> {
         let mut starts = self.starts.borrow().clone();
         if starts.meet(node, process) {
-            match StartsFile::of(&starts).write(&self.dir) {
+            match StartsFile::of(&starts, self.rollback.borrow().clone()).write(&self.dir) {
                 // A full disk is tolerable: the stored start is an earlier one of the same
                 // directory.
                 Err(error) if !is_full(&error) => return Err(error),
@@ -255,17 +256,18 @@ fn is_full(error: &std::io::Error) -> bool {
 }
 
 impl StartsFile {
-    fn of(starts: &Starts) -> Self {
+    fn of(starts: &Starts, rollback: Option<Vec<NodeId>>) -> Self {
         let met = |(&node, process): (&NodeId, &Process)| KnownPeer {
             node,
             directory: process.directory,
             start: process.start,
         };
-        let (met, unmet) = (starts.met().iter().map(met).collect(), starts.unmet().collect());
+        let (met, rolled_back) = (starts.met().iter().map(met).collect(), rollback.is_some());
+        let unmet = rollback.unwrap_or_else(|| starts.unmet().collect());
         Self {
             own: starts.own().to_vec(),
             met,
-            rolled_back: false,
+            rolled_back,
             unmet,
             missed: starts.missed().collect(),
             forked: starts.forked().collect(),
@@ -299,6 +301,18 @@ mod tests {
         assert!(known.accepts(3, replaced) && !known.accepts(3, first));
         std::fs::write(dir.path().join(PEERS), "[").unwrap();
         assert!(Known::open(dir.path(), 1).is_err());
+    }
+
+    #[test]
+    fn a_rollback_that_a_start_cannot_make_up_for_stays_on_record() {
+        let dir = tempfile::TempDir::new().unwrap();
+        Known::open(dir.path(), 1).unwrap().begin_rollback(vec![2]).unwrap();
+        let known = Known::open(dir.path(), 1).unwrap();
+        known.meet(3, Process { directory: 5, start: 6 }).unwrap();
+        assert!(known.is_stuck() && is_rolled_back(dir.path()).unwrap());
+        assert_eq!(read::<StartsFile>(dir.path(), STARTS).unwrap().unmet, [2]);
+        known.settle(vec![3]).unwrap();
+        assert!(!is_rolled_back(dir.path()).unwrap());
     }
 
     #[test]

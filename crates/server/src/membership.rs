@@ -29,6 +29,8 @@ pub(crate) use join::join;
 use probe::ProbeState;
 use quorate_base::hex::{hex, unhex};
 use quorate_client::os::random;
+use quorate_node::ReplyId;
+use quorate_resp::ErrorCode;
 
 use crate::call::{Answer, Call};
 use crate::cluster_identity::ClusterMembership;
@@ -101,7 +103,7 @@ pub(crate) enum Request {
 pub(crate) struct Client {
     pub(crate) worker: WorkerId,
     pub(crate) conn: ConnId,
-    pub(crate) reply_id: u64,
+    pub(crate) reply_id: ReplyId,
 }
 
 pub(crate) struct MembershipThread {
@@ -476,7 +478,6 @@ impl MembershipThread {
             roster: roster.subscribe(),
             observed: Arc::clone(&self.around.observed),
             membership: self.sender.clone(),
-            is_stuck: links.known.stuck_flag(),
         };
         spawn("here".into(), move || here.run())?;
         self.state = State::Member(Membership { driver, pass, tls, address, roster });
@@ -547,7 +548,9 @@ impl MembershipThread {
             | Notice::Rotation(..) => {
                 unreachable!("only clients ask for tokens and rotations")
             }
-            Notice::NotIntroduced(why) if why.starts_with("RESIDENCY") => region::stop(&why),
+            Notice::NotIntroduced(why) if ErrorCode::of(&why) == ErrorCode::Residency => {
+                region::stop(&why)
+            }
             Notice::NotIntroduced(why) => {
                 tracing::warn!("cannot update this node's entry in the cluster map: {why}");
             }

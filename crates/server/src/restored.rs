@@ -154,6 +154,10 @@ impl Restoring {
         let applied = marks.iter().map(|(shard, mark)| (*shard, mark.applied));
         journal.require_tables(applied).map_err(ServeError::Journal)?;
         journal.mark().map_err(ServeError::Journal)?;
+        // A full disk only defers those writes, but a node does not start without a segment.
+        if journal.room().map_err(ServeError::Journal)?.prepared_bytes == 0 {
+            return Err(failed(std::io::ErrorKind::StorageFull.into()).into());
+        }
         identity.save(&self.path).map_err(failed)?;
         self.complete().map_err(failed)?;
         Ok(restored)

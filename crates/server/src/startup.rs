@@ -40,9 +40,8 @@ impl Found {
             match Self::recover(dir, config, cache_bytes, true) {
                 Ok(found) => return known::end_rollback(&dir.path).map(|()| found),
                 Err(ServeError::Damaged { why, .. }) => tracing::error!(
-                    "this node cannot catch up yet: as of this directory, {why}. Unless the \
-                     shard has been replicated since, start the node with its newest directory. If \
-                     this is that, first stop the nodes that reject it, and replace them \
+                    "this node cannot catch up: {why}. Start the node with its newest directory. \
+                     If this is that, first stop the nodes that reject it, and replace them \
                      afterwards. An empty directory gives the shard up"
                 ),
                 Err(error) => return Err(error),

@@ -104,7 +104,7 @@ impl Clients {
         let client = |prng: &mut Prng| Client {
             state: State::Away,
             node: 0,
-            conn: 0,
+            conn: ConnId(0),
             open_requests: 0,
             sent_at: 0,
             replies: ReplyDecoder::default(),
@@ -119,7 +119,7 @@ impl Clients {
             finale: None,
             load,
             prng,
-            last_conn: 0,
+            last_conn: ConnId(0),
             last_wake: 0,
             one_way_us: shape.knobs.client_us,
             think_us: shape.knobs.think_us,
@@ -196,8 +196,7 @@ impl Clients {
                     self.first_node + self.prng.below((nodes - self.first_node) as u64) as usize;
                 let node = self.all[client].next.take().unwrap_or(node);
                 let node = if self.load.keeps_node(client) { self.all[client].node } else { node };
-                self.last_conn += 1;
-                let conn = self.last_conn;
+                let conn = self.last_conn.advance();
                 let new = Client {
                     state: State::Connecting,
                     node,
@@ -215,7 +214,9 @@ impl Clients {
             State::Open if self.all[client].open_requests > 0 => {
                 let exit = self.exit(client);
                 let until = self.all[client].sent_at + exit.after_us;
-                if now >= until && !self.is_stopping(client) && self.load.sequential().is_none() {
+                // At the end of a run, every request must be answered at its first attempt.
+                let is_last = self.is_stopping(client) || client == self.len();
+                if now >= until && !is_last && self.load.sequential().is_none() {
                     let what = if exit.is_reset { ToNode::Leave } else { ToNode::Ended };
                     actions.push(self.send(client, now, what));
                     actions.extend(self.broken(client, now));

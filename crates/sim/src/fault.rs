@@ -250,6 +250,13 @@ pub enum Fault {
         /// The downtime.
         down_us: Micros,
     },
+    /// All nodes crash, and meanwhile each loses other entries of its journal.
+    RotJournals {
+        /// Selects the entries.
+        seed: u64,
+        /// The downtime.
+        down_us: Micros,
+    },
     /// A key-value pair of a table is corrupted.
     RotStore {
         /// The affected node.
@@ -325,6 +332,7 @@ impl Fault {
             Self::DiskFull { shares_blocks: true, .. } => "full disk with shared blocks",
             Self::SyncError { .. } => "sync error",
             Self::RotJournal { .. } => "journal rot",
+            Self::RotJournals { .. } => "journal rot everywhere",
             Self::RotStore { .. } => "store rot",
             Self::RotEverywhere { .. } => "store rot everywhere",
             Self::ReadErrors { .. } => "read errors",
@@ -400,7 +408,9 @@ impl fmt::Display for Planned {
             Fault::DiskSlow { node, factor, for_us } => {
                 write!(f, " of node {} by a factor of {factor} for {:.0} ms", node + 1, ms(*for_us))
             }
-            Fault::RotEverywhere { down_us, .. } => write!(f, ", down for {:.0} ms", ms(*down_us)),
+            Fault::RotEverywhere { down_us, .. } | Fault::RotJournals { down_us, .. } => {
+                write!(f, ", down for {:.0} ms", ms(*down_us))
+            }
             Fault::ReadErrors { nodes, for_us } => {
                 let nodes: Vec<_> = nodes.iter().map(|n| (n + 1).to_string()).collect();
                 write!(f, " of nodes {} for {:.0} ms", nodes.join(", "), ms(*for_us))
@@ -428,6 +438,11 @@ pub(crate) fn schedule(seed: u64, shape: &Shape, end: Micros) -> Vec<Planned> {
         for _ in 0..prng.below(5) {
             planned
                 .push(Planned { at: prng.below(end.max(1)), fault: draw_wide_damage(prng, shape) });
+        }
+        if prng.below(2) == 0 {
+            let down_us = magnitude(prng, 10 * MILLISECOND, SECOND);
+            let fault = Fault::RotJournals { seed: prng.next_u64(), down_us };
+            planned.push(Planned { at: prng.below(end.max(1)), fault });
         }
     }
     if is_targeted {
@@ -598,7 +613,7 @@ mod tests {
             assert_eq!(planned, schedule(seed, &shape, 60 * SECOND));
             names.extend(planned.iter().map(|planned| planned.fault.name()));
         }
-        assert_eq!(names.len(), 22, "{names:?}");
+        assert_eq!(names.len(), 23, "{names:?}");
     }
 
     #[test]

@@ -18,11 +18,12 @@
 //! Keys are few, so that clients contend, and are replaced by fresh ones after
 //! [`Options::operations_per_key`] operations, so that histories stay short enough to check. Written
 //! values are unique. Every command touches one slot, except in `spans`, `together`, `waits`, `scans`, `blobs`,
-//! `backups`, `stale`, `residency`, `jobs`, `cold`, `feeds`, `departures` and `pipelines`.
+//! `backups`, `stale`, `residency`, `jobs`, `cold`, `feeds`, `departures`, `pipelines` and `deadlines`.
 
 mod backups;
 mod blobs;
 mod cold;
+mod deadlines;
 mod departures;
 mod equivalence;
 pub(crate) mod eventual;
@@ -124,8 +125,6 @@ pub struct Conditions {
     pub is_healthy: bool,
     /// When a process last ended, in µs. A removed node closes its connections without any fault.
     pub last_exit_us: u64,
-    /// A number that changes whenever a shard gets a new leader.
-    pub terms: u64,
     /// The oldest and the newest version of users, functions and settings among the running nodes.
     pub definitions: (u64, u64),
     /// The load should make its final checks.
@@ -251,7 +250,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 25] = [
+pub const NAMES: [&str; 26] = [
     "registers",
     "counters",
     "lists",
@@ -277,6 +276,7 @@ pub const NAMES: [&str; 25] = [
     "departures",
     "undos",
     "pipelines",
+    "deadlines",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -325,6 +325,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `waits` | as `queues`, the keys in different shards | the same |
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
 /// | `pipelines` | pipelines of commands, transactions and scripts on common keys | strictly serializable, each connection in the order sent |
+/// | `deadlines` | transactions and scripts on keys or fields with one expiry | all are live or none |
 /// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
 /// | `undos` | SADD SREM, and XADD or HSETEX, which block moves into eventual spaces | acknowledged additions and removals survive the undo |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole, aborted ones not at all; listings are current |
@@ -360,6 +361,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "departures" => play(departures::Departures::default(), &options),
         "undos" => play(undos::Undos::default(), &Options { pause_max_us: 100_000, ..options }),
         "pipelines" => play(pipelines::Pipelines::new(options), &options),
+        "deadlines" => play(deadlines::Deadlines::default(), &options),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

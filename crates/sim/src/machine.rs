@@ -14,6 +14,7 @@ use quorate_cluster::{Change, ClusterMap};
 use quorate_data::table::{Checkpoint, TableError};
 use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Plan, Start, StartError};
+use quorate_node::ReplyId;
 use quorate_node::{ConnId, JobId, Message, ReadAheadResult, Worker, WorkerId};
 use quorate_protocol::process_identity::Starts;
 use quorate_storage::journal::memory::Fate;
@@ -37,11 +38,11 @@ pub(crate) enum Input {
     /// The runtime's reply to a client.
     Controlled {
         conn: ConnId,
-        reply_id: u64,
+        reply_id: ReplyId,
         reply: Vec<u8>,
     },
     ByzantineSpace(Box<quorate_node::byzantine::Space>),
-    ByzantineReply(ConnId, u64, Vec<u8>),
+    ByzantineReply(ConnId, ReplyId, Vec<u8>),
     Message(WorkerId, Box<Message>),
     Persisted(u64),
     Flushed(ShardId, Checkpoint),
@@ -247,7 +248,7 @@ impl Machine {
             rewrites: None,
             sync_us: self.sync_us,
             disk: self.disk.clone(),
-            tables: self.tables.clone(),
+            tables: self.tables.iter().map(Content::copied).collect(),
         }
     }
 
@@ -317,6 +318,21 @@ impl Machine {
             Some(process) => process.store.tables()[at].damage(seed / tables / 4, spreads),
             None => self.tables[at].damage(seed / tables / 4, spreads),
         }
+    }
+
+    /// Returns the journal of the stopped node.
+    pub(crate) fn stopped_journal(&self) -> &MemoryDisk {
+        &self.disk
+    }
+
+    /// Returns the log index of each table of the stopped node.
+    pub(crate) fn stored_indexes(&self) -> impl Iterator<Item = quorate_base::Index> {
+        self.tables.iter().map(|table| table.mark().applied)
+    }
+
+    /// Gives the stopped node a damaged journal.
+    pub(crate) fn replace_journal(&mut self, disk: MemoryDisk) {
+        (self.disk, self.damaged) = (disk, true);
     }
 
     /// Records damage that leaves the tables fit to be opened.

@@ -199,6 +199,11 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "undos" => shape.fit_undos(),
         // Older feature levels do not order pipelines.
         "pipelines" => shape.level = quorate_cluster::LEVEL,
+        // Each key expires by its leader's clock, so equal expiries coincide only if the clocks agree.
+        "deadlines" => {
+            shape.level = quorate_cluster::LEVEL;
+            shape.kinds.retain(|kind| *kind != Kind::Clock);
+        }
         "cold" => shape.knobs.memory_bytes = 12 << 10,
         "lists" if options.far => shape.fit_growing_lists(),
         "feeds" => shape.fit_big_streams(),
@@ -301,6 +306,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "departures",
         "undos",
         "pipelines",
+        "deadlines",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

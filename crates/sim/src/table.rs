@@ -45,6 +45,15 @@ pub(crate) struct Content {
 }
 
 impl Content {
+    pub(crate) fn mark(&self) -> Checkpoint {
+        self.mark
+    }
+
+    /// Returns a copy on another disk, whose reads fail independently.
+    pub(crate) fn copied(&self) -> Self {
+        Self { outage: Outage::default(), ..self.clone() }
+    }
+
     fn apply(&mut self, flush: &Flush) {
         let pairs = Arc::make_mut(&mut self.pairs);
         if flush.clear {

@@ -33,6 +33,7 @@ mod eventual;
 mod faults;
 mod growth;
 mod inspect;
+mod journal_gaps;
 mod links;
 mod members;
 mod promptness;

@@ -8,6 +8,7 @@ use crate::terminal::{age, bytes, count};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::replica_sets::EventualState;
+use quorate_cluster::status::{EventualShardStatus, ReplicaState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The lag above which a replica is reported. Some lag is normal under load.
@@ -15,6 +16,7 @@ pub const LAG_MS_MAX: Millis = 10_000;
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(unserved(survey));
+    found.extend(damaged_everywhere(survey));
     found.extend(full(survey));
     found.extend(clocks(survey));
     found.extend(retired(survey));
@@ -42,6 +44,40 @@ pub(super) fn unserved(survey: &Survey) -> Option<Problem> {
         );
         Problem::new(Down, &[], what, advice).run("quorate recover")
     })
+}
+
+/// Reports shards whose replicas are all damaged, and which of them still serve.
+fn damaged_everywhere(survey: &Survey) -> Vec<Problem> {
+    let problem = |listed: &EventualShardStatus| {
+        let status_at = |node| {
+            let facts = survey.answers().find(|facts| facts.node == node)?;
+            facts.shards.iter().find(|it| it.shard == listed.shard)
+        };
+        let state_at = |node| status_at(node).map(|it| it.state);
+        let all = Vec::from_iter(listed.servers());
+        let with = |state| Vec::from_iter(all.iter().copied().filter(|it| state_at(*it) == state));
+        let serving = with(Some(ReplicaState::Degraded));
+        if all.len() < 2 || serving.len() + with(Some(ReplicaState::Damaged)).len() < all.len() {
+            return None;
+        }
+        let describe = |node: &NodeId| match status_at(*node)
+            .map(|it| (it.state, it.last.saturating_sub(it.flushed)))
+        {
+            Some((ReplicaState::Damaged, entries)) => format!(
+                "{} cannot replay at least {}",
+                called(&[*node]),
+                count(entries as usize, "logged write")
+            ),
+            _ => format!("{} still serves", called(&[*node])),
+        };
+        let states = Vec::from_iter(all.iter().map(describe)).join(", ");
+        let what = format!("all replicas of eventual shard {} are damaged: {states}", listed.shard);
+        let advice = "they repair each other if all data is intact on one or another; if this persists, keep \
+             one replica, stop the nodes of the others, and recover without them. That loses every write \
+             that only those have, so prefer one that serves, unless another has taken writes alone; salvage it if it does not serve";
+        Some(Problem::new(Degraded, &all, what, advice).run("quorate recover"))
+    };
+    survey.eventual_shards().iter().filter_map(problem).collect()
 }
 
 /// Reports replicas that reject writes because their backlog is full.

@@ -15,6 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The journal sync latency above which a disk is reported as slow.
 const SYNC_US_MAX: u64 = 500_000;
 
+const REPAIRS: &str = "it repairs itself if another replica has the right data; if none has, restore a \
+     backup, or salvage an only replica with `quorate check DIR --salvage NEW_DIR`. Check its disk and \
+     its log";
+
+const CATCHES_UP: &str = "it catches up automatically; if this persists, check its log";
+
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let new = being_made(survey);
     for surveyed in &survey.nodes {
@@ -35,6 +41,7 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
             found.push(Problem::new(Degraded, &[facts.node], what, advice));
         }
         of_replicas(facts, &new, found);
+        found.extend(of_map_replica(facts));
     }
 }
 
@@ -120,19 +127,25 @@ fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mu
     let unwell = unwell.filter(|shard| !is_new(shard));
     unwell.for_each(|shard| *states.entry(shard.state.name()).or_default() += 1);
     for (state, number) in states {
-        let advice = if [ReplicaState::Damaged, ReplicaState::Degraded]
-            .iter()
-            .any(|it| it.name() == state)
-        {
-            "it repairs itself if another replica has the right data; if none has, restore a backup, \
-             or salvage an only replica with `quorate check DIR --salvage NEW_DIR`. Check its disk and its log"
-        } else if state == ReplicaState::Rebuilding.name() {
-            "it catches up automatically; if this persists, check its log. If the other replicas \
-             are damaged too, stop all their nodes but the best one, and run `quorate recover`"
-        } else {
-            "it catches up automatically; if this persists, check its log"
-        };
+        let is_damage = [ReplicaState::Damaged, ReplicaState::Degraded]
+            .map(ReplicaState::name)
+            .contains(&state);
+        let advice = if is_damage { REPAIRS } else { CATCHES_UP };
         let what = format!("{}: {} {state}", called(&[facts.node]), count(number, "replica"));
         found.push(Problem::new(Degraded, &[facts.node], what, advice));
     }
+}
+
+/// Reports a replica of the meta group that is damaged, or a voter that has lost data.
+fn of_map_replica(facts: &NodeStatus) -> Option<Problem> {
+    let map = facts.cluster.as_ref()?;
+    let state = map.replica?;
+    let advice = match state {
+        ReplicaState::Damaged | ReplicaState::Degraded => REPAIRS,
+        ReplicaState::Lost if map.voter_nodes.contains(&facts.node) => CATCHES_UP,
+        _ => return None,
+    };
+    let what =
+        format!("{}: its replica of the cluster map is {}", called(&[facts.node]), state.name());
+    Some(Problem::new(Degraded, &[facts.node], what, advice))
 }

@@ -102,6 +102,12 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
         let advice =
             "a node came back without its data; if this persists with all nodes running, recover";
         Problem::new(Down, &[], what, advice).run("quorate recover")
+    } else if let Some(node) = survey.shards().iter().find_map(|it| survey.leader_without_replica(it)) {
+        let advice = format!(
+            "{} has lost its only voting replica; if this persists, stop it, and recover without it",
+            called(&[node])
+        );
+        Problem::new(Down, &[], what, advice).run("quorate recover")
     } else if away.is_empty() && survey.shards().iter().any(|led| survey.is_stranded(led)) {
         let cause =
             "most replicas have lost data; if this persists, acknowledged writes may be gone";
@@ -162,7 +168,7 @@ fn silent(
     if *cause != Cause::Unreachable {
         let name = if node == 0 { "a node".into() } else { called(own) };
         let what = format!("{name} runs{address} but did not report its status: {why}");
-        let advice = if why.contains("max number of clients") {
+        let advice = if *cause == Cause::TooManyClients {
             "it is at its client limit: let some clients use other nodes"
         } else {
             "check the credentials and TLS options of this command"

@@ -147,6 +147,12 @@ fn map_without_majority(survey: &Survey) -> Option<Problem> {
     let mut group = survey.meta_group().filter(|group| group.live.len() < group.needed)?;
     group.voters.retain(|node| !group.live.contains(node));
     let what = format!("the cluster map has no majority: {MAP_DUTIES} have stopped");
+    if group.voters.iter().all(|node| survey.runs(*node)) {
+        let advice =
+            "most of its replicas have lost data; if this persists, continue from the best one";
+        return Some(Problem::new(Degraded, &group.voters, what, advice).run("quorate recover"));
+    }
+    group.voters.retain(|node| !survey.runs(*node));
     let advice = format!("start {} again, or repair the network", called(&group.voters));
     survey.answers().any(|facts| facts.quorum).then(|| Problem::new(Degraded, &[], what, advice))
 }

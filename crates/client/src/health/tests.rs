@@ -71,6 +71,17 @@ fn a_shard_is_not_served_by_a_leader_that_is_gone() {
 }
 
 #[test]
+fn a_shard_is_not_served_by_a_sole_voter_that_has_no_replica() {
+    let mut nodes = members();
+    let shard = nodes[0]["shards"].as_array_mut().unwrap().remove(0);
+    assert_eq!(shard["leader"], 1);
+    nodes[1..].iter_mut().for_each(|node| node["shards"][0]["voters"] = json!(1));
+    let problems = problems(&survey(&nodes));
+    assert_eq!(super::health(&problems), Health::Down);
+    assert!(problems[0].advice.contains("has lost its only voting replica"), "{problems:?}");
+}
+
+#[test]
 fn without_a_majority_nothing_is_advised_that_needs_one() {
     let mut nodes = members();
     lose(&mut nodes, &[1, 2]);
@@ -364,6 +375,18 @@ fn each_trouble_of_a_copy_is_named() {
 }
 
 #[test]
+fn replicas_that_are_all_damaged_are_listed_with_what_each_cannot_replay() {
+    let mut nodes = with_eventual();
+    for (node, state) in nodes.iter_mut().zip(["damaged", "degraded", "damaged"]) {
+        node["shards"][2]["state"] = json!(state);
+    }
+    nodes[2]["shards"][2]["last"] = json!(101);
+    let (_, whats) = said(&survey(&nodes));
+    let states = "node 2 still serves, node 3 cannot replay at least 101 logged writes";
+    assert!(whats.iter().any(|it| it.ends_with(states)), "{whats:?}");
+}
+
+#[test]
 fn a_copy_that_joins_has_lost_nothing() {
     let mut nodes = with_eventual();
     nodes[2]["shards"][2]["state"] = json!("lost");
@@ -432,6 +455,23 @@ fn the_cluster_map_can_lose_its_majority_alone() {
     nodes[2]["cluster"]["voter_nodes"] = json!([4]);
     lose(&mut nodes, &[4]);
     assert!(said(&survey(&nodes)).1[1].starts_with("the cluster map has no majority"));
+}
+
+#[test]
+fn damage_to_the_meta_group_is_reported() {
+    let with_states = |states: [&str; 3]| {
+        let mut nodes = members();
+        for (node, state) in nodes.iter_mut().zip(states) {
+            node["cluster"]["voter_nodes"] = json!([1, 2, 3]);
+            node["cluster"]["replica"] = json!(state);
+        }
+        problems(&survey(&nodes))
+    };
+    assert_eq!(with_states(["serving"; 3]), []);
+    let [only] = &with_states(["serving", "degraded", "serving"])[..] else { panic!() };
+    assert_eq!(only.what, "node 2: its replica of the cluster map is degraded");
+    let found = with_states(["lost", "damaged", "serving"]);
+    assert!(found.iter().any(|it| it.commands == ["quorate recover"]), "{found:?}");
 }
 
 #[test]

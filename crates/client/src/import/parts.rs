@@ -2,15 +2,15 @@
 
 use crate::connection::Session;
 use quorate_data::rdb::split_payload;
-use quorate_resp::{Value, write_request};
+use quorate_resp::{ErrorKind, Value, write_request};
+use std::fmt::Display;
 
 const PIPELINED: usize = 1_000;
 const PIPELINED_BYTES: usize = 1 << 20;
 
 /// Whether a `RESTORE` may have failed only for its size, before or after decompression.
 pub(super) fn may_help(error: &str) -> bool {
-    error.starts_with("BYZANTINE Commands and transactions are limited")
-        || error == "ERR Bad data format"
+    ErrorKind::of(error) == Some(ErrorKind::TooLongForByzantine) || error == "ERR Bad data format"
 }
 
 /// Executes an encoded `RESTORE … ABSTTL`, which has failed with `error`, as short commands. The
@@ -33,15 +33,19 @@ pub(super) fn restore(
     if session.receive()?? == 1 && !replace {
         return Ok(Err("BUSYKEY".into()));
     }
-    let incomplete = |why| format!("'{}' is incomplete, so delete it: {why}", key.escape_ascii());
+    let incomplete =
+        |why: &dyn Display| format!("'{}' is incomplete, so delete it: {why}", key.escape_ascii());
     let mut unanswered = 0;
     for (nth, command) in commands.iter().enumerate() {
         write_request(&mut bytes, command);
         unanswered += 1;
         if unanswered == PIPELINED || bytes.len() >= PIPELINED_BYTES || nth + 1 == commands.len() {
-            session.send(&std::mem::take(&mut bytes)).map_err(incomplete)?;
+            session.send(&std::mem::take(&mut bytes)).map_err(|why| incomplete(&why))?;
             for _ in 0..std::mem::take(&mut unanswered) {
-                session.receive().flatten().map_err(incomplete)?;
+                session
+                    .receive()
+                    .map_err(|why| incomplete(&why))?
+                    .map_err(|why| incomplete(&why))?;
             }
         }
     }

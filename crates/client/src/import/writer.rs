@@ -7,7 +7,7 @@ use crate::connection::Session;
 use crate::rdb::put_restore;
 use crate::residency::Rules;
 use quorate_base::Millis;
-use quorate_resp::write_request;
+use quorate_resp::{ErrorCode, ErrorKind, write_request};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -28,20 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// At the bound: the import fails.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(60);
 const REPEAT_PAUSE: Duration = Duration::from_millis(200);
-
-/// Prefixes of transient errors.
-const PASSING: [&str; 6] = ["TRYAGAIN", "NOQUORUM", "UNKNOWN", "LOADING", "BUSY ", "CLUSTERDOWN"];
-
-/// Errors that the next key would get as well.
-const FATAL: [&str; 7] = [
-    "MISCONF",
-    "NOPERM",
-    "NOAUTH",
-    "OOM",
-    "READONLY",
-    "RESIDENCY",
-    "EVENTUAL The write was not executed",
-];
 
 /// Restores keys into a node, and reports those that it refuses.
 pub struct Writer<'a> {
@@ -235,21 +221,22 @@ impl<'a> Writer<'a> {
                 self.took(request);
                 continue;
             };
-            if PASSING.iter().any(|passing| error.starts_with(passing)) {
+            let code = error.code();
+            if code.is_transient() {
                 let since = *self.repeating.get_or_insert_with(Instant::now);
                 if since.elapsed() > REPEAT_TIMEOUT {
                     return Err(format!("a write still fails after retries: {error}"));
                 }
                 repeats = true;
-                let is_repeated = request.is_repeated || error.starts_with("UNKNOWN");
+                let is_repeated = request.is_repeated || code == ErrorCode::Unknown;
                 self.next.bytes.extend_from_slice(bytes);
                 let end = self.next.bytes.len();
                 let key = request.key.clone();
                 self.next.requests.push(Request { end, key, is_repeated });
-            } else if FATAL.iter().any(|fatal| error.starts_with(fatal)) {
+            } else if is_fatal(&error) {
                 return Err(format!("the node rejected a write: {error}"));
             } else if let Some(key) = request.key.as_ref().filter(|_| parts::may_help(&error)) {
-                self.oversized.push((key.clone(), bytes.to_vec(), error));
+                self.oversized.push((key.clone(), bytes.to_vec(), error.into()));
             } else if is_there(&error) && request.is_repeated {
                 self.took(request);
             } else if !(is_there(&error) && self.keep) {
@@ -308,18 +295,26 @@ impl Sink for Writer<'_> {
     }
 }
 
+/// Whether the next key would get the same error.
+fn is_fatal(error: &str) -> bool {
+    use ErrorCode::{Misconf, NoAuth, NoPerm, Oom, ReadOnly, Residency};
+    matches!(ErrorCode::of(error), Misconf | NoPerm | NoAuth | Oom | ReadOnly | Residency)
+        || ErrorKind::of(error) == Some(ErrorKind::ReplicaRefusesWrites)
+}
+
 /// Whether an error says that the key or the library exists.
 fn is_there(error: &str) -> bool {
-    error.starts_with("BUSYKEY") || error.ends_with("already exists")
+    ErrorCode::of(error) == ErrorCode::BusyKey
+        || ErrorKind::of(error) == Some(ErrorKind::AlreadyExists)
 }
 
 /// Converts an error reply to a reason for the report.
 pub(super) fn reason(error: &str) -> &str {
     if is_there(error) {
         return "already exists (--replace overwrites)";
-    } else if error.starts_with("EVENTUAL This RESTORE needs copies that agree") {
+    } else if ErrorKind::of(error) == Some(ErrorKind::NeedsAgreement) {
         return "in an eventual space, where another replica may have it (--replace writes it)";
-    } else if error.starts_with("EVENTUAL This RESTORE needs one order") {
+    } else if ErrorKind::of(error) == Some(ErrorKind::NeedsOrder) {
         return "a stream, which eventual spaces do not support";
     }
     let what = error.strip_prefix("ERR Bad data format: ").unwrap_or(error);

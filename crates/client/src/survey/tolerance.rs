@@ -80,7 +80,12 @@ impl Survey {
         let known = maps.filter(|map| !map.voter_nodes.is_empty());
         let voters =
             known.max_by_key(|it| (it.version, it.placement.is_some()))?.voter_nodes.clone();
-        let live = voters.iter().copied().filter(|node| self.runs(*node)).collect();
+        let is_live = |node: &NodeId| {
+            let map = self.answers().find(|it| it.node == *node).and_then(|it| it.cluster.as_ref());
+            let state = map.and_then(|map| map.replica);
+            self.runs(*node) && !matches!(state, Some(ReplicaState::Damaged | ReplicaState::Lost))
+        };
+        let live = voters.iter().copied().filter(is_live).collect();
         Some(Group { needed: voters.len() / 2 + 1, voters, live })
     }
 

@@ -1,6 +1,7 @@
 use super::*;
 use crate::change::NOT_YET;
 use crate::{Change, Feature, Member, Space};
+use quorate_resp::ErrorReply;
 
 const PHASES: [Phase; 3] = [Phase::Trust, Phase::Reissue, Phase::Retire];
 
@@ -39,7 +40,7 @@ fn two_nodes() -> ClusterMap {
 }
 
 /// Applies a change, and checks that the change and the new map survive their encoding.
-fn apply(map: &mut ClusterMap, change: &Change) -> Result<i64, String> {
+fn apply(map: &mut ClusterMap, change: &Change) -> Result<i64, ErrorReply> {
     let mut bytes = Vec::new();
     change.encode(&mut bytes);
     assert_eq!(Change::decode(&mut Reader::new(&bytes)).as_ref(), Some(change));
@@ -66,7 +67,7 @@ fn add_token(map: &mut ClusterMap) {
     );
 }
 
-fn admit(map: &mut ClusterMap) -> Result<i64, String> {
+fn admit(map: &mut ClusterMap) -> Result<i64, ErrorReply> {
     apply(map, &Change::Admit { hash: vec![1], candidate: Box::new(gateway(3)), newer_than: None })
 }
 

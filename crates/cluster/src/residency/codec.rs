@@ -9,6 +9,7 @@
 use super::{NewResidency, ResidencyChange, Rule, Stage};
 use crate::layout::{put_texts, text, texts};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::wire_tags;
 
 impl Stage {
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
@@ -53,31 +54,38 @@ impl NewResidency {
     }
 }
 
+wire_tags! {
+    /// The kind of an encoded [`ResidencyChange`].
+    enum Tag {
+        Confirm = 1,
+        ReleaseAndDrop = 2,
+    }
+}
+
 impl ResidencyChange {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Confirm { node, stage, round } => {
-                out.push(1);
+                Tag::Confirm.put(out);
                 put_varint(out, *node);
                 out.push(*stage as u8);
                 put_varint(out, *round);
             }
             Self::ReleaseAndDrop(name) => {
-                out.push(2);
+                Tag::ReleaseAndDrop.put(out);
                 put_bytes(out, name.as_bytes());
             }
         }
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(match reader.u8()? {
-            1 => Self::Confirm {
+        Some(match Tag::read(reader)? {
+            Tag::Confirm => Self::Confirm {
                 node: reader.varint()?,
                 stage: Stage::decode(reader)?,
                 round: reader.varint()?,
             },
-            2 => Self::ReleaseAndDrop(text(reader)?),
-            _ => return None,
+            Tag::ReleaseAndDrop => Self::ReleaseAndDrop(text(reader)?),
         })
     }
 }

@@ -6,6 +6,7 @@ use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_data::database;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// A summary of a map's rules, for the hot path.
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl KnownMap {
 }
 
 /// Returns the error of a node that is outside the regions of `space`.
-pub fn outside(map: &KnownMap, space: &Space) -> String {
+pub fn outside(map: &KnownMap, space: &Space) -> ErrorReply {
     let inside = map.nodes.values().filter(|member| space.regions.contains(&member.region));
     let hint = match inside.min_by_key(|member| (member.draining, member.client_address.is_empty()))
     {
@@ -82,5 +83,9 @@ pub fn outside(map: &KnownMap, space: &Space) -> String {
         Some(member) => format!("connect to node '{}' at {}", member.name, member.client_address),
         None => "the cluster has no node there".into(),
     };
-    format!("RESIDENCY space '{}' is confined to {}; {hint}", space.name, space.regions.join(", "))
+    error_reply!(
+        "RESIDENCY space '{}' is confined to {}; {hint}",
+        space.name,
+        space.regions.join(", ")
+    )
 }

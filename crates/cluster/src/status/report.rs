@@ -189,6 +189,8 @@ pub struct ClusterStatus {
     pub placement: Option<PlacementStatus>,
     /// The known voters of the meta group; older releases omit them.
     pub voter_nodes: Vec<NodeId>,
+    /// The state of the node's replica of the meta group, if it has one; older releases omit it.
+    pub replica: Option<ReplicaState>,
 }
 
 /// The scheduler's view of replica placement.

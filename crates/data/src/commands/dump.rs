@@ -11,10 +11,12 @@
 //!
 //! Payloads are untrusted, and fully validated before any change.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec, has_option};
 use crate::error::Error;
 use crate::keyspace::access_stats::Usage;
 use crate::keyspace::events::Classes;
+use crate::keyspace::lookup::Depth;
 use crate::parse;
 use crate::settings::Settings;
 use crate::types::hash::has_ttls;
@@ -181,6 +183,7 @@ const RESTORE: Spec = Spec::grow("restore", -4, Keys::FIRST, restore)
     .cannot_merge_if(restores_stream)
     .uses(KeyUse::REPLACE)
     .categories(&["dangerous"])
+    .demands(Demand::Record(Depth::Head))
     .doc(
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         "Creates a key from a DUMP payload.",

@@ -1,8 +1,10 @@
 //! Commands that set, read and clear a key's TTL.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
 use crate::keyspace::events::Classes;
+use crate::keyspace::lookup::Depth;
 use crate::parse;
 
 /// The family's commands.
@@ -18,6 +20,7 @@ const EXPIRE: Spec = Spec::write("expire", -3, Keys::FIRST, expire)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
+    .demands(Demand::Record(Depth::Value))
     .doc("key seconds [NX|XX|GT|LT]", "Sets the TTL of a key in seconds.");
 
 fn expire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -29,6 +32,7 @@ const PEXPIRE: Spec = Spec::write("pexpire", -3, Keys::FIRST, pexpire)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
+    .demands(Demand::Record(Depth::Value))
     .doc("key milliseconds [NX|XX|GT|LT]", "Sets the TTL of a key in milliseconds.");
 
 fn pexpire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -40,6 +44,7 @@ const EXPIREAT: Spec = Spec::write("expireat", -3, Keys::FIRST, expireat)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
+    .demands(Demand::Record(Depth::Value))
     .doc("key unix-seconds [NX|XX|GT|LT]", "Sets the expiry of a key as a Unix time in seconds.");
 
 fn expireat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -51,6 +56,7 @@ const PEXPIREAT: Spec = Spec::write("pexpireat", -3, Keys::FIRST, pexpireat)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
+    .demands(Demand::Record(Depth::Value))
     .doc(
         "key unix-milliseconds [NX|XX|GT|LT]",
         "Sets the expiry of a key as a Unix time in milliseconds.",
@@ -127,6 +133,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], name: &str, base: i64, unit: i64) -> R
 const TTL: Spec = Spec::read("ttl", 2, Keys::FIRST, ttl)
     .fast()
     .nondeterministic()
+    .demands(Demand::Record(Depth::Head))
     .doc("key", "Returns the TTL of a key in seconds.");
 
 fn ttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -137,6 +144,7 @@ fn ttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const PTTL: Spec = Spec::read("pttl", 2, Keys::FIRST, pttl)
     .fast()
     .nondeterministic()
+    .demands(Demand::Record(Depth::Head))
     .doc("key", "Returns the TTL of a key in milliseconds.");
 
 fn pttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -146,6 +154,7 @@ fn pttl(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const EXPIRETIME: Spec = Spec::read("expiretime", 2, Keys::FIRST, expiretime)
     .fast()
+    .demands(Demand::Record(Depth::Head))
     .doc("key", "Returns the expiry of a key as a Unix time in seconds.");
 
 fn expiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -154,6 +163,7 @@ fn expiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const PEXPIRETIME: Spec = Spec::read("pexpiretime", 2, Keys::FIRST, pexpiretime)
     .fast()
+    .demands(Demand::Record(Depth::Head))
     .doc("key", "Returns the expiry of a key as a Unix time in milliseconds.");
 
 fn pexpiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -174,6 +184,7 @@ const PERSIST: Spec = Spec::write("persist", 2, Keys::FIRST, persist)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Record(Depth::Value))
     .doc("key", "Removes the TTL of a key.");
 
 fn persist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,12 +1,16 @@
 //! Commands on keys of any type: deleting, renaming, copying, scanning and inspecting.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec, Split, flag, has_option};
+use crate::commands::element_scan;
 use crate::commands::element_scan::KeyWalk;
 use crate::commands::unmergeable;
 use crate::db::scan::place_at;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::events::Classes;
+use crate::keyspace::listing::Query;
+use crate::keyspace::lookup::Depth;
 use crate::parse;
 use crate::place::database::{self, DATABASES};
 use crate::value::entry::{Entry, Kind};
@@ -33,6 +37,7 @@ const DEL: Spec = Spec::write("del", -2, Keys::EVERY, del)
     .frees_space()
     .split(Split::Sum)
     .foreseen(Keyspace::foresee_deletion)
+    .demands(Demand::Record(Depth::Head))
     .doc("key...", "Deletes keys.");
 
 const UNLINK: Spec = Spec::write("unlink", -2, Keys::EVERY, del)
@@ -42,6 +47,7 @@ const UNLINK: Spec = Spec::write("unlink", -2, Keys::EVERY, del)
     .frees_space()
     .split(Split::Sum)
     .foreseen(Keyspace::foresee_deletion)
+    .demands(Demand::Record(Depth::Head))
     .doc("key...", "Deletes keys, and frees their memory later.");
 
 fn del(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -60,6 +66,7 @@ const EXISTS: Spec = Spec::read("exists", -2, Keys::EVERY, exists)
     .fast()
     .uses(KeyUse::LOOK)
     .split(Split::Sum)
+    .demands(Demand::Record(Depth::Head))
     .doc("key...", "Counts how many of the keys exist.");
 
 fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -75,6 +82,8 @@ const TOUCH: Spec = Spec::read("touch", -2, Keys::EVERY, touch)
     .fast()
     .uses(KeyUse::LOOK)
     .split(Split::Sum)
+    .demands(Demand::Record(Depth::Head))
+    .uses_access_times()
     .doc("key...", "Marks keys as used; counts those that exist.");
 
 fn touch(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -89,6 +98,7 @@ fn touch(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const TYPE: Spec = Spec::read("type", 2, Keys::FIRST, type_name)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Record(Depth::Head))
     .doc("key", "Returns the type of a key.");
 
 pub(crate) fn type_name(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -254,6 +264,7 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const RANDOMKEY: Spec = Spec::read("randomkey", 1, Keys::All, randomkey)
     .split(Split::Any)
+    .demands(Demand::Listing(|db, args| Some(db.request_draw(database::of_command(args)))))
     .doc("", "Returns a key chosen at random.");
 
 fn randomkey(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -267,6 +278,10 @@ fn randomkey(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const KEYS: Spec = Spec::read("keys", 2, Keys::All, keys)
     .split(Split::Join)
     .categories(&["dangerous"])
+    .demands(Demand::Listing(|db, args| {
+        let database = database::of_command(args);
+        Some(db.request_search(database, &Query::Matching(database, args[1].into())))
+    }))
     .doc("pattern", "Returns all keys that match a pattern.");
 
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -283,6 +298,10 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const SCAN: Spec = Spec::read("scan", -2, Keys::All, scan)
     .split(Split::Walk)
+    .demands(Demand::Listing(|db, args| {
+        let scan = element_scan::KeyWalk::parse(args).ok()?;
+        Some(db.request_scan(database::of_command(args), scan.cursor, scan.count()))
+    }))
     .doc("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Iterates over the keys.");
 
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -317,8 +336,12 @@ pub(super) fn slot(text: &[u8]) -> Result<u16, Error> {
     valid.ok_or(Error::text("ERR Invalid slot"))
 }
 
-const COUNT_IN_SLOT: Spec =
-    Spec::read("cluster|countkeysinslot", 2, Keys::All, count_in_slot).with(flag::INTERNAL);
+const OF_SLOT: Demand =
+    Demand::Listing(|db, args| Some(db.request_search(0, &Query::Slot(slot(args[1]).ok()?))));
+
+const COUNT_IN_SLOT: Spec = Spec::read("cluster|countkeysinslot", 2, Keys::All, count_in_slot)
+    .with(flag::INTERNAL)
+    .demands(OF_SLOT);
 
 fn count_in_slot(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut count = 0;
@@ -330,8 +353,9 @@ fn count_in_slot(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-const KEYS_IN_SLOT: Spec =
-    Spec::read("cluster|getkeysinslot", 3, Keys::All, keys_in_slot).with(flag::INTERNAL);
+const KEYS_IN_SLOT: Spec = Spec::read("cluster|getkeysinslot", 3, Keys::All, keys_in_slot)
+    .with(flag::INTERNAL)
+    .demands(OF_SLOT);
 
 fn keys_in_slot(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let slot = slot(args[1])?;

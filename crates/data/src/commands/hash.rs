@@ -1,11 +1,13 @@
 //! Hash commands. `types/hash.rs` has the layout.
 
-pub(super) mod demand;
+mod demand;
 mod expiry;
 mod options;
 
 use super::sample;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::commands::element_scan::{self, Walk};
 use crate::db::Db;
 use crate::error::Error;
@@ -13,6 +15,7 @@ use crate::eventual::Amount;
 use crate::keyspace::events::Classes;
 use crate::parse;
 use crate::types::hash::{Editor, Fields, HASHTABLE};
+use quorate_base::feature::Feature;
 
 use crate::value::entry::Kind;
 use crate::value::long_double::LongDouble;
@@ -55,6 +58,7 @@ const HSET: Spec = Spec::grow("hset", -4, Keys::FIRST, hset)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 2, 2)))
     .doc("key (field value)...", "Sets fields of a hash.");
 
 fn hset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -67,6 +71,7 @@ const HMSET: Spec = Spec::grow("hmset", -4, Keys::FIRST, hmset)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 2, 2)))
     .doc("key (field value)...", "Sets several fields.");
 
 fn hmset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -118,6 +123,7 @@ const HSETNX: Spec = Spec::grow("hsetnx", 4, Keys::FIRST, hsetnx)
     .needs_agreement()
     .fast()
     .uses(KeyUse::INSERT)
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 2, 2)))
     .doc("key field value", "Sets a field that does not exist yet.");
 
 fn hsetnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -134,6 +140,7 @@ fn hsetnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const HGET: Spec = Spec::read("hget", 3, Keys::FIRST, hget)
     .fast()
+    .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 2)))
     .doc("key field", "Returns the value of a field.");
 
 fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -146,6 +153,7 @@ fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const HMGET: Spec = Spec::read("hmget", -3, Keys::FIRST, hmget)
     .fast()
+    .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 2)))
     .doc("key field...", "Returns the values of several fields.");
 
 fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -209,6 +217,7 @@ const HDEL: Spec = Spec::write("hdel", -3, Keys::FIRST, hdel)
     .fast()
     .uses(KeyUse::DELETE)
     .frees_space()
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 2, 1)))
     .doc("key field...", "Deletes fields of a hash.");
 
 fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -227,6 +236,8 @@ const HGETDEL: Spec = Spec::write("hgetdel", -5, Keys::FIRST, hgetdel)
     .fast()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 4, 1)))
+    .since(Feature::FieldTtl)
     .doc("key FIELDS numfields field...", "Returns fields and deletes them.");
 
 fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -252,6 +263,7 @@ fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HLEN: Spec = Spec::read("hlen", 2, Keys::FIRST, hlen)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Part(Kind::Hash, demand::counted))
     .doc("key", "Counts the fields of a hash.");
 
 fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -263,6 +275,7 @@ fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HSTRLEN: Spec = Spec::read("hstrlen", 3, Keys::FIRST, hstrlen)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 2)))
     .doc("key field", "Returns the length of the value of a field.");
 
 fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -275,6 +288,7 @@ fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HEXISTS: Spec = Spec::read("hexists", 3, Keys::FIRST, hexists)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 2)))
     .doc("key field", "Returns whether a field exists.");
 
 fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -287,6 +301,7 @@ fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HINCRBY: Spec = Spec::grow("hincrby", 4, Keys::FIRST, hincrby)
     .merges()
     .fast()
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 2, 2)))
     .doc("key field increment", "Increments a field by an integer.");
 
 fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -311,6 +326,7 @@ fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const HINCRBYFLOAT: Spec = Spec::grow("hincrbyfloat", 4, Keys::FIRST, hincrbyfloat)
     .merges()
     .fast()
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 2, 2)))
     .doc("key field increment", "Increments a field by a floating-point number.");
 
 fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -379,6 +395,7 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const HSCAN: Spec = Spec::read("hscan", -3, Keys::FIRST, hscan)
+    .demands(Demand::Part(Kind::Hash, parts::scanned))
     .doc("key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "Iterates over a hash.");
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,7 +1,9 @@
 //! Lists. An element's name is its position (see `types/list/position.rs`) and its value the element, so
 //! the order of the collection is the order of the list.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::db::effect_size::element_bytes;
 use crate::error::Error;
 use crate::keyspace::events::{Classes, Stored};
@@ -77,6 +79,7 @@ const LPUSH: Spec = Spec::grow("lpush", -3, Keys::FIRST, lpush)
     .fast()
     .uses(KeyUse::INSERT)
     .signals()
+    .demands(Demand::Part(Kind::List, |it| it.ends(1, 0)))
     .doc("key element...", "Prepends elements to a list.");
 
 fn lpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -88,6 +91,7 @@ const RPUSH: Spec = Spec::grow("rpush", -3, Keys::FIRST, rpush)
     .fast()
     .uses(KeyUse::INSERT)
     .signals()
+    .demands(Demand::Part(Kind::List, |it| it.ends(0, 1)))
     .doc("key element...", "Appends elements to a list.");
 
 fn rpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -99,6 +103,7 @@ const LPUSHX: Spec = Spec::grow("lpushx", -3, Keys::FIRST, lpushx)
     .fast()
     .uses(KeyUse::INSERT)
     .signals()
+    .demands(Demand::Part(Kind::List, |it| it.ends(1, 0)))
     .doc("key element...", "Prepends elements to a list if it exists.");
 
 fn lpushx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -110,6 +115,7 @@ const RPUSHX: Spec = Spec::grow("rpushx", -3, Keys::FIRST, rpushx)
     .fast()
     .uses(KeyUse::INSERT)
     .signals()
+    .demands(Demand::Part(Kind::List, |it| it.ends(0, 1)))
     .doc("key element...", "Appends elements to a list if it exists.");
 
 fn rpushx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -159,6 +165,7 @@ const LPOP: Spec = Spec::write("lpop", -2, Keys::FIRST, lpop)
     .fast()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Part(Kind::List, |it| it.ends(it.count_at(2), 0)))
     .doc("key [count]", "Removes and returns the first elements of a list.");
 
 fn lpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -170,6 +177,7 @@ const RPOP: Spec = Spec::write("rpop", -2, Keys::FIRST, rpop)
     .fast()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Part(Kind::List, |it| it.ends(0, it.count_at(2))))
     .doc("key [count]", "Removes and returns the last elements of a list.");
 
 fn rpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -241,6 +249,7 @@ fn reply_and_drop(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Resu
 const LLEN: Spec = Spec::read("llen", 2, Keys::FIRST, llen)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Part(Kind::List, parts::named_and_length))
     .doc("key", "Counts the elements of a list.");
 
 fn llen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -250,6 +259,7 @@ fn llen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const LRANGE: Spec = Spec::read("lrange", 4, Keys::FIRST, lrange)
+    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 3, false)))
     .doc("key start stop", "Returns a range of a list.");
 
 fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -282,6 +292,7 @@ fn rank(index: i64, len: usize) -> Option<usize> {
 }
 
 const LINDEX: Spec = Spec::read("lindex", 3, Keys::FIRST, lindex)
+    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 2, false)))
     .doc("key index", "Returns an element by its position.");
 
 fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -301,6 +312,7 @@ fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const LSET: Spec = Spec::grow("lset", 4, Keys::FIRST, lset)
     .merges()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 2, false)))
     .doc("key index element", "Replaces an element by its position.");
 
 fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -323,6 +335,7 @@ const LTRIM: Spec = Spec::write("ltrim", 4, Keys::FIRST, ltrim)
     .merges()
     .uses(KeyUse::DELETE)
     .frees_space()
+    .demands(Demand::Part(Kind::List, parts::trimmed))
     .doc("key start stop", "Trims a list to a range.");
 
 fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

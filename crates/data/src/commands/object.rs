@@ -1,8 +1,10 @@
 //! OBJECT and MEMORY: how a value is stored.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Run, Spec, flag};
 use crate::error::Error;
 use crate::keyspace::access_stats::Usage;
+use crate::keyspace::lookup::Depth;
 use crate::parse;
 use crate::types::stream;
 use crate::types::string::EMBEDDED_BYTES_MAX;
@@ -27,6 +29,8 @@ const OBJECT: Spec = Spec::container(
     &[ENCODING, FREQ, Spec::help(|ctx, _| help(ctx, "OBJECT", OBJECT_HELP)), IDLETIME, REFCOUNT],
     |ctx, args| OBJECT.run_sub(ctx, args),
 )
+.demands(Demand::Record(Depth::Value))
+.uses_access_times()
 .doc("", "Inspects how a value is stored.");
 
 const ENCODING: Spec = inspect("encoding", 3, object_encoding)
@@ -128,6 +132,7 @@ const MEMORY: Spec = Spec::container(
     &[Spec::help(|ctx, _| help(ctx, "MEMORY", MEMORY_HELP)), USAGE],
     |ctx, args| MEMORY.run_sub(ctx, args),
 )
+.demands(Demand::Sampled)
 .doc("", "Reports memory usage.");
 
 /// `MEMORY USAGE` extrapolates from this many elements to those that are not in memory.

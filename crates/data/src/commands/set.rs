@@ -5,7 +5,9 @@
 
 use super::sample;
 use crate::command::Halves;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::commands::element_scan::{self, Walk};
 use crate::db::Db;
 use crate::db::effect_size::element_bytes;
@@ -112,6 +114,7 @@ const SADD: Spec = Spec::grow("sadd", -3, Keys::FIRST, sadd)
     .merges()
     .fast()
     .uses(KeyUse::INSERT)
+    .demands(Demand::Part(Kind::Set, parts::named_and_length))
     .doc("key member...", "Adds members to a set.");
 
 fn sadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -131,6 +134,7 @@ const SREM: Spec = Spec::write("srem", -3, Keys::FIRST, srem)
     .fast()
     .uses(KeyUse::DELETE)
     .frees_space()
+    .demands(Demand::Part(Kind::Set, parts::named_and_length))
     .doc("key member...", "Removes members of a set.");
 
 fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -147,6 +151,7 @@ fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SISMEMBER: Spec = Spec::read("sismember", 3, Keys::FIRST, sismember)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Part(Kind::Set, parts::named))
     .doc("key member", "Returns whether a member is in a set.");
 
 fn sismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -157,6 +162,7 @@ fn sismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const SMISMEMBER: Spec = Spec::read("smismember", -3, Keys::FIRST, smismember)
     .fast()
+    .demands(Demand::Part(Kind::Set, parts::named))
     .doc("key member...", "Returns whether each member is in a set.");
 
 fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -171,6 +177,7 @@ fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SCARD: Spec = Spec::read("scard", 2, Keys::FIRST, scard)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Part(Kind::Set, parts::named_and_length))
     .doc("key", "Counts the members of a set.");
 
 fn scard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -198,6 +205,7 @@ const SPOP: Spec = Spec::write("spop", -2, Keys::FIRST, spop)
     .uses(KeyUse::TAKE)
     .frees_space()
     .nondeterministic()
+    .demands(Demand::Most(Kind::Set, parts::drawn))
     .doc("key [count]", "Removes and returns random members of a set.");
 
 fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -282,6 +290,7 @@ const SMOVE: Spec = Spec::write("smove", 4, Keys::FIRST_TWO, smove)
             (vec![&b"srem"[..], args[1], args[3]], vec![&b"sadd"[..], args[2], args[3]]);
         Some(Halves { count: b"scard", take, put })
     })
+    .demands(Demand::Part(Kind::Set, parts::named_and_length))
     .doc("source destination member", "Moves a member between sets.");
 
 fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -479,6 +488,7 @@ fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) ->
 }
 
 const SSCAN: Spec = Spec::read("sscan", -3, Keys::FIRST, sscan)
+    .demands(Demand::Part(Kind::Set, parts::scanned))
     .doc("key cursor [MATCH pattern] [COUNT count]", "Iterates over a set.");
 
 fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

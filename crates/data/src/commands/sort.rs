@@ -1,6 +1,7 @@
 //! SORT and SORT_RO: the elements of a list, set or sorted set in order, or what they refer to.
 
 use super::list;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
 use crate::db::Db;
 use crate::error::Error;
@@ -165,6 +166,7 @@ const SORT: Spec = Spec::grow("sort", -2, Keys::first_and(keys), sort)
     .merges_whole()
     .uses_two(KeyUse::READ, KeyUse::REPLACE)
     .categories(&["set", "sortedset", "list", "dangerous"])
+    .demands(Demand::Referring(referred_keys))
     .doc(
         "key [BY pattern] [LIMIT offset count] [(GET pattern)]... [ASC|DESC] [ALPHA] \
          [STORE destination]",
@@ -177,6 +179,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const SORT_RO: Spec = Spec::read("sort_ro", -2, Keys::first_and(keys), sort_ro)
     .categories(&["set", "sortedset", "list", "dangerous"])
+    .demands(Demand::Referring(referred_keys))
     .doc(
         "key [BY pattern] [LIMIT offset count] [(GET pattern)]... [ASC|DESC] [ALPHA]",
         "Sorts a list, set or sorted set.",
@@ -197,7 +200,7 @@ fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error
 
 /// Returns the keys that the patterns of a SORT refer to, once its own key is loaded. With a LIMIT,
 /// those of GET follow only when those of BY are loaded too.
-pub(super) fn referred_keys(db: &mut Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Error> {
+fn referred_keys(db: &mut Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Error> {
     let options = Options::parse(args[1], &args[2..], true)?;
     if keys(args, &mut KeyPositions::new())
         || !db.is_at_hand(args[1])

@@ -1,16 +1,19 @@
 //! Streams: logs of entries with consumer groups. `types/stream.rs` shows the layout. An emptied
 //! stream keeps its key, counters and groups.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
+use crate::keyspace::lookup::Depth;
 use crate::parse;
 use crate::types::stream::id::Id;
 use crate::types::stream::{View, reply_entry};
+use crate::value::entry::Kind;
 pub(crate) use read::{block_option, waits_from_end};
 
 mod add;
 pub(super) mod by_stream;
-pub(super) mod demand;
+mod demand;
 mod group;
 mod info;
 mod open;
@@ -39,6 +42,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 const XLEN: Spec = Spec::read("xlen", 2, Keys::FIRST, xlen)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Record(Depth::Head))
     .doc("key", "Counts the messages of a stream.");
 
 fn xlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -48,6 +52,7 @@ fn xlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const XRANGE: Spec = Spec::read("xrange", -4, Keys::FIRST, xrange)
+    .demands(Demand::Part(Kind::Stream, |it| demand::interval(it, false)))
     .doc("key start end [COUNT count]", "Returns messages between two ids.");
 
 fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -56,6 +61,7 @@ fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const XREVRANGE: Spec = Spec::read("xrevrange", -4, Keys::FIRST, xrevrange)
+    .demands(Demand::Part(Kind::Stream, |it| demand::interval(it, true)))
     .doc("key end start [COUNT count]", "Returns messages between two ids, last first.");
 
 fn xrevrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

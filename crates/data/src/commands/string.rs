@@ -3,16 +3,20 @@
 //! Redis stores a short string that it built from an argument as `int` or `embstr` and one that
 //! it changed in place as `raw`; commands here pass that on, and OBJECT ENCODING answers from it.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec, Split, has_option};
+use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::eventual::Amount;
 use crate::keyspace::events::Classes;
+use crate::keyspace::lookup::Depth;
 use crate::keyspace::{Expiry, Keyspace};
 use crate::parse::{int, is_word};
 use crate::types::string::decimal;
 use crate::value::long_double::LongDouble;
 use crate::value::sorted::Val;
 use quorate_base::Millis;
+use quorate_base::feature::Feature;
 
 mod lcs;
 
@@ -45,7 +49,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 // --- GET and SET -----------------------------------------------------------------------------
 
-const GET: Spec = Spec::read("get", 2, Keys::FIRST, get).fast().doc("key", "Returns a string.");
+const GET: Spec = Spec::read("get", 2, Keys::FIRST, get)
+    .fast()
+    .demands(Demand::Record(Depth::Value))
+    .doc("key", "Returns a string.");
 
 fn get(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply_value(ctx, args[1])
@@ -67,6 +74,7 @@ const SET: Spec = Spec::grow("set", -3, Keys::FIRST, set)
     .merges_whole()
     .needs_agreement_if(|args| has_option(args, 3, "nx") || has_option(args, 3, "ifeq"))
     .uses_by_options(set_use)
+    .demands(Demand::ByArguments(parts::of_set))
     .doc(
         "key value [NX|XX|IFEQ value] [GET] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT \
          unix-milliseconds|KEEPTTL]",
@@ -234,6 +242,7 @@ const SETNX: Spec = Spec::grow("setnx", 3, Keys::FIRST, setnx)
     .needs_agreement()
     .fast()
     .uses(KeyUse::CREATE)
+    .demands(Demand::Record(Depth::Head))
     .doc("key value", "Sets a string if the key does not exist.");
 
 fn setnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -249,6 +258,7 @@ fn setnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SETEX: Spec = Spec::grow("setex", 4, Keys::FIRST, setex)
     .merges_whole()
     .uses(KeyUse::REPLACE)
+    .demands(Demand::Record(Depth::Head))
     .doc("key seconds value", "Sets a string with a TTL in seconds.");
 
 fn setex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -258,6 +268,7 @@ fn setex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const PSETEX: Spec = Spec::grow("psetex", 4, Keys::FIRST, psetex)
     .merges_whole()
     .uses(KeyUse::REPLACE)
+    .demands(Demand::Record(Depth::Head))
     .doc("key milliseconds value", "Sets a string with a TTL in milliseconds.");
 
 fn psetex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -295,6 +306,8 @@ const DELIFEQ: Spec = Spec::write("delifeq", 3, Keys::FIRST, delifeq)
     .fast()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Record(Depth::Value))
+    .since(Feature::FieldTtl)
     .doc("key value", "Deletes a string that has this value.");
 
 fn delifeq(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -360,6 +373,7 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const MGET: Spec = Spec::read("mget", -2, Keys::EVERY, mget)
     .fast()
     .split(Split::PerKey)
+    .demands(Demand::Record(Depth::Value))
     .doc("key...", "Returns several strings.");
 
 fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -378,6 +392,7 @@ const MSET: Spec = Spec::grow("mset", -3, Keys::PAIRS, mset)
     .uses(KeyUse::REPLACE)
     .split(Split::Same)
     .foreseen(Keyspace::foresee_sets)
+    .demands(Demand::Record(Depth::Head))
     .doc("(key value)...", "Sets several strings at once.");
 
 fn mset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -391,6 +406,7 @@ const MSETNX: Spec = Spec::grow("msetnx", -3, Keys::PAIRS, msetnx)
     .uses(KeyUse::CREATE)
     .split(Split::AllOrNone)
     .foreseen(Keyspace::foresee_new_sets)
+    .demands(Demand::Record(Depth::Head))
     .doc("(key value)...", "Sets several strings if none of the keys exists.");
 
 fn msetnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -7,6 +7,7 @@
 //! Each call examines one page of keys, without loading any value. If it finds none, it replies with
 //! the next cursor, which is 0 at the end.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, Keys, Spec, Split, flag};
 use crate::db::scan::{cursor_at, place_at};
 use crate::error::Error;
@@ -18,12 +19,20 @@ use crate::types::unmergeable::Unmergeable;
 /// At the bound: the caller continues with the next call.
 pub(crate) const PAGE_KEYS_MAX: usize = 1_024;
 
+const OF_PAGE: Demand = Demand::Listing(|db, args| {
+    let cursor = crate::parse::int(args[1]).ok()? as u64;
+    Some(db.request_scan(0, cursor, PAGE_KEYS_MAX))
+});
+
 /// Replies with an error that names the key.
-pub const FIND: Spec = Spec::read("space|findblocker", -3, Keys::All, find).with(flag::INTERNAL);
+pub const FIND: Spec =
+    Spec::read("space|findblocker", -3, Keys::All, find).with(flag::INTERNAL).demands(OF_PAGE);
 
 /// Replies with -1, which a node outside the shard's regions may see.
-pub const DETECT: Spec =
-    Spec::read("space|hasblocker", -3, Keys::All, detect).split(Split::Same).with(flag::INTERNAL);
+pub const DETECT: Spec = Spec::read("space|hasblocker", -3, Keys::All, detect)
+    .split(Split::Same)
+    .with(flag::INTERNAL)
+    .demands(OF_PAGE);
 
 enum Page {
     Found(Vec<u8>, Unmergeable),

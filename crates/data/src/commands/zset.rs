@@ -2,7 +2,9 @@
 //! layout; ranges, pops and set operations are in submodules.
 
 use super::sample;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::commands::element_scan::{self, Walk};
 use crate::error::Error;
 use crate::eventual::Amount;
@@ -95,6 +97,7 @@ const ZADD: Spec = Spec::grow("zadd", -4, Keys::FIRST, zadd)
     .needs_agreement_if(adds_only_new)
     .fast()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::Zset, parts::scored))
     .doc(
         "key [NX|XX] [GT|LT] [CH] [INCR] (score member)...",
         "Adds members to a sorted set, or changes their scores.",
@@ -114,6 +117,7 @@ fn zadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const ZINCRBY: Spec = Spec::grow("zincrby", 4, Keys::FIRST, zincrby)
     .merges()
     .fast()
+    .demands(Demand::Part(Kind::Zset, parts::scored))
     .doc("key increment member", "Increments the score of a member.");
 
 fn zincrby(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -247,6 +251,7 @@ const ZREM: Spec = Spec::write("zrem", -3, Keys::FIRST, zrem)
     .fast()
     .uses(KeyUse::DELETE)
     .frees_space()
+    .demands(Demand::Part(Kind::Zset, parts::named_and_length))
     .doc("key member...", "Removes members of a sorted set.");
 
 fn zrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -264,6 +269,7 @@ fn zrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const ZSCORE: Spec = Spec::read("zscore", 3, Keys::FIRST, zscore)
     .fast()
+    .demands(Demand::Part(Kind::Zset, parts::named))
     .doc("key member", "Returns the score of a member.");
 
 fn zscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -277,6 +283,7 @@ fn zscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const ZMSCORE: Spec = Spec::read("zmscore", -3, Keys::FIRST, zmscore)
     .fast()
+    .demands(Demand::Part(Kind::Zset, parts::named))
     .doc("key member...", "Returns the scores of several members.");
 
 fn zmscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -294,6 +301,7 @@ fn zmscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const ZCARD: Spec = Spec::read("zcard", 2, Keys::FIRST, zcard)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Part(Kind::Zset, parts::named_and_length))
     .doc("key", "Counts the members of a sorted set.");
 
 fn zcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -336,6 +344,7 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> Result<(), Error> {
 }
 
 const ZSCAN: Spec = Spec::read("zscan", -3, Keys::FIRST, zscan)
+    .demands(Demand::Part(Kind::Zset, parts::scanned))
     .doc("key cursor [MATCH pattern] [COUNT count]", "Iterates over a sorted set.");
 
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -616,7 +616,7 @@ mod tests {
         let (mut from, mut items) = (Some(0), Vec::new());
         assert!(source.db.migrate_piece(0, &part, &mut from, limits, &mut Vec::new()).unwrap());
         source.now += 200;
-        assert_eq!(source.change(0, |keyspace| keyspace.expire_due(10)), 1);
+        assert_eq!(source.change(0, |keyspace| keyspace.expire_due(10, &|_| false)), 1);
         assert!(source.db.migrate_piece(0, &part, &mut from, limits, &mut items).unwrap());
         assert!(matches!(item(&mut Reader::new(&items)), Some((b"k", Item::Absent))));
     }
@@ -663,7 +663,7 @@ mod tests {
                 let [leader, follower] = &mut targets;
                 leader.shard(0).begin_batch(index, source.now + ahead);
                 assert_eq!(leader.take_in(0, &items), Ok(Some(())), "seed {seed}");
-                leader.shard(0).expire_due(10);
+                leader.shard(0).expire_due(10, &|_| false);
                 let batch = leader.shard(0).take_batch();
                 follower.shard(0).replay(index, &batch).unwrap();
                 for (target, table) in targets.iter_mut().zip(&tables) {

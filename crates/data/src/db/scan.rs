@@ -112,7 +112,6 @@ impl Keyspace {
         mut visit: impl FnMut(u64, &[u8], Head),
     ) -> Result<(usize, Option<u64>), TableError> {
         let from = group(from) << GROUP_BITS;
-        let now = self.expired_until();
         let (stored, stored_next) =
             if self.resident { (Vec::new(), None) } else { self.table_keys(from, limit, search)? };
         let (mut held, mut held_next) = (Vec::new(), Some(from));
@@ -129,12 +128,12 @@ impl Keyspace {
         let known = [stored_next, held_next].into_iter().flatten().min();
         let mut keys: Vec<(u64, &[u8], Option<Head>)> = Vec::with_capacity(held.len());
         keys.extend(held.iter().map(|&(place, entry)| {
-            (place, entry.key(), entry.is_live(now).then(|| Head::of(entry)))
+            (place, entry.key(), self.shows_live(entry).then(|| Head::of(entry)))
         }));
         for key in &stored {
             // Memory wins: it holds a newer value or a tombstone.
             if self.index.get(key.place, &key.name).is_none() {
-                let live = key.head.expiry.is_none_or(|at| at > now);
+                let live = key.head.expiry.is_none_or(|at| at > self.expired_until());
                 keys.push((key.place, &key.name, live.then_some(key.head)));
             }
         }

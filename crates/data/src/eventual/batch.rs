@@ -132,6 +132,13 @@ impl<'a> Batch<'a> {
         &self.context
     }
 
+    /// Returns the batches that its author had seen, this one included.
+    pub(super) fn seen(&self) -> VersionVector {
+        let mut seen = self.context.clone();
+        seen.add(self.dot);
+        seen
+    }
+
     /// Whether the author had seen `dot`. An operation also sees the earlier ones of its batch.
     #[inline]
     pub(super) fn saw(&self, dot: Dot) -> bool {

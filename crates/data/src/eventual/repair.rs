@@ -43,8 +43,7 @@ impl Keyspace {
         let mut seen =
             self.eventual().map(|it| it.seen.clone()).or_else(stored).unwrap_or_default();
         for batch in log.filter_map(|payload| Batch::parse(payload).ok()) {
-            seen.join(batch.context());
-            seen.add(batch.dot);
+            seen.join(&batch.seen());
         }
         seen
     }
@@ -181,11 +180,7 @@ impl Keyspace {
         // A history is valid only with all its deltas.
         ranges.extend(prefixed(HISTORY_PREFIX, &places_in(&ranges)).iter());
         let stored = self.stored_eventual().ok()?.map(|it| it.seen).unwrap_or_default();
-        let is_concurrent = |batch: Batch<'_>| {
-            let mut seen = batch.context().clone();
-            seen.add(batch.dot);
-            !seen.covers(&stored)
-        };
+        let is_concurrent = |batch: Batch<'_>| !batch.seen().covers(&stored);
         let mut batches = log.filter_map(|payload| Batch::parse(payload).ok());
         if ranges.is_empty() || !places_in(&ranges).is_empty() && batches.any(is_concurrent) {
             return None;

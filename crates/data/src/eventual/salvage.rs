@@ -14,8 +14,7 @@ impl Keyspace {
         let mut seen = self.stored_eventual().ok().map(|it| it.unwrap_or_default().seen);
         let mut keys = BTreeSet::new();
         for batch in log.filter_map(|payload| Batch::parse(payload).ok()) {
-            let mut known = batch.context().clone();
-            known.add(batch.dot);
+            let known = batch.seen();
             if !seen.as_ref().is_some_and(|seen| known.covers(seen)) {
                 keys.extend(batch.operations().filter_map(|it| it.key().map(<[u8]>::to_vec)));
             }

@@ -260,7 +260,7 @@ impl Keyspace {
         } else {
             self.bump(key)
         };
-        self.note_deletion(place, version);
+        self.note_deletion(place, key, version);
         self.keys = self.keys.checked_sub(1).unwrap_or_else(|| {
             // The count came from the table, so an underflow means corruption.
             self.fail("the key count");
@@ -350,7 +350,7 @@ impl Keyspace {
         }
         self.entry_bytes -= moved.bytes();
         self.bury(from_place, dead);
-        self.note_deletion(from_place, version);
+        self.note_deletion(from_place, from, version);
         match &mut moved {
             Entry::Coll(coll) => {
                 coll.key = to.into();
@@ -409,8 +409,8 @@ impl Keyspace {
         Ok(CollMut::open(self, place, key, kind))
     }
 
-    /// Removes up to `limit` keys that have expired; returns how many.
-    pub fn expire_due(&mut self, limit: usize) -> usize {
+    /// Removes up to `limit` keys that have expired and that no transaction holds; returns how many.
+    pub fn expire_due(&mut self, limit: usize, is_held: &dyn Fn(&[u8]) -> bool) -> usize {
         let now = self.removable_until();
         let due = self.unchecked_expiries().take_while(|(at, _)| *at <= now);
         let due: Vec<_> = due.take(limit).collect();
@@ -426,7 +426,10 @@ impl Keyspace {
                 .map(|e| e.key().to_vec())
                 .collect();
             let is_migrating = |key: &[u8]| self.ownership.delays_expiry(place, key, now - at);
-            if keys.iter().any(|key| self.transactions.locks(key) || is_migrating(key)) {
+            if keys
+                .iter()
+                .any(|key| self.transactions.locks(key) || is_held(key) || is_migrating(key))
+            {
                 continue;
             }
             if !self.is_expiry_read((at, place))
@@ -493,8 +496,8 @@ impl Keyspace {
     }
 
     /// Records the version at which a key ceased to exist.
-    fn note_deletion(&mut self, place: u64, version: u64) {
-        self.absences.forget(place);
+    fn note_deletion(&mut self, place: u64, key: &[u8], version: u64) {
+        self.end_token(place, key, version);
         let cell = place as usize % DELETION_CELLS;
         let version = std::mem::replace(&mut self.deletions[cell], version);
         if self.has_savepoint() {

@@ -72,7 +72,7 @@ impl Keyspace {
             self.ownership_changed = true;
         }
         self.keys = 0;
-        self.absences = Default::default();
+        self.tokens.on_cleared(version);
         Contents {
             index: self.index.take(),
             expiries: take(&mut self.expiries),

@@ -36,6 +36,8 @@
 //! 27 CONFLICT  see `eventual/conflicts.rs`     a value lost when a batch was adopted
 //! 32 KEEP    bytes                             node metadata, see `keyspace/metadata.rs`
 //! 33 PURGE   id u64                            see `keyspace/purge.rs`
+//! 34 AT      time u64                          only at the start of prepared effects, which apply at it
+//! 35 WATCHES bytes                             the tokens of migrated keys, see `keyspace/tokens.rs`
 //! ```
 //!
 //! `keyspace/requests.rs` explains 11, 12 and outcomes; `keyspace/prepared.rs` explains the
@@ -71,6 +73,10 @@ pub(crate) const FORMAT: u8 = 1;
 /// Capacity reserved after a string for the operations that usually follow, above all DONE.
 const FOLLOWS_BYTES: usize = 128;
 
+/// The versions that each prepared change after an AT takes, whatever state its key is in. A replica that
+/// skips an unreadable key can thus number the other changes.
+const VERSIONS_PER_PREPARED: u32 = 3;
+
 /// Format and time.
 pub(crate) const HEADER_BYTES: usize = 9;
 
@@ -103,6 +109,8 @@ pub(crate) const RETIRED: u8 = 26;
 pub(crate) const CONFLICT: u8 = 27;
 pub(crate) const KEEP: u8 = 32;
 pub(crate) const PURGE: u8 = 33;
+pub(crate) const AT: u8 = 34;
+pub(crate) const WATCHES: u8 = 35;
 
 pub(crate) const FLAG_RAW: u8 = 1;
 pub(crate) const FLAG_BECAUSE_EXPIRED: u8 = 1;
@@ -469,6 +477,11 @@ impl Recorder {
         put_bytes(out, record);
     }
 
+    pub(crate) fn watches(&mut self, watches: &[u8]) {
+        let Some(out) = self.start(WATCHES) else { return };
+        put_bytes(out, watches);
+    }
+
     pub(crate) fn purge(&mut self, id: u64) {
         let Some(out) = self.start(PURGE) else { return };
         out.extend_from_slice(&id.to_le_bytes());
@@ -660,25 +673,35 @@ impl Keyspace {
         result.unwrap_or(Err(ApplyError::Unfit("contains a malformed effect")))
     }
 
-    /// Applies the effects of a prepared transaction at the time of its preparation. Every replica
-    /// does the same, so nothing is recorded.
+    /// Applies the effects of a prepared transaction at their own time, or else that of its preparation.
+    /// Every replica does the same, so nothing is recorded.
     pub(super) fn apply_prepared(
         &mut self,
         effects: &[u8],
         at: Millis,
         mut apply: impl FnMut(&mut Self, &mut Reader<'_>) -> Option<Result<(), ApplyError>>,
     ) -> Result<(), TableError> {
+        let timed = effects.strip_prefix(&[AT]).and_then(<[u8]>::split_first_chunk);
+        let (at, effects) =
+            timed.map_or((at, effects), |(time, rest)| (Millis::from_le_bytes(*time), rest));
         let recorder = &mut self.recorder;
         let (now, replaying) = (recorder.now, recorder.replaying);
         (recorder.now, recorder.replaying, recorder.applying_prepared) = (at, true, true);
         let mut reader = Reader::new(effects);
         let mut result = Ok(());
         while result.is_ok() && !reader.is_empty() {
+            let takes_fixed_versions = timed.is_some() && reader.rest()[0] != EVENT;
+            let (first, has_lost_count) = (self.recorder.operation, self.skipping.has_lost_count);
             result = match apply(self, &mut reader) {
                 Some(Ok(())) => Ok(()),
                 Some(Err(ApplyError::Table(error))) => Err(error),
                 Some(Err(ApplyError::Unfit(_))) | None => Err(self.fail("a prepared transaction")),
             };
+            if takes_fixed_versions {
+                debug_assert!(self.recorder.operation <= first + VERSIONS_PER_PREPARED);
+                self.recorder.operation = first + VERSIONS_PER_PREPARED;
+                self.skipping.has_lost_count = has_lost_count;
+            }
         }
         let recorder = &mut self.recorder;
         (recorder.now, recorder.replaying, recorder.applying_prepared) = (now, replaying, false);
@@ -773,6 +796,10 @@ impl Keyspace {
             }
             OWNERSHIP => {
                 self.place_ownership(SlotOwnership::decode(reader.bytes()?)?);
+                Some(Ok(()))
+            }
+            WATCHES => {
+                self.inherit_watches(reader.bytes()?);
                 Some(Ok(()))
             }
             PURGE => {

@@ -46,7 +46,7 @@ impl Keyspace {
     }
 
     /// Removes up to `limit` expired fields, and returns their number. It may queue reads.
-    pub fn expire_fields(&mut self, limit: usize) -> usize {
+    pub fn expire_fields(&mut self, limit: usize, is_held: &dyn Fn(&[u8]) -> bool) -> usize {
         let (now, mut removed) = (self.expired_until(), 0);
         let due = self.field_expiries.0.iter().take_while(|(at, _)| *at <= now);
         for (at, place) in Vec::from_iter(due.take(limit).copied()) {
@@ -61,7 +61,7 @@ impl Keyspace {
             };
             let is_migrating = self.ownership.hides(place, &key)
                 || self.ownership.delays_expiry(place, &key, now - at);
-            if is_live && !is_migrating && !self.transactions.locks(&key) {
+            if is_live && !is_migrating && !self.transactions.locks(&key) && !is_held(&key) {
                 removed += self.expire_fields_of(place, &key, limit - removed);
             }
         }

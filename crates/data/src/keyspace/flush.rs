@@ -357,7 +357,7 @@ impl Keyspace {
     /// Begins a flush with `ops`, which may delete the shard's own records.
     pub(super) fn begin_flush_with(&mut self, applied: Index, term: Term, mut ops: Vec<TableOp>) {
         assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
-        assert!(!self.has_lost_flush, "shard {} has abandoned a flush", self.shard);
+        assert!(!self.must_reopen, "shard {} has abandoned a flush or a batch", self.shard);
         assert!(self.skipped().is_empty(), "shard {} has skipped a part of its log", self.shard);
         let places = LazySort::new(std::mem::take(&mut self.dirty));
         let mut clear = self.is_emptied() | std::mem::take(&mut self.cleared);
@@ -405,7 +405,7 @@ impl Keyspace {
         let mut builder = FlushBuilder::new(LazySort::new(Vec::new()), Vec::new(), patch.mark);
         builder.add_patch(patch);
         (self.flush_builder, self.flushing) = (Some(builder), Some(Vec::new()));
-        self.has_lost_flush = true;
+        self.must_reopen = true;
     }
 
     /// Adds about `limit` entries and elements to the flush being built. Returns it once complete:
@@ -439,7 +439,7 @@ impl Keyspace {
     /// Abandons a flush that was not submitted. The keyspace must then be dropped, because the
     /// flush's entries are no longer marked dirty.
     pub fn abort_flush(&mut self) {
-        (self.flush_builder, self.flushing, self.has_lost_flush) = (None, None, true);
+        (self.flush_builder, self.flushing, self.must_reopen) = (None, None, true);
     }
 
     /// Whether a flush is being built.

@@ -24,6 +24,7 @@
 //! recorded on.
 
 use crate::keyspace::Keyspace;
+use crate::keyspace::effects::AT;
 use crate::keyspace::effects::{FLAG_UNREAD, adopted, delete_effect, set_effect, when};
 use crate::keyspace::events::Classes;
 use crate::keyspace::overwriting::DISCARDING;
@@ -238,7 +239,7 @@ impl Keyspace {
 
     /// Takes over effects recorded on a read set, if they are well formed.
     pub(crate) fn foresee_adoption(&mut self, args: &[&[u8]]) -> Foresight {
-        let effects = adopted(args[1], self.recorder.now());
+        let effects = adopted(args[1], self.command_time());
         Ok(effects.map(|effects| (Foreseen::Done, effects)))
     }
 
@@ -248,7 +249,10 @@ impl Keyspace {
     }
 
     /// Prepares a transaction: stores `effects` and locks `keys`.
-    pub fn hold(&mut self, id: TransactionId, mut keys: Vec<Vec<u8>>, effects: Vec<u8>) {
+    pub fn hold(&mut self, id: TransactionId, mut keys: Vec<Vec<u8>>, mut effects: Vec<u8>) {
+        if self.assumed_time.is_some() && !effects.is_empty() {
+            effects.splice(..0, [AT].into_iter().chain(self.command_time().to_le_bytes()));
+        }
         keys.sort_unstable();
         keys.dedup();
         self.recorder.prepared(id, &keys, &effects);
@@ -415,7 +419,7 @@ mod tests {
         keyspace.take_batch();
         h.now += 10;
         let keyspace = begin(&mut h, 3);
-        assert_eq!((keyspace.expire_due(10), keyspace.keys()), (0, 1));
+        assert_eq!((keyspace.expire_due(10, &|_| false), keyspace.keys()), (0, 1));
         assert_eq!(keyspace.settle_transaction(ID, true), Ok(true));
         assert_eq!(keyspace.settle_transaction(ID, true), Ok(false));
         assert_eq!((keyspace.keys(), keyspace.has_locks()), (0, false));

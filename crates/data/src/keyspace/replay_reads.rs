@@ -4,7 +4,7 @@ use super::Keyspace;
 use super::effects::{
     CLEAR, CLOSE, DECIDED, DELETE, DONE, EVENT, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, FORGOTTEN, FORMAT,
     KEEP, OPEN, OWNERSHIP, PATCH, PREPARED, PURGE, PUT, REMOVE, RENAME, SESSION, SET, SETTLED,
-    VERSIONS, has_flag,
+    VERSIONS, WATCHES, has_flag,
 };
 use super::fetching::Wait;
 
@@ -109,7 +109,7 @@ fn collect<'a>(effects: &'a [u8], is_prepared: bool, uses: &mut Uses<'a>) -> Opt
 fn skip(code: u8, reader: &mut Reader<'_>) -> Option<()> {
     match code {
         CLEAR => {}
-        REMOVE | OWNERSHIP | KEEP => _ = reader.bytes()?,
+        REMOVE | OWNERSHIP | KEEP | WATCHES => _ = reader.bytes()?,
         CLOSE => _ = (reader.take(2)?, reader.bytes()?),
         EVENT => _ = (reader.bytes()?, reader.bytes()?),
         SESSION | PURGE => _ = reader.u64()?,

@@ -158,6 +158,11 @@ impl Requests {
         }
     }
 
+    /// Drops all sessions, so that retries of their requests are rejected.
+    pub(crate) fn forget_sessions(&mut self) {
+        *self = Self { purged: self.purged, changed: true, ..Self::default() };
+    }
+
     /// Drops the replies that may quote data. Their requests still count as executed.
     pub(crate) fn drop_replies(&mut self) {
         self.changed = true;

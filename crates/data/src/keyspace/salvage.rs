@@ -14,7 +14,7 @@ use super::flush::{
 use super::prepared::read_transaction;
 use super::skipping::read_change;
 use crate::place::place_hash;
-use crate::table::{Flush, KeyRange, Table, TableError};
+use crate::table::{DUPLICATED_KEYS, Flush, KeyRange, Table, TableError};
 use quorate_base::codec::Reader;
 use quorate_base::{Index, Term};
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ pub struct Loss {
     pub ranges: Vec<LostRange>,
     /// The lost keys whose names are known.
     pub keys: BTreeSet<Vec<u8>>,
-    /// The metadata, which holds function libraries, is unreadable.
+    /// The metadata, which holds users, function libraries and the numbers of databases, is unreadable.
     pub has_metadata: bool,
     /// The keys that may have the wrong one of concurrent values ([`Keyspace::concurrent_keys`]).
     pub unmerged: BTreeSet<Vec<u8>>,
@@ -69,11 +69,19 @@ pub fn copy_intact(
         }
         let after = copy.last.clone();
         // Newer files may have some of its keys, and filters may rule out the damaged one.
-        known(&range, &mut |key| match (table.get(key), split_key(key)) {
+        let mut read = |key: &[u8]| match (table.get(key), split_key(key)) {
             (Ok(value), _) => value.into_iter().for_each(|value| copy.visit(key, &value)),
             (Err(_), Some((_, RECORD, name))) => _ = copy.loss.keys.insert(name.to_vec()),
             (Err(_), _) => {}
+        };
+        // The shard's own records may have second copies, which only point reads find.
+        let is_own = |key: &[u8]| matches!(key, [byte] if DUPLICATED_KEYS.contains(byte));
+        known(&range, &mut |key| {
+            if !is_own(key) {
+                read(key);
+            }
         });
+        DUPLICATED_KEYS.filter(|key| range.contains(&[*key])).for_each(|key| read(&[key]));
         from = range.to.clone();
         copy.loss.ranges.push(LostRange { range, after, before: None });
     }

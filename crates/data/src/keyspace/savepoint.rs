@@ -90,7 +90,10 @@ impl Keyspace {
                     self.set_version(self.place(&key), &key, version);
                 }
                 Note::Moved(moved) => self.restore_name(*moved),
-                Note::Deletion { cell, version } => self.deletions[cell] = version,
+                Note::Deletion { cell, version } => {
+                    self.deletions[cell] = version;
+                    self.tokens.on_deletion_rolled_back();
+                }
                 Note::Cleared(contents) => self.restore_contents(*contents),
                 Note::Patched { .. } | Note::Renamed { .. } => {
                     unreachable!("only a logged rollback has these notes")

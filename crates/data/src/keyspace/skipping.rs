@@ -34,7 +34,7 @@ pub(crate) struct Skipping {
     /// The key and generation of the collections that are skipped in part, by place.
     in_part: BTreeMap<u64, (Vec<u8>, u64)>,
     /// The versions of the current entry's further changes are unknown, so those are skipped too.
-    has_lost_count: bool,
+    pub(super) has_lost_count: bool,
 }
 
 impl Keyspace {
@@ -166,7 +166,7 @@ impl Keyspace {
             self.skipping.ranges.extend(places.into_iter().flat_map(ranges_of));
         }
         (0..versions).for_each(|_| _ = self.recorder.bump());
-        // How many versions a prepared effect takes depends on whether its key has expired.
+        // Below level 17, how many versions a prepared effect takes depends on whether its key has expired.
         self.skipping.has_lost_count |= self.recorder.is_applying_prepared();
         Some(Ok(()))
     }

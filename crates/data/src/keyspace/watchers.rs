@@ -2,7 +2,7 @@
 
 use crate::keyspace::change_tracker::ChangeTracker;
 use quorate_base::Millis;
-use quorate_base::ids::NodeId;
+use quorate_base::ids::{ConnId, NodeId};
 use std::collections::{BTreeSet, HashMap};
 
 /// The observers of one shard's keys.
@@ -31,7 +31,7 @@ struct Savepoint {
 }
 
 /// Node and id of a `NOLOOP` client, which gets no invalidations for its own writes.
-pub type Author = (NodeId, u64);
+pub type Author = (NodeId, ConnId);
 
 /// Invalidations for client-side caching.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -335,9 +335,9 @@ mod tests {
         keyspace.unload();
         assert_eq!((keyspace.keys_with_expiry(), keyspace.next_expiry()), (0, Some(end)));
         keyspace.begin_batch(last + 1, end);
-        assert_eq!(keyspace.expire_due(10), 0, "another thread reads the key first");
+        assert_eq!(keyspace.expire_due(10, &|_| false), 0, "another thread reads the key first");
         crate::testing::fetch(keyspace, 1);
-        assert_eq!(keyspace.expire_due(10), 1);
+        assert_eq!(keyspace.expire_due(10, &|_| false), 1);
         assert_eq!(keyspace.interest().take_ready(), [b"k".to_vec()]);
         assert_eq!((keyspace.keys(), keyspace.next_expiry()), (1, None));
     }

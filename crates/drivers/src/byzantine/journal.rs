@@ -24,7 +24,8 @@ use quorate_storage::journal::{
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
-const BLOCKS: ShardId = 0;
+/// The journal's shard for votes and blocks.
+pub const BLOCKS: ShardId = 0;
 const KEY: ShardId = 1;
 const UNAUDITED: ShardId = 2;
 
@@ -130,7 +131,7 @@ impl<D: Disk> SpaceJournal<D> {
 
 fn restored(mut recovered: Recovered, table: Box<dyn Fn() -> Box<dyn Table> + Send>) -> Restored {
     let mut take = |shard| recovered.shards.remove(&shard).unwrap_or_default();
-    let RecoveredShard { state, mut entries } = take(BLOCKS);
+    let RecoveredShard { state, mut entries, .. } = take(BLOCKS);
     entries.extend(recovered.cut_off.remove(&BLOCKS).unwrap_or_default());
     let entries = entries.into_iter().map(|it| (it.index, Arc::unwrap_or_clone(it.payload)));
     Restored {

@@ -189,6 +189,20 @@ fn an_idle_journal_marks_its_end() {
 }
 
 #[test]
+fn the_root_follows_a_journal_that_is_never_idle() {
+    let mut server = Server::new();
+    server.journal.keep_root(quorate_storage::journal::RootDetail::Summary).unwrap();
+    let mut roots = std::collections::BTreeSet::new();
+    for index in 1..=4 * ROOT_LAG / (IDLE_MARK / 2) {
+        server.append(index, 1, true);
+        server.run(server.now + IDLE_MARK / 2);
+        assert!(!server.driver.is_end_marked());
+        roots.insert([0, 1].map(|copy| server.journal.disk_mut().read_root(copy).ok()));
+    }
+    assert!(roots.len() >= 4, "{}", roots.len());
+}
+
+#[test]
 fn an_append_is_retried_until_there_is_space() {
     let mut server = Server::new();
     server.append(1, 1, true);

@@ -25,7 +25,7 @@
 //!
 //! # Why this is safe
 //!
-//! *If term and vote are intact* (a snapshot was being installed, or only the table is lost), the barrier is the leader's
+//! *If term and vote are intact* (a snapshot was being installed, or only the table or some entries are lost), the barrier is the leader's
 //! commit index when it replies. Committed entries that the replica acknowledged in earlier terms
 //! are in the leader's log, before its committed entry of term t. Those acknowledged in term t lie
 //! at or before the barrier, because earlier incarnations stop counting when `Lost` arrives. The
@@ -41,7 +41,7 @@
 //! needed for a commit can also campaign. The leader can reply at once, because `Lost` shows that
 //! the snapshot is committed.
 //!
-//! *If term and vote may be lost too* (the journal was corrupt), the replica may have voted and
+//! *If term and vote may be lost too* (the journal's end was corrupt), the replica may have voted and
 //! acknowledged entries in a term after t. Therefore
 //!
 //! - the barrier is an empty entry that the leader appends after receiving `Lost`; and
@@ -141,6 +141,18 @@ impl RaftLog {
         }
     }
 
+    /// Handles a peer's report that the entry at `index` is committed, with its term or else 0. If the only
+    /// voter lacks it, its disk was rolled back, and no other replica can replace it as the leader.
+    pub(super) fn check_sole_voter(&mut self, peer: NodeId, index: Index, term: Term) {
+        if self.leading.is_none() || !self.is_sole_voter() || self.was_forced {
+            return;
+        }
+        let differs = term != 0 && self.term_at(index).is_some_and(|own| own != term);
+        if (index > self.last_index() || differs) && self.conf.contains(peer) {
+            self.check_rollback(index);
+        }
+    }
+
     /// Marks this replica as lost and starts a new incarnation.
     pub(super) fn lose(&mut self) {
         self.reached.mark(RarePath::ReplicaLost);
@@ -193,6 +205,7 @@ impl RaftLog {
             let term = self.raft.term;
             self.raft.become_follower(term, 0);
             self.settle();
+            self.ask_to_fill_gap();
         }
     }
 
@@ -245,7 +258,7 @@ impl RaftLog {
             if loss.forgot_votes && self.raft.vote == 0 {
                 self.raft.vote = self.raft.leader_id;
             }
-            self.loss = None;
+            (self.loss, self.runs) = (None, Vec::new());
             // The entries in memory have been rewritten where necessary.
             self.void = self.void.min(self.raft.store().first() - 1);
             self.state_changed = true;

@@ -301,6 +301,7 @@ impl RaftLog {
             return None;
         }
         self.reached.mark(RarePath::ForcedSoleVoter);
+        self.was_forced = true;
         if self.loss.take().is_some() {
             self.void = self.void.min(self.raft.store().first() - 1);
         }
@@ -321,7 +322,15 @@ impl RaftLog {
     /// engine panic. Vote requests wait for the last write, but a sole voter sends none.
     pub(super) fn would_lead_early(&self) -> bool {
         let log = &self.raft.raft_log;
-        self.conf.voters == [self.id] && !self.conf.is_joint() && log.persisted < log.last_index()
+        self.is_sole_voter() && log.persisted < log.last_index()
+    }
+
+    pub(super) fn follows_sole_voter(&self) -> bool {
+        matches!(self.conf.voters[..], [voter] if voter != self.id)
+    }
+
+    pub(super) fn is_sole_voter(&self) -> bool {
+        self.conf.voters == [self.id] && !self.conf.is_joint()
     }
 
     /// Returns the most up-to-date voter, preferring recently active ones.

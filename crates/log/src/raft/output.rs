@@ -17,14 +17,18 @@ impl RaftLog {
     pub(super) fn write(&mut self, out: &mut Outputs) {
         let shard = self.shard;
         let (term, vote) = (self.raft.term, self.raft.vote);
-        let state = (term, vote) != self.saved || self.state_changed;
+        // Only this record proves, after a crash of both nodes, that a sole voter was rolled back.
+        let has_news = self.follows_sole_voter() && self.durable_commit() > self.saved_commit;
+        let state = (term, vote) != self.saved || self.state_changed || has_news;
         if state {
+            self.saved_commit = self.durable_commit();
             (self.saved, self.state_changed) = ((term, vote), false);
             out.persist.push(Record { shard, body: Body::State(self.state()) });
         }
         let new = self.raft.raft_log.unstable.offset;
         let held = self.raft.store().first();
         let first = self.again.take().map_or(new, |after| new.min(held.max(after + 1)));
+        let first = first.min(self.predecessor_to_repeat(new).unwrap_or(first));
         let last = self.raft.raft_log.last_index();
         let mut end = None;
         if first <= last {
@@ -60,14 +64,25 @@ impl RaftLog {
         out.seq = self.last_seq;
     }
 
-    fn state(&self) -> Vec<u8> {
-        // Record only a durable commit index. Later entries may be written after this record, and
-        // until then the journal may hold conflicting ones.
-        let commit = self.raft.raft_log.committed.min(self.raft.raft_log.persisted);
+    /// Returns the index before `new` if the entry at `new` starts a term. Damage between the two in the
+    /// journal could hide that the earlier one was replaced, so they are written in one frame.
+    fn predecessor_to_repeat(&self, new: Index) -> Option<Index> {
+        let store = self.raft.store();
+        let before = new.checked_sub(1).filter(|it| *it > self.compactable.max(self.void))?;
+        (store.get(before)?.term != store.get(new)?.term).then_some(before)
+    }
+
+    /// Returns the commit index for the state record. Later entries may be written after that record,
+    /// and until then the journal may hold conflicting ones.
+    fn durable_commit(&self) -> Index {
+        self.raft.raft_log.committed.min(self.raft.raft_log.persisted)
+    }
+
+    pub(super) fn state(&self) -> Vec<u8> {
         let state = State {
             term: self.raft.term,
             vote: self.raft.vote,
-            commit,
+            commit: self.durable_commit(),
             lost: self.loss.is_some(),
             forgot_votes: self.loss.as_ref().is_some_and(|loss| loss.forgot_votes),
             life: self.life,

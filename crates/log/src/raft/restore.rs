@@ -7,7 +7,8 @@
 //! index of the members │ members │ pace of the lease promise
 //! ```
 //!
-//! The record is written when any field but `commit` changes, so `commit` is only a hint. Flags: 1
+//! The record is written when any field but `commit` changes, so `commit` is only a hint. A sole
+//! voter's learner also writes it when `commit` advances. Flags: 1
 //! the replica is lost, 2 its votes are lost too, 4 it may have missed membership changes. `life`
 //! is the incarnation, and `bound` is where the log may have ended before the loss (`lost`).
 //! Journal entries up to `void` are obsolete: a snapshot replaced them, or corruption exposed an
@@ -65,7 +66,7 @@ pub(super) fn restore(
     voters: &[NodeId],
     restored: Restored,
 ) -> Result<Start, RestoreError> {
-    let Restored { state, entries, applied, applied_term, lost } = restored;
+    let Restored { state, entries, applied, applied_term, lost, .. } = restored;
     let no_state = state.is_none();
     let mut state = match state {
         Some(bytes) => decode_state(&bytes).ok_or(RestoreError::State)?,
@@ -84,7 +85,8 @@ pub(super) fn restore(
         // Otherwise a snapshot may have replaced them, or they may be an older branch.
         let passes = |entry: &Entry| (entry.index, entry.term) == (applied, applied_term);
         let end = entries.iter().position(passes);
-        state.knows_members &= applied <= state.conf_index || end.is_some();
+        // The state already accounts for a table that ends at `void`.
+        state.knows_members &= applied <= state.conf_index.max(state.void) || end.is_some();
         if end.is_none() {
             // Such a branch must stay void after the replica has recovered.
             state.void = state.void.max(applied);
@@ -134,6 +136,15 @@ pub fn state_without_table(state: &[u8], entries: &[Entry], released: Index) -> 
     let conf = state.conf.take()?;
     let ends = entries.iter().map(|entry| entry.index).chain([released, state.commit, state.void]);
     (state.lost, state.bound) = (true, state.bound.max((state.term, ends.max()?)));
+    Some(encode_state(&state, &conf))
+}
+
+/// Returns the state of a replica that has lost only entries between `applied` and its log's `end`. It keeps
+/// its votes. Returns `None` if it was lost before.
+pub fn state_with_gap(state: &[u8], applied: Index, end: (Term, Index)) -> Option<Vec<u8>> {
+    let mut state = decode_state(state).filter(|state| !state.lost)?;
+    let conf = state.conf.take()?;
+    (state.lost, state.bound, state.void) = (true, end, state.void.max(applied));
     Some(encode_state(&state, &conf))
 }
 

@@ -267,6 +267,18 @@ fn append(term: Term, (index, log_term): (Index, Term), terms: &[Term], commit: 
 }
 
 #[test]
+fn the_first_entry_of_a_term_is_written_with_its_predecessor() {
+    let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], Restored::default(), 9).unwrap();
+    let mut write = |term, after, terms: &[Term]| {
+        log.step(clocks(0), 2, &append(term, after, terms, 0));
+        Vec::from_iter(entries(&take(&mut log).persist).into_iter().map(|(index, _)| index))
+    };
+    assert_eq!(write(1, (0, 0), &[1, 1]), [1, 2]);
+    assert_eq!(write(2, (2, 1), &[2]), [2, 3]);
+    assert_eq!(write(2, (3, 2), &[2]), [4]);
+}
+
+#[test]
 fn an_entry_that_came_went_and_came_again_is_durable_only_by_its_last_write() {
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], Restored::default(), 9).unwrap();
     log.step(clocks(0), 2, &append(1, (0, 0), &[1, 1, 1], 0));
@@ -313,8 +325,13 @@ fn an_empty_snapshot_takes_a_replica_back_to_the_beginning() {
     let entry = |index| Entry { term: 1, index, payload: Arc::new(vec![1]) };
     // The table had entries up to 15; those before 12 were compacted.
     let entries = (11..=20).map(entry).collect();
-    let restored =
-        Restored { state: Some(state), entries, applied: 15, applied_term: 1, lost: false };
+    let restored = Restored {
+        state: Some(state),
+        entries,
+        applied: 15,
+        applied_term: 1,
+        ..Restored::default()
+    };
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], restored, 9).unwrap();
     log.begin_install();
     let out = take(&mut log);

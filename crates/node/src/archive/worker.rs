@@ -288,7 +288,7 @@ impl Worker {
         self.shards.touch(&mut self.turn, meta);
         let map = self.membership().read_map();
         let observed = self.shards.db.shard(meta).observed();
-        let about = map.and_then(|map| {
+        let about = map.map_err(String::from).and_then(|map| {
             let map = map.ok_or("the cluster has no map yet")?;
             Ok(About {
                 cluster: map.id,

@@ -15,6 +15,7 @@ use quorate_data::parse::is_word;
 use quorate_protocol::byzantine::{Space, Task, Verb};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::message::{Forwarded, Message};
 use quorate_protocol::parts::page_of;
 use quorate_protocol::peer::message::Body;
@@ -126,7 +127,7 @@ fn search(worker: &mut Worker, conn: &mut Conn, places: Vec<(u8, Vec<u8>)>, goal
 /// Requests a page of the ordinary keys with `prefix`, whatever the client's rights and scope.
 fn scan(
     worker: &mut Worker,
-    (conn, reply_id): (ConnId, u64),
+    (conn, reply_id): (ConnId, ReplyId),
     (database, prefix): (u8, &[u8]),
     cursor: u64,
 ) {
@@ -175,7 +176,7 @@ pub(crate) fn on_page(worker: &mut Worker, id: ConnId, mut search: Box<Search>, 
     scan(worker, (id, reply_id), (database, &prefix), cursor);
 }
 
-fn finish(worker: &mut Worker, (id, reply_id): (ConnId, u64), goal: Goal) {
+fn finish(worker: &mut Worker, (id, reply_id): (ConnId, ReplyId), goal: Goal) {
     match (goal, worker.shards.db.map().meta()) {
         (Goal::Reserve { .. }, None) => worker.on_reply(id, reply_id, b"+OK\r\n".to_vec()),
         (Goal::Reserve { name, prefix }, Some(meta)) => {

@@ -11,13 +11,14 @@ use crate::clients::scan::literal_prefix;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::Millis;
+use quorate_data::command::Split;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::parse::integer;
 use quorate_protocol::byzantine::Request;
 use quorate_protocol::event::Effect;
 use quorate_protocol::request::Args;
-use quorate_resp::{Proto, Reply, Value};
+use quorate_resp::{ErrorReply, Proto, Reply, Value, error_reply};
 
 /// The lowest of a cursor's constant bits.
 const TAG_UNIT: u64 = 1 << 55;
@@ -34,14 +35,14 @@ pub(super) fn divert(
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
-) -> Result<bool, String> {
+) -> Result<bool, ErrorReply> {
     let spaces = &worker.clients.byzantine;
     match (command.name(), conn.selected.number) {
         _ if conn.byzantine.omits || conn.is_trusted => {}
-        ("keys" | "scan", 0) => return list(worker, conn, command, args),
-        ("flushall", _) | ("flushdb", 0) => {
+        (_, 0) if command.lists_by_pattern() => return list(worker, conn, command, args),
+        (_, database) if command.flushes_first_database(database) => {
             let name = &spaces.all[0].name;
-            return Err(format!(
+            return Err(error_reply!(
                 "BYZANTINE The byzantine space '{name}' cannot be flushed, so nothing was deleted; {OMIT}"
             ));
         }
@@ -53,7 +54,7 @@ pub(super) fn divert(
             });
             if let Some(space) = { keys }.find_map(|key| spaces.of_key(key)) {
                 let name = &space.name;
-                return Err(format!(
+                return Err(error_reply!(
                     "BYZANTINE The byzantine space '{name}' has no keyspace notifications"
                 ));
             } else if args[1..].iter().any(|channel| channel.starts_with(b"__key")) {
@@ -70,8 +71,8 @@ pub(super) fn divert(
 
 /// Returns the text that all keys listed by KEYS or SCAN begin with.
 pub(super) fn pattern_start(command: Command, args: &[&[u8]]) -> Vec<u8> {
-    literal_prefix(match command.name() {
-        "keys" => args[1],
+    literal_prefix(match command.split() {
+        Split::Join => args[1],
         _ => KeyWalk::parse(args).ok().and_then(|walk| walk.pattern()).unwrap_or_default(),
     })
 }
@@ -81,7 +82,7 @@ fn list(
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
-) -> Result<bool, String> {
+) -> Result<bool, ErrorReply> {
     let (start, spaces) = (pattern_start(command, args), &worker.clients.byzantine);
     if let Some(space) = spaces.of_key(&start).cloned() {
         return execute(&space, worker, conn, command, args);
@@ -91,8 +92,8 @@ fn list(
         log_omission(worker, command);
     }
     let Some(first) = included.first() else { return Ok(false) };
-    if command.name() == "keys" || conn.multi.is_some() {
-        return Err(format!(
+    if command.split() == Split::Join || conn.multi.is_some() {
+        return Err(error_reply!(
             "BYZANTINE One reply cannot combine the byzantine space '{}' with others. Use SCAN \
              outside MULTI, or a pattern that begins with its prefix; {OMIT}",
             first.name

@@ -13,8 +13,9 @@ use quorate_data::command::flag;
 use quorate_protocol::byzantine::{Request, Space, Task};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::request::Args;
-use quorate_resp::Value;
+use quorate_resp::{ErrorReply, Value, error_reply};
 use std::sync::Arc;
 
 /// Takes over an authorized command if it concerns a byzantine space. Returns whether it did.
@@ -42,7 +43,7 @@ pub(super) fn execute(
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
-) -> Result<bool, String> {
+) -> Result<bool, ErrorReply> {
     check(space, conn, command)?;
     match (command.name(), &mut conn.multi) {
         ("watch", Some(_)) => return Ok(false),
@@ -59,21 +60,22 @@ pub(super) fn execute(
     Ok(true)
 }
 
-pub(super) fn check(space: &Space, conn: &Conn, command: Command) -> Result<(), String> {
+pub(super) fn check(space: &Space, conn: &Conn, command: Command) -> Result<(), ErrorReply> {
     let name = &space.name;
     let is_tracked = conn.tracking.as_ref().is_some_and(|it| it.may_cache(&space.prefix));
     if !space.is_hosted {
-        Err(format!(
+        Err(error_reply!(
             "BYZANTINE This node has not accepted the charter of space '{name}'; connect to one of \
              its gateways (`quorate space show {name}`)"
         ))
     } else if command.is(flag::SCRIPT) {
         Err(no_scripts(space))
     } else if conn.is_trusted {
-        Err(format!("BYZANTINE A followed server cannot write to the byzantine space '{name}'"))
-    } else if is_tracked && command.is(flag::READONLY) && !matches!(command.name(), "keys" | "scan")
-    {
-        Err(format!(
+        Err(error_reply!(
+            "BYZANTINE A followed server cannot write to the byzantine space '{name}'"
+        ))
+    } else if is_tracked && command.is(flag::READONLY) && !command.lists_by_pattern() {
+        Err(error_reply!(
             "BYZANTINE The byzantine space '{name}' sends no invalidations; read it without CLIENT \
              TRACKING"
         ))
@@ -87,7 +89,7 @@ fn watch(
     worker: &mut Worker,
     conn: &mut Conn,
     keys: &[&[u8]],
-) -> Result<(), String> {
+) -> Result<(), ErrorReply> {
     if conn.byzantine.watched.as_ref().is_some_and(|(other, _)| other.name != space.name) {
         return Err(crosses(space));
     }
@@ -127,14 +129,14 @@ pub(crate) fn receipt(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn submit_receipt(worker: &mut Worker, conn: &mut Conn, whole: &[&[u8]]) -> Result<(), String> {
+fn submit_receipt(worker: &mut Worker, conn: &mut Conn, whole: &[&[u8]]) -> Result<(), ErrorReply> {
     const USAGE: &str = "ERR QUORATE RECEIPT needs a command on keys of a byzantine space";
     let args = &whole[2..];
     let Some(command @ Command::Data(_)) = worker.commands.of_client(args[0]) else {
         return Err(USAGE.into());
     };
     if !command.accepts(args.len()) {
-        return Err(Error::WrongArity(command.name().into()).to_string());
+        return Err(Error::WrongArity(command.name().into()).into());
     } else if command.is(flag::CONTAINER) && args.len() > 1 {
         command.for_sub(args)?;
     }
@@ -161,7 +163,7 @@ pub(super) fn submit(
     worker: &mut Worker,
     conn: &mut Conn,
     request: Request,
-) -> u64 {
+) -> ReplyId {
     conn.end_caching_mark();
     let reply_id = conn.output.reserve(match &request {
         Request::Command(args) | Request::Receipt(args) | Request::Watch(args) => {
@@ -174,7 +176,7 @@ pub(super) fn submit(
     reply_id
 }
 
-pub(super) fn park(conn: &mut Conn, reply_id: u64, awaited: Awaited) {
+pub(super) fn park(conn: &mut Conn, reply_id: ReplyId, awaited: Awaited) {
     conn.parked = Some(Parked::Soon(reply_id));
     conn.byzantine.awaited = Some(Box::new((reply_id, awaited)));
 }
@@ -185,7 +187,7 @@ fn count(worker: &mut Worker, command: Command, args: &[&[u8]]) {
     }
 }
 
-pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, reply_id: u64, mut reply: Vec<u8>) {
+pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, reply_id: ReplyId, mut reply: Vec<u8>) {
     if let Some(error) = reply.strip_prefix(b"-") {
         worker.metrics.count_error(error);
     }

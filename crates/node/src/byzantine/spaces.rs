@@ -8,7 +8,9 @@ use quorate_data::command::{Channels, KeyPositions};
 use quorate_data::commands::in_database;
 use quorate_data::parse::is_word;
 use quorate_protocol::byzantine::Space;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::request::Args;
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,7 +31,7 @@ pub(crate) struct Session {
     /// The space of the watched keys, and those keys alternating with their tokens.
     pub(crate) watched: Option<(Arc<Space>, Vec<Vec<u8>>)>,
     /// The reply that the client is parked on, which needs rewriting.
-    pub(super) awaited: Option<Box<(u64, Awaited)>>,
+    pub(super) awaited: Option<Box<(ReplyId, Awaited)>>,
     /// `QUORATE BYZANTINE OMIT`: commands on all keys skip these spaces.
     pub(super) omits: bool,
     pub(super) search: Option<Box<Search>>,
@@ -38,7 +40,7 @@ pub(crate) struct Session {
 /// A command that waits for a search of the keys that it would hide under a byzantine prefix.
 #[derive(Debug)]
 pub(crate) struct Search {
-    pub(super) reply_id: u64,
+    pub(super) reply_id: ReplyId,
     /// The internal databases and prefixes that remain. The last one is being searched.
     pub(super) places: Vec<(u8, Vec<u8>)>,
     pub(super) goal: Goal,
@@ -54,7 +56,7 @@ pub(super) enum Goal {
 impl Session {
     /// Takes the search that waits for this reply, if there is one.
     #[inline]
-    pub(crate) fn take_search(&mut self, reply_id: u64) -> Option<Box<Search>> {
+    pub(crate) fn take_search(&mut self, reply_id: ReplyId) -> Option<Box<Search>> {
         self.search.take_if(|it| it.reply_id == reply_id)
     }
 }
@@ -101,7 +103,7 @@ impl Spaces {
         database: u8,
         command: Command,
         args: &[&[u8]],
-    ) -> Result<Option<&Arc<Space>>, String> {
+    ) -> Result<Option<&Arc<Space>>, ErrorReply> {
         // Sharded channels are declared as keys.
         if args[1..].iter().all(|arg| self.of_key(arg).is_none())
             || command.channels() != Channels::None
@@ -137,11 +139,11 @@ impl Spaces {
         database: u8,
         command: Command,
         args: &[&[u8]],
-    ) -> Result<(), String> {
-        let space = match (command.name(), database) {
+    ) -> Result<(), ErrorReply> {
+        let space = match database {
             _ if self.is_empty() => None,
-            ("flushall", _) | ("flushdb", 0) => self.all.first(),
-            ("keys" | "scan", 0) => {
+            _ if command.flushes_first_database(database) => self.all.first(),
+            0 if command.lists_by_pattern() => {
                 let start = super::keyspace::pattern_start(command, args);
                 self.of_key(&start).or_else(|| self.scannable(&start).next())
             }
@@ -156,15 +158,15 @@ impl Spaces {
     }
 }
 
-pub(super) fn crosses(space: &Space) -> String {
-    format!(
+pub(super) fn crosses(space: &Space) -> ErrorReply {
+    error_reply!(
         "CROSSSLOT A command or transaction in the byzantine space '{}' can use only that space's keys",
         space.name
     )
 }
 
-pub(super) fn no_scripts(space: &Space) -> String {
-    format!(
+pub(super) fn no_scripts(space: &Space) -> ErrorReply {
+    error_reply!(
         "BYZANTINE Scripts cannot use the byzantine space '{}', because replicas might execute them \
          differently; use MULTI and WATCH",
         space.name

@@ -43,10 +43,13 @@ mod tests {
     #[test]
     fn a_departure_is_remembered_from_its_last_announcement() {
         let mut departures = Departures::default();
-        departures.record(0, 1, 7);
-        departures.record(0, 2, 8);
-        departures.record(5, 2, 0);
-        departures.record(REMEMBERED_MS, 3, 9);
-        assert_eq!([1, 2, 3].map(|client| departures.cutoff(client)), [None, Some(0), Some(9)]);
+        departures.record(0, ConnId(1), 7);
+        departures.record(0, ConnId(2), 8);
+        departures.record(5, ConnId(2), 0);
+        departures.record(REMEMBERED_MS, ConnId(3), 9);
+        assert_eq!(
+            [1, 2, 3].map(|client| departures.cutoff(ConnId(client))),
+            [None, Some(0), Some(9)]
+        );
     }
 }

@@ -16,10 +16,11 @@ use quorate_data::place::HASH_BITS;
 use quorate_data::requests::RequestId;
 use quorate_data::{Spec, database};
 use quorate_protocol::parts::{bulks, members_of, number_of};
-use quorate_protocol::peer::answer::RESTART;
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
+use quorate_resp::{ErrorCode, ErrorReply, error_reply};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -125,7 +126,7 @@ impl FanOutCommand {
     }
 
     /// Leaves out the shards whose keys the client's node may not list. Fails if the command asks only for those.
-    fn apply_rules(&self, own: RuleCheck<'_>, shards: &mut Vec<ShardId>) -> Result<(), String> {
+    fn apply_rules(&self, own: RuleCheck<'_>, shards: &mut Vec<ShardId>) -> Result<(), ErrorReply> {
         let rules = own.of_client(self.client_node);
         let (database, prefix) = match self.scope {
             Scope::Matching(database) => (database, scan::literal_prefix(self.command.slices()[1])),
@@ -146,7 +147,7 @@ impl FanOutCommand {
 
     /// The reply when a shard has failed. That shard's error may say that nothing was executed.
     fn failure(&self, error: Vec<u8>) -> Vec<u8> {
-        if self.phase == Phase::Probe && error.starts_with(b"-UNKNOWN") {
+        if self.phase == Phase::Probe && ErrorCode::Unknown.matches(&error) {
             return replies::no_quorum("no majority answered in time");
         } else if !self.has_deleted {
             return error;
@@ -388,10 +389,10 @@ impl Worker {
                 (Origin::Gather { worker: self.id, gather: number, shard }, gather.whole.proto);
             return self.request(shard, origin, proto, body);
         }
-        gather.must_restart |= reply.first() == Some(&RESTART);
+        gather.must_restart |= ShardAnswer::decode(&reply) == ShardAnswer::Restart;
         // Only FLUSHDB and FLUSHALL are answered like this.
         gather.whole.has_deleted |= gather.whole.phase == Phase::Execute
-            && (reply.starts_with(b"+OK") || reply.starts_with(b"-UNKNOWN"));
+            && (reply.starts_with(b"+OK") || ErrorCode::Unknown.matches(&reply));
         gather.parts.insert(shard, reply);
         gather.missing -= 1;
         if gather.missing > 0 {
@@ -437,7 +438,7 @@ pub(crate) fn fan_out_for(
     }
 }
 
-fn plan(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Args), String> {
+fn plan(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
     let how = match spec.split {
         Split::Sum => How::Sum,
         Split::Join => How::Join,
@@ -445,7 +446,7 @@ fn plan(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Arg
         Split::Same => How::Same,
         Split::Walk => return scan::plan(worker, args),
         Split::Never | Split::PerKey | Split::AllOrNone => {
-            let text = format!(
+            let text = error_reply!(
                 "ERR {} with options that read other keys is not available in a cluster",
                 spec.name.to_uppercase()
             );
@@ -505,7 +506,7 @@ impl Gather {
     /// Returns the next request for a shard whose reply is not final.
     fn next_request(&mut self, shard: ShardId, reply: &[u8], now: Millis) -> Option<Body> {
         let last = self.continued.get(&shard).or(self.request.as_ref())?;
-        if reply.starts_with(b"-LOADING") {
+        if ErrorCode::Loading.matches(reply) {
             // The shard is still searching its table, which may take longer than a request may wait.
             self.whole.until = now + 2 * REQUEST_MS;
             return Some(last.clone());

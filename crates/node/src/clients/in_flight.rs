@@ -63,6 +63,6 @@ pub(crate) struct Barriers {
 impl Barriers {
     #[inline]
     pub(crate) fn first_delayed(&self, conn: ConnId) -> Option<JobId> {
-        self.delayed.range((conn, 0)..=(conn, JobId::MAX)).next().map(|(_, job)| *job)
+        self.delayed.range((conn, JobId(0))..=(conn, JobId(u64::MAX))).next().map(|(_, job)| *job)
     }
 }

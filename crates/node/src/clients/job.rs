@@ -30,8 +30,14 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     fn next_id(&mut self) -> JobId {
-        self.last_id += 1;
-        self.last_id
+        self.last_id.advance()
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        for &(at, id) in &self.deadlines {
+            let deadline = self.by_id.get(&id).and_then(|job| job.deadline);
+            assert_eq!(deadline, Some(at), "the timer of job {id:?} is stale");
+        }
     }
 
     /// Records whether a forwarded job has yet to execute.

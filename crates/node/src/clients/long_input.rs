@@ -56,23 +56,29 @@ mod tests {
     #[test]
     fn one_client_goes_on_when_all_have_sent_too_much() {
         let mut input = LongInput::default();
-        input.on_input(3, 1_000, 0);
-        (1..=3).for_each(|conn| input.on_input(conn, BYTES_MAX / 3, 0));
-        assert!((1..=4).all(|conn| !input.must_wait(conn, 0)));
-        input.on_input(2, BYTES_MAX / 2, 0);
-        assert_eq!([1, 2, 3, 4].map(|conn| input.must_wait(conn, 0)), [false, true, true, false]);
-        input.on_answered(1, COMMAND_BYTES_MIN + 1);
-        assert!(input.must_wait(2, 0), "the next long command of the first is coming");
-        input.on_answered(1, 0);
-        assert!(!input.must_wait(2, 0) && !input.must_wait(3, 0));
+        input.on_input(ConnId(3), 1_000, 0);
+        (1..=3).for_each(|conn| input.on_input(ConnId(conn), BYTES_MAX / 3, 0));
+        assert!((1..=4).all(|conn| !input.must_wait(ConnId(conn), 0)));
+        input.on_input(ConnId(2), BYTES_MAX / 2, 0);
+        assert_eq!(
+            [1, 2, 3, 4].map(|conn| input.must_wait(ConnId(conn), 0)),
+            [false, true, true, false]
+        );
+        input.on_answered(ConnId(1), COMMAND_BYTES_MIN + 1);
+        assert!(input.must_wait(ConnId(2), 0), "the next long command of the first is coming");
+        input.on_answered(ConnId(1), 0);
+        assert!(!input.must_wait(ConnId(2), 0) && !input.must_wait(ConnId(3), 0));
     }
 
     #[test]
     fn a_client_that_falls_silent_gives_way() {
         let mut input = LongInput::default();
-        (1..=3).for_each(|conn| input.on_input(conn, BYTES_MAX / 2, 0));
-        input.on_input(2, BYTES_MAX / 2, 1);
-        assert_eq!([1, 2, 3].map(|conn| input.must_wait(conn, SILENCE_MS)), [false, false, true]);
-        assert!(!input.must_wait(3, SILENCE_MS + 1));
+        (1..=3).for_each(|conn| input.on_input(ConnId(conn), BYTES_MAX / 2, 0));
+        input.on_input(ConnId(2), BYTES_MAX / 2, 1);
+        assert_eq!(
+            [1, 2, 3].map(|conn| input.must_wait(ConnId(conn), SILENCE_MS)),
+            [false, false, true]
+        );
+        assert!(!input.must_wait(ConnId(3), SILENCE_MS + 1));
     }
 }

@@ -2,6 +2,7 @@
 //! depend on is not committed.
 
 use quorate_base::{Index, ShardId};
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, Owner};
 use std::collections::VecDeque;
 
@@ -151,10 +152,14 @@ impl Output {
         }
     }
 
+    fn id_at(&self, position: usize) -> ReplyId {
+        ReplyId(self.first + position as u64)
+    }
+
     /// Reserves a position for a remote reply and returns its reply id.
-    pub(crate) fn reserve(&mut self, request_bytes: usize) -> u64 {
+    pub(crate) fn reserve(&mut self, request_bytes: usize) -> ReplyId {
         self.push_tail();
-        let reply_id = self.first + self.queue.len() as u64;
+        let reply_id = self.id_at(self.queue.len());
         self.owed += 1;
         self.owed_bytes += request_bytes;
         let (before, muted) = (Vec::new(), self.muted);
@@ -169,15 +174,15 @@ impl Output {
     }
 
     /// Returns the id of the last pending reply.
-    pub(crate) fn awaits(&self) -> Option<u64> {
+    pub(crate) fn awaits(&self) -> Option<ReplyId> {
         let is_owed = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: None, .. });
-        self.queue.iter().rposition(is_owed).map(|at| self.first + at as u64)
+        self.queue.iter().rposition(is_owed).map(|at| self.id_at(at))
     }
 
     /// Returns the id of the first pending reply.
-    pub(crate) fn first_owed(&self) -> Option<u64> {
+    pub(crate) fn first_owed(&self) -> Option<ReplyId> {
         let is_owed = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: None, .. });
-        self.queue.iter().position(is_owed).map(|at| self.first + at as u64)
+        self.queue.iter().position(is_owed).map(|at| self.id_at(at))
     }
 
     /// Returns the number of pending replies.
@@ -186,23 +191,23 @@ impl Output {
     }
 
     /// Returns the id of the last remote reply that has arrived but not been sent.
-    pub(crate) fn last_filled(&self) -> Option<u64> {
+    pub(crate) fn last_filled(&self) -> Option<ReplyId> {
         let is_filled = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: Some(_), .. });
-        self.queue.iter().rposition(is_filled).map(|at| self.first + at as u64)
+        self.queue.iter().rposition(is_filled).map(|at| self.id_at(at))
     }
 
     /// Whether this reply is pending.
-    pub(crate) fn is_owed(&self, reply_id: u64) -> bool {
-        let at = reply_id.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+    pub(crate) fn is_owed(&self, reply_id: ReplyId) -> bool {
+        let at = reply_id.0.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         matches!(at.and_then(|at| self.queue.get(at)), Some(Chunk::Remote { reply: None, .. }))
     }
 
-    fn chunk(&mut self, reply_id: u64) -> Option<&mut Chunk> {
-        self.queue.get_mut(usize::try_from(reply_id.checked_sub(self.first)?).ok()?)
+    fn chunk(&mut self, reply_id: ReplyId) -> Option<&mut Chunk> {
+        self.queue.get_mut(usize::try_from(reply_id.0.checked_sub(self.first)?).ok()?)
     }
 
     /// Stores a pending reply.
-    pub(crate) fn fill(&mut self, reply_id: u64, bytes: Vec<u8>) {
+    pub(crate) fn fill(&mut self, reply_id: ReplyId, bytes: Vec<u8>) {
         let chunk = self.chunk(reply_id);
         let Some(Chunk::Remote { request_bytes, reply: reply @ None, muted, .. }) = chunk else {
             return;
@@ -218,7 +223,7 @@ impl Output {
     }
 
     /// Writes a push message just before the given reply if that is pending, otherwise at the end.
-    pub(crate) fn write_before(&mut self, reply_id: u64, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn write_before(&mut self, reply_id: ReplyId, write: impl FnOnce(&mut Vec<u8>)) {
         let written = match self.chunk(reply_id) {
             Some(Chunk::Remote { before, reply: None, .. }) => {
                 let start = before.len();
@@ -323,7 +328,7 @@ mod tests {
 
     #[test]
     fn replies_leave_in_order_and_not_before_their_barriers() {
-        let mut output = Output::new(Owner::Conn(1), Some(1));
+        let mut output = Output::new(Owner::Conn(ConnId(1)), Some(ConnId(1)));
         output.buffer().extend_from_slice(b"read");
         let start = output.mark();
         output.buffer().extend_from_slice(b"write1");
@@ -339,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_reserved_place_holds_back_what_follows() {
-        let mut output = Output::new(Owner::Conn(1), Some(1));
+        let mut output = Output::new(Owner::Conn(ConnId(1)), Some(ConnId(1)));
         output.buffer().extend_from_slice(b"a");
         let first = output.reserve(1);
         output.buffer().extend_from_slice(b"c");
@@ -352,8 +357,8 @@ mod tests {
 
     #[test]
     fn places_are_found_whatever_has_left() {
-        let mut output = Output::new(Owner::Conn(1), Some(1));
-        let slots: Vec<u64> = (0..100).map(|_| output.reserve(1)).collect();
+        let mut output = Output::new(Owner::Conn(ConnId(1)), Some(ConnId(1)));
+        let slots: Vec<ReplyId> = (0..100).map(|_| output.reserve(1)).collect();
         assert_eq!(output.awaits(), Some(slots[99]));
         for (n, &reply_id) in slots.iter().enumerate() {
             output.fill(reply_id, vec![n as u8]);
@@ -372,7 +377,7 @@ mod tests {
 
     #[test]
     fn parts_leave_as_their_barriers_fall() {
-        let mut output = Output::new(Owner::Conn(1), Some(1));
+        let mut output = Output::new(Owner::Conn(ConnId(1)), Some(ConnId(1)));
         for index in 1..=3 {
             let start = output.mark();
             output.buffer().extend_from_slice(format!("write{index}").as_bytes());
@@ -391,7 +396,7 @@ mod tests {
 
     #[test]
     fn messages_pass_a_reply_that_is_owed_and_tear_none_apart() {
-        let mut output = Output::new(Owner::Conn(1), Some(1));
+        let mut output = Output::new(Owner::Conn(ConnId(1)), Some(ConnId(1)));
         let earlier = output.reserve(1);
         let blocked = output.reserve(1);
         let message = |text: &'static [u8]| move |out: &mut Vec<u8>| out.extend_from_slice(text);

@@ -1,8 +1,10 @@
 //! A connection's ordered requests, from their arrival until their replies (`worker/ordered.rs`).
 
 use quorate_base::{Millis, ShardId};
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::Args;
+use quorate_resp::ErrorCode;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,13 +18,13 @@ const RETRY_MS: Millis = 20;
 pub(crate) struct Pipeline {
     /// The shard that has the requests in flight, and their reply ids.
     target: Target,
-    sent: VecDeque<u64>,
+    sent: VecDeque<ReplyId>,
     /// Requests that were returned or could not follow those in flight, by reply id.
-    unsent: BTreeMap<u64, Unsent>,
+    unsent: BTreeMap<ReplyId, Unsent>,
     /// `PUBLISH` commands that wait for the earlier replies.
-    messages: VecDeque<(u64, Args)>,
+    messages: VecDeque<(ReplyId, Args)>,
     /// The last request that has, or may have, executed.
-    executed: u64,
+    executed: ReplyId,
     stall: Option<Stall>,
     gathering: Gathering,
 }
@@ -74,7 +76,7 @@ pub(crate) enum Route {
 #[derive(Clone, Copy, Debug)]
 struct Stall {
     since: Millis,
-    reply_id: u64,
+    reply_id: ReplyId,
     attempts: u32,
     last: Millis,
 }
@@ -111,14 +113,14 @@ impl Pipeline {
     }
 
     #[inline]
-    pub(crate) fn on_sent(&mut self, reply_id: u64, target: Target) {
+    pub(crate) fn on_sent(&mut self, reply_id: ReplyId, target: Target) {
         self.target = target;
         self.sent.push_back(reply_id);
     }
 
     /// Returns whether the request was in flight.
     #[inline]
-    pub(crate) fn remove_sent(&mut self, reply_id: u64) -> bool {
+    pub(crate) fn remove_sent(&mut self, reply_id: ReplyId) -> bool {
         if self.sent.pop_front_if(|first| *first == reply_id).is_some() {
             return true;
         }
@@ -126,8 +128,10 @@ impl Pipeline {
     }
 
     #[inline]
-    pub(crate) fn on_reply(&mut self, reply_id: u64, reply: &[u8]) {
-        let is_refusal = || reply.starts_with(b"-NOQUORUM") || reply.starts_with(b"-TRYAGAIN");
+    pub(crate) fn on_reply(&mut self, reply_id: ReplyId, reply: &[u8]) {
+        let is_refusal = || {
+            matches!(ErrorCode::of_reply(reply), Some(ErrorCode::NoQuorum | ErrorCode::TryAgain))
+        };
         if self.remove_sent(reply_id) && !is_refusal() {
             (self.executed, self.stall) = (self.executed.max(reply_id), None);
         }
@@ -148,12 +152,12 @@ impl Pipeline {
         self.unsent.first_entry().expect("a request is unsent").get_mut().route = route;
     }
 
-    pub(crate) fn keep(&mut self, reply_id: u64, request: Unsent) {
+    pub(crate) fn keep(&mut self, reply_id: ReplyId, request: Unsent) {
         self.unsent.insert(reply_id, request);
     }
 
     #[inline]
-    pub(crate) fn first_unsent(&self) -> Option<u64> {
+    pub(crate) fn first_unsent(&self) -> Option<ReplyId> {
         self.unsent.keys().next().copied()
     }
 
@@ -162,12 +166,12 @@ impl Pipeline {
     }
 
     /// Counts the requests and messages after `reply_id` that wait for their turn.
-    pub(crate) fn held_after(&self, reply_id: u64) -> usize {
+    pub(crate) fn held_after(&self, reply_id: ReplyId) -> usize {
         self.unsent.range(reply_id..).count()
             + self.messages.iter().filter(|it| it.0 > reply_id).count()
     }
 
-    pub(crate) fn pop_unsent(&mut self) -> Option<(u64, Unsent)> {
+    pub(crate) fn pop_unsent(&mut self) -> Option<(ReplyId, Unsent)> {
         self.unsent.pop_first()
     }
 
@@ -184,17 +188,17 @@ impl Pipeline {
         !self.unsent.is_empty()
     }
 
-    pub(crate) fn keep_message(&mut self, reply_id: u64, args: Args) {
+    pub(crate) fn keep_message(&mut self, reply_id: ReplyId, args: Args) {
         self.messages.push_back((reply_id, args));
     }
 
     /// Takes the message with this reply id.
-    pub(crate) fn pop_message(&mut self, reply_id: u64) -> Option<Args> {
+    pub(crate) fn pop_message(&mut self, reply_id: ReplyId) -> Option<Args> {
         self.messages.pop_front_if(|(first, _)| *first == reply_id).map(|(_, args)| args)
     }
 
     /// Decides on the unsent request `reply_id`, whose turn has come. Each gets at least one attempt.
-    pub(crate) fn turn_of(&mut self, reply_id: u64, now: Millis, timeout_ms: Millis) -> Turn {
+    pub(crate) fn turn_of(&mut self, reply_id: ReplyId, now: Millis, timeout_ms: Millis) -> Turn {
         if reply_id < self.executed {
             return Turn::Overtaken;
         }
@@ -222,21 +226,22 @@ mod tests {
     #[test]
     fn a_request_that_keeps_returning_backs_off_and_times_out() {
         let mut pipeline = Pipeline::default();
-        (0..QUICK_RETURNS_MAX).for_each(|_| assert_eq!(pipeline.turn_of(1, 0, 100), Turn::Send));
-        assert_eq!(pipeline.turn_of(1, 1, 100), Turn::WaitUntil(RETRY_MS));
-        assert_eq!(pipeline.turn_of(1, RETRY_MS, 100), Turn::Send);
-        assert_eq!(pipeline.turn_of(1, 100, 100), Turn::Late);
-        assert_eq!(pipeline.turn_of(2, 100, 100), Turn::Send);
+        (0..QUICK_RETURNS_MAX)
+            .for_each(|_| assert_eq!(pipeline.turn_of(ReplyId(1), 0, 100), Turn::Send));
+        assert_eq!(pipeline.turn_of(ReplyId(1), 1, 100), Turn::WaitUntil(RETRY_MS));
+        assert_eq!(pipeline.turn_of(ReplyId(1), RETRY_MS, 100), Turn::Send);
+        assert_eq!(pipeline.turn_of(ReplyId(1), 100, 100), Turn::Late);
+        assert_eq!(pipeline.turn_of(ReplyId(2), 100, 100), Turn::Send);
     }
 
     #[test]
     fn only_a_request_that_may_have_executed_overtakes() {
         let mut pipeline = Pipeline::default();
-        (1..=3).for_each(|reply_id| pipeline.on_sent(reply_id, Target::default()));
-        assert!(pipeline.remove_sent(1));
-        pipeline.on_reply(3, b"-NOQUORUM no leader\r\n");
-        assert_eq!(pipeline.turn_of(1, 0, 100), Turn::Send);
-        pipeline.on_reply(2, b"-UNKNOWN 1-2-3\r\n");
-        assert_eq!(pipeline.turn_of(1, 0, 100), Turn::Overtaken);
+        (1..=3).for_each(|reply_id| pipeline.on_sent(ReplyId(reply_id), Target::default()));
+        assert!(pipeline.remove_sent(ReplyId(1)));
+        pipeline.on_reply(ReplyId(3), b"-NOQUORUM no leader\r\n");
+        assert_eq!(pipeline.turn_of(ReplyId(1), 0, 100), Turn::Send);
+        pipeline.on_reply(ReplyId(2), b"-UNKNOWN 1-2-3\r\n");
+        assert_eq!(pipeline.turn_of(ReplyId(1), 0, 100), Turn::Overtaken);
     }
 }

@@ -1,5 +1,6 @@
 //! The clients of one worker, and the queues and limits that they share.
 
+use super::interruptions::{Asker, Interrupted, Interruptions};
 use crate::byzantine;
 use crate::clients::conn::{Client, Conn, Parked};
 use crate::clients::departures::Departures;
@@ -11,6 +12,7 @@ use crate::server_commands::acl::log::DenialLog;
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
 use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::Answer;
 use quorate_protocol::request::Args;
 use rustc_hash::FxBuildHasher;
 use std::collections::HashMap;
@@ -30,6 +32,7 @@ pub(crate) struct Clients {
     /// The `MONITOR` clients of all workers of this node.
     pub(crate) monitors: Vec<(WorkerId, ConnId)>,
     pub(crate) departures: Departures,
+    pub(crate) interruptions: Interruptions,
     pub(crate) long_input: LongInput,
     pub(crate) unread: Unread,
     pub(crate) memory: ClientMemory,
@@ -52,6 +55,7 @@ impl Clients {
             held: Vec::new(),
             monitors: Vec::new(),
             departures: Departures::default(),
+            interruptions: Interruptions::default(),
             long_input: LongInput::default(),
             unread: Unread::new(config),
             memory: ClientMemory::new(worker, config),
@@ -61,6 +65,30 @@ impl Clients {
             master: None,
             byzantine: Default::default(),
         }
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        let is_forgotten = |conn: &Conn| conn.active && !self.active.contains(&conn.id);
+        let has_forgotten = self.connected.values().any(|client| is_forgotten(&client.conn));
+        assert!(!has_forgotten, "a client's output will never be sent");
+    }
+
+    /// Whether an interrupted command has yet to end.
+    pub(crate) fn is_pending(&self, command: Interrupted) -> bool {
+        self.connected.get(&command.client).is_some_and(|it| it.conn.is_ending(command.command))
+    }
+
+    #[inline]
+    pub(crate) fn interruption_deadline(&self, now: Millis) -> Option<Millis> {
+        self.interruptions.deadline(now, |command| self.is_pending(command))
+    }
+
+    /// Removes the answers whose interrupted commands have ended, or are late.
+    pub(crate) fn take_due_answers(&mut self, now: Millis) -> Vec<(Asker, Answer)> {
+        let mut interruptions = std::mem::take(&mut self.interruptions);
+        let due = interruptions.take_due(now, |command| self.is_pending(command));
+        self.interruptions = interruptions;
+        due
     }
 
     /// Whether `conn` is told only this node's share of keys and subscribers.

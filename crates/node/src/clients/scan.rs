@@ -18,7 +18,7 @@ use quorate_data::place::group_start;
 use quorate_data::place::{PLACES, place_hash};
 use quorate_protocol::parts::{bulks, page_of};
 use quorate_protocol::request::Args;
-use quorate_resp::Reply;
+use quorate_resp::{ErrorReply, Reply};
 
 /// About how many keys a page has at most, whatever COUNT says.
 /// At the bound: the next page has the rest.
@@ -38,8 +38,8 @@ pub(crate) struct Progress {
     names: Vec<u8>,
 }
 
-pub(crate) fn plan(worker: &Worker, args: &[&[u8]]) -> Result<(How, Scope, Args), String> {
-    let cursor = KeyWalk::parse(args).map_err(|error| error.to_string())?.cursor;
+pub(crate) fn plan(worker: &Worker, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
+    let cursor = KeyWalk::parse(args)?.cursor;
     let place = place_at(cursor);
     if worker.topology.cluster_map().is_some_and(|map| map.has(Feature::ScanAllSpaces)) {
         let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));

@@ -29,6 +29,7 @@ use quorate_cluster::known::KnownMap;
 use quorate_cluster::swaps::{SwapOutcome, Swaps};
 use quorate_cluster::{Member, SpaceKind, regions};
 use quorate_log::raft::ELECTION_MS_MAX;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::SwapReady;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +68,7 @@ pub(crate) struct Swapping {
     /// When this worker heard that the last swap began.
     since: Millis,
     /// Clients with commands from before the swap, and the reply id of the last one.
-    draining: Vec<(ConnId, u64)>,
+    draining: Vec<(ConnId, ReplyId)>,
     /// The last swap before which each worker of this node has no command left.
     drained: BTreeMap<WorkerId, u64>,
     /// The last swap for which that is true of all of them.
@@ -85,7 +86,7 @@ pub(crate) struct Swapping {
 #[derive(Debug)]
 struct Caller {
     conn: ConnId,
-    reply_id: u64,
+    reply_id: ReplyId,
     id: u64,
     until: Millis,
 }
@@ -149,7 +150,7 @@ impl Swapping {
     }
 
     /// Registers a client that waits for the outcome of swap `id`.
-    pub(crate) fn wait(&mut self, conn: ConnId, reply_id: u64, id: u64, now: Millis) {
+    pub(crate) fn wait(&mut self, conn: ConnId, reply_id: ReplyId, id: u64, now: Millis) {
         self.callers.push(Caller { conn, reply_id, id, until: now + END_MS });
         self.check_at = now;
     }

@@ -25,6 +25,7 @@ use quorate_cluster::Feature;
 use quorate_data::command::{Channels, KeyUse, Keys, flag};
 use quorate_data::{Error, Spec, database};
 use quorate_protocol::request::Args;
+use quorate_resp::error_reply;
 
 const QUICK: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE | flag::FAST | flag::ALLOW_BUSY;
 
@@ -124,16 +125,16 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
     let alone = !worker.topology.in_cluster();
     let multi = conn.multi.as_ref().expect("EXEC follows MULTI");
-    let mut reply_id = None;
+    let mut slot = None;
     let mut queued = multi.queued.iter();
     let refused = if conn.one_slot
-        && !queued.all(|(command, args)| is_in_slot(&mut reply_id, *command, &args.slices()))
+        && !queued.all(|(command, args)| is_in_slot(&mut slot, *command, &args.slices()))
     {
-        Some(CROSS_SLOT.to_owned())
+        Some(CROSS_SLOT.into())
     } else if multi.aborted {
-        Some("EXECABORT Transaction discarded because of previous errors.".to_owned())
+        Some("EXECABORT Transaction discarded because of previous errors.".into())
     } else if multi.swapped {
-        Some(SWAPPED.to_owned())
+        Some(SWAPPED.into())
     } else if let Err(text) = worker
         .space_rules()
         .check_queued_spaces(&multi.queued, conn.watched.iter().map(|it| it.key.clone()))
@@ -149,12 +150,13 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
                 return Some(crate::server_commands::acl::refusal(&conn.user, &denied));
             }
             // A queued script carries its user, unless that user was unrestricted at the time.
-            let is_free = command.is(flag::SCRIPT) && !command.is(flag::INTERNAL);
+            let is_unknown = command.is(flag::BY_SHA) && args.slices()[1].is_empty();
+            let is_free = command.is(flag::SCRIPT) && !command.is(flag::INTERNAL) && !is_unknown;
             let is_bound = matches!(conn.access, Access::Bound(_));
-            (is_free && is_bound).then(|| "NOPERM The rules of this user have changed".to_owned())
+            (is_free && is_bound).then(|| "NOPERM The rules of this user have changed".into())
         };
         let refused = refused.or_else(|| multi.queued.iter().find_map(denied));
-        refused.map(|why| format!("EXECABORT Transaction discarded because of: {why}"))
+        refused.map(|why| error_reply!("EXECABORT Transaction discarded because of: {why}"))
     };
     if let Some(text) = refused {
         conn.end_multi();

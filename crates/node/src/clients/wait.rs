@@ -12,6 +12,7 @@ mod worker;
 
 use quorate_base::{Index, Millis, ShardId};
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 
@@ -66,7 +67,7 @@ pub(crate) struct ReplicaWaits {
 #[derive(Debug)]
 struct ReplicaWait {
     conn: ConnId,
-    reply_id: u64,
+    reply_id: ReplyId,
     proto: Proto,
     answer: Answer,
     wanted: u64,

@@ -76,7 +76,7 @@ mod tests {
 
     fn waiters(all: &[Wanted]) -> Waiters {
         let mut waiters = Waiters::default();
-        all.iter().zip(0..).for_each(|(wanted, job)| waiters.add(wanted, (0, job)));
+        all.iter().zip(0..).for_each(|(wanted, job)| waiters.add(wanted, (0, JobId(job))));
         waiters
     }
 
@@ -90,16 +90,16 @@ mod tests {
         let reader = Wanted::StreamEntry;
         let mut waiters =
             waiters(&[b.clone(), a.clone(), reader.clone(), a.clone(), b, reader, a.clone()]);
-        assert_eq!(jobs(&waiters.on_change()), [0, 1, 2, 5]);
-        assert_eq!(waiters.remove((0, 1)), Some((0, 3)));
+        assert_eq!(jobs(&waiters.on_change()), [0, 1, 2, 5].map(JobId));
+        assert_eq!(waiters.remove((0, JobId(1))), Some((0, JobId(3))));
         waiters.on_nothing_found(&a);
-        assert_eq!(waiters.remove((0, 3)), None, "one that times out wakes nobody");
-        assert_eq!(waiters.remove((0, 2)), None);
+        assert_eq!(waiters.remove((0, JobId(3))), None, "one that times out wakes nobody");
+        assert_eq!(waiters.remove((0, JobId(2))), None);
     }
 
     #[test]
     fn a_command_over_several_shards_keeps_its_turn() {
         let mut waiters = waiters(&[Wanted::ListElement, Wanted::ListElement, Wanted::Change]);
-        assert_eq!(jobs(&waiters.on_change()), [0, 1, 2]);
+        assert_eq!(jobs(&waiters.on_change()), [0, 1, 2].map(JobId));
     }
 }

@@ -7,6 +7,7 @@
 pub(crate) mod batch;
 #[cfg(test)]
 mod tests;
+pub(crate) mod time;
 
 use batch::{Access, Batch, Class, Cohort, Member, Stage};
 use quorate_base::Millis;
@@ -80,7 +81,7 @@ struct Forming {
 /// Returns a hash that no key has.
 pub(crate) fn hash_of((node, client): Sender) -> u64 {
     let node = node.map_or(0, |node| node.wrapping_add(1));
-    (client ^ node.rotate_left(40)).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1 << 63
+    (client.0 ^ node.rotate_left(40)).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1 << 63
 }
 
 impl Coordinator {

@@ -32,12 +32,13 @@ use quorate_log::raft::FAR_MS;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
 use quorate_protocol::message::{Message, Requested, Returned, TransactionRequest};
-use quorate_protocol::peer::answer::{BUSY, CHANGED, HELD, MOVED, REFUSED, TOKENS};
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::args_of;
 use quorate_protocol::plan::{Division, Part, ReadSetCommands, Replies};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_resp::ErrorCode;
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -239,15 +240,17 @@ impl Transaction {
         if self.what.limits.is_some() && replies::is_unblocked(&reply) {
             // The part was withdrawn before it executed.
             self.what.limit(WaitLimits::end_attempts);
-            reply = vec![BUSY];
+            reply = ShardAnswer::Busy.encode();
         }
-        let division = &self.what.division;
+        let (division, answer) = (&self.what.division, ShardAnswer::decode(&reply));
         match &mut self.stage {
-            Stage::Looking { .. } | Stage::Checking { .. } if reply == [MOVED] => Next::Replan,
+            Stage::Looking { .. } | Stage::Checking { .. } if answer == ShardAnswer::Moved => {
+                Next::Replan
+            }
             // This request only opens the session, so retrying is safe.
-            Stage::Naming if reply.starts_with(b"-UNKNOWN") => Next::Name,
+            Stage::Naming if ErrorCode::Unknown.matches(&reply) => Next::Name,
             Stage::Looking { .. } | Stage::Checking { .. } | Stage::Naming
-                if reply.starts_with(b"-") =>
+                if matches!(answer, ShardAnswer::Error(..)) =>
             {
                 Next::Answer(reply)
             }
@@ -296,7 +299,9 @@ impl Transaction {
                 }
                 let executed = division.whole.is_none() || self.outcome.is_some();
                 match (preparing.reason.take(), preparing.left.pop_front()) {
-                    (Some(AbortReason::Answer(reply)), _) if reply == [CHANGED] => {
+                    (Some(AbortReason::Answer(reply)), _)
+                        if ShardAnswer::decode(&reply) == ShardAnswer::Changed =>
+                    {
                         Next::Abort(match self.outcome {
                             Some(_) => AbortReason::Busy,
                             None => AbortReason::Answer(self.aborted()),
@@ -308,11 +313,11 @@ impl Transaction {
                     (None, None) => Next::Execute,
                 }
             }
-            Stage::Deciding { .. } if self.outcome.is_some() => match reply.first() {
-                Some(&(BUSY | CHANGED)) => Next::Abort(AbortReason::Busy),
-                Some(&MOVED) => Next::Abort(AbortReason::Moved),
-                Some(&REFUSED) => Next::Abort(AbortReason::Answer(reply[1..].to_vec())),
-                Some(b'-') => Next::Answer(reply),
+            Stage::Deciding { .. } if self.outcome.is_some() => match answer {
+                ShardAnswer::Busy | ShardAnswer::Changed => Next::Abort(AbortReason::Busy),
+                ShardAnswer::Moved => Next::Abort(AbortReason::Moved),
+                ShardAnswer::Refused(reply) => Next::Abort(AbortReason::Answer(reply.to_vec())),
+                ShardAnswer::Error(..) => Next::Answer(reply),
                 _ => match self.take_committed().and_then(|outcome| outcome.again) {
                     Some(again) => {
                         self.begin_to_wait(again);
@@ -321,8 +326,10 @@ impl Transaction {
                     None => Next::Answer(reply),
                 },
             },
-            Stage::Deciding { .. } if reply == [BUSY] => Next::Abort(AbortReason::Busy),
-            Stage::Deciding { .. } if reply == [MOVED] => Next::Abort(AbortReason::Moved),
+            Stage::Deciding { .. } if answer == ShardAnswer::Busy => Next::Abort(AbortReason::Busy),
+            Stage::Deciding { .. } if answer == ShardAnswer::Moved => {
+                Next::Abort(AbortReason::Moved)
+            }
             Stage::Deciding { .. } if is_refusal(&reply, division) => {
                 Next::Abort(AbortReason::Answer(reply))
             }
@@ -395,26 +402,26 @@ impl Transaction {
 impl Preparing {
     /// Records a shard's vote. Returns the reason to abort, if any.
     fn take(&mut self, shard: ShardId, reply: Vec<u8>, division: &Division) -> Option<AbortReason> {
-        match reply.first() {
-            Some(&HELD) => {
+        match ShardAnswer::decode(&reply) {
+            ShardAnswer::Held(_) => {
                 let replies = replies_of(&reply, false);
                 let refusal = replies.iter().find(|reply| is_refusal(reply, division)).cloned();
                 self.replies.insert(shard, replies);
                 // Inside MULTI, a failing command does not abort the others.
                 return refusal.filter(|_| !division.plan.exec).map(AbortReason::Answer);
             }
-            Some(&(BUSY | MOVED | CHANGED)) => {
+            answer @ (ShardAnswer::Busy | ShardAnswer::Moved | ShardAnswer::Changed) => {
                 if !self.replies.contains_key(&shard) {
                     self.held.retain(|held| *held != shard);
                 }
-                match reply[0] {
-                    MOVED => return Some(AbortReason::Moved),
-                    CHANGED => return Some(AbortReason::Answer(reply)),
+                match answer {
+                    ShardAnswer::Moved => return Some(AbortReason::Moved),
+                    ShardAnswer::Changed => return Some(AbortReason::Answer(reply)),
                     _ => {}
                 }
             }
             // The shard may have prepared, but this attempt will not commit.
-            _ if reply.starts_with(b"-UNKNOWN") => {}
+            ShardAnswer::Error(ErrorCode::Unknown, _) => {}
             _ => return Some(AbortReason::Answer(reply)),
         }
         Some(AbortReason::Busy)
@@ -424,7 +431,7 @@ impl Preparing {
 /// Whether a coordinator's or participant's reply aborts the transaction.
 fn is_refusal(reply: &[u8], division: &Division) -> bool {
     match reply.first() {
-        Some(b'-') => !reply.starts_with(b"-UNKNOWN"),
+        Some(b'-') => !ErrorCode::Unknown.matches(reply),
         Some(b'*' | b'_') => {
             division.plan.exec && (reply.starts_with(b"*-1") || reply.starts_with(b"_"))
         }
@@ -464,7 +471,7 @@ pub(crate) fn begins_with(tokens: &[u8], watched: &[(Vec<u8>, bool, u64)]) -> bo
 fn tokens_in_order(order: &[ShardId], seen: &BTreeMap<ShardId, Vec<u8>>) -> Vec<u8> {
     let mut readers: BTreeMap<ShardId, Reader<'_>> =
         seen.iter().map(|(shard, seen)| (*shard, Reader::new(tokens_of(seen)))).collect();
-    let mut reply = vec![TOKENS];
+    let mut reply = ShardAnswer::Tokens(&[]).encode();
     for shard in order {
         let Some(reader) = readers.get_mut(shard) else { continue };
         if let (Some(live), Some(token)) = (reader.u8(), reader.varint()) {
@@ -958,7 +965,7 @@ impl Driver<'_> {
         let exec = division.plan.exec && !division.plan.is_given();
         let part = division.parts[&shard].clone();
         let patient = patient && transaction.what.may_wait(self.turn.now.mono);
-        let body = Body::Prepare { id, patient, exec, part };
+        let body = Body::Prepare { id, patient, exec, time: None, part };
         let client = transaction.client();
         let origin = self.internal(InternalRequest::Part { transaction: number, shard, client });
         let proto = transaction.what.proto;

@@ -2,6 +2,7 @@
 //!
 //! A hold costs no log entry and stalls no read. It vanishes with its leader, its coordinator's link
 //! or its timeout, so it only prevents conflicts: the transaction still validates what it has read.
+//! Held keys are not deleted when they expire (`coordinator/time.rs`).
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
@@ -27,6 +28,8 @@ struct HeldKeys {
     /// The coordinator's node, unless it is this one.
     peer: Option<NodeId>,
     until: Millis,
+    /// The time at which the transaction has last read the keys.
+    read_at: Millis,
 }
 
 impl Holds {
@@ -51,16 +54,27 @@ impl Holds {
         self.whole == Some(id)
     }
 
+    /// Returns the time at which a transaction has last read here, if it holds all of `keys`.
+    pub(crate) fn read_at<'a>(
+        &self,
+        id: TransactionId,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<Millis> {
+        let held = self.by_id.get(&id)?;
+        keys.all(|key| self.holder(key) == Some(id)).then_some(held.read_at)
+    }
+
     /// Adds keys, or with `None` the whole shard, to a transaction's hold.
     pub(crate) fn take(
         &mut self,
         id: TransactionId,
         peer: Option<NodeId>,
         keys: Option<Vec<Vec<u8>>>,
-        now: Millis,
+        (now, read_at): (Millis, Millis),
     ) {
-        let held = self.by_id.entry(id).or_insert(HeldKeys { keys: Vec::new(), peer, until: 0 });
-        held.until = now + HOLD_MS;
+        let held =
+            self.by_id.entry(id).or_insert(HeldKeys { keys: Vec::new(), peer, until: 0, read_at });
+        (held.until, held.read_at) = (now + HOLD_MS, read_at);
         let Some(keys) = keys else {
             self.whole = Some(id);
             return;
@@ -112,14 +126,14 @@ mod tests {
     #[test]
     fn a_hold_ends_with_its_transaction_its_link_or_its_time() {
         let mut holds = Holds::default();
-        holds.take(id(1), None, Some(vec![b"a".to_vec(), b"a".to_vec()]), 0);
-        holds.take(id(2), Some(7), Some(vec![b"b".to_vec()]), 0);
-        holds.take(id(3), None, Some(vec![b"c".to_vec()]), 5);
+        holds.take(id(1), None, Some(vec![b"a".to_vec(), b"a".to_vec()]), (0, 0));
+        holds.take(id(2), Some(7), Some(vec![b"b".to_vec()]), (0, 0));
+        holds.take(id(3), None, Some(vec![b"c".to_vec()]), (5, 0));
         assert_eq!([b"a", b"x"].map(|key| holds.holder(key)), [Some(id(1)), None]);
         assert!(holds.release_node(7) && holds.holder(b"b").is_none());
         assert!(!holds.expire(HOLD_MS - 1) && holds.expire(HOLD_MS));
         assert_eq!(Vec::from_iter(holds.holders()), [id(3)]);
-        holds.take(id(3), None, None, 6);
+        holds.take(id(3), None, None, (6, 0));
         assert_eq!(holds.holder(b"x"), Some(id(3)));
         assert!(holds.release(id(3)) && holds.is_empty() && holds.holder(b"c").is_none());
     }

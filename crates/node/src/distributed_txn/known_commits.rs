@@ -11,13 +11,17 @@ use std::collections::BTreeMap;
 pub(crate) const UNVOUCHED: Index = 0;
 
 /// A commit index for each shard.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct KnownCommits(BTreeMap<ShardId, Index>);
 
 impl KnownCommits {
     /// Returns what is known about `shards` now.
     pub(crate) fn select(&self, shards: impl Iterator<Item = ShardId>) -> Self {
         Self(shards.filter_map(|shard| Some((shard, *self.0.get(&shard)?))).collect())
+    }
+
+    pub(crate) fn of(&self, shard: ShardId) -> Index {
+        self.0.get(&shard).copied().unwrap_or(0)
     }
 
     /// Records an answer's commit index. It may be lower than the last, after a forced recovery.

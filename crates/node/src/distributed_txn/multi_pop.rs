@@ -26,11 +26,12 @@ use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Keys, Wait};
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::message::{Requested, TransactionRequest};
-use quorate_protocol::peer::answer::{contender, is_returned};
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Part, ReadSetCommands};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_resp::ErrorCode;
 use std::collections::BTreeMap;
 
 /// A key's type, existence and token.
@@ -165,9 +166,10 @@ impl Worker {
         // A command that has blocked skips a key whose type has changed.
         let waited = transaction.what.has_blocked();
         let is_nothing =
-            |taken: &[u8]| replies::is_nil(taken) || waited && taken.starts_with(b"-WRONGTYPE");
+            |taken: &[u8]| replies::is_nil(taken) || waited && ErrorCode::WrongType.matches(taken);
         let again = transaction.outcome.take().and_then(|outcome| outcome.again);
-        if let Some((coordinator, _)) = contender(&reply) {
+        let answer = ShardAnswer::decode(&reply);
+        if let ShardAnswer::Contended(coordinator, _) = answer {
             let commands = transaction.what.division.commands();
             ordered::note_contended(
                 self,
@@ -185,9 +187,9 @@ impl Worker {
                 transaction.what.limit(WaitLimits::end_attempts);
                 Next::Look
             }
-            None if reply.starts_with(b"-TRYAGAIN") => Next::Look,
+            None if ErrorCode::TryAgain.matches(&reply) => Next::Look,
             None if reply.starts_with(b"-") => Next::Answer(reply),
-            None if is_returned(&reply) => Next::Look,
+            None if answer.is_returned() => Next::Look,
             // Another client took the element, or an earlier key changed.
             _ => {
                 transaction.what.limit(WaitLimits::on_conflict);

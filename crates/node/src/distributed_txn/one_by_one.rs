@@ -12,6 +12,7 @@ use quorate_protocol::parts::members_of;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Division, Plan, Replies};
 use quorate_protocol::replies;
+use quorate_resp::ErrorCode;
 use quorate_resp::{Proto, take_value};
 use std::collections::BTreeMap;
 
@@ -55,7 +56,7 @@ impl OneByOne {
     fn record(&mut self, plan: &Plan, Target { shard, group }: Target, reply: Vec<u8>) {
         if reply.starts_with(b"-") {
             self.may_have_executed |=
-                reply.starts_with(b"-UNKNOWN") || reply == replies::error(replies::TOO_LONG);
+                ErrorCode::Unknown.matches(&reply) || reply == replies::error(replies::TOO_LONG);
             self.error.get_or_insert(reply);
             self.deferred.clear();
             return;

@@ -11,6 +11,7 @@
 mod worker;
 
 use crate::gateway::is_same_client;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::TransactionRequest;
 use quorate_protocol::request::Origin;
@@ -21,11 +22,11 @@ pub(crate) struct Departed {
     /// Those that left this worker and are not answered.
     unanswered: Vec<Origin>,
     /// Replies to this worker's clients, and the workers that wait for them.
-    awaited: Vec<(ConnId, u64, WorkerId)>,
+    awaited: Vec<(ConnId, ReplyId, WorkerId)>,
 }
 
 /// Returns the reply id of a client's request.
-fn reply_slot(origin: Origin) -> Option<u64> {
+fn reply_id_of(origin: Origin) -> Option<ReplyId> {
     match origin {
         Origin::Reply { reply_id, .. } | Origin::Remote { reply_id, .. } => Some(reply_id),
         _ => None,
@@ -34,12 +35,12 @@ fn reply_slot(origin: Origin) -> Option<u64> {
 
 /// Whether one client has sent both, in this order.
 fn is_before(one: Origin, other: Origin) -> bool {
-    is_same_client(one, other) && reply_slot(one) < reply_slot(other)
+    is_same_client(one, other) && reply_id_of(one) < reply_id_of(other)
 }
 
 /// Takes all requests, sorted into each client's pipeline order.
 pub(super) fn take_in_order(all: &mut Vec<TransactionRequest>) -> Vec<TransactionRequest> {
-    all.sort_by_key(|what| reply_slot(what.origin));
+    all.sort_by_key(|what| reply_id_of(what.origin));
     std::mem::take(all)
 }
 

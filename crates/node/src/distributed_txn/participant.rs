@@ -1,5 +1,6 @@
 //! The participant and coordinator roles of two-phase commit, at the shards' leaders.
 
+use crate::distributed_txn::coordinator::time::append_expiry;
 use crate::distributed_txn::driver::{tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::read_set::ADOPT;
@@ -10,26 +11,40 @@ use crate::turn::Turn;
 use crate::worker::Worker;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
-use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
 use quorate_base::mutation::NodeGuard;
+use quorate_base::{Millis, ShardId};
+use quorate_cluster::Feature;
 use quorate_data::command::Split;
 use quorate_data::prepared::{Foreseen, Foresight, TransactionId};
 use quorate_data::requests::RequestState;
 use quorate_data::table::TableError;
 use quorate_data::{Error, Keyspace};
-use quorate_protocol::peer::answer::{BUSY, CHANGED, HELD, HOLDS, LOOKED, REFUSED};
+use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::peer::stale::Shown;
 use quorate_protocol::plan::args_of;
 use quorate_protocol::plan::{Part, Plan, Replies};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, PendingRequest};
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorReply, Proto, Reply};
 
 /// The reply when the shard's prepared transactions exceed their size limit.
 const FULL: &str = "TRYAGAIN this shard has too much data in pending multi-shard transactions; \
      the command was not executed";
+
+/// How far the time of a divisible transaction may be from a shard's clock, besides a round trip.
+/// At the bound: the shard uses its own clock, so that skew and waiting do not shorten TTLs.
+const LAG_MS_MAX: Millis = 50;
+
+/// What a participant has learned by executing a part.
+struct Tried {
+    replies: Vec<Vec<u8>>,
+    /// Blocked clients would miss a key that the part creates and removes.
+    hides_push: bool,
+    /// The first expiry of the keys that it found live.
+    first_expiry: Option<Millis>,
+}
 
 impl Worker {
     /// Executes reads and returns their replies with the keys' versions.
@@ -49,7 +64,7 @@ impl Worker {
             Err(failure) => return Done { reply: replies::error(&failure.to_string()), ..done },
         };
         self.commit_unit();
-        let mut reply = vec![LOOKED];
+        let mut reply = ShardAnswer::Looked(&[]).encode();
         put_bytes(&mut reply, &done.reply[1..]);
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
         // PFCOUNT may cache its result in the key.
@@ -57,6 +72,19 @@ impl Worker {
         let observed = done.observed.max(read.observed);
         let observed = if NodeGuard::ReadAwaitsCommit.is_on() { observed } else { 0 };
         Done { reply, changed, observed }
+    }
+
+    /// Runs `act` with the shard's commands seeing `time`, if there is one.
+    fn at_time<T>(
+        &mut self,
+        shard: ShardId,
+        time: Option<Millis>,
+        act: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        self.shards.db.shard(shard).assume_time(time);
+        let result = act(self);
+        self.shards.db.shard(shard).assume_time(None);
+        result
     }
 
     /// Reads for a coordinator, and takes the hold that it asks for.
@@ -68,33 +96,47 @@ impl Worker {
         part: &Part,
     ) -> Done {
         let (shard, keys) = (request.shard, self.commands.keys_of_part(part));
-        let mut done = self.look(shard, proto, &args_of(&keys), &part.commands);
-        if done.reply.first() != Some(&LOOKED) {
+        let time = self.participant().time_of_hold(shard, id, keys.iter().map(Vec::as_slice));
+        let (mut done, first_expiry) = self.at_time(shard, time, |it| {
+            let done = it.look(shard, proto, &args_of(&keys), &part.commands);
+            let keyspace = it.shards.db.shard(shard);
+            (done, keys.iter().filter_map(|key| keyspace.first_expiry_of(key)).min())
+        });
+        if !matches!(ShardAnswer::decode(&done.reply), ShardAnswer::Looked(_)) {
             return done;
         }
         let index = done.observed.min(self.shards.latest_index(shard));
         let vouches = versions_show_all(self.shards.db.shard(shard), &keys, &done.reply);
         let commit = if vouches { self.shards.commits[shard as usize] } else { UNVOUCHED };
         append_commit(&mut done.reply, commit);
+        append_expiry(&mut done.reply, first_expiry);
         Shown { shard, index, time: self.shards.db.shard(shard).now() }.append_to(&mut done.reply);
         if part.is_empty() {
             done.reply = HOLDS.to_vec();
         }
         if hold > Hold::Nothing {
             let (peer, now) = (request.reply_to.peer(), self.turn.now.mono);
+            let read_at = time.unwrap_or_else(|| self.shards.db.shard(shard).now());
             let replica = self.shards.replica(shard);
             if !replica.holds.has(id) {
                 replica.duties.expect_release(now, id);
             }
-            replica.holds.take(id, peer, (hold == Hold::Keys).then_some(keys), now);
+            replica.holds.take(id, peer, (hold == Hold::Keys).then_some(keys), (now, read_at));
             self.shards.mark_ready(shard);
         }
         done
     }
 
     /// Ends a hold. If it has lasted until now, returns the versions of `keys`.
-    pub(crate) fn release_hold(&mut self, shard: ShardId, id: TransactionId, keys: &Args) -> Done {
+    pub(crate) fn release_hold(
+        &mut self,
+        shard: ShardId,
+        id: TransactionId,
+        is_timed: bool,
+        keys: &Args,
+    ) -> Done {
         self.end_waiting_parts(shard, id);
+        let time = self.participant().time_of_hold(shard, id, keys.slices().into_iter());
         let is_settled = self.shards.db.shard(shard).ownership().is_settled();
         let replica = self.shards.replica(shard);
         // Keys that have left the shard are beyond its hold.
@@ -103,9 +145,9 @@ impl Worker {
         replica.waiting.wake();
         self.shards.mark_ready(shard);
         if has_lasted {
-            self.read_tokens(shard, keys)
+            self.at_time(shard, time.filter(|_| is_timed), |it| it.read_tokens(shard, keys))
         } else {
-            Done { reply: vec![CHANGED], changed: false, observed: 0 }
+            Done { reply: ShardAnswer::Changed.encode(), changed: false, observed: 0 }
         }
     }
 
@@ -115,34 +157,50 @@ impl Worker {
         request: PendingRequest,
         proto: Proto,
         id: TransactionId,
-        exec: bool,
+        (exec, time): (bool, Option<Millis>),
         part: &Part,
     ) -> Done {
         let shard = request.shard;
         self.shards.touch(&mut self.turn, shard);
         let refused = |reply| Done { reply, changed: true, observed: 0 };
-        if self.has_watched_changed(shard, &part.watched) {
-            return refused(vec![CHANGED]);
+        // Older nodes cannot replay effects that have a time.
+        let has_times = self.topology.all_have(&self.links, Feature::RangeRepair);
+        let time = time.filter(|_| has_times);
+        let read = part.watched.iter().map(|(key, ..)| &key[..]);
+        // The keys of an `EXEC` are those of `WATCH`, which any expiry breaks.
+        let read_at =
+            time.filter(|_| !exec).and_then(|_| self.participant().time_of_hold(shard, id, read));
+        if self.at_time(shard, read_at, |it| it.has_watched_changed(shard, &part.watched)) {
+            return refused(ShardAnswer::Changed.encode());
         }
         if let Err(text) = self.check_part(shard, part) {
             return refused(replies::error(&text));
         }
-        if let Err(problem) = self.participant().drop_expired(shard, part) {
+        if let Err(problem) =
+            self.at_time(shard, read_at, |it| it.participant().drop_expired(shard, part))
+        {
             return refused(replies::error(&Error::from(problem).to_string()));
         }
         let keys = self.commands.keys_of_part(part);
         if keys.is_empty() {
             return refused(self.participant().amend(shard, id, part));
         }
-        let (replies, hides_push) = match self.try_part(shard, proto, id, exec, part, keys) {
+        let (now, lag_ms) =
+            (self.shards.db.shard(shard).now(), LAG_MS_MAX + self.links.farthest_ms());
+        // A read set has already executed at its time.
+        let time =
+            time.filter(|time| !exec || time.abs_diff(now) <= lag_ms).or(has_times.then_some(now));
+        let tried = self.at_time(shard, time, |it| it.try_part(shard, proto, id, exec, part, keys));
+        let Tried { replies, hides_push, first_expiry } = match tried {
             Ok(tried) => tried,
             Err(failure) => return refused(replies::error(&abort_text(exec, &failure))),
         };
         let round_trip_ms = self.links.farthest_ms();
         self.participant().expect_settling(request, id, round_trip_ms);
-        let mut reply = vec![HELD];
+        let mut reply = ShardAnswer::Held(&[]).encode();
         replies.iter().for_each(|answer| put_bytes(&mut reply, answer));
         if request.on_behalf_of.is_some() {
+            append_expiry(&mut reply, first_expiry);
             reply.push(u8::from(hides_push));
             let (index, time) =
                 (self.shards.latest_index(shard), self.shards.db.shard(shard).now());
@@ -151,7 +209,6 @@ impl Worker {
         Done { reply, changed: true, observed: 0 }
     }
 
-    /// Returns the replies, and whether blocked clients would miss a key that the part creates and removes.
     fn try_part(
         &mut self,
         shard: ShardId,
@@ -160,7 +217,7 @@ impl Worker {
         exec: bool,
         part: &Part,
         keys: Vec<Vec<u8>>,
-    ) -> Result<(Vec<Vec<u8>>, bool), Error> {
+    ) -> Result<Tried, Error> {
         let awaited = self.participant().awaited_absences(shard, &keys);
         if let ([only], false) = (&part.commands[..], exec)
             && let Some((foreseen, effects)) = self.participant().foresee(shard, only)?
@@ -177,18 +234,20 @@ impl Worker {
                 self.unit.roll_back(&mut self.shards.db);
             }
             self.shards.db.shard(shard).hold(id, keys, effects);
-            return Ok((vec![reply], hides_push));
+            return Ok(Tried { replies: vec![reply], hides_push, first_expiry: None });
         }
         let (replies, _) = self.run_commands(shard, proto, &part.commands)?;
         let hides_push = self.participant().has_come_and_gone(shard, &awaited);
         let effects = self.shards.db.shard(shard).tentative_effects();
         self.unit.roll_back(&mut self.shards.db);
-        self.shards.db.shard(shard).hold(id, keys, effects);
-        Ok((replies, hides_push))
+        let keyspace = self.shards.db.shard(shard);
+        let first_expiry = keys.iter().filter_map(|key| keyspace.first_expiry_of(key)).min();
+        keyspace.hold(id, keys, effects);
+        Ok(Tried { replies, hides_push, first_expiry })
     }
 
     /// Checks that the disk and the prepare budget can take a part.
-    fn check_part(&self, shard: ShardId, part: &Part) -> Result<(), String> {
+    fn check_part(&self, shard: ShardId, part: &Part) -> Result<(), ErrorReply> {
         self.check_commands(&part.commands)?;
         let bytes = part.commands.iter().map(Args::len_bytes).sum();
         let fits = self.shards.db.get(shard).is_some_and(|keyspace| keyspace.may_prepare(bytes));
@@ -210,17 +269,17 @@ impl Worker {
         let is_void = self.shards.db.shard(shard).request_state(id) != RequestState::New;
         if is_void && NodeGuard::RefuseVoidDecision.is_on() {
             // Recovery voided the transaction while this request waited for a lock.
-            return Err(vec![BUSY]);
+            return Err(ShardAnswer::Busy.encode());
         }
         // A precomputed reply can look like any error, so rejections need a tag.
         let given = plan.is_given();
         let refused = |reply: Vec<u8>| match given {
-            true => Err([&[REFUSED], &reply[..]].concat()),
+            true => Err(ShardAnswer::Refused(&reply).encode()),
             false => Ok(Done { reply, changed: true, observed: 0 }),
         };
         if self.has_watched_changed(shard, &part.watched) {
             if given {
-                return Err(vec![CHANGED]);
+                return Err(ShardAnswer::Changed.encode());
             }
             let mut reply = Vec::new();
             Reply::new(&mut reply, proto).null_array();
@@ -229,7 +288,7 @@ impl Worker {
         // Never recorded as a reply, or `QUORATE OUTCOME` would call it executed.
         let rejection = |text: &str| {
             let reply = replies::error(text);
-            if given { [&[REFUSED], &reply[..]].concat() } else { reply }
+            if given { ShardAnswer::Refused(&reply).encode() } else { reply }
         };
         let aborted = |failure: Error| rejection(&abort_text(plan.exec && !given, &failure));
         self.check_part(shard, part).map_err(|text| rejection(&text))?;
@@ -278,8 +337,10 @@ impl Worker {
 /// Returns false if expiry or a migration, which change no version, may have affected a fetch's answer.
 fn versions_show_all(keyspace: &mut Keyspace, keys: &[Vec<u8>], answer: &[u8]) -> bool {
     let now = keyspace.now();
+    let has_hidden_fields = keys.iter().any(|key| keyspace.expired_fields(key) > 0);
     let mut absent = keys.iter().zip(versions(tokens_of(answer))).filter(|(_, (live, _))| !live);
     keyspace.ownership().is_settled()
+        && !has_hidden_fields
         && absent.all(|(key, _)| matches!(keyspace.expires_by(key, now), Ok(false)))
 }
 
@@ -292,6 +353,17 @@ pub(crate) struct Participant<'a> {
 }
 
 impl Participant<'_> {
+    /// Returns the earliest time at which a transaction may still see `keys`, if it holds them all.
+    fn time_of_hold<'k>(
+        &mut self,
+        shard: ShardId,
+        id: TransactionId,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Option<Millis> {
+        let read_at = self.shards.replica(shard).holds.read_at(id, keys)?;
+        Some(self.shards.db.shard(shard).earliest_time_from(read_at))
+    }
+
     /// Returns the missing keys that clients are blocked on, with their versions.
     fn awaited_absences(&mut self, shard: ShardId, keys: &[Vec<u8>]) -> Vec<(Vec<u8>, u64)> {
         let (blocked, keyspace) = (&self.shards.logs[shard].blocked, self.shards.db.shard(shard));
@@ -323,10 +395,10 @@ impl Participant<'_> {
         match foresight {
             Some(Ok(Some((_, effects)))) if keyspace.is_prepared(id) => {
                 keyspace.amend(id, effects);
-                vec![HELD]
+                ShardAnswer::Held(&[]).encode()
             }
             // The transaction was aborted.
-            _ => vec![BUSY],
+            _ => ShardAnswer::Busy.encode(),
         }
     }
 

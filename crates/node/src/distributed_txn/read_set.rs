@@ -66,7 +66,7 @@ use quorate_protocol::plan::Listings;
 use quorate_protocol::plan::{Division, Part, ReadSetCommands, Step};
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
-use quorate_resp::Proto;
+use quorate_resp::{ErrorReply, Proto, error_reply};
 use std::collections::{BTreeMap, BTreeSet};
 use trials::Trials;
 
@@ -87,7 +87,7 @@ pub(crate) const COPY: &[u8] = quorate_data::read_set::COPY.name.as_bytes();
 
 /// Commands that a script executes speculatively after using a key outside its read set.
 /// At the bound: it restarts with the keys found so far.
-const GUESSES_MAX: usize = 20_000;
+pub(crate) const GUESSES_MAX: usize = 20_000;
 
 /// A worker's state while commands execute on a read set.
 pub(crate) struct ActiveReadSet {
@@ -101,6 +101,10 @@ pub(crate) struct ActiveReadSet {
     /// See `worker/listings.rs`.
     pub(crate) listings: Listings,
     pub(crate) lacks_listing: bool,
+    /// The random keys that it has drawn.
+    pub(crate) draws: usize,
+    /// For each database, the keys from which further ones are drawn.
+    pub(crate) pools: BTreeMap<u8, Vec<Vec<u8>>>,
     /// See [`ReadSetCommands::client_node`].
     pub(crate) client_node: Option<NodeId>,
     /// The keys that existed at the start, if there are listings.
@@ -114,6 +118,8 @@ pub(crate) struct ActiveReadSet {
     /// The remote keys, and those among them that must be fetched despite their size.
     pub(crate) remote: BTreeMap<Vec<u8>, RemoteKey>,
     pub(crate) bulky: BTreeSet<Vec<u8>>,
+    /// Some remote key [`is_guess`](RemoteKey::is_guess).
+    pub(crate) lacks_reply: bool,
     /// The time as commands see it.
     now: Millis,
     /// Commands deferred until the commit, such as PUBLISH.
@@ -220,10 +226,7 @@ impl ActiveReadSet {
 
     /// Whether execution has become speculative.
     fn is_guess(&self) -> bool {
-        self.lacks_listing
-            || !self.wanted.is_empty()
-            || !self.bulky.is_empty()
-            || self.remote.values().any(RemoteKey::is_guess)
+        self.lacks_listing || self.lacks_reply || !self.wanted.is_empty() || !self.bulky.is_empty()
     }
 
     /// Sets the rollback point for a script.
@@ -438,9 +441,9 @@ impl Worker {
 
 impl Driver<'_> {
     /// Plans the requests that fetch the read set, or only the keys' types for a multi-key pop.
-    pub(crate) fn plan_read_set(&mut self, whole: ReadSetCommands) -> Result<Division, String> {
+    pub(crate) fn plan_read_set(&mut self, whole: ReadSetCommands) -> Result<Division, ErrorReply> {
         if !self.topology.has(Feature::ReadSets) {
-            return Err(format!("{CROSS_SLOT}: not before all nodes are upgraded"));
+            return Err(error_reply!("{CROSS_SLOT}: not before all nodes are upgraded"));
         }
         let (mut division, mut whole) = (Division::default(), whole);
         for (key, live, token) in &whole.watched {
@@ -455,6 +458,7 @@ impl Driver<'_> {
             whole.more.insert(Vec::new());
         }
         let keys = self.keys_of_whole(&whole);
+        whole.key_count = keys.len();
         let mut copies: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
         let (picks, may_try) =
             (self.picks(&whole), self.topology.all_know(self.links, Feature::UndeclaredScriptKeys));

@@ -41,15 +41,23 @@ use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_protocol::parts::{bulks, members_of, number_of};
 use quorate_protocol::plan::ReadSetCommands;
 use quorate_protocol::request::Args;
+use quorate_resp::ErrorCode;
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The rounds on remote keys after which keys of twice the size are worth fetching.
 const ROUNDS_PER_DOUBLING: u32 = 2;
 
+/// The rounds after which keys are worth fetching although no command has been tried on them.
+const EAGER_ROUND: u32 = 3;
+
 /// The writes to a remote key that a step of a scouting execution repeats.
 /// At the bound: further commands on the key are speculative.
 const REPEATED_WRITES_MAX: usize = 64;
+
+/// The small keys that are fetched before it is known whether they fit in a read set.
+/// At the bound: the keys above an equal share stay remote.
+const UNRATIONED_BYTES_MAX: usize = 8 * READ_SET_BYTES_MAX;
 
 /// Returns the size of the keys that are worth fetching after this many rounds.
 fn fetched_bytes_max(limits: &Limits, rounds: u32) -> usize {
@@ -90,6 +98,11 @@ impl RemoteKey {
     /// Whether the current run has executed a command that the shard has not tried in that place.
     pub(crate) fn is_guess(&self) -> bool {
         self.unmatched.is_some()
+    }
+
+    /// Makes its replies mere guesses, because they were given at another time.
+    pub(crate) fn outdate(&mut self) {
+        self.diverge();
     }
 
     /// Returns the tried commands that remain, once the run has diverged from them.
@@ -142,13 +155,19 @@ impl RemoteKey {
 
     /// Returns its size if fetching it is cheaper than going on after this many rounds.
     pub(crate) fn worth_fetching(&self, limits: &Limits, rounds: u32) -> Option<usize> {
-        Some(self.bytes)
-            .filter(|it| self.is_guess() && (1..=fetched_bytes_max(limits, rounds)).contains(it))
+        // A script that fails on a guessed reply would otherwise reach one more key in each round.
+        let is_unreached = rounds >= EAGER_ROUND && self.done.is_empty();
+        let is_guess = self.is_guess() && (!self.tried.is_empty() || rounds >= EAGER_ROUND);
+        Some(self.bytes).filter(|it| {
+            (is_guess || is_unreached) && (1..=fetched_bytes_max(limits, rounds)).contains(it)
+        })
     }
 
     /// Whether its commands still change, and no round will fetch it.
     pub(crate) fn stays_remote(&self) -> bool {
-        self.is_guess() && !(1..=READ_SET_BYTES_MAX / 2).contains(&self.bytes)
+        self.is_guess()
+            && self.done.len() > FIRST_ROUND as usize
+            && !(1..=READ_SET_BYTES_MAX / 2).contains(&self.bytes)
     }
 
     /// Whether exactly what the shard has tried was executed.
@@ -173,11 +192,10 @@ pub(crate) fn ask_to_try(
     commands: &[Vec<u8>],
 ) -> Args {
     let Some(chance) = whole.chance.filter(|_| !commands.is_empty()) else {
-        return Args::new(&[
-            TRY.name.as_bytes(),
-            key,
-            limits.fetched_key_bytes.to_string().as_bytes(),
-        ]);
+        let all = if whole.is_rationed { READ_SET_BYTES_MAX / 2 } else { UNRATIONED_BYTES_MAX };
+        // The share is rounded because every shard is asked again when it changes.
+        let max = limits.fetched_key_bytes.min(all / whole.key_count.next_power_of_two());
+        return Args::new(&[TRY.name.as_bytes(), key, max.to_string().as_bytes()]);
     };
     // Most scripts end sooner, and load only what they use.
     let is_long = whole.remote_rounds >= FIRST_ROUND;
@@ -220,6 +238,7 @@ impl Worker {
         if is_on_one_key(spec, args) {
             let remote = read_set.remote.get_mut(key).expect("it was just seen");
             let known = remote.reply_to(encode(args, call.proto), spec.is(flag::WRITE)).cloned();
+            read_set.lacks_reply |= remote.is_guess();
             match read_set.predict(key, &self.settings).map(Ok).or(known) {
                 Some(reply) => out.extend(reply?),
                 None => return self.run_data_call(call, out),
@@ -227,7 +246,7 @@ impl Worker {
         } else if let Some(halves) = spec.halve.and_then(|halve| halve(args)) {
             if spec.wait.is_some() && !call.mode.in_transaction {
                 let count = self.run_piece(call, &[halves.count, args[1]]);
-                if count == b":0\r\n" || call.mode.retried && count.starts_with(b"-WRONGTYPE") {
+                if count == b":0\r\n" || call.mode.retried && ErrorCode::WrongType.matches(&count) {
                     // The command blocks.
                     return self.run_data_call(call, out);
                 }

@@ -16,8 +16,9 @@
 mod handler;
 
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::message::TransactionRequest;
 use std::collections::BTreeMap;
 
 /// Returned requests by client and reply id, bounded by each client's in-flight limit.
-pub(crate) type Parted = BTreeMap<ConnId, BTreeMap<u64, TransactionRequest>>;
+pub(crate) type Parted = BTreeMap<ConnId, BTreeMap<ReplyId, TransactionRequest>>;

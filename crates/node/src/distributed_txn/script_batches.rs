@@ -25,6 +25,7 @@ use quorate_protocol::parts::members_of;
 use quorate_protocol::plan::{BatchMember, Division, ReadSetCommands};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_resp::ErrorCode;
 use quorate_resp::{Proto, take_value};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -200,7 +201,7 @@ impl Driver<'_> {
         let batch = transaction.what.division.whole.expect("a script has a read set");
         let all = members_of(reply);
         let mut rest = all.map_or(&[][..], |(_, members)| members);
-        let is_known = all.is_some() || reply.starts_with(b"-UNKNOWN");
+        let is_known = all.is_some() || ErrorCode::Unknown.matches(reply);
         let mut retries = Vec::new();
         for (args, member) in batch.commands.into_iter().zip(batch.members) {
             self.transactions.note_end(member.origin);

@@ -31,6 +31,7 @@ use quorate_data::Spec;
 use quorate_data::command::{Block, Wait};
 use quorate_data::value::entry::Kind;
 use quorate_protocol::blocking::WaitLimits;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
 use quorate_protocol::message::{
     CancelledRequest, Message, Requested, TransactionRequest, Withdrawal,
@@ -310,7 +311,7 @@ impl Worker {
     }
 
     /// Marks a local client as blocked in a transaction that worker `from` drives.
-    pub(crate) fn on_waits(&mut self, from: WorkerId, id: ConnId, reply_id: u64) {
+    pub(crate) fn on_waits(&mut self, from: WorkerId, id: ConnId, reply_id: ReplyId) {
         match self.clients.connected.get_mut(&id) {
             Some(client) if client.conn.parked == Some(Parked::Soon(reply_id)) => {
                 client.conn.parked = Some(Parked::Reply(reply_id));

@@ -12,6 +12,7 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
 use quorate_data::eventual::{ReplicaId, VersionVector};
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -121,7 +122,7 @@ pub(crate) struct TokenWaits {
 #[derive(Debug)]
 pub(crate) struct TokenWait {
     pub(crate) conn: ConnId,
-    pub(crate) reply_id: u64,
+    pub(crate) reply_id: ReplyId,
     /// The outstanding shards, with the version vector that each must cover.
     pub(crate) wanted: Token,
     /// The token being built, for `QUORATE SEEN`.
@@ -137,7 +138,7 @@ impl TokenWaits {
     /// Starts a wait and returns its id.
     pub(crate) fn begin(
         &mut self,
-        place: (ConnId, u64),
+        place: (ConnId, ReplyId),
         wanted: Token,
         makes: bool,
         until: Millis,

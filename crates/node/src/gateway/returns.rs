@@ -8,7 +8,7 @@ use crate::turn::Turn;
 use quorate_base::{Millis, ShardId};
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{Ordering, Returned};
-use quorate_protocol::peer::answer::MOVED;
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Place;
 use quorate_protocol::replies::no_quorum;
 use quorate_protocol::request::Origin;
@@ -60,7 +60,7 @@ impl Gateway {
     /// Fails a request that cannot execute here. A guest gets the chance to execute elsewhere.
     pub(super) fn refuse(&mut self, turn: &mut Turn, ticket: u64, why: &str) {
         if self.requests[&ticket].is_guest {
-            self.give_back(turn, ticket, vec![MOVED]);
+            self.give_back(turn, ticket, ShardAnswer::Moved.encode());
         } else {
             self.conclude(turn, ticket, no_quorum(why));
         }
@@ -72,7 +72,7 @@ impl Gateway {
         let request = self.requests.get_mut(&ticket).expect("it was about to be sent");
         request.sent -= 1;
         if request.place.is_some() && !(request.writes && request.was_sent()) {
-            self.give_back(turn, ticket, vec![MOVED]);
+            self.give_back(turn, ticket, ShardAnswer::Moved.encode());
         } else {
             self.give_up(turn, shard, ticket);
         }

@@ -11,7 +11,7 @@ use quorate_cluster::{Change, ClusterMap};
 use quorate_data::{Db, Error, Expiry};
 use quorate_ledger::{RECORDS_MAX, Reason, Writer, first_retained};
 use quorate_protocol::replies;
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorReply, Proto, Reply, error_reply};
 
 pub(crate) const WRITER_KEY: &[u8] = b"\0quorate:ledger";
 
@@ -72,8 +72,12 @@ pub(crate) fn reply(db: &mut Db, request: &LedgerRequest) -> Vec<u8> {
     }
 }
 
-fn write_reply(db: &mut Db, request: &LedgerRequest, reply: &mut Reply<'_>) -> Result<(), String> {
-    let mut writer = || load(db).map_err(|it| it.to_string())?.ok_or(NO_LEDGER.to_owned());
+fn write_reply(
+    db: &mut Db,
+    request: &LedgerRequest,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let mut writer = || load(db)?.ok_or(ErrorReply::from(NO_LEDGER));
     match request {
         LedgerRequest::Head | LedgerRequest::Attest => {
             let writer = writer()?;
@@ -95,11 +99,11 @@ fn write_reply(db: &mut Db, request: &LedgerRequest, reply: &mut Reply<'_>) -> R
     Ok(())
 }
 
-fn page(db: &mut Db, from: u64, length: u64) -> Result<Vec<Vec<u8>>, String> {
+fn page(db: &mut Db, from: u64, length: u64) -> Result<Vec<Vec<u8>>, ErrorReply> {
     let (mut page, mut bytes) = (Vec::new(), 0);
     for index in from..length {
-        let record = db.string(&key(index)).map_err(|it| it.to_string())?.ok_or_else(|| {
-            format!("ERR no record {index}: the ledger begins at {}", first_retained(length))
+        let record = db.string(&key(index))?.ok_or_else(|| {
+            error_reply!("ERR no record {index}: the ledger begins at {}", first_retained(length))
         })?;
         page.push(record.to_vec());
         bytes += record.len();

@@ -8,23 +8,13 @@ use quorate_base::ids::NodeId;
 use quorate_cluster::known::KnownMap;
 use quorate_protocol::parts::is_empty_listing;
 use quorate_protocol::peer::Address;
-use quorate_protocol::peer::answer::{BUSY, CHANGED, MOVED, RESTART, TOKENS, contender};
+use quorate_protocol::peer::answer::ShardAnswer;
+use quorate_protocol::peer::delivery::OTHER_ATTEMPT;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::scope::{Name, Scope};
 use quorate_protocol::replies;
+use quorate_resp::ErrorCode;
 use std::sync::Arc;
-
-/// Errors about the state of a node, which quote no data.
-const STATE_ERRORS: [&[u8]; 8] = [
-    b"-LOADING ",
-    b"-RESIDENCY ",
-    b"-NOQUORUM ",
-    b"-UNKNOWN ",
-    b"-TRYAGAIN ",
-    b"-MISCONF ",
-    b"-READONLY ",
-    quorate_protocol::peer::delivery::OTHER_ATTEMPT,
-];
 
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
@@ -104,9 +94,22 @@ fn is_within_fence(map: &KnownMap, address: Address, node: NodeId) -> bool {
 /// Whether a reply is one that an outside node gets for counting, flushing, delivering or holding keys,
 /// or for listing none.
 fn is_status_or_count(reply: &[u8]) -> bool {
-    matches!(reply, b"+OK\r\n" | [RESTART | TOKENS | BUSY | CHANGED | MOVED] | [b':', ..])
-        || contender(reply).is_some_and(|(_, keys)| keys.is_empty())
-        || is_empty_listing(reply)
-        || reply == replies::forgotten()
-        || STATE_ERRORS.iter().any(|it| reply.starts_with(it))
+    use ErrorCode::{Loading, Misconf, NoQuorum, ReadOnly, Residency, TryAgain, Unknown};
+    match ShardAnswer::decode(reply) {
+        ShardAnswer::Restart | ShardAnswer::Busy | ShardAnswer::Changed | ShardAnswer::Moved => {
+            true
+        }
+        ShardAnswer::Tokens(rest) | ShardAnswer::Contended(_, rest) => rest.is_empty(),
+        // These describe the state of a node, and quote no data.
+        ShardAnswer::Error(
+            Loading | Residency | NoQuorum | Unknown | TryAgain | Misconf | ReadOnly,
+            _,
+        ) => true,
+        _ => {
+            matches!(reply, b"+OK\r\n" | [b':', ..])
+                || is_empty_listing(reply)
+                || reply == replies::forgotten()
+                || reply.starts_with(OTHER_ATTEMPT)
+        }
+    }
 }

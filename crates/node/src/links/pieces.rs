@@ -20,7 +20,8 @@ use super::{Link, Links};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_protocol::ids::WorkerId;
-use quorate_protocol::peer::message::{CHUNK, PeerMessage};
+use quorate_protocol::peer::Tag;
+use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::{self, Address};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -85,7 +86,8 @@ impl Links {
     /// Whether a chunk of the shard's snapshot is the long message to `to`, or waits behind it.
     pub(crate) fn has_queued_chunk(&self, to: NodeId, shard: ShardId) -> bool {
         let Some(Link { long, .. }) = self.links.get(&to) else { return false };
-        let leaving = long.leaving.iter().filter(|it| it.bytes[0] == CHUNK).map(|it| it.to);
+        let leaving =
+            long.leaving.iter().filter(|it| it.bytes[0] == Tag::Chunk as u8).map(|it| it.to);
         let waiting = long.waiting.iter().filter(|it| matches!(it.1, PeerMessage::Chunk(_)));
         leaving.chain(waiting.map(|it| it.0)).any(|address| address == Address::Shard(shard))
     }
@@ -93,7 +95,7 @@ impl Links {
     /// Whether the long message that `worker` of node `from` is sending is a snapshot chunk.
     pub(crate) fn is_receiving_chunk(&self, from: NodeId, worker: WorkerId) -> bool {
         let coming = self.links.get(&from).and_then(|link| link.long.coming.get(&worker));
-        coming.is_some_and(|bytes| bytes.first() == Some(&CHUNK))
+        coming.is_some_and(|bytes| bytes.first() == Some(&(Tag::Chunk as u8)))
     }
 
     /// Handles the acknowledgement of a piece. Returns the length of the message being sent, or 0.

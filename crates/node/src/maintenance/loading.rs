@@ -12,6 +12,7 @@ use crate::turn::Turn;
 use quorate_base::ShardId;
 use quorate_cluster::config::Config;
 use quorate_data::Keyspace;
+use quorate_data::command::Split;
 use quorate_data::command::{Spec, flag};
 use quorate_data::commands::demand::{self, Execution};
 use quorate_data::keyspace::fetching::{Fetched, Wait};
@@ -112,7 +113,7 @@ impl Loader<'_> {
         watched: &[&[u8]],
     ) -> Wait {
         if execution != Execution::InScript
-            && calls.iter().any(|(spec, _)| spec.name == "randomkey")
+            && calls.iter().any(|(spec, _)| spec.split == Split::Any)
         {
             // It reads on until it finds a live key, so the shards must know the time.
             for &shard in shards {

@@ -119,7 +119,7 @@ impl Ahead {
 
 impl Worker {
     pub(crate) fn on_read_ahead(&mut self, read: ReadAheadResult) {
-        let ReadAheadResult { ticket, stretch, fetched, patch, digest, supply } = read;
+        let ReadAheadResult { ticket, stretch, fetched, patch, digest, supply, holdings } = read;
         if let Some((of, hashed)) = digest.map(|it| *it) {
             return comparison::on_hashed(self, of, hashed);
         }
@@ -127,6 +127,8 @@ impl Worker {
             return self.on_patch_read(read, patch);
         } else if let Some((read, supply)) = supply.map(|it| *it) {
             return self.on_supply_read(read, supply);
+        } else if let Some((read, holdings)) = holdings.map(|it| *it) {
+            return self.on_holdings_read(read, holdings);
         }
         for fetched in fetched {
             let shard = fetched.shard;

@@ -13,6 +13,7 @@ use quorate_cluster::change::BEING_REPAIRED;
 use quorate_cluster::{Change, ClusterMap};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
 /// A repair in progress, at the leader of the meta group.
@@ -50,12 +51,16 @@ impl MapRepair {
     }
 
     /// The map to apply `change` to, or the error reply that names the missing nodes.
-    pub(crate) fn base(&self, known: &ClusterMap, change: &Change) -> Result<ClusterMap, String> {
+    pub(crate) fn base(
+        &self,
+        known: &ClusterMap,
+        change: &Change,
+    ) -> Result<ClusterMap, ErrorReply> {
         if self.is_ready(known) || matches!(change, Change::Forget { .. }) {
             return Ok(known.clone());
         }
         let names = self.missing(known).map(|node| format!("'{}'", known.nodes[&node].name));
-        Err(format!(
+        Err(error_reply!(
             "{BEING_REPAIRED}, and these nodes may have a newer version: {}. Start them, or give \
              them up with QUORATE NODE FORGET <node>",
             names.collect::<Vec<_>>().join(", ")

@@ -19,7 +19,6 @@ use crate::replication::replica::Replica;
 use crate::residency;
 use crate::scheduler::Moving;
 use crate::scheduler::origins;
-use crate::script::functions;
 use crate::topology::Topology;
 use crate::worker::Worker;
 use crate::worker::handlers::signer;
@@ -42,12 +41,13 @@ use quorate_protocol::event::Effect;
 use quorate_protocol::ids::JobId;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::Address;
+use quorate_protocol::peer::answer::NewDefinitions;
 use quorate_protocol::peer::message::{Body, PeerMessage};
 use quorate_protocol::peer::placement::Order;
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
 use quorate_protocol::request_ids::RequestIds;
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorReply, Proto, Reply, error_reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -642,23 +642,26 @@ impl Membership<'_> {
         }
         // A map that never had definitions is no newer than a node's initial state.
         let source = u8::from(version > 0);
-        Some(functions::answer((source, version), &definitions, &reply))
+        Some(
+            NewDefinitions { version: (source, version), reply: &reply, definitions: &definitions }
+                .encode(),
+        )
     }
 
     /// Rejects removing a node that still has replicas, and forgetting a reachable node.
-    fn check_removal(&self, change: &Change, map: Option<&ClusterMap>) -> Result<(), String> {
+    fn check_removal(&self, change: &Change, map: Option<&ClusterMap>) -> Result<(), ErrorReply> {
         if let (Change::Admit { candidate, .. }, Some(map)) = (change, map)
             && let Some(old) = map.predecessor(candidate)
             && (old == self.links.node || self.links.is_up(old))
         {
-            return Err(format!(
+            return Err(error_reply!(
                 "{STILL_LINKED}: node {old}. Choose others with --name and --advertise"
             ));
         }
         if let (Change::Forget { node }, Some(map)) = (change, map) {
             let id = map.named(node).or_else(|| node.parse().ok());
             return match id {
-                Some(id) if id == self.links.node || self.links.is_up(id) => Err(format!(
+                Some(id) if id == self.links.node || self.links.is_up(id) => Err(error_reply!(
                     "ERR node '{node}' is reachable; only a node that is permanently gone can \
                      be forgotten. Drain it instead (quorate node drain {})",
                     shell_quote(node)
@@ -674,11 +677,11 @@ impl Membership<'_> {
         let id = map.named(node).or_else(|| node.parse().ok());
         let Some(id) = id else { return Ok(()) };
         if map.byzantine_members.contains(&id) {
-            return Err(format!("ERR node '{node}' {STILL_A_MEMBER}"));
+            return Err(error_reply!("ERR node '{node}' {STILL_A_MEMBER}"));
         }
         let copies = map.copies_on(id);
         if copies > 0 && id != self.links.node && !self.links.is_up(id) {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR node '{node}' is unreachable, and its replicas of {copies} eventual shards \
                  may have writes that no other node has; restart it, or give up those writes: \
                  quorate recover"
@@ -686,7 +689,7 @@ impl Membership<'_> {
         }
         let unknown = dynamic.moving.unknown_shards(map);
         if unknown > 0 {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR it is not known yet which nodes have replicas of {unknown} shards; try again in \
                  a few seconds"
             ));
@@ -695,13 +698,13 @@ impl Membership<'_> {
         let votes_in_meta = self.shards.members_of(meta).contains(&id);
         let shards = dynamic.moving.replicas_on(id) + usize::from(votes_in_meta);
         if shards > 0 && map.nodes.get(&id).is_some_and(|member| member.draining) {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR node '{node}' is draining and still has replicas of {shards} shards; retry \
                  when it has none"
             ));
         }
         if shards > 0 {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR node '{node}' has replicas of {shards} shards; drain it first (quorate node \
                  drain {}) and wait until it is empty",
                 shell_quote(node)
@@ -712,7 +715,7 @@ impl Membership<'_> {
 
     /// Reads the map from the meta group's in-memory state. Starts a repair if the group has lost
     /// it.
-    pub(crate) fn read_map(&mut self) -> Result<Option<ClusterMap>, String> {
+    pub(crate) fn read_map(&mut self) -> Result<Option<ClusterMap>, ErrorReply> {
         let stored = self.shards.db.string(MAP_KEY);
         let is_overwritten = matches!(stored, Err(quorate_data::Error::WrongType));
         if let Some(dynamic) = self.dynamic.as_mut() {
@@ -729,7 +732,7 @@ impl Membership<'_> {
         if is_overwritten {
             return Err(BEING_REPAIRED.into());
         }
-        let bytes = stored.map_err(|error| error.to_string())?;
+        let bytes = stored?;
         let Some(bytes) = bytes else {
             // The meta group is new, or was recreated after losing all its replicas.
             let known = self.topology.cluster_map().filter(|known| known.version > 0);

@@ -38,7 +38,7 @@ impl Worker {
                 replica.locations.all().map(|node| node.to_string()).collect();
             let text = format!(
                 "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
-                 restricted={} allowed={} founded={}{}{}{}",
+                 restricted={} allowed={} founded={}{}{}{} commit={}",
                 u8::from(self.shards.db.map().meta() == Some(shard)),
                 u8::from(replica.is_here()),
                 u8::from(whole),
@@ -51,6 +51,7 @@ impl Worker {
                 map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
                 if lacks_leader(self, local) { " leaderless=1" } else { "" },
                 if is_usable && !whole { " usable=1" } else { "" },
+                local.log.commit(),
             );
             Some((u64::from(shard), text))
         };

@@ -10,6 +10,7 @@ pub(crate) mod worker;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::Version;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::Asker;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +39,7 @@ pub(crate) enum Answer {
 #[derive(Debug)]
 struct HeldReply {
     conn: ConnId,
-    reply_id: u64,
+    reply_id: ReplyId,
     answer: Answer,
     version: Version,
     /// The nodes that have not confirmed, each with those of its workers that have.

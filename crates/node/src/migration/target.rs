@@ -8,7 +8,6 @@ use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
 use crate::worker::dispatch::ShardList;
-use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
@@ -18,7 +17,7 @@ use quorate_data::Spec;
 use quorate_data::command::KeyPositions;
 use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
 use quorate_protocol::ids::home;
-use quorate_protocol::peer::answer::{ELSEWHERE, MOVED, RESTART};
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};
 use quorate_protocol::peer::message::{Body, Hold, Refusal};
 use quorate_protocol::request::{InternalRequest, Origin, PendingRequest};
@@ -27,18 +26,6 @@ use quorate_resp::{Proto, Reply};
 /// Keys of earlier attempts that the target deletes at a time.
 /// At the bound: the rest waits until clients are served.
 const DROP_KEYS_MAX: usize = 500;
-
-fn elsewhere(to: ShardId) -> Vec<u8> {
-    let mut reply = vec![ELSEWHERE];
-    put_varint(&mut reply, u64::from(to));
-    reply
-}
-
-/// Returns the shard that an answer redirects to, if it is a redirect.
-#[inline]
-pub(crate) fn redirect_target(answer: &[u8]) -> Option<ShardId> {
-    Reader::new(answer.strip_prefix(&[ELSEWHERE])?).varint()?.try_into().ok()
-}
 
 /// The owner of a request's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +69,7 @@ impl Worker {
             if *map >= ownership.floor && ownership.is_settled() {
                 return Ok(true);
             }
-            self.give_back(request, vec![RESTART]);
+            self.give_back(request, ShardAnswer::Restart.encode());
             return Ok(false);
         }
         let whose = match body {
@@ -101,7 +88,10 @@ impl Worker {
         {
             // It cannot wait or follow its keys, because other shards already have their parts.
             self.shards.touch(&mut self.turn, shard);
-            self.finish(request, Done { reply: vec![MOVED], changed: false, observed: 0 });
+            self.finish(
+                request,
+                Done { reply: ShardAnswer::Moved.encode(), changed: false, observed: 0 },
+            );
             return Ok(false);
         }
         match whose {
@@ -118,7 +108,7 @@ impl Worker {
             }
             KeyOwner::Early => return Err(Refusal::NotLeader),
             KeyOwner::Theirs(other) => self.redirect_to_shard(request, other),
-            KeyOwner::Mixed => self.give_back(request, vec![MOVED]),
+            KeyOwner::Mixed => self.give_back(request, ShardAnswer::Moved.encode()),
         }
         Ok(false)
     }
@@ -129,7 +119,7 @@ impl Worker {
             let ParkedRequest { request, proto, body, has_other_keys } = parked;
             if has_other_keys && self.migrator().whose(shard, &body) == KeyOwner::Ours {
                 // Only its own node knows whether a command of its pipeline has overtaken it.
-                self.give_back(request, vec![MOVED]);
+                self.give_back(request, ShardAnswer::Moved.encode());
             } else if self.serve(request, proto, body).is_err() {
                 self.redirect_to_shard(request, shard);
             }
@@ -139,7 +129,7 @@ impl Worker {
     /// Redirects a request to shard `to`.
     pub(crate) fn redirect_to_shard(&mut self, request: PendingRequest, to: ShardId) {
         self.turn.mark(RarePath::RequestSentOn);
-        self.give_back(request, elsewhere(to));
+        self.give_back(request, ShardAnswer::Elsewhere(to).encode());
     }
 
     /// Returns a request to its gateway and voids its request id, so that a duplicate in flight
@@ -161,24 +151,22 @@ impl Worker {
     // --- at the gateway ----------------------------------------------------------------------
 
     /// Resends a redirected request to its new shard.
-    pub(crate) fn resend(&mut self, shard: ShardId, ticket: u64, answer: &[u8]) {
-        let to = redirect_target(answer);
+    pub(crate) fn resend(&mut self, shard: ShardId, ticket: u64, to: ShardId) {
         let now = self.turn.now.mono;
         let Some(request) = self.shards.gateway(shard).take_back(now, ticket) else { return };
         if let Origin::InternalRequest { internal: InternalRequest::Awaited { .. }, .. } = request.0
         {
             // The keys must be checked again on their new shard first.
-            return self.turn.replies.push((request.0, answer.to_vec()));
+            return self.turn.replies.push((request.0, ShardAnswer::Elsewhere(to).encode()));
         }
-        let known = to.filter(|to| (*to as usize) < self.shards.len());
-        let Some(to) = known else {
+        if to as usize >= self.shards.len() {
             // This node has not received the map with that shard yet.
-            let (until, to) = (self.turn.now.mono + REQUEST_MS, to.unwrap_or(ShardId::MAX));
+            let until = self.turn.now.mono + REQUEST_MS;
             if let Some(dynamic) = &mut self.cluster.dynamic {
                 dynamic.unroutable.push((until, to, request));
             }
             return;
-        };
+        }
         self.request_elsewhere(to, request);
     }
 
@@ -291,7 +279,7 @@ impl Migrator<'_> {
         let (items, opens) = match piece {
             Piece::Begin => return self.begin_incoming(shard, delivery).map(Some),
             Piece::Keys(items) => (items, false),
-            Piece::Open(items) => (items, true),
+            Piece::Open { items, .. } => (items, true),
         };
         let is_current = |share: &Share| {
             share.role == Role::Incoming(*attempt) || !NodeGuard::PieceOfAttempt.is_on()
@@ -312,7 +300,10 @@ impl Migrator<'_> {
         let role = if opens { Role::Opened } else { share.role };
         let share = Share { id: *id, other: *from, part: part.clone(), role, keys };
         self.change_ownership(shard, |ownership| ownership.put(share));
-        if opens {
+        if let Piece::Open { watches, .. } = piece {
+            if !watches.is_empty() {
+                self.shards.db.shard(shard).inherit_watches(watches);
+            }
             return Ok(Some(OPENED + 4 * keys));
         }
         Ok(Some(self.readiness(shard, delivery)))
@@ -455,8 +446,8 @@ impl Migrator<'_> {
     /// Returns the redirect for a request whose request id is void.
     pub(crate) fn elsewhere(&self, shard: ShardId, body: &Body) -> Vec<u8> {
         match self.whose(shard, body) {
-            KeyOwner::Theirs(other) => elsewhere(other),
-            _ => elsewhere(shard),
+            KeyOwner::Theirs(other) => ShardAnswer::Elsewhere(other).encode(),
+            _ => ShardAnswer::Elsewhere(shard).encode(),
         }
     }
 

@@ -8,6 +8,7 @@ mod worker;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::message::{SubscriberCounts, SubscriberQuery};
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,7 @@ pub(crate) struct Surveys {
 #[derive(Debug)]
 struct Survey {
     conn: ConnId,
-    reply_id: u64,
+    reply_id: ReplyId,
     proto: Proto,
     query: SubscriberQuery,
     shape: Shape,

@@ -26,6 +26,7 @@ pub(crate) mod worker;
 use crate::clients::memory;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::{Forget, TrackingMode, TrackingOptions, UnnamedReads};
 use smallvec::SmallVec;
@@ -94,7 +95,7 @@ pub(crate) struct Tracking {
     unconfirmed: BTreeMap<NodeId, PendingConfirmation>,
     last_ticket: u64,
     /// Clients that wait for these confirmations, with reply id and deadline.
-    waiting: Vec<(ConnId, u64, Millis)>,
+    waiting: Vec<(ConnId, ReplyId, Millis)>,
     /// Invalidations deferred to the end of the turn.
     late: Vec<(ConnId, Forget)>,
 }

@@ -150,7 +150,8 @@ impl Worker {
     /// Begins a flush of every shard in one turn, if none is under way. `job` holds them all.
     pub(crate) fn cut_tables(&mut self, job: Job) {
         if let Some(refusal) = self.refuse_unserved(&job.shards) {
-            let why = String::from_utf8_lossy(&refusal).trim().to_owned();
+            let why =
+                String::from_utf8_lossy(&refusal).trim().trim_start_matches("-ERR ").to_owned();
             self.turn.effects.push(Effect::NoCut(why));
             return self.release_shards_of(&job.shards, job.id);
         }

@@ -84,7 +84,7 @@ impl Held {
     #[inline]
     pub(crate) fn keep_order(&mut self, sequence: Sequence, index: Index) -> Index {
         self.awaited.resize(CONNECTION_CELLS, 0);
-        let cell = &mut self.awaited[sequence.client as usize % CONNECTION_CELLS];
+        let cell = &mut self.awaited[sequence.client.0 as usize % CONNECTION_CELLS];
         *cell = index.max(*cell);
         if sequence.place == Place::First { index } else { *cell }
     }
@@ -107,6 +107,16 @@ impl Held {
             free.push(entry.remove());
         }
         free
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_index.is_empty() && self.by_barrier.is_empty()
+    }
+
+    /// Whether [`Held::release`] has anything to do.
+    pub(crate) fn has_due(&self, committed: Index) -> bool {
+        self.by_barrier.front().is_some_and(|(barrier, ..)| *barrier <= self.passed)
+            || self.by_index.keys().next().is_some_and(|(index, _)| *index <= committed)
     }
 
     /// Drops all held replies. Their gateways retry on another replica.

@@ -57,6 +57,6 @@ impl Proposer<'_> {
     pub(crate) fn drop_changes(&mut self, shard: ShardId) -> bool {
         self.shards[shard].turn = 0;
         self.drop_events(shard);
-        !self.shards.db.shard(shard).take_batch().is_empty()
+        self.shards.db.shard(shard).discard_batch()
     }
 }

@@ -18,6 +18,7 @@ use quorate_protocol::parts::is_empty_listing;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Division, Part};
 use quorate_protocol::request::Args;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// Checks the requests of one node's clients.
 #[derive(Clone, Copy)]
@@ -32,7 +33,7 @@ struct Names<'a> {
     rules: RuleCheck<'a>,
     strict: Option<&'a Space>,
     has_other_rule: bool,
-    result: Result<(), String>,
+    result: Result<(), ErrorReply>,
 }
 
 impl<'a> RuleCheck<'a> {
@@ -64,7 +65,7 @@ impl<'a> RuleCheck<'a> {
 
     /// Checks a shard's reply to a listing. An outside node asks only as the coordinator of a transaction
     /// under another rule, which needs to know that no key matches.
-    pub(crate) fn check_listed(self, shard: ShardId, reply: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_listed(self, shard: ShardId, reply: &[u8]) -> Result<(), ErrorReply> {
         let space = self.map.excludes(shard, self.node).filter(|_| !is_empty_listing(reply));
         space.map_or(Ok(()), |space| Err(mixed(space)))
     }
@@ -81,7 +82,7 @@ impl<'a> RuleCheck<'a> {
         database: u8,
         command: Command,
         args: &[&[u8]],
-    ) -> Result<(), String> {
+    ) -> Result<(), ErrorReply> {
         if database == 0 && !self.map.rule_index.restricts(self.node) {
             return Ok(());
         }
@@ -105,7 +106,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks the name of a key, or the literal prefix of a pattern.
-    pub(crate) fn check_name(self, database: u8, name: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_name(self, database: u8, name: &[u8]) -> Result<(), ErrorReply> {
         if database == 0 && !database::needs_escape(name) {
             return self.check_inside(self.map.strict_space_of_key(name));
         }
@@ -113,7 +114,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks that a shard takes part in this node's command over all keys.
-    pub(crate) fn check_part(self, shard: ShardId, body: &Body) -> Result<(), String> {
+    pub(crate) fn check_part(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
         match self.map.excludes(shard, self.node) {
             Some(space) if self.is_listing(body) => Err(outside(self.map, space)),
             _ => self.check_request(shard, body),
@@ -127,7 +128,7 @@ impl<'a> RuleCheck<'a> {
 
     /// Checks a request for one shard, at its gateway and again at the shard's leader.
     #[inline]
-    pub(crate) fn check_request(self, shard: ShardId, body: &Body) -> Result<(), String> {
+    pub(crate) fn check_request(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
         if let Some(space) = self.map.excludes(shard, self.node) {
             return if self.reveals_nothing(body) { Ok(()) } else { Err(outside(self.map, space)) };
         }
@@ -147,13 +148,16 @@ impl<'a> RuleCheck<'a> {
         let Some(space) = names.finish()? else { return Ok(()) };
         let holder = self.map.strict_space_of_shard(shard);
         if space.discards && !holder.is_some_and(|it| it.is_confined_to(&space.regions)) {
-            return Err(format!("RESIDENCY the strict space '{}' is being dropped", space.name));
+            return Err(error_reply!(
+                "RESIDENCY the strict space '{}' is being dropped",
+                space.name
+            ));
         }
         Ok(())
     }
 
     /// Checks a request over several shards.
-    pub(crate) fn check_transaction(self, division: &Division) -> Result<(), String> {
+    pub(crate) fn check_transaction(self, division: &Division) -> Result<(), ErrorReply> {
         self.names_in(division).finish().map(drop)
     }
 
@@ -202,7 +206,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks that this node may list all keys of a database, or of all databases.
-    pub(crate) fn check_all_keys(self, database: Option<u8>) -> Result<(), String> {
+    pub(crate) fn check_all_keys(self, database: Option<u8>) -> Result<(), ErrorReply> {
         let spaces = self.map.rules().map(|(space, _)| space);
         let mut covered = spaces.filter(|space| database.is_none_or(|it| it == space.database()));
         covered.try_for_each(|space| self.check_inside(Some(space)))
@@ -234,14 +238,14 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks the internal name of a key, and returns its space if that is strict.
-    pub(crate) fn check_key(self, key: &[u8]) -> Result<Option<&'a Space>, String> {
+    pub(crate) fn check_key(self, key: &[u8]) -> Result<Option<&'a Space>, ErrorReply> {
         let space = self.map.strict_space_of_key(key);
         if let (1.., name) = database::split(key)
             && let Some(named) = self.map.strict_space_of_key(&database::key(0, name))
             && !named.prefix.is_empty()
             && !space.is_some_and(|it| it.is_confined_to(&named.regions))
         {
-            return Err(format!(
+            return Err(error_reply!(
                 "RESIDENCY keys with the prefix of the strict space '{}' cannot be used in this \
                  database; to reach existing ones, confine its space to {} too",
                 named.name,
@@ -251,7 +255,7 @@ impl<'a> RuleCheck<'a> {
         self.check_inside(space).map(|()| space)
     }
 
-    fn check_inside(self, space: Option<&Space>) -> Result<(), String> {
+    fn check_inside(self, space: Option<&Space>) -> Result<(), ErrorReply> {
         let excluding = space.filter(|space| !self.map.is_inside(&space.regions, self.node));
         excluding.map_or(Ok(()), |space| Err(outside(self.map, space)))
     }
@@ -306,7 +310,7 @@ impl<'a> Names<'a> {
     }
 
     /// Returns a strict space whose rule all names share, if there is one.
-    fn finish(self) -> Result<Option<&'a Space>, String> {
+    fn finish(self) -> Result<Option<&'a Space>, ErrorReply> {
         self.result?;
         match self.strict {
             Some(space) if self.has_other_rule && !ResidencyBug::MixedTransaction.is_active() => {
@@ -317,8 +321,8 @@ impl<'a> Names<'a> {
     }
 }
 
-fn mixed(space: &Space) -> String {
-    format!(
+fn mixed(space: &Space) -> ErrorReply {
+    error_reply!(
         "RESIDENCY the strict space '{}' is confined to {}, and cannot share a command or \
          transaction with keys under another rule",
         space.name,

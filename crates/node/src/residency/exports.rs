@@ -7,9 +7,10 @@ use crate::topology::Topology;
 use quorate_base::ShardId;
 use quorate_cluster::ClusterMap;
 use quorate_cluster::residency::outside;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// Checks that this node may handle the keys of all spaces.
-pub(crate) fn check_all_keys(topology: &Topology) -> Result<(), String> {
+pub(crate) fn check_all_keys(topology: &Topology) -> Result<(), ErrorReply> {
     let Some(map) = topology.cluster_map() else { return Ok(()) };
     map.any_excluding(topology.node()).map_or(Ok(()), |space| Err(outside(map, space)))
 }
@@ -19,7 +20,7 @@ pub(crate) fn check_archiver(
     topology: &Topology,
     (is_runtime, region): (bool, Option<&str>),
     shard: Option<ShardId>,
-) -> Result<(), String> {
+) -> Result<(), ErrorReply> {
     let Some(map) = topology.cluster_map() else { return Ok(()) };
     let Some((strict, _)) = map.rules().next() else { return Ok(()) };
     if is_runtime {
@@ -27,7 +28,7 @@ pub(crate) fn check_archiver(
         return check_all_keys(topology);
     }
     let Some(region) = region else {
-        return Err(format!(
+        return Err(error_reply!(
             "RESIDENCY {}; say where the archiver and its repository are with `quorate backup \
              --region REGION`, and upgrade the archiver if it lacks that option",
             strict.describe_rule()
@@ -38,7 +39,7 @@ pub(crate) fn check_archiver(
         if let Some(meant) = named().find(|it| it.eq_ignore_ascii_case(region))
             && named().all(|it| it != region)
         {
-            return Err(format!(
+            return Err(error_reply!(
                 "RESIDENCY no rule has the region '{region}'; did you mean '{meant}'?"
             ));
         }
@@ -47,7 +48,10 @@ pub(crate) fn check_archiver(
         return excluding.map_or(Ok(()), |space| Err(outside(map, space)));
     };
     if let Some(space) = map.forbidding(shard, region) {
-        return Err(format!("RESIDENCY {}, and the backup is in {region}", space.describe_rule()));
+        return Err(error_reply!(
+            "RESIDENCY {}, and the backup is in {region}",
+            space.describe_rule()
+        ));
     } else if !map.is_in_use(shard) {
         // The map does not say which space an ended shard belonged to.
         return Err("ERR There is no such shard".into());

@@ -14,6 +14,7 @@ use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
+use quorate_resp::ErrorCode;
 use std::collections::BTreeSet;
 
 /// The interval at which a confirmation is repeated until the map shows it.
@@ -107,7 +108,7 @@ pub(crate) fn explain_unblocking(
     ticket: u64,
     reply: &[u8],
 ) -> Option<Vec<u8>> {
-    if !reply.starts_with(b"-UNBLOCKED") {
+    if !ErrorCode::Unblocked.matches(reply) {
         return None;
     }
     let body = worker.shards.gateway(shard).client_body(ticket)?;

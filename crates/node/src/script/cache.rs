@@ -6,6 +6,7 @@ use crate::maintenance::script_misses::Misses;
 use crate::script::reach::Reaches;
 use quorate_base::ShardId;
 use quorate_base::hash::hash64;
+use quorate_resp::{ErrorReply, error_reply};
 use quorate_script::header::Flags;
 use quorate_script::{Engine, Limits, Script, header};
 use std::borrow::Cow;
@@ -140,7 +141,12 @@ impl Scripts {
     }
 
     /// Compiles and caches a script.
-    pub(crate) fn load(&mut self, sha: String, body: &[u8], limits: &Limits) -> Result<(), String> {
+    pub(crate) fn load(
+        &mut self,
+        sha: String,
+        body: &[u8],
+        limits: &Limits,
+    ) -> Result<(), ErrorReply> {
         if self.has(&sha) {
             return Ok(());
         }
@@ -149,7 +155,7 @@ impl Scripts {
         let compiled = engine.compile(&body[start..], limits);
         self.put_engine(engine);
         let script = compiled
-            .map_err(|text| format!("ERR Error compiling script (new function): {text}"))?;
+            .map_err(|text| error_reply!("ERR Error compiling script (new function): {text}"))?;
         self.uses += 1;
         self.bytes += body.len();
         let kept = CachedScript {

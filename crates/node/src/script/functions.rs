@@ -27,7 +27,6 @@ use crate::users::rights::Rights;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
-use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::mutation::{self, Mutation};
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
@@ -36,19 +35,18 @@ use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
 use quorate_cluster::swaps::SwapOutcome;
 use quorate_data::command::{Keys, flag};
 use quorate_data::{Ctx, Error, Spec, database};
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, Message, Question};
+use quorate_protocol::peer::answer::NewDefinitions;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
-use quorate_resp::Proto;
+use quorate_resp::{ErrorReply, Proto};
 use quorate_script::header::flag_of;
 use quorate_script::{Engine, Limits, Registered, Script, header};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-
-/// The first byte of an internal reply that carries the definitions after a change.
-pub(crate) const CHANGED: u8 = 1;
 
 /// The key whose shard keeps the libraries. No space but the default one can ever have it.
 pub(crate) const KEY: &[u8] = b"";
@@ -88,26 +86,17 @@ fn change_definitions(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut definitions = Definitions::decode(keyspace.metadata().1).ok_or(newer.clone())?;
     let change = Change::decode(args[2]).ok_or(newer)?;
     let (before, reply) = (definitions.clone(), change.reply());
-    change.apply(&mut definitions).map_err(Error::owned)?;
+    change.apply(&mut definitions)?;
     if definitions != before {
         keyspace.set_metadata(&definitions.encode());
     }
     let (index, bytes) = keyspace.metadata();
-    ctx.reply.raw(&answer((0, index), bytes, &reply));
+    ctx.reply
+        .raw(&NewDefinitions { version: (0, index), reply: &reply, definitions: bytes }.encode());
     Ok(())
 }
 
-/// Encodes the result of a change: the new definitions and the client's reply.
-pub(crate) fn answer(version: Version, libraries: &[u8], reply: &[u8]) -> Vec<u8> {
-    let mut out = vec![CHANGED, version.0];
-    out.extend_from_slice(&version.1.to_le_bytes());
-    put_bytes(&mut out, reply);
-    out.extend_from_slice(libraries);
-    out
-}
-
-/// The reply to `QUORATE OUTCOME` for a change with this recorded [`answer`], which clients must not
-/// see: it is not RESP, and has the password hashes of all users.
+/// The reply to `QUORATE OUTCOME` for a change with these recorded [`NewDefinitions`].
 pub(crate) fn outcome_of_change(current: &Known, answer: &[u8]) -> Vec<u8> {
     let Some((after, reply)) = read_answer(answer) else { return replies::forgotten() };
     if reply != SWAP_BEGUN {
@@ -121,12 +110,10 @@ pub(crate) fn outcome_of_change(current: &Known, answer: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Decodes an [`answer`].
+/// Decodes [`NewDefinitions`], and returns them with the client's reply.
 pub(crate) fn read_answer(answer: &[u8]) -> Option<(Known, Vec<u8>)> {
-    let mut reader = Reader::new(answer.get(1..)?);
-    let version = (reader.u8()?, reader.u64()?);
-    let reply = reader.bytes()?.to_vec();
-    Some((Known { version, definitions: Definitions::decode(reader.rest())? }, reply))
+    let NewDefinitions { version, reply, definitions } = NewDefinitions::decode(answer)?;
+    Some((Known { version, definitions: Definitions::decode(definitions)? }, reply.to_vec()))
 }
 
 fn show_version(version: Version) -> String {
@@ -190,7 +177,7 @@ impl Functions {
         (library, function): (&[u8], &[u8]),
         limits: Limits,
         execution: Option<ExecutionId>,
-    ) -> Result<Option<Registered>, String> {
+    ) -> Result<Option<Registered>, ErrorReply> {
         if !self.loaded.contains_key(library) {
             let text = &self.known.definitions.libraries.0[library].code;
             let code = engine.compile_library(&text[header::library(text)?.1..], &limits)?;
@@ -313,7 +300,19 @@ impl Worker {
         Ok(Some(self.authenticator().rights_of(&user)))
     }
 
-    /// Rewrites a script call to carry its restricted user.
+    /// Caches the script of a restricted user's queued `EVAL` or `SCRIPT LOAD`, because a later `EVALSHA`
+    /// of the transaction is rewritten when it is queued.
+    pub(crate) fn learn_queued_script(&mut self, command: Command, args: &[&[u8]]) {
+        let is_eval =
+            command.is(flag::SCRIPT) && !command.is(flag::FUNCTION) && !command.is(flag::BY_SHA);
+        let is_load = command.name() == "script" && command.with_args(args).name() == "load";
+        if let Some(body) = args.get(if is_load { 2 } else { 1 }).filter(|_| is_eval || is_load) {
+            // `EXEC` reports compile errors.
+            let _ = self.learn_script(body);
+        }
+    }
+
+    /// Rewrites a script call to carry its restricted user. Returns `None` for an unknown SHA-1.
     pub(crate) fn script_of_user(
         &mut self,
         user: &[u8],
@@ -357,12 +356,12 @@ impl Worker {
         let mut engine = self.scripts.take_engine();
         let found = self.functions.instantiate(&mut engine, (library, function), limits, execution);
         self.scripts.put_engine(engine);
-        let found = found.map_err(Error::owned)?;
+        let found = found?;
         found.ok_or(Error::text("ERR The library does not register this function any more"))
     }
 
     /// Builds the stored form of a library from its code.
-    fn read_library(&mut self, code: &[u8]) -> Result<(Vec<u8>, Library), String> {
+    fn read_library(&mut self, code: &[u8]) -> Result<(Vec<u8>, Library), ErrorReply> {
         let limits = self.script_limits();
         let (name, start) = header::library(code)?;
         let mut engine = self.scripts.take_engine();
@@ -459,7 +458,7 @@ impl Worker {
     }
 
     /// Handles the commit of a client's change.
-    pub(crate) fn on_functions_changed(&mut self, id: ConnId, reply_id: u64, answer: &[u8]) {
+    pub(crate) fn on_functions_changed(&mut self, id: ConnId, reply_id: ReplyId, answer: &[u8]) {
         match read_answer(answer) {
             Some((known, reply))
                 if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
@@ -472,7 +471,7 @@ impl Worker {
 }
 
 /// Answers a client whose change is committed, once every worker of this node knows it.
-pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, reply_id: u64, answer: &[u8]) {
+pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, reply_id: ReplyId, answer: &[u8]) {
     let Some(mut client) = worker.clients.connected.remove(&id) else { return };
     let conn = &mut client.conn;
     conn.output.fill(reply_id, Vec::new());

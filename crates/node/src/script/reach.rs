@@ -24,14 +24,13 @@ use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
 use crate::worker::{Worker, coordinator, ordered};
 use quorate_base::ShardId;
-use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::hash::hash64;
 use quorate_base::slot::hash_tag;
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
 use quorate_protocol::message::Message;
-use quorate_protocol::peer::answer::MORE_KEYS;
+use quorate_protocol::peer::answer::{EncodedKeys, more_keys};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::ReadSetCommands;
 use quorate_protocol::replies;
@@ -199,8 +198,7 @@ impl Worker {
 
     /// Returns a script to its gateway with the additional keys that it needs.
     pub(crate) fn give_script_back(&mut self, request: PendingRequest, wanted: &BTreeSet<Vec<u8>>) {
-        let mut reply = vec![MORE_KEYS];
-        wanted.iter().for_each(|key| put_bytes(&mut reply, key));
+        let mut reply = more_keys(wanted);
         if takes_scripts_back(self, &request).is_none() {
             reply = replies::error(NOT_INTRODUCED);
         } else if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
@@ -216,14 +214,12 @@ impl Worker {
     // --- at the gateway ----------------------------------------------------------------------
 
     /// Retries on a read set a script that its leader has returned.
-    pub(crate) fn widen_request(&mut self, shard: ShardId, ticket: u64, reply: &[u8]) {
+    pub(crate) fn widen_request(&mut self, shard: ShardId, ticket: u64, keys: EncodedKeys<'_>) {
         let gateway = self.shards.gateway(shard);
         let is_followed = gateway.is_followed(ticket);
         let taken = gateway.take_back(self.turn.now.mono, ticket);
         let Some((origin, proto, body)) = taken else { return };
-        let mut reader = Reader::new(&reply[1..]);
-        let more = std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect();
-        let whole = ReadSetCommands { more, ..ReadSetCommands::default() };
+        let whole = ReadSetCommands { more: keys.decode(), ..ReadSetCommands::default() };
         let whole = match body {
             Body::Command(args) => ReadSetCommands { commands: vec![args], ..whole },
             Body::Exec { watched, commands } => {
@@ -255,7 +251,7 @@ fn is_ordered(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
     !conn.is_trusted && ordered::may_coordinate(worker, shards)
 }
 
-/// Whether the gateway of a request understands [`MORE_KEYS`], if that is known yet.
+/// Whether the gateway of a request understands `ShardAnswer::MoreKeys`, if that is known yet.
 fn takes_scripts_back(worker: &Worker, request: &PendingRequest) -> Option<bool> {
     match request.reply_to {
         ReplyTo::Here(_) => Some(true),

@@ -1,6 +1,7 @@
 //! Scripts on a whole node of two workers, and on a cluster.
 
 use crate::testing::Node;
+use quorate_protocol::ids::ConnId;
 
 fn resp(args: &[&str]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -11,7 +12,7 @@ fn resp(args: &[&str]) -> Vec<u8> {
 struct Bench {
     node: Node,
     /// One at each worker.
-    clients: [u64; 2],
+    clients: [ConnId; 2],
 }
 
 impl Bench {
@@ -350,9 +351,10 @@ fn functions_reach_keys_they_are_not_given_and_read_only_ones_do_not_write() {
 
 mod in_a_cluster {
     use crate::testing::cluster::Cluster;
+    use quorate_protocol::ids::ConnId;
 
     /// Three nodes with a leader for each of four shards, and a client at each node.
-    fn cluster() -> (Cluster, [u64; 3]) {
+    fn cluster() -> (Cluster, [ConnId; 3]) {
         let mut cluster = Cluster::new(3, 2, 4);
         cluster.elect();
         let clients = [0, 1, 2].map(|at| cluster.nodes[at].client());
@@ -437,7 +439,7 @@ mod in_a_cluster {
     }
 
     /// Calls a function at a node until it is found there.
-    fn call(cluster: &mut Cluster, at: usize, client: u64, line: &str) -> String {
+    fn call(cluster: &mut Cluster, at: usize, client: ConnId, line: &str) -> String {
         for _ in 0..100 {
             let text = cluster.wait(at, client, line, 10_000);
             if text != "-ERR Function not found|" {
@@ -448,7 +450,7 @@ mod in_a_cluster {
         panic!("node {} does not learn of the function", at + 1);
     }
 
-    fn load(cluster: &mut Cluster, at: usize, client: u64, code: &str) -> String {
+    fn load(cluster: &mut Cluster, at: usize, client: ConnId, code: &str) -> String {
         cluster.nodes[at].feed(client, &super::resp(&["FUNCTION", "LOAD", "REPLACE", code]));
         cluster.settle();
         let mut text = cluster.nodes[at].text(client);

@@ -10,7 +10,7 @@ use quorate_cluster::{Feature, definitions};
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_protocol::event::{Control, Effect};
-use quorate_resp::Reply;
+use quorate_resp::{ErrorReply, Reply, error_reply};
 
 pub(crate) mod log;
 
@@ -139,7 +139,7 @@ fn describe(reply: &mut Reply<'_>, selector: &Selector) {
 }
 
 /// Joins the arguments of a parenthesized selector into one rule.
-fn rules_of(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
+fn rules_of(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, ErrorReply> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
     let mut is_open = false;
     for word in words {
@@ -169,7 +169,7 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
 
 impl Worker {
     /// Checks that every command and category in the rules exists.
-    fn check_rules(&self, user: &User) -> Result<(), String> {
+    fn check_rules(&self, user: &User) -> Result<(), ErrorReply> {
         for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
             let known = match rule.what.strip_prefix('@') {
                 Some(category) => category == "all" || CATEGORIES.contains(&category),
@@ -182,7 +182,7 @@ impl Worker {
             };
             if !known {
                 let sign = if rule.allow { '+' } else { '-' };
-                return Err(format!(
+                return Err(error_reply!(
                     "ERR Error in ACL SETUSER modifier '{sign}{}': Unknown command or category name \
                      in ACL",
                     rule.what
@@ -200,7 +200,7 @@ impl Worker {
             if self.config.level < Feature::ActionRules.level()
                 && rules.iter().any(|it| is_action_rule(it))
             {
-                return Err(format!(
+                return Err(error_reply!(
                     "ERR rules for actions and SENTINEL subcommands need feature level \
                      {level}, and this node runs with a lower --level",
                     level = Feature::ActionRules.level()
@@ -335,8 +335,8 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 /// The error for a command that the user of a connection may not execute.
-pub(crate) fn refusal(user: &[u8], denied: &Denied) -> String {
-    format!("NOPERM {}", denied.text(user, false))
+pub(crate) fn refusal(user: &[u8], denied: &Denied) -> ErrorReply {
+    error_reply!("NOPERM {}", denied.text(user, false))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use quorate_cluster::stats::{Gauges, Stats};
 use quorate_cluster::status::{NodeStatus, RuntimeFacts};
 use quorate_data::Keyspace;
 use quorate_protocol::calls::CallCounts;
-use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::message::{Answer, ClientFilter, InfoNumbers, Question};
 use quorate_protocol::peer::inquiry::{FLUSH, KILL, LIST, LOAD};
 use quorate_script::sha1_hex;
@@ -79,7 +79,7 @@ impl Worker {
             }
             Question::Track { worker, client, options } => {
                 self.notifier().listen_here(*worker, *client, options.as_ref());
-                let wanted = options.as_ref().map_or(0, |options| options.redirect);
+                let wanted = options.as_ref().map_or(NO_CONN, |options| options.redirect);
                 let is_asker = asker.is_some_and(|conn| conn.id == wanted);
                 let has = is_asker || self.clients.connected.contains_key(&wanted);
                 // The 1-based worker number.
@@ -217,7 +217,7 @@ impl Worker {
                 lines.iter().for_each(|(_, line)| reply.bulk(line.as_bytes()));
             }
             Question::ClientList(filter) => {
-                let mut lines: Vec<(ConnId, String)> = Vec::new();
+                let mut lines: Vec<(u64, String)> = Vec::new();
                 for answer in answers {
                     if let Answer::Lines(mut some) = answer {
                         lines.append(&mut some);
@@ -266,11 +266,11 @@ impl Worker {
         }
     }
 
-    fn client_lines(&self, filter: &ClientFilter, asker: Option<&Conn>) -> Vec<(ConnId, String)> {
+    fn client_lines(&self, filter: &ClientFilter, asker: Option<&Conn>) -> Vec<(u64, String)> {
         let here = self.clients.connected.values().map(|client| (&client.conn, false));
         here.chain(asker.map(|conn| (conn, true)))
             .filter(|(conn, asks)| matches_filter(filter, conn, *asks, self.turn.now.mono))
-            .map(|(conn, _)| (conn.id, self.client_line(conn)))
+            .map(|(conn, _)| (conn.id.0, self.client_line(conn)))
             .collect()
     }
 

@@ -9,6 +9,7 @@ use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
 use quorate_protocol::marker::Marker;
+use quorate_resp::ErrorReply;
 
 /// How far a marker may be ahead of this node's clock.
 const AHEAD_MS: Millis = 60_000;
@@ -86,7 +87,7 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn check_rules(worker: &Worker, conn: &Conn, shard: Option<ShardId>) -> Result<(), String> {
+fn check_rules(worker: &Worker, conn: &Conn, shard: Option<ShardId>) -> Result<(), ErrorReply> {
     let archiver = (conn.is_trusted, conn.backup_region.as_deref());
     exports::check_archiver(&worker.topology, archiver, shard)
 }

@@ -1,9 +1,11 @@
 //! Questions that every worker answers: INFO, CLIENT LIST, CONFIG SET.
 
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::interruptions::Asker;
 use crate::clients::job::{State, Work};
 use crate::shards::shard::Shard;
 use crate::worker::Worker;
+use crate::worker::departure;
 use quorate_base::Millis;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{JobId, WorkerId};
@@ -36,24 +38,35 @@ impl Worker {
     pub(crate) fn ask(&mut self, conn: &mut Conn, question: &Question) {
         let this = self.id;
         let waits = !conn.in_exec && self.is_too_early(question);
-        let own = if waits { None } else { Some(self.answer(question, Some(conn))) };
+        let mut commands = self.interrupted_by(question);
+        let mut own = if waits { None } else { Some(self.answer(question, Some(conn))) };
+        commands.retain(|command| self.clients.is_pending(*command));
         // The runtime is queried like one more worker.
         let runtime =
             matches!(question, Question::Status | Question::Info(_) | Question::Memory { .. });
-        if self.config.workers == 1 && !runtime || conn.in_exec {
+        if self.config.workers == 1 && !runtime && commands.is_empty() || conn.in_exec {
             if question.changes() {
                 self.turn.broadcast_question(&self.topology, question);
             }
             return self.conclude(conn, question, own.into_iter().collect());
         }
         let others = usize::from(self.config.workers) - 1 + usize::from(runtime);
-        let missing = others + usize::from(waits);
+        let delayed = own.take_if(|_| !commands.is_empty());
+        let missing = others + usize::from(own.is_none());
         let mut job =
             self.jobs.new_job(Origin::Local(conn.id), conn.proto, Work::Ask(question.clone()), &[]);
         job.state = State::Asking { missing, answers: own.into_iter().collect() };
         conn.parked = Some(Parked::Job(job.id));
         if waits {
             self.cluster.early_questions.questions.push((this, job.id, question.clone()));
+        }
+        if let Some(answer) = delayed {
+            self.clients.interruptions.delay(
+                self.turn.now.mono,
+                Asker::Job(this, job.id),
+                answer,
+                commands,
+            );
         }
         for worker in (0..self.config.workers).filter(|&w| w != this) {
             self.turn.send(worker, Message::Ask { job: job.id, question: question.clone() });
@@ -68,11 +81,37 @@ impl Worker {
         if self.is_too_early(question) {
             return self.cluster.early_questions.questions.push((from, job, question.clone()));
         }
+        self.answer_to(Asker::Job(from, job), question);
+    }
+
+    /// Answers a question, once the commands that it interrupts have ended.
+    pub(crate) fn answer_to(&mut self, asker: Asker, question: &Question) {
+        let mut commands = self.interrupted_by(question);
         let answer = self.answer(question, None);
-        if from == self.id {
-            self.on_answer(job, answer);
+        commands.retain(|command| self.clients.is_pending(*command));
+        if commands.is_empty() {
+            self.send_answer(asker, answer);
         } else {
-            self.turn.send(from, Message::Answer { job, answer });
+            self.clients.interruptions.delay(self.turn.now.mono, asker, answer, commands);
+        }
+    }
+
+    fn send_answer(&mut self, asker: Asker, answer: Answer) {
+        match asker {
+            Asker::Job(worker, job) if worker == self.id => self.on_answer(job, answer),
+            Asker::Job(worker, job) => self.turn.send(worker, Message::Answer { job, answer }),
+            Asker::Node(inquirer) => inquirer.answer(&mut self.links, self.config.workers, answer),
+        }
+    }
+
+    /// Disconnects the killed clients whose time is up, and sends the answers that are due.
+    pub(crate) fn end_interruptions(&mut self) {
+        let now = self.turn.now.mono;
+        while let Some(client) = self.clients.interruptions.pop_overdue(now) {
+            departure::disconnect(self, client);
+        }
+        for (asker, answer) in self.clients.take_due_answers(now) {
+            self.send_answer(asker, answer);
         }
     }
 

@@ -4,22 +4,23 @@ use super::connection::{BAD_NAME, is_printable};
 use super::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirect_of};
 use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked, ReplyMode};
+use crate::clients::interruptions::Interrupted;
 use crate::clients::job::State;
 use crate::clients::registry::Pause;
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::departure;
 use crate::{ConnId, JobId};
 use quorate_base::Millis;
 use quorate_cluster::users::Users;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_protocol::blocking::Cancellation;
-use quorate_protocol::event::Effect;
 use quorate_protocol::message::{ClientFilter, Question, TrackingMode, TransactionRequest};
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
 use quorate_protocol::request::Origin;
-use quorate_resp::Proto;
+use quorate_resp::{ErrorReply, Proto, error_reply};
 use std::fmt::Write as _;
 
 #[cfg(test)]
@@ -40,7 +41,7 @@ const SUBS: &[ServerSpec] = &[
     GETREDIR,
     Spec::help(help),
     command("id", 2, ANY, |_, conn, _| {
-        let id = conn.id as i64;
+        let id = conn.id.0 as i64;
         conn.reply().int(id);
     })
     .doc("", "Returns the id of this connection."),
@@ -167,7 +168,8 @@ fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         },
         [option, first, rest @ ..] if is_word(option, "id") => {
             let ids = std::iter::once(first).chain(rest);
-            let ids: Option<Vec<_>> = ids.map(|id| integer(id).map(|id| id as u64)).collect();
+            let ids: Option<Vec<_>> =
+                ids.map(|id| integer(id).map(|id| ConnId(id as u64))).collect();
             if ids.is_none() {
                 return conn.error("ERR Invalid client ID");
             }
@@ -179,12 +181,12 @@ fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 /// Parses a client type into whether it means subscribers; `None` matches no client.
-fn client_type(name: &[u8]) -> Result<Option<bool>, String> {
+fn client_type(name: &[u8]) -> Result<Option<bool>, ErrorReply> {
     match name {
         name if is_word(name, "normal") => Ok(Some(false)),
         name if is_word(name, "pubsub") => Ok(Some(true)),
         name if ["master", "replica", "slave"].iter().any(|n| is_word(name, n)) => Ok(None),
-        name => Err(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(name))),
+        name => Err(error_reply!("ERR Unknown client type '{}'", String::from_utf8_lossy(name))),
     }
 }
 
@@ -301,11 +303,15 @@ fn kill(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.ask(conn, &Question::ClientKill(filter, false));
 }
 
-fn add_kill_filter(filter: &mut ClientFilter, pair: &[&[u8]], users: &Users) -> Result<(), String> {
+fn add_kill_filter(
+    filter: &mut ClientFilter,
+    pair: &[&[u8]],
+    users: &Users,
+) -> Result<(), ErrorReply> {
     let [option, value] = pair else { return Err(SYNTAX.into()) };
     match *option {
         option if is_word(option, "id") => match client_id(value) {
-            Some(id) => filter.ids = Some(vec![id]),
+            Some(id) => filter.ids = Some(vec![ConnId(id)]),
             None => return Err("ERR client-id should be greater than 0".into()),
         },
         option if is_word(option, "type") => filter.subscriber = Some(client_type(value)?),
@@ -314,7 +320,7 @@ fn add_kill_filter(filter: &mut ClientFilter, pair: &[&[u8]], users: &Users) -> 
         option if is_word(option, "user") => {
             if users.get(value).is_none() {
                 let user = String::from_utf8_lossy(value);
-                return Err(format!("ERR No such user '{user}'"));
+                return Err(error_reply!("ERR No such user '{user}'"));
             }
             filter.user = Some(value.to_vec());
         }
@@ -336,6 +342,20 @@ fn add_kill_filter(filter: &mut ClientFilter, pair: &[&[u8]], users: &Users) -> 
 }
 
 impl Worker {
+    /// Returns the current commands of this worker's clients that `question` kills or unblocks.
+    pub(super) fn interrupted_by(&self, question: &Question) -> Vec<Interrupted> {
+        let (now, clients) = (self.turn.now.mono, &self.clients.connected);
+        let affected = match question {
+            Question::ClientKill(filter, _) => Vec::from_iter(
+                clients.values().filter(|it| matches_filter(filter, &it.conn, false, now)),
+            ),
+            Question::Unblock(id, _) => Vec::from_iter(clients.get(id)),
+            _ => Vec::new(),
+        };
+        let conns = affected.into_iter().map(|client| &client.conn);
+        conns.map(|conn| Interrupted { client: conn.id, command: conn.commands }).collect()
+    }
+
     /// Closes this worker's matching clients. The returned count includes the asker, which is
     /// closed after its reply.
     pub(super) fn kill_clients(&mut self, filter: &ClientFilter, asker: Option<&Conn>) -> u64 {
@@ -347,10 +367,7 @@ impl Worker {
             .map(|c| c.conn.id)
             .collect();
         ids.sort_unstable();
-        for &id in &ids {
-            self.turn.effects.push(Effect::Close { conn: id });
-            self.on_disconnected(id);
-        }
+        ids.iter().for_each(|&id| departure::kill(self, id));
         ids.len() as u64
             + u64::from(
                 asker.is_some_and(|conn| matches_filter(filter, conn, true, self.turn.now.mono)),
@@ -372,14 +389,14 @@ fn unblock(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error(&wrong_subcommand("CLIENT", args[1])),
     };
     match integer(args[2]) {
-        Some(id) => worker.ask(conn, &Question::Unblock(id.max(0) as u64, with_error)),
+        Some(id) => worker.ask(conn, &Question::Unblock(ConnId(id.max(0) as u64), with_error)),
         None => conn.error("ERR value is not an integer or out of range"),
     }
 }
 
 impl Worker {
     /// Unblocks a client's command. Returns 1 if it was blocked on this worker, else 0.
-    pub(super) fn unblock_client(&mut self, id: u64, with_error: bool) -> u64 {
+    pub(super) fn unblock_client(&mut self, id: ConnId, with_error: bool) -> u64 {
         let is_its = |client| client == id;
         u64::from(self.end_waits_of(is_its, with_error))
     }

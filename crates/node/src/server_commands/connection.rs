@@ -113,7 +113,7 @@ fn hello(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     reply.bulk(b"proto");
     reply.int(if proto == Proto::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");
-    reply.int(id as i64);
+    reply.int(id.0 as i64);
     for (field, value) in [("mode", worker.redis_mode()), ("role", "master")] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());

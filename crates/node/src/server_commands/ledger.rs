@@ -6,6 +6,7 @@ use quorate_cluster::Change;
 use quorate_cluster::ledger::LedgerRequest;
 use quorate_data::parse::{integer, is_word};
 use quorate_ledger::Backup;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// Bytes of a backup's region or location in the residency ledger.
 /// At the bound: the command is rejected.
@@ -21,7 +22,7 @@ pub(super) fn residency(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn parse(verb: &[u8], args: &[&[u8]]) -> Result<LedgerRequest, String> {
+fn parse(verb: &[u8], args: &[&[u8]]) -> Result<LedgerRequest, ErrorReply> {
     Ok(match args {
         [] if is_word(verb, "head") => LedgerRequest::Head,
         [] if is_word(verb, "attest") => LedgerRequest::Attest,
@@ -39,11 +40,11 @@ fn parse(verb: &[u8], args: &[&[u8]]) -> Result<LedgerRequest, String> {
     })
 }
 
-fn text(what: &str, bytes: &[u8]) -> Result<String, String> {
+fn text(what: &str, bytes: &[u8]) -> Result<String, ErrorReply> {
     match std::str::from_utf8(bytes) {
         Ok(text) if (1..=BACKUP_TEXT_BYTES_MAX).contains(&text.len()) => Ok(text.into()),
-        _ => {
-            Err(format!("ERR invalid {what}: expected 1 to {BACKUP_TEXT_BYTES_MAX} bytes of UTF-8"))
-        }
+        _ => Err(error_reply!(
+            "ERR invalid {what}: expected 1 to {BACKUP_TEXT_BYTES_MAX} bytes of UTF-8"
+        )),
     }
 }

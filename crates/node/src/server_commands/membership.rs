@@ -12,6 +12,7 @@ use quorate_data::parse::is_word;
 use quorate_protocol::event::{Control, Effect};
 use quorate_protocol::message::Question;
 use quorate_protocol::peer::message::Body;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// The default lifetime of a join token.
 const TOKEN_LASTS_S: u64 = 3_600;
@@ -98,13 +99,13 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 /// Parses `[EXPIRES seconds] [REGION name]`.
-fn token_options(words: &[&[u8]]) -> Result<(Millis, String), String> {
+fn token_options(words: &[&[u8]]) -> Result<(Millis, String), ErrorReply> {
     let (mut lasts, mut region) = (TOKEN_LASTS_S * SECOND_MS, String::new());
     for pair in words.chunks(2) {
         match pair {
             [word, time] if is_word(word, "expires") => {
                 lasts = duration_up_to(time, TOKEN_LASTS_S_MAX).map_err(|why| {
-                    format!(
+                    error_reply!(
                         "ERR A token must expire after 1 to {TOKEN_LASTS_S_MAX} seconds (thirty \
                          days){why}"
                     )
@@ -118,9 +119,9 @@ fn token_options(words: &[&[u8]]) -> Result<(Millis, String), String> {
 }
 
 /// Parses the argument of `REGION`.
-pub(super) fn region_of(name: &[u8]) -> Result<String, String> {
+pub(super) fn region_of(name: &[u8]) -> Result<String, ErrorReply> {
     let name = std::str::from_utf8(name).map_err(|_| "it is not UTF-8");
-    name.and_then(regions::parse_one).map_err(|why| format!("ERR invalid REGION: {why}"))
+    name.and_then(regions::parse_one).map_err(|why| error_reply!("ERR invalid REGION: {why}"))
 }
 
 fn find_mark(worker: &mut Worker, conn: &mut Conn, digest: &[u8]) {

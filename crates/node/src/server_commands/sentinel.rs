@@ -11,6 +11,7 @@ use crate::topology::Distance;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
+use quorate_protocol::ids::NO_CONN;
 use quorate_resp::Reply;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[SENTINEL];
@@ -101,7 +102,8 @@ pub(crate) fn announce(worker: &mut Worker) {
         .filter(|it| !it.client_address.is_empty())
         .map_or(&worker.config.about.client_address, |it| &it.client_address)
         .replace("localhost", "127.0.0.1");
-    let View { name, nodes, has_quorum } = View::new(worker, &Conn::new(0, own.clone(), own, 0));
+    let View { name, nodes, has_quorum } =
+        View::new(worker, &Conn::new(NO_CONN, own.clone(), own, 0));
     let Some(Peer { host, port, .. }) = nodes.into_iter().next().filter(|_| has_quorum) else {
         return;
     };

@@ -155,9 +155,10 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 mod tests {
     use crate::testing::Node;
     use quorate_protocol::event::Event;
+    use quorate_protocol::ids::ConnId;
 
     /// Runs a command that takes `ms` milliseconds.
-    fn take(node: &mut Node, client: u64, line: &str, ms: u64) {
+    fn take(node: &mut Node, client: ConnId, line: &str, ms: u64) {
         let (worker, bytes) = (node.worker_of(client), format!("{line}\r\n"));
         let received = Event::Received { conn: client, bytes: bytes.as_bytes() };
         node.turn_of(worker, vec![received], ms);

@@ -20,6 +20,7 @@ use quorate_data::parse::{integer, is_word};
 use quorate_data::place::SpaceShards;
 use quorate_log::ElectionRule;
 use quorate_protocol::event::Effect;
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
 pub(super) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n] \
@@ -82,7 +83,7 @@ struct Options {
     has_literal_prefix: bool,
 }
 
-fn options_of(words: &[&[u8]]) -> Result<Options, String> {
+fn options_of(words: &[&[u8]]) -> Result<Options, ErrorReply> {
     let mut options = Options::default();
     for pair in words.chunks(2) {
         let [word, value] = *pair else { return Err(USAGE.into()) };
@@ -125,15 +126,15 @@ fn options_of(words: &[&[u8]]) -> Result<Options, String> {
         } else if is_word(word, "eviction") {
             let names: Vec<&str> = Eviction::names().collect();
             let policy = Eviction::named(value);
-            options.size.eviction = Some(
-                policy
-                    .ok_or_else(|| format!("ERR EVICTION must be one of {}", names.join(", ")))?,
-            );
+            options.size.eviction =
+                Some(policy.ok_or_else(|| {
+                    error_reply!("ERR EVICTION must be one of {}", names.join(", "))
+                })?);
         } else if is_word(word, "regions") {
             let text =
                 std::str::from_utf8(value).map_err(|_| "ERR REGIONS must be a list of names")?;
             let names =
-                regions::parse(text).map_err(|why| format!("ERR invalid REGIONS: {why}"))?;
+                regions::parse(text).map_err(|why| error_reply!("ERR invalid REGIONS: {why}"))?;
             options.regions = Some(names);
         } else if is_word(word, "strict") {
             options.residency.is_strict = Some(is_yes("STRICT", value)?);
@@ -166,24 +167,24 @@ fn parsed<T>(
     option: &str,
     value: &[u8],
     parse: fn(&str) -> Result<T, &'static str>,
-) -> Result<T, String> {
+) -> Result<T, ErrorReply> {
     let text = std::str::from_utf8(value).map_err(|_| "it is not UTF-8");
-    text.and_then(parse).map_err(|why| format!("ERR invalid {option}: {why}"))
+    text.and_then(parse).map_err(|why| error_reply!("ERR invalid {option}: {why}"))
 }
 
-fn is_allowed(option: &str, value: &[u8]) -> Result<bool, String> {
+fn is_allowed(option: &str, value: &[u8]) -> Result<bool, ErrorReply> {
     match value {
         _ if is_word(value, "allow") => Ok(true),
         _ if is_word(value, "refuse") => Ok(false),
-        _ => Err(format!("ERR {option} must be allow or refuse")),
+        _ => Err(error_reply!("ERR {option} must be allow or refuse")),
     }
 }
 
-fn is_yes(option: &str, value: &[u8]) -> Result<bool, String> {
+fn is_yes(option: &str, value: &[u8]) -> Result<bool, ErrorReply> {
     match value {
         _ if is_word(value, "yes") => Ok(true),
         _ if is_word(value, "no") => Ok(false),
-        _ => Err(format!("ERR {option} must be yes or no")),
+        _ => Err(error_reply!("ERR {option} must be yes or no")),
     }
 }
 

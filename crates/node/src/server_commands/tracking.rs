@@ -8,7 +8,9 @@ use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
 use quorate_protocol::ids::WorkerId;
+use quorate_protocol::ids::{ConnId, NO_CONN};
 use quorate_protocol::message::{Question, TrackingMode, TrackingOptions};
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
@@ -47,19 +49,19 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn parse(mut args: &[&[u8]]) -> Result<TrackingOptions, String> {
+fn parse(mut args: &[&[u8]]) -> Result<TrackingOptions, ErrorReply> {
     let mut options = TrackingOptions::default();
     let (mut broadcasts, mut opts_in, mut opts_out) = (false, false, false);
     while let [option, rest @ ..] = args {
         args = rest;
         match (*option, rest) {
             (word, [id, rest @ ..]) if is_word(word, "redirect") => {
-                if options.redirect != 0 {
+                if options.redirect != NO_CONN {
                     return Err("ERR A client can only redirect to a single other client".into());
                 }
                 let id = integer(id).ok_or("ERR value is not an integer or out of range")?;
                 let id = u64::try_from(id).ok().filter(|id| *id > 0);
-                options.redirect = id.ok_or(NO_REDIRECT)?;
+                options.redirect = ConnId(id.ok_or(NO_REDIRECT)?);
                 args = rest;
             }
             (word, [prefix, rest @ ..]) if is_word(word, "prefix") => {
@@ -94,7 +96,7 @@ fn cost(options: &TrackingOptions) -> usize {
 }
 
 /// Checks the options against each other and the connection's current ones.
-fn check(conn: &Conn, options: &TrackingOptions) -> Result<(), String> {
+fn check(conn: &Conn, options: &TrackingOptions) -> Result<(), ErrorReply> {
     let broadcasts = options.mode == TrackingMode::Broadcast;
     if !broadcasts && !options.prefixes.is_empty() {
         return Err("ERR PREFIX option requires BCAST mode to be enabled".into());
@@ -122,7 +124,7 @@ fn check(conn: &Conn, options: &TrackingOptions) -> Result<(), String> {
         let clash =
             clash.or_else(|| Some((overlapping(&provided, prefix)?, "another provided", prefix)));
         if let Some((prefix, which, other)) = clash {
-            return Err(format!(
+            return Err(error_reply!(
                 "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client \
                  must not overlap.",
                 String::from_utf8_lossy(prefix),
@@ -151,7 +153,7 @@ impl Worker {
         mut options: TrackingOptions,
         has_redirect: u64,
     ) {
-        if options.redirect != 0 && has_redirect == 0 {
+        if options.redirect != NO_CONN && has_redirect == 0 {
             self.notifier().announce_tracking(conn);
             return conn.error(if self.topology.in_cluster() {
                 NO_REDIRECT_HERE
@@ -211,7 +213,7 @@ pub(super) const GETREDIR: ServerSpec = command("getredir", 2, ANY, |_, conn, _|
 
 /// Returns the redirect target: 0 if there is none, -1 if tracking is off.
 pub(super) fn redirect_of(conn: &Conn) -> i64 {
-    conn.tracking.as_ref().map_or(-1, |tracking| tracking.options.redirect as i64)
+    conn.tracking.as_ref().map_or(-1, |tracking| tracking.options.redirect.0 as i64)
 }
 
 pub(super) const TRACKINGINFO: ServerSpec =

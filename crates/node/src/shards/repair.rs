@@ -15,6 +15,9 @@
 //!
 //! That is for strong shards; `worker/repair/merging.rs` has the exchange between eventual replicas.
 //!
+//! A leader cannot stop at an index, so it resigns first. The only voter instead pauses its commands, and
+//! asks its non-voting replicas.
+//!
 //! A range is thus installed only at the index at which it was read. Outside an attempt, a replica stops
 //! before the first entry that it cannot replay. It can then still flush, so every replica is a source for
 //! those behind it, and the last one can always be repaired.
@@ -52,7 +55,7 @@ pub(crate) enum Step {
     Rereading,
     /// The end of another flush, to write the ranges from memory.
     Rewriting,
-    /// Another leader, because a leader cannot stop at an index.
+    /// Another leader, or the commit of the only voter's last command.
     Resigning(NodeId),
     /// This peer's offer. Replay has stopped at the index.
     Asking(NodeId, Index),
@@ -120,6 +123,8 @@ pub(crate) struct Repair {
     is_doubtful: bool,
     /// A peer has the data, but too much of it for a patch.
     needs_snapshot: bool,
+    /// The replica is the only voter, and executes no commands until it has its patch.
+    pauses_commands: bool,
     /// What eventual replicas have supplied so far.
     excerpts: Vec<Excerpt>,
 }
@@ -139,6 +144,7 @@ impl Repair {
             unanswered: 0,
             is_doubtful: false,
             needs_snapshot: false,
+            pauses_commands: false,
             excerpts: Vec::new(),
         }
     }
@@ -182,6 +188,15 @@ impl Repair {
     /// Whether a cycle has shown that only a snapshot can help.
     pub(crate) fn needs_snapshot(&self) -> bool {
         self.needs_snapshot && !self.is_doubtful
+    }
+
+    pub(crate) fn pauses_commands(&self) -> bool {
+        self.pauses_commands
+    }
+
+    /// Pauses commands until the attempt flushes or ends.
+    pub(crate) fn pause_commands(&mut self) {
+        self.pauses_commands = true;
     }
 
     pub(crate) fn blocked_after(&self) -> Option<Index> {
@@ -278,6 +293,7 @@ impl Repair {
     /// Enters a step, and returns the last one.
     pub(crate) fn enter(&mut self, step: Step, now: Millis) -> Step {
         self.until = now + step.timeout();
+        self.pauses_commands &= !matches!(step, Step::Pausing);
         std::mem::replace(&mut self.step, step)
     }
 

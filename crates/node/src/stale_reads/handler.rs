@@ -17,6 +17,7 @@ use quorate_cluster::stats::Stats;
 use quorate_cluster::stats::stale::Route;
 use quorate_data::Spec;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::{Body, PeerMessage};
 use quorate_protocol::peer::stale::{
@@ -288,7 +289,7 @@ impl StaleReader<'_> {
         &mut self,
         shard: ShardId,
         client: ConnId,
-        reply_id: u64,
+        reply_id: ReplyId,
     ) -> Vec<Queued> {
         let queues = &mut self.state(shard).queues;
         let Some(queue) = queues.get_mut(&client).filter(|_| !StaleBug::Overtake.is_active())

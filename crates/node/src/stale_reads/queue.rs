@@ -10,6 +10,7 @@
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::peer::stale::{Needs, StaleRead};
 use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
@@ -50,8 +51,8 @@ impl Queue {
     }
 
     /// Counts the reads that the client sent before the request with this reply id.
-    pub(super) fn count_before(&self, reply_id: u64) -> usize {
-        let is_before = |(_, id): (ConnId, u64)| id < reply_id;
+    pub(super) fn count_before(&self, reply_id: ReplyId) -> usize {
+        let is_before = |(_, id): (ConnId, ReplyId)| id < reply_id;
         self.reads.partition_point(|read| read.origin.reply_id().is_some_and(is_before))
     }
 }

@@ -50,8 +50,7 @@ pub(crate) fn is_eligible(spec: &Spec, args: &[&[u8]]) -> bool {
     const EXCLUDED: u32 =
         flag::WRITES | flag::COUNTS_AS_WRITE | flag::BLOCKING | flag::SCRIPT | flag::INTERNAL;
     spec.flags & (flag::READONLY | EXCLUDED) == flag::READONLY
-        // These exist for the access statistics, which the leader keeps.
-        && !matches!(spec.name, "object" | "touch")
+        && !spec.uses_access_times
         // Reading an escaped key may rename it.
         && args.iter().all(|arg| database::unescape(arg).len() == arg.len())
 }

@@ -60,7 +60,7 @@ impl Bench {
     }
 
     fn new(deployment: Deployment, keys: [String; 3]) -> Self {
-        let mut bench = Self { deployment, keys, client: 0 };
+        let mut bench = Self { deployment, keys, client: ConnId(0) };
         bench.client = bench.connect();
         let elements = format!(" {}", "x".repeat(100)).repeat(ELEMENTS);
         bench.check(&format!("RPUSH $big{elements}"), &format!(":{ELEMENTS}|"));

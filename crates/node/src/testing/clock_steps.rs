@@ -8,7 +8,7 @@ use quorate_protocol::ids::Time;
 
 const DAY_MS: i64 = 86_400_000;
 
-fn step_clock(node: &mut Node, by_ms: i64) {
+pub(super) fn step_clock(node: &mut Node, by_ms: i64) {
     let wall = node.now.wall.checked_add_signed(by_ms).unwrap();
     node.now = Time::from_us(wall * 1_000, node.now.mono_us);
 }

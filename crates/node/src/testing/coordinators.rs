@@ -1,10 +1,12 @@
 //! Leaders order pipelines, and commit conflicting transactions together.
 
+use super::Node;
 use super::cluster::Cluster;
 use super::distributed_txn::{deliver_until_locked, is_at_rest, key_in, reached};
 use super::layout::{check, cluster_of};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::config::{Config, Durability, Limits};
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
 
@@ -12,7 +14,7 @@ const SHARDS: ShardId = 6;
 const ROUND_TRIP_MS: Millis = 80;
 
 /// Three nodes that lead two shards each, with open sessions everywhere.
-fn cluster(workers: u16) -> Cluster {
+pub(super) fn cluster(workers: u16) -> Cluster {
     let mut cluster = Cluster::new(3, workers, SHARDS);
     cluster.elect();
     for (at, shard) in (0..3).flat_map(|at| (0..SHARDS).map(move |shard| (at, shard))) {
@@ -22,7 +24,7 @@ fn cluster(workers: u16) -> Cluster {
     cluster
 }
 
-fn far_cluster() -> Cluster {
+pub(super) fn far_cluster() -> Cluster {
     let mut cluster = cluster(1);
     [(0, 1), (0, 2), (1, 2)]
         .into_iter()
@@ -31,7 +33,7 @@ fn far_cluster() -> Cluster {
     cluster
 }
 
-fn send(cluster: &mut Cluster, at: usize, lines: &str) -> ConnId {
+pub(super) fn send(cluster: &mut Cluster, at: usize, lines: &str) -> ConnId {
     let client = cluster.nodes[at].client();
     cluster.nodes[at].feed(client, format!("{}\r\n", lines.replace("; ", "\r\n")).as_bytes());
     client
@@ -51,12 +53,12 @@ fn timed(cluster: &mut Cluster, at: usize, lines: &str) -> (String, Millis) {
     panic!("{lines}: only {replies}");
 }
 
-fn call(cluster: &mut Cluster, at: usize, lines: &str) -> String {
+pub(super) fn call(cluster: &mut Cluster, at: usize, lines: &str) -> String {
     timed(cluster, at, lines).0
 }
 
 /// Returns a key in each of the first `N` shards that node `at` leads.
-fn keys_led_by<const N: usize>(cluster: &Cluster, at: usize) -> [String; N] {
+pub(super) fn keys_led_by<const N: usize>(cluster: &Cluster, at: usize) -> [String; N] {
     let mut shards = (0..SHARDS).filter(|shard| cluster.leader(*shard) == Some(at));
     [(); N].map(|()| key_in(cluster, "k", shards.next().expect("leaders are spread")))
 }
@@ -437,4 +439,42 @@ fn a_blocked_client_gets_what_a_pipeline_pushes_and_then_removes() {
             assert!(cluster.nodes[1].text(blocked).ends_with("|$1|x|"));
         }
     }
+}
+
+#[test]
+fn a_transaction_flushes_more_small_values_than_fit_in_a_read_set() {
+    let config = Config { limits: Limits::default(), ..Node::config(1, SHARDS, Durability::Sync) };
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    for first in (0..1_200).step_by(100) {
+        let lines = (first..first + 100).map(|n| format!("SETRANGE k{n} 30000 x"));
+        call(&mut cluster, 0, &Vec::from_iter(lines).join("; "));
+    }
+    let sum = "local n = 0 for k = 0, 1199 do n = n + #redis.call('GET', KEYS[k + 1]) end return n";
+    let keys = Vec::from_iter((0..1_200).map(|n| format!("k{n}"))).join(" ");
+    let reply = call(&mut cluster, 0, &format!("EVAL \"{sum}\" 1200 {keys}"));
+    assert!(reply.starts_with("-ERR The keys of this command lie in several shards"), "{reply}");
+    assert_eq!(call(&mut cluster, 0, "MULTI; FLUSHDB; EXEC; DBSIZE"), "+OK|+QUEUED|*1|+OK|:0|");
+}
+
+#[test]
+fn a_script_draws_each_random_key_anew() {
+    let mut cluster = cluster(1);
+    call(&mut cluster, 0, &Vec::from_iter((0..40).map(|n| format!("SET k{n} 1"))).join("; "));
+    let distinct = "local seen, n = {}, 0 for _ = 1, 30 do local key = redis.call('RANDOMKEY') \
+        n = n + (seen[key] or 1) seen[key] = 0 end return n > 9";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{distinct}\" 0")), ":1|");
+    let evict = "for _ = 1, 39 do redis.call('DEL', redis.call('RANDOMKEY')) end";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{evict}\" 0; DBSIZE")), "$-1|:1|");
+}
+
+#[test]
+fn a_script_may_compute_with_the_replies_of_many_large_keys() {
+    let mut cluster = cluster(1);
+    let keys = Vec::from_iter((0..40).map(|n| format!("k{n}")));
+    for key in &keys {
+        call(&mut cluster, 0, &format!("HSET {key} n 1 pad {}", "x".repeat(3_000)));
+    }
+    let sum = "local n = 0 for _, key in ipairs(KEYS) do n = n + redis.call('HGET', key, 'n') end return n";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{sum}\" 40 {}", keys.join(" "))), ":40|");
 }

@@ -7,10 +7,11 @@ use quorate_base::Prng;
 use quorate_base::slot::slot_of;
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::{Change, Feature};
+use quorate_protocol::ids::ConnId;
 
 /// A client of each node that has selected a database.
-fn clients(cluster: &mut Cluster, database: u8) -> Vec<u64> {
-    let clients: Vec<u64> = cluster.nodes.iter_mut().map(Node::client).collect();
+fn clients(cluster: &mut Cluster, database: u8) -> Vec<ConnId> {
+    let clients: Vec<ConnId> = cluster.nodes.iter_mut().map(Node::client).collect();
     for (at, &client) in clients.iter().enumerate() {
         let reply = cluster.wait(at, client, &format!("SELECT {database}"), 10_000);
         assert_eq!(reply, "+OK|", "at {at}");
@@ -19,7 +20,7 @@ fn clients(cluster: &mut Cluster, database: u8) -> Vec<u64> {
 }
 
 #[track_caller]
-fn expect(cluster: &mut Cluster, (at, client): (usize, u64), line: &str, reply: &str) {
+fn expect(cluster: &mut Cluster, (at, client): (usize, ConnId), line: &str, reply: &str) {
     assert_eq!(cluster.wait(at, client, line, 6_000), reply, "{line}");
 }
 

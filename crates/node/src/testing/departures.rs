@@ -84,11 +84,11 @@ impl Scene {
     }
 
     fn leave(&mut self, client: ConnId, exit: Exit) {
-        let admin = self.admin;
+        let admin = self.node().client();
         match exit {
             Exit::Close => self.node().end(client),
             Exit::Reset => self.node().disconnect(client),
-            Exit::Kill => self.node().check(admin, &format!("CLIENT KILL ID {client}"), ":1|"),
+            Exit::Kill => _ = self.node().run(admin, &format!("CLIENT KILL ID {client}")),
             Exit::Unblock => _ = self.node().run(admin, &format!("CLIENT UNBLOCK {client}")),
             Exit::Timeout => {}
         }
@@ -131,12 +131,12 @@ fn consumed_after_exits(scene: &mut Scene, pop: (&str, &str, &str), exit: Exit) 
         let (reply, has_consumed) = (scene.node().text(client), scene.ask(read) != before);
         let case = format!("{line}, {exit:?} after {} batches: {reply}", consumed.len());
         match exit {
-            Exit::Close => assert_eq!(!reply.is_empty(), has_consumed, "{case}"),
+            Exit::Close | Exit::Kill => assert_eq!(!reply.is_empty(), has_consumed, "{case}"),
             Exit::Unblock => {
                 assert!(!reply.is_empty() && (reply != "*-1|") == has_consumed, "{case}");
             }
             Exit::Timeout => assert!(has_consumed && reply != "*-1|", "{case}"),
-            Exit::Reset | Exit::Kill => {}
+            Exit::Reset => {}
         }
         assert!(matches!(exit, Exit::Unblock | Exit::Timeout) || scene.node().is_closed(client));
         assert!(nobody_waits(&scene.cluster), "{case}");
@@ -194,6 +194,63 @@ fn a_pop_that_holds_its_locks_aborts_when_its_client_leaves() {
         scene.cluster.advance(100);
         assert_eq!(scene.ask("LLEN {b}"), ":1|", "{exit:?}");
         assert!(is_at_rest(&scene.cluster) && nobody_waits(&scene.cluster), "{exit:?}");
+    }
+}
+
+#[test]
+fn an_element_that_is_pushed_after_a_kill_or_an_unblock_stays_in_its_list() {
+    for workers in [1, 2] {
+        for command in ["CLIENT KILL ID", "CLIENT UNBLOCK"] {
+            for line in ["BLPOP {b} 0", "BLPOP {a} {b} 0"] {
+                let mut scene = Scene::new(workers, [0, 1]);
+                let (at, leader) = (scene.at, scene.cluster.leader(1).unwrap());
+                let client = scene.send(&format!("{line}\r\nSET {{a}} later"), 0);
+                scene.cluster.advance(200);
+                scene.cluster.delay(at, leader, 50);
+                assert_eq!(scene.ask(&format!("{command} {client}")), ":1|");
+                let is_killed = command.contains("KILL");
+                assert_eq!(scene.node().is_closed(client), is_killed);
+                let (producer, push) =
+                    (scene.cluster.nodes[leader].client(), scene.named("RPUSH {b} x", 0));
+                assert_eq!(scene.cluster.wait(leader, producer, &push, 1_000), ":1|");
+                scene.cluster.advance(500);
+                assert_eq!(scene.ask("LLEN {b}"), ":1|", "{command}, {line}");
+                assert!(nobody_waits(&scene.cluster), "{command}, {line}");
+                assert_eq!(scene.ask("EXISTS {a}"), if is_killed { ":0|" } else { ":1|" });
+            }
+        }
+    }
+}
+
+#[test]
+fn a_killed_client_first_gets_an_element_whose_pop_awaits_the_disk() {
+    for (workers, home, subscribes) in [(1, 0, false), (2, 0, false), (2, 1, false), (2, 1, true)] {
+        let mut node = Node::new(workers);
+        let (list, other) = (node.key_at(home, "list"), node.key_at(0, "other"));
+        let [client, producer, admin] = [0; 3].map(|at| node.client_at(at));
+        if subscribes {
+            node.run(client, "HELLO 3\r\nSUBSCRIBE news");
+        }
+        node.run(client, &format!("BLPOP {list} 0\r\nSET {other} later"));
+        node.feed(producer, format!("RPUSH {list} x\r\n").as_bytes());
+        node.feed(admin, format!("CLIENT KILL ID {client}\r\n").as_bytes());
+        node.settle();
+        node.advance(1);
+        assert!(node.is_closed(client) && node.text(admin) == ":1|");
+        let is_delivered = node.text(client).contains("|x|");
+        node.check(admin, &format!("LLEN {list}"), if is_delivered { ":0|" } else { ":1|" });
+    }
+}
+
+#[test]
+fn a_killed_client_is_disconnected_although_its_leader_does_not_answer() {
+    for lines in ["CLIENT KILL ID #", "MULTI\r\nCLIENT KILL ID #\r\nEXEC"] {
+        let mut scene = Scene::new(1, [0, 1]);
+        let client = scene.send("BLPOP {b} 0", 0);
+        scene.cluster.advance(200);
+        let admin = scene.send(&lines.replace('#', &client.to_string()), 0);
+        (0..10).for_each(|_| scene.stall(100));
+        assert!(scene.node().is_closed(client) && scene.node().text(admin).ends_with(":1|"));
     }
 }
 

@@ -301,8 +301,8 @@ fn writes_that_wait_are_answered_when_the_disk_is_full_or_the_node_stops() {
     node.disk_full(false);
     node.check(client, "SET k 1", "");
     node.each(|| Event::Shutdown);
-    let reply = node.text(client);
-    assert!(reply.starts_with("-ERR The node is shutting down"), "{reply}");
+    assert_eq!(node.text(client), "");
+    assert!(node.is_closed(client));
     node.throttle(true);
     node.advance(1_000);
     assert!(node.workers[0].is_stopped());

@@ -5,6 +5,7 @@ use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, set
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_data::table::{Flush, KeyRange, KeyRanges, Table, TableError, TableOp};
+use quorate_log::{Entry, Gap};
 use quorate_protocol::event::Event;
 use quorate_protocol::shard_event::ShardEventKind;
 
@@ -358,6 +359,80 @@ fn a_replica_that_has_lost_the_end_of_its_journal_delivers_the_other_writes() {
     everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|102|$3|101|");
 }
 
+/// Creates replicas that flush nothing after the counter `e:n0`, which is 100.
+fn with_counter() -> Cluster {
+    let mut cluster = cluster_with(3, Config { flush_bytes: 1 << 20, ..config(1) }, "SHARDS 1");
+    at_once(&mut cluster, 0, "SET e:n0 100", "+OK|");
+    settle(&mut cluster);
+    NODES.into_iter().for_each(|at| flush(&mut cluster, at));
+    cluster
+}
+
+fn increment(cluster: &mut Cluster, at: usize) {
+    assert!(super::eventual::ask(cluster, at, "INCR e:n0").starts_with(':'));
+    cluster.advance(100);
+}
+
+/// Restarts a crashed node without the journal entry of its `nth` increment.
+fn restart_with_gap(cluster: &mut Cluster, at: usize, nth: usize) {
+    let node = &mut cluster.nodes[at];
+    let (flushed, disk) =
+        (node.tables[SHARD as usize].mark().applied, &mut node.disk[SHARD as usize]);
+    let is_write =
+        |entry: &Entry| entry.index > flushed && entry.payload.windows(4).any(|it| it == b"e:n0");
+    let (lost, _) =
+        disk.entries.iter().enumerate().filter(|(_, it)| is_write(it)).nth(nth).unwrap();
+    disk.entries.remove(lost);
+    (disk.has_lost_end, disk.gap) = (true, Some(Gap::default()));
+    node.restart();
+    // The second start finds the entries after the gap by itself.
+    let disk = &mut node.disk[SHARD as usize];
+    (disk.has_lost_end, disk.gap) = (false, None);
+    cluster.restart(at);
+}
+
+#[test]
+fn replicas_that_have_all_lost_other_journal_entries_resume_with_every_write() {
+    let mut cluster = with_counter();
+    (0..9).for_each(|n| increment(&mut cluster, n % 3));
+    NODES.into_iter().for_each(|at| cluster.crash(at));
+    NODES.into_iter().for_each(|at| restart_with_gap(&mut cluster, at, 2 * at + 1));
+    until(&mut cluster, "serving", |it| {
+        it.nodes.iter().all(|node| node.workers[0].shards.is_open(SHARD))
+    });
+    settle(&mut cluster);
+    at_once(&mut cluster, 0, "INCR e:n0", ":110|");
+    settle(&mut cluster);
+    everywhere(&mut cluster, "GET e:n0", "$3|110|");
+}
+
+#[test]
+fn a_replaced_replica_delivers_its_writes_from_after_a_gap_in_its_journal() {
+    let mut cluster = with_counter();
+    increment(&mut cluster, 0);
+    cluster.isolate(0, true);
+    (0..5).for_each(|_| increment(&mut cluster, 0));
+    cluster.crash(0);
+    restart_with_gap(&mut cluster, 0, 0);
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 1);
+    everywhere(&mut cluster, "GET e:n0", "$3|106|");
+}
+
+#[test]
+fn two_replicas_with_gaps_deliver_every_write_to_an_intact_one_that_is_behind() {
+    let mut cluster = with_counter();
+    cluster.crash(2);
+    (0..8).for_each(|n| increment(&mut cluster, n / 6));
+    [0, 1].into_iter().for_each(|at| cluster.crash(at));
+    cluster.restart(2);
+    restart_with_gap(&mut cluster, 0, 1);
+    cluster.advance(3_000);
+    restart_with_gap(&mut cluster, 1, 3);
+    assert_repaired(&mut cluster, 2);
+    everywhere(&mut cluster, "GET e:n0", "$3|108|");
+}
+
 /// Restarts the crashed node 0 without its table, and waits until it is replaced.
 fn lose_table(cluster: &mut Cluster) {
     let node = &mut cluster.nodes[0];
@@ -565,6 +640,30 @@ fn a_key_with_concurrent_writes_is_not_taken_without_its_history() {
     cluster.nodes[0].tables[SHARD as usize].heal();
     assert_repaired(&mut cluster, 0);
     everywhere(&mut cluster, "GET e:n0", "$1|2|");
+}
+
+#[test]
+fn a_repair_that_cannot_succeed_leaves_the_replica_serving() {
+    let config = Config { flush_bytes: 1 << 20, ..config(1) };
+    let mut cluster = cluster_with(2, config, "SHARDS 1 REPLICAS 2");
+    at_once(&mut cluster, 0, "MSET e:lost 0 e:kept 1", "+OK|");
+    settle(&mut cluster);
+    cluster.isolate(1, true);
+    at_once(&mut cluster, 1, "SET e:lost 1", "+OK|");
+    cluster.advance(10);
+    at_once(&mut cluster, 0, "SET e:lost 2", "+OK|");
+    for at in [0, 1] {
+        flush(&mut cluster, at);
+        cluster.crash(at);
+    }
+    damage_section(&cluster, 0, 0x85);
+    let range = damage(&cluster, 1, "e:lost");
+    [0, 1].into_iter().for_each(|at| cluster.restart(at));
+    scrub(&mut cluster, 1, range);
+    cluster.isolate(1, false);
+    cluster.advance(5_000);
+    assert!(cluster.nodes[1].tables[SHARD as usize].is_damaged());
+    assert_eq!(super::eventual::ask(&mut cluster, 1, "GET e:kept"), "$1|1|");
 }
 
 #[test]

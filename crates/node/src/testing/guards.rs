@@ -15,6 +15,7 @@ mod network;
 mod replication;
 mod swaps;
 mod transactions;
+mod watches;
 
 use quorate_base::mutation::{Mutation, NodeGuard, set};
 

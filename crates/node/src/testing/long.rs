@@ -5,6 +5,7 @@ use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
 use quorate_cluster::Feature;
 use quorate_cluster::config::{Config, Durability};
+use quorate_protocol::ids::ConnId;
 
 const LONG_BYTES: usize = 1_000;
 const VALUE_BYTES: usize = 25_000;
@@ -20,13 +21,13 @@ fn cluster(shards: u32) -> Cluster {
 }
 
 /// A client of a node that does not lead shard 0.
-fn client(cluster: &mut Cluster) -> (usize, u64) {
+fn client(cluster: &mut Cluster) -> (usize, ConnId) {
     let at = (cluster.leader(0).unwrap() + 1) % 3;
     (at, cluster.nodes[at].client())
 }
 
 /// Delivers message batches one by one until the client has its answer. Returns it and the longest message batch.
-fn follow(cluster: &mut Cluster, at: usize, client: u64) -> (String, usize) {
+fn follow(cluster: &mut Cluster, at: usize, client: ConnId) -> (String, usize) {
     let mut longest = 0;
     for _ in 0..10_000 {
         let message_batches = cluster.nodes.iter().flat_map(|node| &node.message_batches);

@@ -4,9 +4,10 @@ use super::cluster::Cluster;
 use super::distributed_txn::key_in;
 use super::layout::{check, cluster_of, is_settled};
 use quorate_cluster::Change;
+use quorate_protocol::ids::ConnId;
 
 /// Delivers messages one by one until the client at node `at` has a reply.
-fn first_reply(cluster: &mut Cluster, at: usize, client: u64, line: &str) -> String {
+fn first_reply(cluster: &mut Cluster, at: usize, client: ConnId, line: &str) -> String {
     cluster.nodes[at].feed(client, format!("{line}\r\n").as_bytes());
     for _ in 0..10_000 {
         let reply = cluster.nodes[at].text(client);

@@ -2,9 +2,12 @@
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use crate::testing::layout::{SHARDS, check, cluster_of};
 use quorate_archive::TableAnswer;
+use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability};
 use quorate_data::table::{KeyRange, TableError};
+use quorate_data::testing::MemoryTable;
 use quorate_protocol::event::Event;
 
 const FAILED: &str = "-ERR the store failed";
@@ -163,4 +166,57 @@ fn keys_on_disk_expire_around_an_unreadable_one() {
     table.damage_range(KeyRange::of(&table.pairs()[20].0));
     advance(&mut node, 5_000);
     node.check(client, "DBSIZE", ":1|");
+}
+
+#[test]
+fn the_only_voter_repairs_its_table_from_a_non_voting_replica_while_clients_write() {
+    for restarts in [false, true] {
+        let mut cluster = cluster_of(2, 1);
+        cluster.advance(3_000);
+        assert!((0..SHARDS).all(|it| cluster.nodes[0].workers[0].shards.voters_led(it) == Some(1)));
+        check(&mut cluster, 1, FILL, "+OK|");
+        flush(&mut cluster.nodes[0]);
+        // After a restart, replay stops at this entry.
+        check(&mut cluster, 1, "APPEND a +", ":2|");
+        if restarts {
+            cluster.crash(0);
+            let keys = KeyRange { from: Vec::new(), to: vec![0x80] };
+            (0..SHARDS as usize)
+                .for_each(|it| cluster.nodes[0].tables[it].damage_range(keys.clone()));
+            cluster.restart(0);
+        } else {
+            flush(&mut cluster.nodes[0]);
+            damage(&mut cluster.nodes[0], SHARDS, true);
+        }
+        let (writer, mut written) = (cluster.nodes[1].client(), 0);
+        for _ in 0..400 {
+            let reply = cluster.wait(1, writer, "INCR n", 10_000);
+            assert!(reply.starts_with(FAILED) || reply == format!(":{}|", written + 1), "{reply}");
+            written += u32::from(reply.starts_with(':'));
+            cluster.advance(10);
+        }
+        assert!(written > 200, "{written}");
+        check(&mut cluster, 1, "MGET a b h", "*3|$2|1+|$1|2|$1|8|");
+        check(&mut cluster, 1, "DBSIZE", ":9|");
+        assert!(!cluster.nodes[0].tables[..SHARDS as usize].iter().any(MemoryTable::is_damaged));
+    }
+}
+
+#[test]
+fn a_leader_with_an_unreadable_range_sends_no_snapshot() {
+    for is_damaged in [false, true] {
+        let mut cluster = cluster_of(2, 1);
+        check(&mut cluster, 0, FILL, "+OK|");
+        cluster.nodes.iter_mut().for_each(|node| {
+            (0..SHARDS).for_each(|shard| node.turn(0, vec![Event::FlushWanted { shard }]));
+        });
+        cluster.advance(100);
+        if is_damaged {
+            cluster.nodes.iter_mut().for_each(|node| damage(node, SHARDS, true));
+        }
+        let leader = &mut cluster.nodes[0].workers[0];
+        let before = leader.reached().count(RarePath::SnapshotBegun);
+        leader.on_want(0, 2);
+        assert_eq!(leader.reached().count(RarePath::SnapshotBegun) == before, is_damaged);
+    }
 }

@@ -3,12 +3,13 @@
 use super::cluster::Cluster;
 use super::layout::{check, cluster_of};
 use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
 use quorate_protocol::redis_sync::SourceFacts;
 
 const REFUSED: &str = "-READONLY You can't write against a read only replica.|";
 
 /// Opens the runtime's trusted connection, which carries the Redis replication stream.
-fn trusted_client(cluster: &mut Cluster, at: usize) -> u64 {
+fn trusted_client(cluster: &mut Cluster, at: usize) -> ConnId {
     let client = cluster.nodes[at].client();
     let worker = cluster.nodes[at].worker_of(client);
     cluster.nodes[at].turn(worker, vec![Event::Trusted { conn: client }]);
@@ -16,7 +17,7 @@ fn trusted_client(cluster: &mut Cluster, at: usize) -> u64 {
 }
 
 #[track_caller]
-fn expect(cluster: &mut Cluster, (at, client): (usize, u64), line: &str, reply: &str) {
+fn expect(cluster: &mut Cluster, (at, client): (usize, ConnId), line: &str, reply: &str) {
     assert_eq!(cluster.wait(at, client, line, 6_000), reply, "{line}");
 }
 

@@ -3,9 +3,10 @@
 use super::layout::cluster_of;
 use crate::testing::cluster::Cluster;
 use crate::users::fetch::USERS_FETCH_MS;
+use quorate_protocol::ids::ConnId;
 
 #[track_caller]
-fn check(cluster: &mut Cluster, at: usize, client: u64, line: &str, reply: &str) {
+fn check(cluster: &mut Cluster, at: usize, client: ConnId, line: &str, reply: &str) {
     assert_eq!(cluster.wait(at, client, line, 6_000), reply, "{line}");
 }
 
@@ -36,7 +37,7 @@ fn subscribers_are_those_of_all_nodes() {
     }
 }
 
-fn check_after_crash(cluster: &mut Cluster, client: u64) {
+fn check_after_crash(cluster: &mut Cluster, client: ConnId) {
     check(cluster, 1, client, "PUBSUB NUMSUB all", "*2|$3|all|:2|");
 }
 

@@ -11,6 +11,7 @@ use crate::worker::Worker;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::Keys;
 use quorate_data::{Db, Error};
+use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::request::Args;
 
 /// A worker's atomic unit.
@@ -95,7 +96,7 @@ impl Worker {
         if self.unit.messages.is_empty() {
             return;
         }
-        let mut conn = Conn::new(0, String::new(), String::new(), self.turn.now.mono);
+        let mut conn = Conn::new(NO_CONN, String::new(), String::new(), self.turn.now.mono);
         conn.in_exec = true;
         for (spec, args) in std::mem::take(&mut self.unit.messages) {
             self.run_server_command(&mut conn, spec, &args.slices());

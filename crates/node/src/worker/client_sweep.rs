@@ -4,8 +4,8 @@ use super::Worker;
 use crate::clients::conn::{Blocking, Conn, Parked};
 use crate::clients::job::State;
 use quorate_base::Millis;
-use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::message::Question;
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
@@ -30,10 +30,7 @@ pub(crate) fn tick(worker: &mut Worker) {
     }
     worker.clients.sweep_at = (timeout_ms > 0 || !swapped.is_empty()).then_some(now + INTERVAL_MS);
     idle.sort_unstable();
-    for conn in idle {
-        worker.turn.effects.push(Effect::Close { conn });
-        worker.on_disconnected(conn);
-    }
+    idle.into_iter().for_each(|conn| super::departure::disconnect(worker, conn));
     // The last one resumes first.
     swapped.sort_unstable_by_key(|id| {
         (worker.clients.connected[id].conn.blocking.as_ref().map(|it| it.since), *id)
@@ -51,7 +48,7 @@ pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]]) {
 
 /// Restarts a command that `reply` has interrupted. Returns what the client gets instead.
 #[inline]
-pub(crate) fn on_reply(conn: &mut Conn, reply_id: u64, reply: Vec<u8>) -> Vec<u8> {
+pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Vec<u8> {
     if !(conn.is_parked_on(reply_id) && is_swapped(conn) && replies::is_unblocked(&reply)) {
         return reply;
     }

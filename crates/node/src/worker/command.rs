@@ -8,6 +8,7 @@ use quorate_data::{Spec, database, timeout};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::Part;
 use quorate_protocol::request::Args;
+use quorate_resp::ErrorReply;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -117,7 +118,18 @@ impl Command {
 
     /// Whether it is `KEYS`, `SCAN` or `RANDOMKEY`.
     pub(crate) fn lists_keys(self) -> bool {
-        matches!(self.name(), "keys" | "scan" | "randomkey")
+        self.lists_by_pattern() || self.split() == Split::Any
+    }
+
+    /// Whether it is `KEYS` or `SCAN`.
+    pub(crate) fn lists_by_pattern(self) -> bool {
+        matches!(self.split(), Split::Join | Split::Walk)
+    }
+
+    /// Whether it deletes all keys of database 0, when the client has selected `database`.
+    pub(crate) fn flushes_first_database(self, database: u8) -> bool {
+        self.is(flag::WRITE)
+            && matches!((self.keys(), database), (Keys::Everywhere, _) | (Keys::All, 0))
     }
 
     pub(crate) fn split(self) -> Split {
@@ -177,14 +189,14 @@ impl Command {
     }
 
     /// Resolves and validates the subcommand in `args`, or returns Redis' error.
-    pub(crate) fn for_sub(self, args: &[&[u8]]) -> Result<Self, String> {
+    pub(crate) fn for_sub(self, args: &[&[u8]]) -> Result<Self, ErrorReply> {
         let half = match self {
             Self::Data(spec) => other_half(spec).filter(|half| half.sub_named(args[1]).is_some()),
             Self::Server(_) => None,
         };
         let it = half.map_or(self, Self::Server);
         let checked = ask!(it, spec => spec.sub(args).map(|_| it));
-        checked.map_err(|error| error.to_string())
+        checked.map_err(ErrorReply::from)
     }
 }
 

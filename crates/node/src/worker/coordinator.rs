@@ -13,6 +13,7 @@ mod failure;
 mod rounds;
 mod steps;
 
+use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
 pub(crate) use steps::Scouts;
 
 use super::Worker;
@@ -27,7 +28,6 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
-use quorate_protocol::peer::answer::{HOLDS, LOOKED, PENDING};
 use quorate_protocol::peer::message::{Body, Cancel};
 use quorate_protocol::replies;
 use quorate_protocol::request::{
@@ -190,7 +190,15 @@ pub(crate) fn start_batches(worker: &mut Worker, shard: ShardId) {
 fn run(worker: &mut Worker, mut batch: Batch, mut step: Step) {
     let shard = batch.id.coordinator;
     loop {
+        let is_scouting = matches!(step, Step::Scout);
         step = match step {
+            Step::Execute | Step::Scout if !batch.may_work(worker.turn.number, is_scouting) => {
+                let now = worker.turn.now.mono;
+                batch.begin_stage(Stage::Yielding { is_scouting }, now);
+                state(worker, shard).wake_at(now);
+                state(worker, shard).put(batch);
+                return worker.set_deadline(shard);
+            }
             Step::Wait => return state(worker, shard).put(batch),
             Step::Plan => rounds::plan(worker, &mut batch),
             Step::Execute => rounds::execute(worker, &mut batch),
@@ -224,7 +232,7 @@ fn end(worker: &mut Worker, batch: &mut Batch) {
 }
 
 fn release(worker: &mut Worker, id: TransactionId, shard: ShardId) {
-    let body = Body::Release { id, keys: Args::default() };
+    let body = Body::Release { id, is_timed: false, keys: Args::default() };
     worker.driver().ask_shard_for(InternalRequest::Nothing, shard, body);
 }
 
@@ -238,8 +246,10 @@ pub(crate) fn on_answer(worker: &mut Worker, name: BatchId, shard: ShardId, answ
     if let Some(mut batch) = take(worker, name) {
         let step = rounds::on_answer(worker, &mut batch, shard, answer);
         run(worker, batch, step);
-    } else if (answer.first() == Some(&LOOKED) || answer == HOLDS)
-        && worker.shards.get(name.coordinator).is_some()
+    } else if matches!(
+        ShardAnswer::decode(&answer),
+        ShardAnswer::Looked(_) | ShardAnswer::Reply(HOLDS)
+    ) && worker.shards.get(name.coordinator).is_some()
     {
         // A resent fetch may have taken its hold after the release.
         let request = state(worker, name.coordinator).id_of(name.number);
@@ -275,6 +285,11 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
     if !state(worker, shard).tick(now) {
         return;
     }
+    for batch in state(worker, shard).take_batches(|it| matches!(it.stage, Stage::Yielding { .. }))
+    {
+        let is_scouting = batch.stage == Stage::Yielding { is_scouting: true };
+        run(worker, batch, if is_scouting { Step::Scout } else { Step::Execute });
+    }
     let stall_ms = STALL_MS + 4 * worker.links.farthest_ms();
     let is_stalled = |batch: &Batch| {
         let needs_it = |member: &Member| member.shards.iter().any(|it| batch.missing.contains(it));
@@ -285,6 +300,17 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
     for batch in state(worker, shard).take_batches(is_stalled) {
         failure::abort(worker, batch, &Failure::Stalled);
     }
+    // A new leader lacks the hold that keeps locks out of a listing's way. The listing has no rank, so its
+    // wait for such a lock could close a cycle.
+    let leader_of = |shard| worker.cluster.routes.get(&shard).and_then(|route| route.leader);
+    let has_lost_hold = |batch: &Batch| {
+        batch.stage == Stage::Listing
+            && now >= batch.requested_at + stall_ms
+            && batch.holding_leaders.iter().any(|&(shard, leader)| leader_of(shard) != leader)
+    };
+    for batch in worker.shards.replica(shard).coordinator.take_batches(has_lost_hold) {
+        failure::abort(worker, batch, &Failure::Conflict);
+    }
     if !worker.reaches_quorum(shard) {
         return;
     }
@@ -294,7 +320,8 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
         member.reported_at = now;
         due.push(member.request.reply_to);
     }
-    due.into_iter().for_each(|reply_to| worker.answer_gateway(shard, reply_to, vec![PENDING]));
+    due.into_iter()
+        .for_each(|reply_to| worker.answer_gateway(shard, reply_to, ShardAnswer::Pending.encode()));
 }
 
 /// Withdraws the matching requests. After a mere timeout, one that has started may complete.

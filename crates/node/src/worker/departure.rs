@@ -18,11 +18,14 @@ use quorate_base::Millis;
 use quorate_base::mutation::{self, Mutation};
 use quorate_data::timeout;
 use quorate_protocol::blocking::Cancellation;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, JobId};
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
 use quorate_protocol::request::{InternalRequest, Origin};
+use quorate_resp::ErrorKind;
 
 /// The delay between a client's last command and the end of its input, if it sent both together.
 /// At the bound: the client has given up, and its blocking command gets no attempt.
@@ -69,6 +72,40 @@ pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
     worker.clients.activate(id);
 }
 
+/// Disconnects a client after the replies that are under way, which may carry popped elements.
+pub(crate) fn kill(worker: &mut Worker, id: ConnId) {
+    let Some(mut client) = worker.clients.connected.remove(&id) else { return };
+    // It must get no further message.
+    worker.notifier().unsubscribe_all(&mut client.conn);
+    worker.end_monitor(&mut client.conn);
+    let conn = &mut worker.clients.connected.entry(id).or_insert(client).conn;
+    let is_executing = match conn.parked {
+        Some(Parked::Job(job)) => {
+            worker.jobs.by_id.get(&job).is_some_and(|it| it.state != State::Blocked)
+        }
+        Some(Parked::Reply(_) | Parked::Soon(_)) => true,
+        _ => false,
+    };
+    if !is_executing && conn.output.is_empty() {
+        return disconnect(worker, id);
+    }
+    (conn.is_killed, conn.cutoff) = (true, Some(0));
+    worker.clients.interruptions.on_killed(worker.turn.now.mono, id);
+    if is_executing || conn.is_blocking() {
+        return close_if_ended(worker, id);
+    }
+    conn.parked = Some(Parked::Closing);
+    worker.clients.activate(id);
+}
+
+/// Disconnects a client at once, if it is still connected.
+pub(crate) fn disconnect(worker: &mut Worker, id: ConnId) {
+    if worker.clients.connected.contains_key(&id) {
+        worker.turn.effects.push(Effect::Close { conn: id });
+        worker.on_disconnected(id);
+    }
+}
+
 /// Ends the blocking commands at a cluster node that stops. Their leaders keep running, and would
 /// otherwise take elements that reach nobody.
 pub(super) fn on_shutdown(worker: &mut Worker) {
@@ -98,13 +135,17 @@ pub(super) fn on_disconnected(worker: &mut Worker, conn: &Conn) {
     }
 }
 
-/// Whether `reply` says that the blocking command of a client that has left did not execute.
+/// Whether `reply` says that the blocking command of a client that has left, or whose node stops, did
+/// not execute.
 #[inline]
-pub(super) fn is_cancelled(conn: &Conn, reply_id: u64, reply: &[u8]) -> bool {
-    conn.cutoff.is_some()
-        && conn.is_parked_on(reply_id)
+pub(super) fn is_cancelled(conn: &Conn, reply_id: ReplyId, reply: &[u8]) -> bool {
+    let is_stopping =
+        || reply.strip_prefix(b"-").and_then(ErrorKind::of) == Some(ErrorKind::ShuttingDown);
+    conn.is_parked_on(reply_id)
         && conn.is_blocking()
-        && replies::is_nil(reply)
+        && (conn.cutoff.is_some() && replies::is_nil(reply)
+            || conn.is_killed && reply.starts_with(b"-")
+            || is_stopping())
 }
 
 /// Tells all workers, since any of them may run a part of the command.

@@ -207,7 +207,7 @@ impl Worker {
     ) -> (Done, Result<Option<Block>, Error>) {
         self.shards.touch(&mut self.turn, shard);
         let before = self.shards.batch_bytes(shard);
-        let now = self.shards.db.shard(shard).now();
+        let now = self.shards.db.shard(shard).command_time();
         let pinned = self.shards.db.pin(Some(shard));
         let call = Call { spec, args, shards: &[shard], proto, now, mode };
         let mut reply = Vec::new();

@@ -2,7 +2,6 @@
 //! delivers the replies.
 
 use crate::gateway::{NewRequest, REQUEST_MS, Target, Unwanted};
-use crate::migration::target::redirect_target;
 use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
 use crate::worker::command::Command;
@@ -18,7 +17,7 @@ use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::{Answered, Message, Ordering, Requested, Withdrawal};
 use quorate_protocol::peer::Address;
-use quorate_protocol::peer::answer::{self, ELSEWHERE, MORE_KEYS, MOVED, PENDING};
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::{Body, Cancel, PeerMessage, Refusal, Request};
 use quorate_protocol::replies::{forgotten, no_quorum};
 use quorate_protocol::request::{Args, InternalRequest, Origin, PendingRequest, ReplyTo};
@@ -232,10 +231,11 @@ impl Worker {
         if self.shards.gateway(shard).on_opened(ticket) {
             return self.pump_requests(shard);
         }
-        if reply == [PENDING] {
+        let answer = ShardAnswer::decode(&reply);
+        if answer == ShardAnswer::Pending {
             return self.shards.gateway(shard).extend(self.turn.now.mono, ticket);
         }
-        if answer::is_returned(&reply) && self.shards.gateway(shard).is_ordered(ticket) {
+        if answer.is_returned() && self.shards.gateway(shard).is_ordered(ticket) {
             let target = self.shards.gateway(shard).target();
             self.shards.gateway(shard).give_back(&mut self.turn, ticket, reply);
             // From now on the client's requests say that they are recalled, so the leader can forget it.
@@ -244,20 +244,21 @@ impl Worker {
         if self.shards.gateway(shard).is_repeated_write(ticket) {
             stale_reads::on_shown(self, None);
         }
-        let is_returned = reply == [MOVED] || reply.first() == Some(&ELSEWHERE);
+        let is_returned = matches!(answer, ShardAnswer::Moved | ShardAnswer::Elsewhere(_));
         if is_returned && self.shards.gateway(shard).end_if_cancelled(&mut self.turn, ticket) {
             return self.shards.mark_ready(shard);
         }
         // A shard that returns a request but keeps its keys may execute the rest of the pipeline.
-        let may_be_overtaken = reply == [MOVED] || redirect_target(&reply) == Some(shard);
-        let has_unsent = (may_be_overtaken || reply.first() == Some(&MORE_KEYS))
+        let may_be_overtaken =
+            answer == ShardAnswer::Moved || answer == ShardAnswer::Elsewhere(shard);
+        let has_unsent = (may_be_overtaken || matches!(answer, ShardAnswer::MoreKeys(_)))
             && stale_reads::enqueue_later(self, shard, ticket);
         if may_be_overtaken && self.driver().divide_request(shard, ticket) {
             // It is planned again once the client has nothing else in flight.
-        } else if reply.first() == Some(&ELSEWHERE) {
-            self.resend(shard, ticket, &reply);
-        } else if reply.first() == Some(&MORE_KEYS) {
-            self.widen_request(shard, ticket, &reply);
+        } else if let ShardAnswer::Elsewhere(to) = answer {
+            self.resend(shard, ticket, to);
+        } else if let ShardAnswer::MoreKeys(keys) = answer {
+            self.widen_request(shard, ticket, keys);
         } else {
             let reply = explain_unblocking(self, shard, ticket, &reply).unwrap_or(reply);
             self.shards.gateway(shard).on_answer(&mut self.turn, shard, ticket, reply);

@@ -5,9 +5,12 @@
 
 use super::Worker;
 use crate::clients::conn::Conn;
+use crate::clients::interruptions::{Asker, Inquirer};
+use crate::links::Links;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
 use quorate_protocol::peer::Address;
@@ -33,7 +36,7 @@ pub(crate) struct Inquiries {
 #[derive(Debug)]
 struct Inquiry {
     conn: ConnId,
-    reply_id: u64,
+    reply_id: ReplyId,
     proto: Proto,
     total: Total,
     /// The nodes that have not finished, and how many of their workers have.
@@ -55,6 +58,27 @@ pub(crate) enum Total {
 impl Inquiries {
     pub(crate) fn deadline(&self) -> Option<Millis> {
         self.running.first_key_value().map(|(_, it)| it.until)
+    }
+}
+
+impl Inquirer {
+    /// Sends one of the `of` answers of this node.
+    pub(crate) fn answer(self, links: &mut Links, of: WorkerId, answer: Answer) {
+        let (count, text) = match answer {
+            Answer::Lines(lines) => {
+                (0, String::from_iter(lines.into_iter().map(|it| it.1 + "\n")).into())
+            }
+            Answer::Count(count) => (count, Vec::new()),
+            _ => unreachable!("these questions yield lines or a count"),
+        };
+        if self.ticket > 0 {
+            let answer = InquiryMessage::Answer { ticket: self.ticket, of, count, text };
+            links.post_in_order(
+                self.node,
+                Address::Worker(self.worker),
+                PeerMessage::Inquiry(answer),
+            );
+        }
     }
 }
 
@@ -119,31 +143,18 @@ pub(crate) fn tick(worker: &mut Worker) {
 pub(crate) fn on_message(worker: &mut Worker, from: NodeId, message: InquiryMessage) {
     match message {
         InquiryMessage::Ask { ticket, worker: asker, ref words } => {
-            let (words, mut of) = (words.slices(), 1);
-            let answer = match question(&words) {
-                Some(question) => {
-                    if worker.id == 0 {
-                        worker.turn.broadcast(&worker.topology, &|| {
-                            Message::Inquiry(from, Box::new(message.clone()))
-                        });
-                    }
-                    of = worker.config.workers;
-                    worker.answer(&question, None)
-                }
-                None => Answer::Count(answer_for_node(worker, from, &words)),
+            let (words, inquirer) =
+                (words.slices(), Inquirer { node: from, worker: asker, ticket });
+            let Some(question) = question(&words) else {
+                let count = answer_for_node(worker, from, &words);
+                return inquirer.answer(&mut worker.links, 1, Answer::Count(count));
             };
-            let (count, text) = match answer {
-                Answer::Lines(lines) => {
-                    (0, String::from_iter(lines.into_iter().map(|it| it.1 + "\n")).into())
-                }
-                Answer::Count(count) => (count, Vec::new()),
-                _ => unreachable!("these questions yield lines or a count"),
-            };
-            if ticket > 0 {
-                let answer =
-                    PeerMessage::Inquiry(InquiryMessage::Answer { ticket, of, count, text });
-                worker.links.post_in_order(from, Address::Worker(asker), answer);
+            if worker.id == 0 {
+                worker.turn.broadcast(&worker.topology, &|| {
+                    Message::Inquiry(from, Box::new(message.clone()))
+                });
             }
+            worker.answer_to(Asker::Node(inquirer), &question);
         }
         InquiryMessage::Answer { ticket, of, count, text } => {
             let Some(inquiry) = worker.cluster.inquiries.running.get_mut(&ticket) else { return };

@@ -31,14 +31,15 @@ use quorate_data::Error;
 use quorate_data::command::{Channels, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_protocol::calls::Caller;
+use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::peer::Address;
-use quorate_protocol::peer::answer::{BUSY, LOOKED, MOVED, TOKENS, is_returned};
+use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
 use quorate_protocol::peer::message::{
     Body, Cancel, Hold, PeerMessage, Place, Refusal, Request, Sequence,
 };
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorReply, Proto, Reply};
 use std::collections::BTreeSet;
 
 /// Nodes of different versions know different commands.
@@ -139,7 +140,7 @@ impl Worker {
             }
         }
         if self.is_recalled(&request) {
-            self.give_back(request, vec![MOVED]);
+            self.give_back(request, ShardAnswer::Moved.encode());
             return Ok(());
         }
         if request.authority != self.redis_sync.authority().number
@@ -287,6 +288,7 @@ impl Worker {
 
     fn serve_body(&mut self, request: PendingRequest, proto: Proto, body: Body) {
         let shard = request.shard;
+        self.shards.prepare_tokens(shard, &body);
         match body {
             Body::Command(args) => self.serve_command(request, proto, &args),
             Body::Part { args, .. } => self.serve_command(request, proto, &args),
@@ -350,8 +352,8 @@ impl Worker {
                 let done = self.look(shard, proto, &keys, &commands);
                 self.finish(request, done);
             }
-            Body::Prepare { id, exec, part, .. } => {
-                let done = self.prepare(request, proto, id, exec, &part);
+            Body::Prepare { id, exec, time, part, .. } => {
+                let done = self.prepare(request, proto, id, (exec, time), &part);
                 self.finish(request, done);
             }
             Body::Decide { part, plan, replies, .. } => {
@@ -365,15 +367,18 @@ impl Worker {
                 // The release or the prepare that ends a hold proves that this replica still leads,
                 // so a script's many rounds need no barrier each. A broken `WATCH` has no such proof.
                 let is_confirmed_later = hold > Hold::Nothing && !part.commands.is_empty();
-                if is_confirmed_later && !done.changed && done.reply.first() == Some(&LOOKED) {
+                if is_confirmed_later
+                    && !done.changed
+                    && matches!(ShardAnswer::decode(&done.reply), ShardAnswer::Looked(_))
+                {
                     let seen = done.observed.min(self.shards.latest_index(shard));
                     self.hold_answer(request, seen, 0, done.reply);
                 } else {
                     self.finish(request, done);
                 }
             }
-            Body::Release { id, keys } => {
-                let done = self.release_hold(shard, id, &keys);
+            Body::Release { id, is_timed, keys } => {
+                let done = self.release_hold(shard, id, is_timed, &keys);
                 self.finish(request, done);
             }
             Body::Transact { .. } => unreachable!("the coordinator has taken it"),
@@ -408,12 +413,14 @@ impl Worker {
                 (index, lost_reply(&self.turn, request.shard, id))
             }
             // The transaction can retry with a new id.
-            RequestState::Executed(index, Outcome::Void) if transactions => (index, vec![BUSY]),
+            RequestState::Executed(index, Outcome::Void) if transactions => {
+                (index, ShardAnswer::Busy.encode())
+            }
             RequestState::Executed(_, Outcome::Void) => {
                 // The request was either abandoned or needs a new id.
                 self.turn.mark(RarePath::RequestVoid);
                 let reply = match body {
-                    Body::Transact { .. } => vec![MOVED],
+                    Body::Transact { .. } => ShardAnswer::Moved.encode(),
                     _ => self.migrator().elsewhere(request.shard, body),
                 };
                 self.hold_behind_all(request, reply);
@@ -538,7 +545,7 @@ impl Worker {
     }
 
     /// Refuses a transaction that could not be made durable.
-    pub(crate) fn check_commands(&self, commands: &[Args]) -> Result<(), String> {
+    pub(crate) fn check_commands(&self, commands: &[Args]) -> Result<(), ErrorReply> {
         let known = |args: &Args| Some((self.commands.get(args.first())?, args.len_bytes()));
         self.check_all_writable(commands.iter().filter_map(known))
     }
@@ -639,7 +646,7 @@ impl Worker {
                 Command::Server(spec) => {
                     let conn = conn.get_or_insert_with(|| {
                         let mut conn = Box::new(Conn::new(
-                            0,
+                            NO_CONN,
                             String::new(),
                             String::new(),
                             self.turn.now.mono,
@@ -661,7 +668,7 @@ impl Worker {
 
     pub(crate) fn read_tokens(&mut self, shard: ShardId, keys: &Args) -> Done {
         self.shards.touch(&mut self.turn, shard);
-        let mut reply = vec![TOKENS];
+        let mut reply = ShardAnswer::Tokens(&[]).encode();
         for key in keys.slices() {
             match self.shards.db.shard(shard).token(key) {
                 Ok((live, token)) => {
@@ -689,10 +696,14 @@ impl Worker {
                 done.observed = index;
                 self.turn.mark(RarePath::OutcomeExecuted);
                 match outcome {
-                    Outcome::Reply(answer) if answer.first() == Some(&functions::CHANGED) => {
+                    Outcome::Reply(answer) if NewDefinitions::is_tagged(&answer) => {
                         functions::outcome_of_change(&self.functions.known, &answer)
                     }
-                    Outcome::Reply(answer) if answer == [MOVED] => replies::not_executed(),
+                    Outcome::Reply(answer)
+                        if ShardAnswer::decode(&answer) == ShardAnswer::Moved =>
+                    {
+                        replies::not_executed()
+                    }
                     Outcome::Reply(reply) => replies::executed(&reply),
                     Outcome::NotKept => replies::executed(&lost_reply(&self.turn, shard, id)),
                     Outcome::Void => replies::not_executed(),
@@ -749,7 +760,7 @@ impl Worker {
         let commit = self.shards.commits[request.shard as usize];
         let replica = self.shards.replica(request.shard);
         let index = request.sequence.map_or(index, |it| replica.held.keep_order(it, index));
-        let recalled = request.sender().filter(|_| is_returned(&reply));
+        let recalled = request.sender().filter(|_| ShardAnswer::decode(&reply).is_returned());
         replica.recalled.extend(recalled.map(|sender| (sender, request.reply_to.ticket())));
         if let Some((to, reply)) =
             replica.held.hold(commit, (read, index), (request.reply_to, reply))

@@ -36,6 +36,14 @@ const TOO_MANY: &str = "ERR A script or transaction can list or flush at most 25
 const NO_COORDINATOR: &str = "TRYAGAIN The keys cannot be listed until their strict space has a leader \
     in its regions; nothing was changed";
 
+/// The random keys that one script or transaction requests from the shards.
+/// At the bound: it draws from a listing of all keys.
+const DRAWS_MAX: usize = 1_023;
+
+/// The consecutive random keys that a transaction may have deleted itself.
+/// At the bound: it draws from a listing of all keys.
+const DELETED_DRAWS_MAX: usize = 8;
+
 /// Ends a speculative run. No client sees it.
 const UNLISTED: Error = Error::text("ERR the keys have not been listed yet");
 
@@ -133,7 +141,8 @@ pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, division: 
         Origin::InternalRequest { worker: worker.id, internal },
         division.whole.as_ref().and_then(|whole| whole.client_node),
         spec,
-        &args,
+        // The number of a draw is no argument.
+        if spec.split == Split::Any { &args[..1] } else { &args },
     );
 }
 
@@ -241,12 +250,43 @@ fn random_key(
     call: &Call<'_>,
     database: u8,
 ) -> Result<Option<Vec<u8>>, Error> {
-    let drawn = keys_in(database, &listing(worker, call.args)?).pop_first();
-    match drawn.filter(|key| !own_keys(worker, call, database, b"*").contains(&(key.clone(), None)))
-    {
-        None => Ok(matching(worker, call, database, b"*")?.pop_first()),
-        drawn => Ok(drawn),
+    let draw = |number: usize| vec![call.args[0].to_vec(), number.to_string().into_bytes()];
+    for _ in 0..DELETED_DRAWS_MAX {
+        let active = read_set(worker);
+        let number = active.draws;
+        active.draws += 1;
+        if number >= DRAWS_MAX {
+            break;
+        } else if !active.listings.contains_key(&draw(number)) {
+            // A loop thus takes a logarithmic number of executions.
+            (number..=2 * number).for_each(|it| _ = active.listings.entry(draw(it)).or_default());
+        }
+        let Some(key) = keys_in(database, &listing_of(worker, draw(number))?).pop_first() else {
+            break;
+        };
+        if !is_deleted(worker, call, &key) {
+            return Ok(Some(key));
+        }
     }
+    let mut pool = read_set(worker).pools.remove(&database).unwrap_or_default();
+    let drawn = loop {
+        if pool.is_empty() {
+            pool.extend(matching(worker, call, database, b"*")?);
+        }
+        let Some(at) = worker.turn.prng.next_u64().checked_rem(pool.len() as u64) else {
+            break None;
+        };
+        if !is_deleted(worker, call, &pool[at as usize]) {
+            break Some(pool[at as usize].clone());
+        }
+        pool.swap_remove(at as usize);
+    };
+    read_set(worker).pools.insert(database, pool);
+    Ok(drawn)
+}
+
+fn is_deleted(worker: &mut Worker, call: &Call<'_>, key: &[u8]) -> bool {
+    read_set(worker).uses(key) && with_kinds(worker, call, vec![key.to_vec()])[0].1.is_none()
 }
 
 fn matching(
@@ -296,7 +336,11 @@ fn with_kinds(
 }
 
 fn listing(worker: &mut Worker, args: &[&[u8]]) -> Result<std::sync::Arc<[u8]>, Error> {
-    let (read_set, words) = (read_set(worker), args.iter().map(|arg| arg.to_vec()).collect());
+    listing_of(worker, args.iter().map(|arg| arg.to_vec()).collect())
+}
+
+fn listing_of(worker: &mut Worker, words: Vec<Vec<u8>>) -> Result<std::sync::Arc<[u8]>, Error> {
+    let read_set = read_set(worker);
     let reply = read_set.listings.entry(words).or_default().clone();
     read_set.lacks_listing |= reply.is_none();
     reply.ok_or(UNLISTED)

@@ -13,6 +13,7 @@ use crate::worker::command::Command;
 use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::Channels;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::request::Args;
 use quorate_resp::{Reply, take_value};
 
@@ -60,7 +61,7 @@ impl Worker {
     pub(crate) fn run_local_commands(
         &mut self,
         id: ConnId,
-        reply_id: u64,
+        reply_id: ReplyId,
         reply: Vec<u8>,
     ) -> Vec<u8> {
         let conn = self.clients.connected.get_mut(&id).map(|client| &mut client.conn);

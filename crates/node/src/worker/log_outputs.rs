@@ -16,6 +16,7 @@ use crate::replication::replica::{Phase, ReplicaView};
 use crate::replication::{catch_up, pace};
 use crate::residency::Residency;
 use crate::server_commands::ask::EarlyQuestions;
+use crate::shards::Shards;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
 use crate::worker::comparison;
@@ -77,6 +78,16 @@ impl ClusterParts {
         let dynamic = map.map(|_| Box::new(MembershipState::new()));
         let user_fetch = UserFetch::new(map.is_some_and(|map| map.version > 0));
         Self { dynamic, user_fetch, ..Self::default() }
+    }
+
+    pub(crate) fn check_invariants(&self, shards: &Shards) {
+        let mut timers = 0;
+        for local in shards.iter() {
+            let Some(at) = local.replica.as_ref().and_then(|it| it.deadline) else { continue };
+            assert!(self.deadlines.contains(&(at, local.id)), "shard {} has no timer", local.id);
+            timers += 1;
+        }
+        assert_eq!(self.deadlines.len(), timers, "a timer belongs to no replica");
     }
 }
 
@@ -171,7 +182,13 @@ impl Worker {
             self.proposer().propose_one(shard);
             if self.shards.hosts(shard) {
                 pace::update(&mut self.shards, &self.topology, &self.links, shard);
-                self.shards[shard].log.tick(self.turn.latest);
+                let log = &mut self.shards[shard].log;
+                if log.is_lost()
+                    && self.topology.all_know(&self.links, quorate_cluster::Feature::RangeRepair)
+                {
+                    log.allow_filling_gaps();
+                }
+                log.tick(self.turn.latest);
             }
             self.drain(shard);
             self.time_out_requests(shard);

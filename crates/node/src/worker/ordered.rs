@@ -23,23 +23,22 @@ use crate::clients::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::clients::shared_settings::PipelineOrder;
 use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
-use crate::migration::target::redirect_target;
 use crate::residency::admission::RuleCheck;
 use crate::server_commands::ServerSpec;
-use quorate_base::codec::Reader;
 use quorate_base::mutation::{self, Mutation};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::{Channels, KeyPositions, flag};
 use quorate_data::{Spec, database, timeout};
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, home};
 use quorate_protocol::message::{Message, Ordering, Requested, Returned};
-use quorate_protocol::peer::answer::{MORE_KEYS, contender};
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Division, ReadSetCommands, Step};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
-use quorate_resp::{Proto, look_ahead};
+use quorate_resp::{ErrorReply, Proto, look_ahead};
 use std::collections::BTreeSet;
 
 /// Server commands that neither see nor affect what earlier commands do.
@@ -273,7 +272,7 @@ pub(crate) fn end_gathering(worker: &mut Worker, conn: &mut Conn) {
 fn send(
     worker: &mut Worker,
     conn: &mut Conn,
-    reply_id: u64,
+    reply_id: ReplyId,
     request: Unsent,
     target: Target,
     shards: &[ShardId],
@@ -514,16 +513,15 @@ pub(crate) fn on_returned(worker: &mut Worker, mut returned: Returned) {
         origin => origin.reply_id().expect("only clients send ordered requests"),
     };
     let Returned { proto, body, answer, .. } = returned;
-    let route = if let Some((coordinator, _)) = contender(&answer) {
-        note_contended(worker, &body, coordinator);
-        Route::Contended(coordinator)
-    } else if let Some(keys) = answer.strip_prefix(&[MORE_KEYS]) {
-        let mut reader = Reader::new(keys);
-        Route::Here(std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect())
-    } else if answer.is_empty() {
-        Route::Usual
-    } else {
-        redirect_target(&answer).map_or(Route::Own, Route::Shard)
+    let route = match ShardAnswer::decode(&answer) {
+        ShardAnswer::Contended(coordinator, _) => {
+            note_contended(worker, &body, coordinator);
+            Route::Contended(coordinator)
+        }
+        ShardAnswer::MoreKeys(keys) => Route::Here(keys.decode()),
+        ShardAnswer::Elsewhere(shard) => Route::Shard(shard),
+        ShardAnswer::Reply([]) => Route::Usual,
+        _ => Route::Own,
     };
     let Some(client) = worker.clients.connected.get_mut(&id) else { return };
     if client.conn.pipeline.remove_sent(reply_id) {
@@ -663,7 +661,7 @@ fn divide(
     worker: &mut Worker,
     body: Body,
     mut more: BTreeSet<Vec<u8>>,
-) -> Result<Division, String> {
+) -> Result<Division, ErrorReply> {
     let (names_none, (exec, part)) = (shards_of(worker, &body).is_empty(), body.into_unit());
     if names_none && more.is_empty() {
         // A transaction needs a shard to coordinate it.

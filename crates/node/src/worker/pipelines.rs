@@ -16,11 +16,12 @@ use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::{Channels, flag};
 use quorate_data::database;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::message::Message;
 use quorate_protocol::request::Args;
 
 /// No reply has the id 0.
-const AT_BARRIER: Parked = Parked::Soon(0);
+const AT_BARRIER: Parked = Parked::Soon(ReplyId(0));
 
 /// Holds a command that must not overtake the client's unanswered ones. Returns whether it did.
 pub(crate) fn holds(

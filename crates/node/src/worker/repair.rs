@@ -1,6 +1,7 @@
 //! Handles shards whose data cannot be read (`shards/damage.rs`). Every reader of a table reports here.
 
 mod attempts;
+pub(crate) mod lost;
 mod merging;
 mod source;
 
@@ -15,7 +16,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
-use quorate_data::eventual::Supply;
+use quorate_data::eventual::{Holdings, Supply};
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::{Patch, TableError};
 use quorate_log::Outputs;
@@ -98,7 +99,8 @@ impl Worker {
             return self.abandon_table(shard, &error.to_string());
         }
         if self.shards[shard].damage.record(error, self.turn.now.mono) {
-            let then = if has_peer {
+            let has_learner = !self.shards[shard].log.members().learners.is_empty();
+            let then = if has_peer || has_learner {
                 "This node will read it again, or fetch it from another replica. Check the disk"
             } else {
                 "It has no other replica. Readable keys are still served. Check the disk; if the \
@@ -256,6 +258,10 @@ impl Worker {
             Repairing::Ask(least) => source::on_ask(self, (shard, from), attempt, least),
             Repairing::Fetch(wanted) => source::on_fetch(self, (shard, from), attempt, wanted),
             Repairing::Request(it) => merging::on_request(self, (shard, from), attempt, it),
+            Repairing::Probe(_) | Repairing::Holdings(_)
+                if self.shards.kind(shard) != SpaceKind::Eventual => {}
+            Repairing::Probe(known) => lost::on_probe(self, (shard, from), known),
+            Repairing::Holdings(holdings) => lost::on_holdings(self, shard, from, *holdings),
             _ if !is_current => {}
             Repairing::Supply(supply) => merging::on_supply(self, shard, from, supply),
             Repairing::Offer(offer) => attempts::on_offer(self, shard, from, offer),
@@ -274,6 +280,11 @@ impl Worker {
 
     pub(crate) fn on_supply_read(&mut self, read: PatchRead, supply: Supply) {
         merging::on_read(self, read, supply);
+    }
+
+    pub(crate) fn on_holdings_read(&mut self, read: PatchRead, holdings: Holdings) {
+        let PatchRead { shard, peer: Some(peer), attempt } = read else { return };
+        source::answer(self, (shard, peer), attempt, Repairing::Holdings(Box::new(holdings)));
     }
 
     /// Replaces a shard's keyspace by an empty one on the same table, and returns its checkpoint.

@@ -16,6 +16,7 @@ use quorate_data::command::KeyPositions;
 use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_protocol::calls::Caller;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::home;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::MESSAGE_BATCH_BYTES_MAX;
@@ -71,7 +72,7 @@ pub(super) fn enqueue_earlier(worker: &mut Worker, shard: ShardId, origin: Origi
     let (clients, reply_id) = match (origin.reply_id(), body) {
         (Some((client, reply_id)), _) => (vec![client], reply_id),
         // A part of a command over all shards does not name its client.
-        (None, Body::Part { .. }) => (worker.stale_reader().clients(shard), u64::MAX),
+        (None, Body::Part { .. }) => (worker.stale_reader().clients(shard), ReplyId(u64::MAX)),
         // A distributed transaction begins only once its client has all earlier replies.
         (None, _) => return,
     };
@@ -86,7 +87,7 @@ pub(super) fn enqueue_earlier(worker: &mut Worker, shard: ShardId, origin: Origi
 pub(super) fn enqueue_later(worker: &mut Worker, shard: ShardId, ticket: u64) -> bool {
     let origin = worker.shards.gateway(shard).origin(ticket);
     let Some((client, _)) = origin.and_then(Origin::reply_id) else { return false };
-    let reads = worker.stale_reader().take_before(shard, client, u64::MAX);
+    let reads = worker.stale_reader().take_before(shard, client, ReplyId(u64::MAX));
     enqueue_all(worker, shard, reads)
 }
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 impl Worker {
     /// Returns this worker's current status.
     pub fn status(&self, now: Time) -> WorkerStatus {
+        let meta = self.shards.db.map().meta();
         WorkerStatus {
             started: self.metrics.started,
             now,
@@ -28,6 +29,7 @@ impl Worker {
             shards: self.shards.iter().filter_map(|s| self.shard_status(s, now)).collect(),
             peers: self.links.status(self.metrics.started.wall),
             map_voters: self.map_voters(),
+            map_replica: meta.and_then(|meta| self.shards.get(meta)).and_then(replica_state),
             without_quorum: shards_that(self, lacks_quorum),
             without_leader: shards_that(self, lacks_leader),
             placement: self.placement_status(),
@@ -93,22 +95,7 @@ impl Worker {
                 SpaceKind::Eventual => Role::Copy,
             },
         };
-        let state = match shard.replica.as_ref().map(|replica| &replica.phase) {
-            Some(Phase::Damaged { .. } | Phase::Incomplete) => ReplicaState::Damaged,
-            Some(Phase::Installing(_)) => ReplicaState::Installing,
-            Some(Phase::Rebuilding | Phase::Resigning { .. }) => ReplicaState::Rebuilding,
-            Some(Phase::Absent | Phase::Opening { .. } | Phase::Founding | Phase::Leaving) => {
-                return None;
-            }
-            Some(Phase::Serving) | None if shard.damage.is_unserved() => ReplicaState::Damaged,
-            Some(Phase::Serving) | None if log.is_lost() => ReplicaState::Lost,
-            Some(Phase::Serving) | None
-                if shard.damage.is_known() || shard.comparisons.is_undecided() =>
-            {
-                ReplicaState::Degraded
-            }
-            Some(Phase::Serving) | None => ReplicaState::Serving,
-        };
+        let state = replica_state(shard)?;
         let last = log.last_index();
         let members = log.members();
         let map = self.topology.cluster_map();
@@ -150,6 +137,26 @@ impl Worker {
             differences: shard.comparisons.differences(),
         })
     }
+}
+
+/// Returns the state of the local replica, or `None` if there is none.
+fn replica_state(shard: &Shard) -> Option<ReplicaState> {
+    Some(match shard.replica.as_ref().map(|replica| &replica.phase) {
+        Some(Phase::Damaged { .. } | Phase::Incomplete) => ReplicaState::Damaged,
+        Some(Phase::Installing(_)) => ReplicaState::Installing,
+        Some(Phase::Rebuilding | Phase::Resigning { .. }) => ReplicaState::Rebuilding,
+        Some(Phase::Absent | Phase::Opening { .. } | Phase::Founding | Phase::Leaving) => {
+            return None;
+        }
+        Some(Phase::Serving) | None if shard.damage.is_unserved() => ReplicaState::Damaged,
+        Some(Phase::Serving) | None if shard.log.is_lost() => ReplicaState::Lost,
+        Some(Phase::Serving) | None
+            if shard.damage.is_known() || shard.comparisons.is_undecided() =>
+        {
+            ReplicaState::Degraded
+        }
+        Some(Phase::Serving) | None => ReplicaState::Serving,
+    })
 }
 
 fn blocked_move(map: &KnownMap, shard: &Shard) -> Option<BlockedMoveStatus> {

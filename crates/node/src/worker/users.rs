@@ -1,7 +1,7 @@
 //! Keeps the users current across nodes: drives `users/fetch.rs` and `users/confirmations.rs`.
 
 use super::Worker;
-use crate::script::functions::{CHANGED, read_answer};
+use crate::script::functions::read_answer;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::Step;
 use quorate_base::ids::NodeId;
@@ -71,7 +71,7 @@ fn tick_fetch(worker: &mut Worker) {
 
 /// Handles the meta group's answer to the fetch. After an error the next tick retries.
 pub(crate) fn on_fetch_answer(worker: &mut Worker, answer: &[u8]) {
-    match answer.starts_with(&[CHANGED]).then(|| read_answer(answer)).flatten() {
+    match read_answer(answer) {
         Some((known, _)) => {
             worker.broadcast_definitions(&known);
             finish_fetch(worker);

@@ -1,13 +1,13 @@
 //! The wire format of migration pieces.
 //!
 //! ```text
-//! delivery   id │ from │ attempt u64 │ time u64, ms │ voters │ part │ piece u8 │ items
-//! piece      1 begin   2 keys   3 open, with the last keys
+//! delivery   id │ from │ attempt u64 │ time u64, ms │ voters │ part │ piece u8 │ items │ [watches]
+//! piece      1 begin   2 keys   3 open, with the last keys   4 open, with watches too
 //! ```
 //!
-//! `data/src/db/migration.rs` describes the items.
+//! `data/src/db/migration.rs` describes the items, and `data/src/keyspace/tokens.rs` the watches.
 
-use quorate_base::codec::{Reader, put_varint};
+use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Millis, ShardId};
 use quorate_data::place::Part;
 
@@ -39,8 +39,8 @@ pub enum Piece {
     Begin,
     /// Some keys.
     Keys(Vec<u8>),
-    /// The last keys; the target starts serving.
-    Open(Vec<u8>),
+    /// The last keys, and the tokens of watched keys; the target starts serving.
+    Open { items: Vec<u8>, watches: Vec<u8> },
 }
 
 impl Piece {
@@ -48,7 +48,7 @@ impl Piece {
     pub fn items(&self) -> Option<&[u8]> {
         match self {
             Self::Begin => None,
-            Self::Keys(items) | Self::Open(items) => Some(items),
+            Self::Keys(items) | Self::Open { items, .. } => Some(items),
         }
     }
 }
@@ -61,13 +61,17 @@ impl Delivery {
         out.extend_from_slice(&self.time.to_le_bytes());
         put_varint(out, self.voters);
         self.part.encode(out);
-        let (kind, items) = match &self.piece {
-            Piece::Begin => (1, &[][..]),
-            Piece::Keys(items) => (2, items.as_slice()),
-            Piece::Open(items) => (3, items.as_slice()),
+        let (kind, watches) = match &self.piece {
+            Piece::Begin => (1, None),
+            Piece::Keys(_) => (2, None),
+            Piece::Open { watches, .. } if watches.is_empty() => (3, None),
+            Piece::Open { watches, .. } => (4, Some(watches)),
         };
         out.push(kind);
-        quorate_base::codec::put_bytes(out, items);
+        put_bytes(out, self.piece.items().unwrap_or_default());
+        if let Some(watches) = watches {
+            put_bytes(out, watches);
+        }
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
@@ -81,9 +85,27 @@ impl Delivery {
             piece: match (reader.u8()?, reader.bytes()?) {
                 (1, _) => Piece::Begin,
                 (2, items) => Piece::Keys(items.to_vec()),
-                (3, items) => Piece::Open(items.to_vec()),
+                (3, items) => Piece::Open { items: items.to_vec(), watches: Vec::new() },
+                (4, items) => {
+                    Piece::Open { items: items.to_vec(), watches: reader.bytes()?.to_vec() }
+                }
                 _ => return None,
             },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_piece_keeps_its_watches() {
+        let piece = Piece::Open { items: b"items".to_vec(), watches: b"watches".to_vec() };
+        let part = Part::default();
+        let delivery = Delivery { id: 2, from: 3, part, attempt: 4, time: 5, voters: 6, piece };
+        let mut bytes = Vec::new();
+        delivery.encode(&mut bytes);
+        assert_eq!(Delivery::decode(&mut Reader::new(&bytes)), Some(delivery));
     }
 }

@@ -6,7 +6,7 @@
 //! ```
 
 use super::message::{args, put_args};
-use crate::ids::WorkerId;
+use crate::ids::{ConnId, WorkerId};
 use crate::message::ClientFilter;
 use crate::request::Args;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -84,7 +84,7 @@ impl ClientFilter {
             out.push(text.is_some().into());
             put_bytes(&mut out, text.as_deref().unwrap_or_default());
         }
-        self.ids.iter().flatten().for_each(|id| put_varint(&mut out, *id));
+        self.ids.iter().flatten().for_each(|id| put_varint(&mut out, id.0));
         out
     }
 
@@ -94,7 +94,8 @@ impl ClientFilter {
         let subscriber = (kind < 3).then_some((kind < 2).then_some(kind == 1));
         let mut text = || Some((reader.u8()? == 1).then_some(reader.bytes()?.to_vec()));
         let (peer, local, user) = (text()?, text()?, text()?);
-        let ids = (!reader.is_empty()).then(|| std::iter::from_fn(|| reader.varint()).collect());
+        let ids = (!reader.is_empty())
+            .then(|| std::iter::from_fn(|| reader.varint().map(ConnId)).collect());
         Some(Self { ids, subscriber, peer, local, user, skip_asker: false, age_s })
     }
 }

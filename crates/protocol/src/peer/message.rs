@@ -79,6 +79,7 @@ use crate::peer::inquiry::InquiryMessage;
 use crate::peer::placement::{Order, Report};
 use crate::peer::repair::RepairMessage;
 use crate::peer::stale::StaleMessage;
+use crate::peer::tag::Tag;
 use crate::peer::{MESSAGE_BATCH_BYTES_MAX, placement};
 use crate::redis_sync::{PrimaryFacts, SourceFacts};
 use crate::request::Args;
@@ -90,17 +91,11 @@ use quorate_cluster::known::MigrationEpoch;
 use quorate_cluster::status::PeerAbout;
 use quorate_data::table::Checkpoint;
 use quorate_log::Members;
-use quorate_resp::Proto;
+use request::BodyTag;
 
 /// The ticket with which a leader that steps down ends a round. Unlike a rejection, this does not say
 /// that the round's requests were skipped: their entries may yet commit.
 pub const STEPPED_DOWN: u64 = 0;
-
-pub(super) const LOG: u8 = 1;
-pub const CHUNK: u8 = 7;
-pub(super) const BUSY: u8 = 24;
-pub(super) const MARKER: u8 = 37;
-pub(super) const RUNNING_SCRIPT: u8 = 56;
 
 /// A message between nodes.
 #[derive(Debug, PartialEq)]
@@ -307,60 +302,21 @@ impl PeerMessage {
         match self {
             Self::Log(bytes) => {
                 out.reserve(bytes.len() + 1);
-                out.push(LOG);
+                Tag::Log.put(out);
                 out.extend_from_slice(bytes);
             }
             Self::Request(request) => {
                 out.reserve(request.body.content_bytes() + 64);
-                out.push(2);
-                put_varint(out, request.ticket);
-                put_varint(out, request.round);
-                let (named, signed) = (request.name.is_some(), request.author.is_some());
-                let (ruled, swapped) = (request.authority > 0, request.swaps_known > 0);
-                let (ordered, proxied) =
-                    (request.sequence.is_some(), request.on_behalf_of.is_some());
-                let (digests, guarded) = (request.has_digests, !request.later_writes.is_empty());
-                let present = [named, signed, ruled, swapped, ordered, proxied, digests, guarded];
-                let present = present.into_iter().zip(0..);
-                out.push(present.map(|(is_present, bit)| u8::from(is_present) << bit).sum());
-                if let Some((id, floor)) = request.name {
-                    out.extend_from_slice(&id.session.to_le_bytes());
-                    put_varint(out, id.number);
-                    put_varint(out, floor);
-                }
-                if let Some(author) = request.author {
-                    put_varint(out, author);
-                }
-                if ruled {
-                    put_varint(out, request.authority);
-                }
-                if swapped {
-                    put_varint(out, request.swaps_known);
-                }
-                if let Some(Sequence { client, place }) = request.sequence {
-                    put_varint(out, client);
-                    out.push(place as u8);
-                }
-                if let Some(node) = request.on_behalf_of {
-                    put_varint(out, node);
-                }
-                if guarded {
-                    put_varint(out, request.later_writes.len() as u64);
-                }
-                for id in &request.later_writes {
-                    out.extend_from_slice(&id.session.to_le_bytes());
-                    put_varint(out, id.number);
-                }
-                out.push(if request.proto == Proto::Resp3 { 3 } else { 2 });
-                request.body.encode(out);
+                Tag::Request.put(out);
+                request.encode(out);
             }
             Self::Answer { ticket, reply } => {
-                out.push(3);
+                Tag::Answer.put(out);
                 put_varint(out, *ticket);
                 put_bytes(out, reply);
             }
             Self::Refused { round, ticket, why } => {
-                out.push(4);
+                Tag::Refused.put(out);
                 put_varint(out, *round);
                 put_varint(out, *ticket);
                 out.push(match why {
@@ -369,7 +325,7 @@ impl PeerMessage {
                 });
             }
             Self::Cancel { ticket, how } => {
-                out.push(5);
+                Tag::Cancel.put(out);
                 put_varint(out, *ticket);
                 out.push(match how {
                     Cancel::Gone => 0,
@@ -378,12 +334,12 @@ impl PeerMessage {
                 });
             }
             Self::Publish { sharded, channel, payload } => {
-                out.extend([6, u8::from(*sharded)]);
+                out.extend([Tag::Publish as u8, u8::from(*sharded)]);
                 put_bytes(out, channel);
                 put_bytes(out, payload);
             }
             Self::Chunk(chunk) => {
-                out.push(CHUNK);
+                Tag::Chunk.put(out);
                 out.extend_from_slice(&chunk.transfer.to_le_bytes());
                 for number in [chunk.number, chunk.mark.applied, chunk.mark.term, chunk.mark.keys] {
                     put_varint(out, number);
@@ -395,13 +351,13 @@ impl PeerMessage {
                 }
             }
             Self::Received { transfer, number } => {
-                out.push(8);
+                Tag::Received.put(out);
                 out.extend_from_slice(&transfer.to_le_bytes());
                 put_varint(out, *number);
             }
-            Self::Want => out.push(9),
+            Self::Want => Tag::Want.put(out),
             Self::About(about) => {
-                out.push(10);
+                Tag::About.put(out);
                 for (field, value) in [(1, &about.client_address), (2, &about.version)] {
                     put_varint(out, field);
                     put_bytes(out, value.as_bytes());
@@ -414,98 +370,98 @@ impl PeerMessage {
                 put_bytes(out, &about.level.to_le_bytes());
             }
             Self::Ping { stamp } => {
-                out.push(11);
+                Tag::Ping.put(out);
                 put_varint(out, *stamp);
             }
             Self::Pong { stamp } => {
-                out.push(12);
+                Tag::Pong.put(out);
                 put_varint(out, *stamp);
             }
             Self::Leads { term, index, members } => {
-                out.push(13);
+                Tag::Leads.put(out);
                 put_varint(out, *term);
                 put_varint(out, *index);
                 placement::put_members(out, members);
             }
             Self::Host { index, members } => {
-                out.push(14);
+                Tag::Host.put(out);
                 put_varint(out, *index);
                 placement::put_members(out, members);
             }
-            Self::Member { here } => out.extend([15, u8::from(*here)]),
+            Self::Member { here } => out.extend([Tag::Member as u8, u8::from(*here)]),
             Self::Removed { index } => {
-                out.push(16);
+                Tag::Removed.put(out);
                 put_varint(out, *index);
             }
             Self::Map(bytes) => {
-                out.push(17);
+                Tag::Map.put(out);
                 out.extend_from_slice(bytes);
             }
             Self::Report(report) => {
-                out.push(18);
+                Tag::Report.put(out);
                 placement::put_report(out, report);
             }
             Self::Order(order) => {
-                out.push(19);
+                Tag::Order.put(out);
                 placement::put_order(out, order);
             }
             Self::Claim { reaches } => {
-                out.push(20);
+                Tag::Claim.put(out);
                 placement::put_nodes(out, reaches);
             }
             Self::Piece { worker, left, bytes } => {
                 out.reserve(bytes.len() + 16);
-                out.push(21);
+                Tag::Piece.put(out);
                 put_varint(out, u64::from(*worker));
                 put_varint(out, *left as u64);
                 out.extend_from_slice(bytes);
             }
             Self::Marker(marker) => {
-                out.push(MARKER);
+                Tag::Marker.put(out);
                 for time in [marker.time, marker.backed_up, marker.verified] {
                     put_varint(out, time);
                 }
             }
             Self::Taken { shard } => {
-                out.push(22);
+                Tag::Taken.put(out);
                 put_varint(out, shard.map_or(0, |shard| u64::from(shard) + 1));
             }
             Self::Eventual(message) => {
-                out.push(40);
+                Tag::Eventual.put(out);
                 message.encode(out);
             }
             Self::Inquiry(message) => {
-                out.push(55);
+                Tag::Inquiry.put(out);
                 message.encode(out);
             }
             Self::Stale(message) => {
-                out.push(50);
+                Tag::Stale.put(out);
                 message.encode(out);
             }
             Self::Comparison(message) => {
-                out.push(58);
+                Tag::Comparison.put(out);
                 message.encode(out);
             }
             Self::Repair(message) => {
-                out.push(57);
+                Tag::Repair.put(out);
                 message.encode(out);
             }
-            Self::GoesOn => out.push(23),
-            Self::Busy => out.push(BUSY),
+            Self::GoesOn => Tag::GoesOn.put(out),
+            Self::Busy => Tag::Busy.put(out),
             Self::RunningScript { worker, workers } => {
-                out.push(RUNNING_SCRIPT);
+                Tag::RunningScript.put(out);
                 put_varint(out, u64::from(*worker));
                 put_varint(out, u64::from(*workers));
             }
             Self::Subscribers { ticket, worker, query } => {
-                out.push(25);
+                Tag::Subscribers.put(out);
                 put_varint(out, *ticket);
                 put_varint(out, u64::from(*worker));
                 out.extend([query.kind as u8, u8::from(query.exact)]);
                 query.names.iter().for_each(|name| put_bytes(out, name));
             }
             Self::Subscribed { ticket, found } => {
-                out.push(26);
+                Tag::Subscribed.put(out);
                 put_varint(out, *ticket);
                 for (name, count) in found {
                     put_bytes(out, name);
@@ -513,14 +469,14 @@ impl PeerMessage {
                 }
             }
             Self::Events(events) => {
-                out.push(27);
+                Tag::Events.put(out);
                 for (event, key) in events {
                     put_bytes(out, event);
                     put_bytes(out, key);
                 }
             }
             Self::Sizes { worker, sizes } => {
-                out.push(28);
+                Tag::Sizes.put(out);
                 put_varint(out, u64::from(*worker));
                 for (space, bytes) in sizes {
                     put_varint(out, u64::from(*space));
@@ -528,7 +484,7 @@ impl PeerMessage {
                 }
             }
             Self::ShardSizes { worker, sizes: ShardSizes { epoch, bytes } } => {
-                out.push(45);
+                Tag::ShardSizes.put(out);
                 for number in [u64::from(*worker), epoch.last, epoch.pending, bytes.len() as u64] {
                     put_varint(out, number);
                 }
@@ -538,48 +494,48 @@ impl PeerMessage {
                 }
             }
             Self::Track { ticket, worker } => {
-                out.push(33);
+                Tag::Track.put(out);
                 put_varint(out, *ticket);
                 put_varint(out, u64::from(*worker));
             }
             Self::Tracked { ticket, by, of } => {
-                out.push(34);
+                Tag::Tracked.put(out);
                 for number in [*ticket, u64::from(*by), u64::from(*of)] {
                     put_varint(out, number);
                 }
             }
             Self::Changed { all, keys } => {
-                out.extend([35, u8::from(*all)]);
+                out.extend([Tag::Changed as u8, u8::from(*all)]);
                 keys.iter().for_each(|key| put_bytes(out, key));
             }
             Self::SwapReady(SwapReady { through, worker, workers, linked }) => {
-                out.push(43);
+                Tag::SwapReady.put(out);
                 let head = [*through, u64::from(*worker), u64::from(*workers), linked.len() as u64];
                 head.iter().chain(linked).for_each(|number| put_varint(out, *number));
             }
             Self::AwaitVersion { worker, version } => {
-                out.extend([46, version.0]);
+                out.extend([Tag::AwaitVersion as u8, version.0]);
                 [version.1, u64::from(*worker)].iter().for_each(|number| put_varint(out, *number));
             }
             Self::KnowsVersion { version, by, of } => {
-                out.extend([47, version.0]);
+                out.extend([Tag::KnowsVersion as u8, version.0]);
                 let numbers = [version.1, u64::from(*by), u64::from(*of)];
                 numbers.iter().for_each(|number| put_varint(out, *number));
             }
             Self::UnnamedReads(UnnamedReads { keys, may_be_stale }) => {
-                out.extend([44, u8::from(*may_be_stale)]);
+                out.extend([Tag::UnnamedReads as u8, u8::from(*may_be_stale)]);
                 put_varint(out, keys.len() as u64);
                 keys.iter().for_each(|key| put_bytes(out, key));
             }
             Self::ChangedOwn(own) => {
-                out.push(38);
+                Tag::ChangedOwn.put(out);
                 for (client, key) in own {
-                    put_varint(out, *client);
+                    put_varint(out, client.0);
                     put_bytes(out, key);
                 }
             }
             Self::Listening { worker, listening } => {
-                out.push(36);
+                Tag::Listening.put(out);
                 put_varint(out, u64::from(*worker));
                 put_varint(out, listening.readers.len() as u64);
                 listening.readers.iter().for_each(|address| put_bytes(out, address));
@@ -592,7 +548,7 @@ impl PeerMessage {
                 }
             }
             Self::Source(facts) => {
-                out.extend([39, u8::from(facts.is_up), u8::from(facts.is_syncing)]);
+                out.extend([Tag::Source as u8, u8::from(facts.is_up), u8::from(facts.is_syncing)]);
                 for number in [facts.offset, facts.heard_s, facts.left_out] {
                     put_varint(out, number);
                 }
@@ -628,7 +584,7 @@ impl PeerMessage {
     pub fn decode_long(bytes: Vec<u8>) -> Option<Self> {
         let mut places = Vec::new();
         let command = |reader: &mut Reader<'_>| {
-            if reader.u8()? != 1 {
+            if BodyTag::read(reader)? != BodyTag::Command {
                 return None;
             }
             for _ in 0..reader.varint()? {
@@ -639,8 +595,8 @@ impl PeerMessage {
             Some(Body::Watch(Args::default()))
         };
         let mut reader = Reader::new(&bytes);
-        let request = match reader.u8()? {
-            2 => Request::decode(&mut reader, command),
+        let request = match Tag::read(&mut reader)? {
+            Tag::Request => Request::decode(&mut reader, command),
             _ => None,
         };
         match request {
@@ -655,11 +611,13 @@ impl PeerMessage {
     /// Returns `None` if the message is malformed or unknown.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
-        let message = match reader.u8()? {
-            LOG => return Some(Self::Log(reader.rest().to_vec())),
-            2 => Self::Request(Request::decode(&mut reader, Body::decode)?),
-            3 => Self::Answer { ticket: reader.varint()?, reply: reader.bytes()?.to_vec() },
-            4 => {
+        let message = match Tag::read(&mut reader)? {
+            Tag::Log => return Some(Self::Log(reader.rest().to_vec())),
+            Tag::Request => Self::Request(Request::decode(&mut reader, Body::decode)?),
+            Tag::Answer => {
+                Self::Answer { ticket: reader.varint()?, reply: reader.bytes()?.to_vec() }
+            }
+            Tag::Refused => {
                 let (round, ticket) = (reader.varint()?, reader.varint()?);
                 let why = match reader.u8()? {
                     0 => Refusal::NotLeader,
@@ -668,7 +626,7 @@ impl PeerMessage {
                 };
                 Self::Refused { round, ticket, why }
             }
-            5 => {
+            Tag::Cancel => {
                 let ticket = reader.varint()?;
                 let how = match reader.u8()? {
                     0 => Cancel::Gone,
@@ -678,12 +636,12 @@ impl PeerMessage {
                 };
                 Self::Cancel { ticket, how }
             }
-            6 => {
+            Tag::Publish => {
                 let sharded = flag(&mut reader)?;
                 let (channel, payload) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
                 Self::Publish { sharded, channel, payload }
             }
-            7 => {
+            Tag::Chunk => {
                 let (transfer, number) = (reader.u64()?, reader.varint()?);
                 let (applied, term, keys): (Index, Term, u64) =
                     (reader.varint()?, reader.varint()?, reader.varint()?);
@@ -695,77 +653,79 @@ impl PeerMessage {
                 let mark = Checkpoint { applied, term, keys };
                 Self::Chunk(Chunk { transfer, number, mark, last, pairs })
             }
-            8 => Self::Received { transfer: reader.u64()?, number: reader.varint()? },
-            9 => Self::Want,
-            10 => Self::About(about(&mut reader)?),
-            11 => Self::Ping { stamp: reader.varint()? },
-            12 => Self::Pong { stamp: reader.varint()? },
-            13 => Self::Leads {
+            Tag::Received => Self::Received { transfer: reader.u64()?, number: reader.varint()? },
+            Tag::Want => Self::Want,
+            Tag::About => Self::About(about(&mut reader)?),
+            Tag::Ping => Self::Ping { stamp: reader.varint()? },
+            Tag::Pong => Self::Pong { stamp: reader.varint()? },
+            Tag::Leads => Self::Leads {
                 term: reader.varint()?,
                 index: reader.varint()?,
                 members: placement::members(&mut reader)?,
             },
-            14 => Self::Host { index: reader.varint()?, members: placement::members(&mut reader)? },
-            15 => Self::Member { here: flag(&mut reader)? },
-            16 => Self::Removed { index: reader.varint()? },
-            17 => return Some(Self::Map(reader.rest().to_vec())),
-            18 => Self::Report(Box::new(placement::report(&mut reader)?)),
-            19 => Self::Order(placement::order(&mut reader)?),
-            20 => Self::Claim { reaches: placement::nodes(&mut reader)? },
-            21 => {
+            Tag::Host => {
+                Self::Host { index: reader.varint()?, members: placement::members(&mut reader)? }
+            }
+            Tag::Member => Self::Member { here: flag(&mut reader)? },
+            Tag::Removed => Self::Removed { index: reader.varint()? },
+            Tag::Map => return Some(Self::Map(reader.rest().to_vec())),
+            Tag::Report => Self::Report(Box::new(placement::report(&mut reader)?)),
+            Tag::Order => Self::Order(placement::order(&mut reader)?),
+            Tag::Claim => Self::Claim { reaches: placement::nodes(&mut reader)? },
+            Tag::Piece => {
                 let worker = reader.varint()?.try_into().ok()?;
                 let left = usize::try_from(reader.varint()?).ok()?;
                 let fits = left <= MESSAGE_BATCH_BYTES_MAX;
                 return fits.then(|| Self::Piece { worker, left, bytes: reader.rest().to_vec() });
             }
-            22 => {
+            Tag::Taken => {
                 let shard = reader.varint()?.checked_sub(1).map(ShardId::try_from);
                 Self::Taken { shard: shard.transpose().ok()? }
             }
-            23 => Self::GoesOn,
-            40 => Self::Eventual(EventualMessage::decode(&mut reader)?),
-            50 => Self::Stale(StaleMessage::decode(&mut reader)?),
-            55 => Self::Inquiry(InquiryMessage::decode(&mut reader)?),
-            57 => Self::Repair(RepairMessage::decode(&mut reader)?),
-            58 => Self::Comparison(ComparisonMessage::decode(&mut reader)?),
-            BUSY => Self::Busy,
-            RUNNING_SCRIPT => Self::RunningScript {
+            Tag::GoesOn => Self::GoesOn,
+            Tag::Eventual => Self::Eventual(EventualMessage::decode(&mut reader)?),
+            Tag::Stale => Self::Stale(StaleMessage::decode(&mut reader)?),
+            Tag::Inquiry => Self::Inquiry(InquiryMessage::decode(&mut reader)?),
+            Tag::Repair => Self::Repair(RepairMessage::decode(&mut reader)?),
+            Tag::Comparison => Self::Comparison(ComparisonMessage::decode(&mut reader)?),
+            Tag::Busy => Self::Busy,
+            Tag::RunningScript => Self::RunningScript {
                 worker: reader.varint()?.try_into().ok()?,
                 workers: reader.varint()?.try_into().ok().filter(|count| *count > 0)?,
             },
-            MARKER => Self::Marker(Marker {
+            Tag::Marker => Self::Marker(Marker {
                 time: reader.varint()?,
                 backed_up: reader.varint()?,
                 verified: reader.varint()?,
             }),
-            39 => Self::Source(Box::new(source_facts(&mut reader)?)),
-            25 => Self::Subscribers {
+            Tag::Source => Self::Source(Box::new(source_facts(&mut reader)?)),
+            Tag::Subscribers => Self::Subscribers {
                 ticket: reader.varint()?,
                 worker: reader.varint()?.try_into().ok()?,
                 query: query(&mut reader)?,
             },
-            26 => {
+            Tag::Subscribed => {
                 let (ticket, mut found) = (reader.varint()?, SubscriberCounts::new());
                 while !reader.is_empty() {
                     found.insert(reader.bytes()?.to_vec(), reader.varint()?);
                 }
                 Self::Subscribed { ticket, found }
             }
-            27 => {
+            Tag::Events => {
                 let mut events = Vec::new();
                 while !reader.is_empty() {
                     events.push((reader.bytes()?.to_vec(), reader.bytes()?.to_vec()));
                 }
                 Self::Events(events)
             }
-            28 => {
+            Tag::Sizes => {
                 let (worker, mut sizes) = (reader.varint()?.try_into().ok()?, Sizes::new());
                 while !reader.is_empty() {
                     sizes.push((reader.varint()?.try_into().ok()?, reader.varint()?));
                 }
                 Self::Sizes { worker, sizes }
             }
-            45 => {
+            Tag::ShardSizes => {
                 let worker = reader.varint()?.try_into().ok()?;
                 let epoch = MigrationEpoch { last: reader.varint()?, pending: reader.varint()? };
                 let mut bytes = Vec::new();
@@ -774,38 +734,38 @@ impl PeerMessage {
                 }
                 Self::ShardSizes { worker, sizes: ShardSizes { epoch, bytes } }
             }
-            33 => Self::Track {
+            Tag::Track => Self::Track {
                 ticket: reader.varint()?,
                 worker: WorkerId::try_from(reader.varint()?).ok()?,
             },
-            34 => Self::Tracked {
+            Tag::Tracked => Self::Tracked {
                 ticket: reader.varint()?,
                 by: WorkerId::try_from(reader.varint()?).ok()?,
                 of: WorkerId::try_from(reader.varint()?).ok()?,
             },
-            35 => {
+            Tag::Changed => {
                 let (all, mut keys) = (flag(&mut reader)?, Vec::new());
                 while !reader.is_empty() {
                     keys.push(reader.bytes()?.to_vec());
                 }
                 Self::Changed { all, keys }
             }
-            43 => Self::SwapReady(SwapReady {
+            Tag::SwapReady => Self::SwapReady(SwapReady {
                 through: reader.varint()?,
                 worker: WorkerId::try_from(reader.varint()?).ok()?,
                 workers: WorkerId::try_from(reader.varint()?).ok()?,
                 linked: (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<_>>()?,
             }),
-            46 => Self::AwaitVersion {
+            Tag::AwaitVersion => Self::AwaitVersion {
                 version: (reader.u8()?, reader.varint()?),
                 worker: WorkerId::try_from(reader.varint()?).ok()?,
             },
-            47 => Self::KnowsVersion {
+            Tag::KnowsVersion => Self::KnowsVersion {
                 version: (reader.u8()?, reader.varint()?),
                 by: WorkerId::try_from(reader.varint()?).ok()?,
                 of: WorkerId::try_from(reader.varint()?).ok()?,
             },
-            44 => {
+            Tag::UnnamedReads => {
                 let may_be_stale = flag(&mut reader)?;
                 let keys = (0..reader.varint()?).map(|_| reader.bytes().map(<[u8]>::to_vec));
                 Self::UnnamedReads(UnnamedReads {
@@ -813,14 +773,14 @@ impl PeerMessage {
                     may_be_stale,
                 })
             }
-            38 => {
+            Tag::ChangedOwn => {
                 let mut own = Vec::new();
                 while !reader.is_empty() {
-                    own.push((reader.varint()?, reader.bytes()?.to_vec()));
+                    own.push((ConnId(reader.varint()?), reader.bytes()?.to_vec()));
                 }
                 Self::ChangedOwn(own)
             }
-            36 => {
+            Tag::Listening => {
                 let worker = WorkerId::try_from(reader.varint()?).ok()?;
                 let mut listening = Listening::default();
                 for _ in 0..reader.varint()? {
@@ -833,7 +793,16 @@ impl PeerMessage {
                 }
                 Self::Listening { worker, listening }
             }
-            _ => return None,
+            // The links handle these, and no worker sees them.
+            Tag::Introduction
+            | Tag::Verdict
+            | Tag::Company
+            | Tag::StatusQuestion
+            | Tag::StatusAnswer
+            | Tag::Proof
+            | Tag::Probe
+            | Tag::Ack
+            | Tag::Fragment => return None,
         };
         reader.is_empty().then_some(message)
     }

@@ -6,9 +6,10 @@
 //! ```
 
 use super::{Address, next, put};
+use crate::peer::Tag;
 use quorate_base::codec::{Reader, put_bytes};
 
-const KIND: u8 = 60;
+const KIND: u8 = Tag::Proof as u8;
 
 /// Proves that the sender holds the private key of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]

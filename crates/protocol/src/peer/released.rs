@@ -7,6 +7,7 @@ use super::message::{Body, Cancel, PeerMessage, Refusal, Request, tests::samples
 use super::proof::CertificateProof;
 use super::stale::{Needs, Position, ReadBatch, Served, StaleMessage};
 use super::{Address, put_message};
+use crate::ids::ConnId;
 use crate::peer_session::{Hello, Incarnation, Link};
 use crate::plan::{Part, Plan, Step};
 use crate::process_identity::{Greeted, Greeting, Process, Starts};
@@ -135,8 +136,8 @@ fn stale() -> Vec<PeerMessage> {
     let served = Served { replies: vec![vec![7]], applied: 3, fallback: Some(Fallback::Locked) };
     let messages = [
         StaleMessage::Answer { ticket: 1, reply: vec![6], position },
-        StaleMessage::Read(ReadBatch { client: 1, id: 2, needs, commit: (6, 7), reads }),
-        StaleMessage::Served { client: 1, id: 2, served },
+        StaleMessage::Read(ReadBatch { client: ConnId(1), id: 2, needs, commit: (6, 7), reads }),
+        StaleMessage::Served { client: ConnId(1), id: 2, served },
         StaleMessage::Used(vec![(b"k".to_vec(), 2)]),
     ];
     messages.map(PeerMessage::Stale).into()

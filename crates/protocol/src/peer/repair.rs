@@ -8,6 +8,8 @@
 //! 5 REQUEST attempt u64 │ replica │ version vector │ ranges of places │ ranges of elements
 //! 6 SUPPLY  attempt u64 │ is intact u8 │ batches │ has places u8 │ [excerpt] │ has elements u8 │ [excerpt]
 //!           │ ranges of bare places
+//! 7 PROBE    0 u64 │ version vector
+//! 8 HOLDINGS 0 u64 │ is intact u8 │ has vector u8 │ [version vector] │ batches
 //!
 //! ranges   count × ( from │ to )
 //! batches  count × batch
@@ -18,7 +20,7 @@ use super::eventual::Batch;
 use super::message::flag;
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
-use quorate_data::eventual::{Elements, Excerpt, Request, Supply, VersionVector};
+use quorate_data::eventual::{Elements, Excerpt, Holdings, Request, Supply, VersionVector};
 use quorate_data::table::{Checkpoint, KeyRange, KeyRanges, Pair, Patch};
 
 #[derive(Debug, PartialEq)]
@@ -40,6 +42,9 @@ pub enum Repairing {
     /// Asks an eventual replica for places.
     Request(Request),
     Supply(Box<Supply>),
+    /// From an eventual replica that cannot serve, and has these batches.
+    Probe(VersionVector),
+    Holdings(Box<Holdings>),
 }
 
 impl RepairMessage {
@@ -51,6 +56,8 @@ impl RepairMessage {
             Repairing::Patch(_) => 4,
             Repairing::Request(_) => 5,
             Repairing::Supply(_) => 6,
+            Repairing::Probe(_) => 7,
+            Repairing::Holdings(_) => 8,
         });
         out.extend_from_slice(&self.attempt.to_le_bytes());
         match &self.says {
@@ -69,6 +76,12 @@ impl RepairMessage {
                 seen.encode(out);
                 put_ranges(out, places);
                 put_ranges(out, elements);
+            }
+            Repairing::Probe(seen) => seen.encode(out),
+            Repairing::Holdings(holdings) => {
+                out.extend([holdings.is_intact, holdings.seen.is_some()].map(u8::from));
+                holdings.seen.iter().for_each(|seen| seen.encode(out));
+                put_batches(out, &holdings.batches);
             }
             Repairing::Supply(supply) => {
                 out.push(supply.is_intact.into());
@@ -118,6 +131,12 @@ impl RepairMessage {
                 let bare = KeyRanges::from_iter(ranges(reader)?);
                 Repairing::Supply(Box::new(Supply { lacking, excerpt, elements, bare, is_intact }))
             }
+            7 => Repairing::Probe(VersionVector::decode(reader)?),
+            8 => Repairing::Holdings(Box::new(Holdings {
+                is_intact: flag(reader)?,
+                seen: if flag(reader)? { Some(VersionVector::decode(reader)?) } else { None },
+                batches: batches(reader)?,
+            })),
             _ => return None,
         };
         Some(Self { attempt, says })
@@ -125,7 +144,8 @@ impl RepairMessage {
 
     pub(super) fn content_bytes(&self) -> usize {
         match &self.says {
-            Repairing::Ask(_) | Repairing::Offer(_) => 0,
+            Repairing::Ask(_) | Repairing::Offer(_) | Repairing::Probe(_) => 0,
+            Repairing::Holdings(holdings) => holdings.batches.iter().map(|it| it.len()).sum(),
             Repairing::Supply(supply) => supply.bytes(),
             Repairing::Fetch(ranges) | Repairing::Request(Request { places: ranges, .. }) => {
                 ranges.iter().map(|it| it.from.len() + it.to.len()).sum()

@@ -132,7 +132,7 @@ impl StaleMessage {
             }
             Self::Read(ReadBatch { client, id, needs, commit, reads }) => {
                 let (Needs { index, map, expired_until }, count) = (*needs, reads.len() as u64);
-                head(2, &[*client, *id, index, map, expired_until, commit.0, commit.1, count]);
+                head(2, &[client.0, *id, index, map, expired_until, commit.0, commit.1, count]);
                 for (proto, args) in reads {
                     out.push(u8::from(*proto == Proto::Resp3));
                     put_args(out, args);
@@ -140,7 +140,7 @@ impl StaleMessage {
             }
             Self::Served { client, id, served: Served { replies, applied, fallback } } => {
                 let fallback = fallback.map_or(0, |reason| reason as u64 + 1);
-                head(3, &[*client, *id, *applied, fallback, replies.len() as u64]);
+                head(3, &[client.0, *id, *applied, fallback, replies.len() as u64]);
                 replies.iter().for_each(|reply| put_bytes(out, reply));
             }
             Self::Used(reads) => {
@@ -173,7 +173,13 @@ impl StaleMessage {
                 };
                 let reads = (0..count).map(read).collect::<Option<_>>()?;
                 let needs = Needs { index, map, expired_until };
-                Self::Read(ReadBatch { client, id, needs, commit: (commit, term), reads })
+                Self::Read(ReadBatch {
+                    client: ConnId(client),
+                    id,
+                    needs,
+                    commit: (commit, term),
+                    reads,
+                })
             }
             3 => {
                 let [client, id, applied, fallback, count] = numbers(reader)?;
@@ -185,7 +191,11 @@ impl StaleMessage {
                 };
                 let replies = (0..count).map(|_| reader.bytes().map(<[u8]>::to_vec));
                 let replies = replies.collect::<Option<_>>()?;
-                Self::Served { client, id, served: Served { replies, applied, fallback } }
+                Self::Served {
+                    client: ConnId(client),
+                    id,
+                    served: Served { replies, applied, fallback },
+                }
             }
             4 => {
                 let count = reader.varint()?;
@@ -226,8 +236,14 @@ mod tests {
             Served { replies: vec![vec![7]], applied: 3, fallback: Some(Fallback::Locked) };
         for message in [
             StaleMessage::Answer { ticket: 1, reply: vec![6], position },
-            StaleMessage::Read(ReadBatch { client: 1, id: 2, needs, commit: (6, 7), reads }),
-            StaleMessage::Served { client: 1, id: 2, served },
+            StaleMessage::Read(ReadBatch {
+                client: ConnId(1),
+                id: 2,
+                needs,
+                commit: (6, 7),
+                reads,
+            }),
+            StaleMessage::Served { client: ConnId(1), id: 2, served },
             StaleMessage::Used(vec![(b"k".to_vec(), 2)]),
         ] {
             let mut bytes = Vec::new();

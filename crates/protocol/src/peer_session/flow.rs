@@ -15,6 +15,7 @@
 //! ```
 
 use super::{LinkError, LinkEvent, MESSAGE_BATCH_BYTES_MAX};
+use crate::peer::Tag;
 use crate::peer::{self, Address};
 use quorate_base::Millis;
 use quorate_base::codec::Reader;
@@ -39,9 +40,9 @@ const FIRST_WINDOW_BYTES: u64 = 8 * STEP_BYTES;
 /// The window does not shrink while probes are answered within this time.
 const TARGET_MS_MIN: Millis = 100;
 
-const PROBE: u8 = 61;
-const ACK: u8 = 62;
-const FRAGMENT: u8 = 63;
+const PROBE: u8 = Tag::Probe as u8;
+const ACK: u8 = Tag::Ack as u8;
+const FRAGMENT: u8 = Tag::Fragment as u8;
 
 /// The flow control of one session.
 #[derive(Debug, Default)]

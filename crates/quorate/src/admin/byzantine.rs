@@ -18,6 +18,7 @@ use quorate_base::text::printable;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
 use quorate_client::connection::{Session, ask_any};
+use quorate_client::legacy;
 use quorate_client::survey::Survey;
 use quorate_server::byzantine::directory::LocalMember;
 use quorate_server::byzantine::{charter_file, export};
@@ -95,10 +96,10 @@ fn ask(at: &At, words: &[&str]) -> Result<String, String> {
     let timeout = if reads_all_keys { SCAN_TIMEOUT } else { REPLY_TIMEOUT };
     match ask_any(at, &[&["QUORATE", "BYZANTINE"], words].concat(), timeout) {
         Ok(reply) => Ok(reply.as_str().unwrap_or_default().to_owned()),
-        Err(why) if why.to_lowercase().starts_with("unknown subcommand") => {
+        Err(why) if why.reply().is_some_and(legacy::lacks_group) => {
             Err("that node runs a release without byzantine spaces; upgrade all nodes first".into())
         }
-        Err(why) => Err(why),
+        Err(why) => Err(why.into()),
     }
 }
 

@@ -4,7 +4,9 @@ use crate::admin::{end, node_list, status, wait_until_empty};
 use crate::cli::{ClusterArgs, ClusterSetting, ClusterVerb, NodeArgs, NodeVerb, StatusArgs};
 use quorate_base::text::shell_quote;
 use quorate_client::args::At;
-use quorate_client::connection::ask_any;
+use quorate_client::connection::{RequestError, ask_any};
+use quorate_client::legacy;
+use quorate_resp::ErrorKind;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -13,22 +15,26 @@ use std::time::{Duration, Instant};
 /// The timeout for a cluster change, which may need an election or a flush of all tables.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The transient error just after `quorate cluster init`.
-const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends a command, retrying while the cluster initialises, so that a script can continue right
 /// after `quorate cluster init`.
-fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
+fn try_ask(at: &At, args: &[&str]) -> Result<Value, RequestError> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match ask_any(at, args, TIMEOUT) {
-            Err(why) if why.starts_with(BEING_FOUNDED) && Instant::now() < deadline => {
+            Err(why)
+                if why.kind() == Some(ErrorKind::BeingFounded) && Instant::now() < deadline =>
+            {
                 std::thread::sleep(RETRY_PAUSE);
             }
             answer => return answer,
         }
     }
+}
+
+fn ask(at: &At, args: &[&str]) -> Result<Value, String> {
+    Ok(try_ask(at, args)?)
 }
 
 /// `quorate cluster`.
@@ -99,10 +105,13 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     let seconds = expires.to_string();
     let mut words = vec!["QUORATE", "CLUSTER", "TOKEN", "EXPIRES", &seconds];
     words.extend(region.into_iter().flat_map(|region| ["REGION", region]));
-    let reply = ask(at, &words).map_err(|why| match why.starts_with("QUORATE CLUSTER has") {
-        true => "that node runs a release without --region for tokens; upgrade it first".into(),
-        false => why,
-    })?;
+    let reply =
+        try_ask(at, &words).map_err(|why| match legacy::usage_of("CLUSTER", &why.to_string()) {
+            Some(_) => {
+                "that node runs a release without --region for tokens; upgrade it first".into()
+            }
+            None => why.to_string(),
+        })?;
     let region = region.map(|it| format!(" --region {}", shell_quote(it))).unwrap_or_default();
     let part = |at: usize| reply.get(at).and_then(Value::as_str);
     let (Some(address), Some(token)) = (part(0), part(1)) else {

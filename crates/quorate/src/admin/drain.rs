@@ -103,9 +103,6 @@ fn explain(at: &At, survey: &Survey, node: u64) -> Option<String> {
     let shard = on(survey, node).next()?.to_string();
     let why = ask_any(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard], TIMEOUT);
     Some(
-        why.map_or_else(
-            |error| error,
-            |why| why.as_str().unwrap_or_default().trim_end().to_owned(),
-        ),
+        why.map_or_else(String::from, |why| why.as_str().unwrap_or_default().trim_end().to_owned()),
     )
 }

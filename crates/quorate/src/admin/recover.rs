@@ -7,6 +7,7 @@ use super::end;
 use crate::cli::RecoverArgs;
 use quorate_base::text::{printable, shell_quote};
 use quorate_client::args::At;
+use quorate_client::connection::RequestError;
 use quorate_client::connection::command;
 use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
@@ -66,6 +67,8 @@ struct Stuck {
 struct EventualLoss {
     /// The number of shards with a surviving replica.
     surviving: usize,
+    /// Those among them in which no surviving replica serves.
+    damaged: usize,
     /// The shards with no surviving data.
     empty: Vec<u64>,
 }
@@ -82,6 +85,7 @@ struct Copy {
     /// Ranks replicas by usability, last term and last index. One that has lost the end of its log may
     /// still be ahead of a complete one.
     worth: (bool, u64, u64),
+    commit: u64,
     is_complete: bool,
     is_founded: bool,
     /// The shard exists and is restricted to some regions.
@@ -144,7 +148,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     }
     let mut copies = Vec::new();
     for node in &left {
-        let lines = command(at, &node.address, &["QUORATE", "RECOVER", "LIST"], TIMEOUT)??;
+        let lines = command(at, &node.address, &["QUORATE", "RECOVER", "LIST"], TIMEOUT)?;
         copies.push(read_copies(&lines, |node| survey.member(node).is_some())?);
     }
     let mut stuck = find_stuck(&left, &copies);
@@ -165,10 +169,18 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
         stuck.into_iter().partition(|stuck| stuck.is_outside && (stuck.is_strict || !args.force));
     let mut still_down: Vec<String> = staying_down(&down);
     still_down.extend(nowhere);
+    still_down.extend(survey.shards().iter().filter_map(|led| {
+        let (node, shard) = (name(survey.leader_without_replica(led)?), led.shard.shard);
+        Some(format!(
+            "{node} has lost the only voting replica of shard {shard}. Stop it and run this again, to \
+             continue from the other replica"
+        ))
+    }));
     still_down.extend(eventual_spaces_down(at, &survey, &left)?);
     let still_down = (!still_down.is_empty()).then(|| still_down.join(". "));
     if gone.is_empty() && stuck.is_empty() {
-        if survey.shards().iter().any(|led| survey.is_stranded(led)) {
+        let mut led = survey.shards().into_iter();
+        if led.any(|it| survey.is_stranded(&it) && survey.leader_without_replica(&it).is_none()) {
             return Err(
                 "some shards have only just lost their leader; try again in a few seconds".into()
             );
@@ -226,7 +238,7 @@ fn staying_down(down: &[Stuck]) -> Vec<String> {
 fn surviving_rules(at: &At, left: &[Survivor]) -> Result<String, String> {
     let mut lists = BTreeSet::new();
     for node in left {
-        let spaces = command(at, &node.address, &["QUORATE", "SPACE", "LIST"], TIMEOUT)??;
+        let spaces = command(at, &node.address, &["QUORATE", "SPACE", "LIST"], TIMEOUT)?;
         let strict =
             spaces.as_array().into_iter().flatten().filter(|it| !it["residency"].is_null());
         let text = |value: &Value| printable(value.as_str().unwrap_or_default());
@@ -265,7 +277,7 @@ fn eventual_spaces_down(
     let hosts: Vec<_> = hosts.filter(|member| !member.gateway).collect();
     let mut advice = Vec::new();
     for name in names {
-        let space = command(at, &left[0].address, &["QUORATE", "SPACE", "SHOW", name], TIMEOUT)??;
+        let space = command(at, &left[0].address, &["QUORATE", "SPACE", "SHOW", name], TIMEOUT)?;
         let regions = space["regions"].as_str().unwrap_or_default();
         let has_host = |region: &str| hosts.iter().any(|member| member.region == region);
         if !regions.is_empty() && !regions.split(',').any(has_host) {
@@ -307,6 +319,7 @@ fn read_copies(
             is_leaderless: is("leaderless") == Some(true),
             members: known.len() + forgotten.len(),
             worth: (is("whole")? || is("usable") == Some(true), number("term")?, number("last")?),
+            commit: number("commit").unwrap_or(0),
             is_complete: is("whole")?,
             is_founded: is("founded") == Some(true),
             is_restricted: is("restricted") == Some(true) && is("founded") == Some(true),
@@ -332,7 +345,12 @@ fn find_stuck(left: &[Survivor], copies: &[BTreeMap<u64, Copy>]) -> Vec<Stuck> {
     let stuck = shards.into_iter().map(|(shard, said)| {
         // Recency outranks region: an older replica would lose writes that still exist.
         let holders = said.iter().rev().filter(|(_, copy)| copy.holds);
-        let best = holders.max_by_key(|(_, copy)| (copy.worth, !copy.is_outside, copy.is_complete));
+        // A rolled-back leader has the highest term, but lacks committed entries.
+        let commit = holders.clone().filter(|(_, it)| it.worth.0).map(|(_, it)| it.commit).max();
+        let best = holders.max_by_key(|(_, copy)| {
+            let (is_usable, _, last) = copy.worth;
+            (is_usable, Some(last) >= commit, copy.worth, !copy.is_outside, copy.is_complete)
+        });
         let with_data = said.iter().filter(|(at, _)| !left[*at].gateway);
         let founder = with_data.max_by_key(|(at, copy)| (!copy.is_outside, left[*at].map));
         Stuck {
@@ -370,6 +388,8 @@ fn find_eventual_loss(survey: &Survey) -> EventualLoss {
             loss.empty.push(listed.shard.into());
         } else if !go.is_empty() {
             loss.surviving += 1;
+            let mut left = survey.answers().filter(|facts| stay.contains(&facts.node));
+            loss.damaged += usize::from(!left.any(|facts| facts.has_whole(listed.shard)));
         }
     }
     loss
@@ -448,6 +468,13 @@ fn forecast(
             count(loss.surviving, "eventual shard")
         );
     }
+    if loss.damaged > 0 {
+        text += &format!(
+            "  in {} whose surviving replicas are damaged, also the writes that those have lost; if \
+             such a shard stays down, salvage its replica with `quorate check`\n",
+            count(loss.damaged, "eventual shard")
+        );
+    }
     if !empty.is_empty() {
         text += &format!(
             "  EVERYTHING in {} with no surviving replica: {}\n",
@@ -480,8 +507,10 @@ fn carry_out(
     stuck: &[Stuck],
 ) -> Result<(), String> {
     let say = |node: &Survivor, args: &[&str]| -> Result<(), String> {
-        let reply = command(at, &node.address, args, TIMEOUT)?;
-        reply.map(drop).map_err(|error| format!("{} refuses: {error}", node.name))
+        command(at, &node.address, args, TIMEOUT).map(drop).map_err(|error| match error {
+            RequestError::Reply(text) => format!("{} refuses: {text}", node.name),
+            RequestError::Connection(why) => why,
+        })
     };
     // Retry until the survivors have detected the loss and elected a leader.
     let insist = |node: &Survivor, args: &[&str], passing: &str| -> Result<(), String> {
@@ -613,6 +642,14 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_that_lacks_committed_entries_is_not_chosen_for_its_term() {
+        let line = "shard=0 meta=0 holds=1 quorum=0 members=1,2";
+        let rolled_back = copies(&[&format!("{line} whole=0 usable=1 term=2 last=9 commit=9")]);
+        let learner = copies(&[&format!("{line} whole=1 term=1 last=28 commit=27")]);
+        assert_eq!(find_stuck(&two_nodes(), &[rolled_back, learner])[0].from, Some(1));
+    }
+
+    #[test]
     fn a_shard_is_stranded_if_most_members_answer_but_have_no_replica() {
         let said = |holds: u8| {
             copies(&[&format!(
@@ -633,7 +670,7 @@ mod tests {
         all.push(json!({"shard": 5, "copies": copies}));
         nodes[2] = json!("connection refused");
         let loss = find_eventual_loss(&survey(&nodes));
-        assert_eq!(loss, EventualLoss { surviving: 1, empty: vec![5] });
+        assert_eq!(loss, EventualLoss { surviving: 1, damaged: 0, empty: vec![5] });
         let text = forecast(&[], &[], (&[], &[]), &loss);
         assert!(text.contains("in 1 eventual shard, the writes that these nodes"), "{text}");
         assert!(text.contains("EVERYTHING in 1 shard") && !text.contains("no data"), "{text}");

@@ -4,7 +4,9 @@
 
 use crate::cli::RotateCaArgs;
 use quorate_client::args::At;
+use quorate_client::connection::RequestError;
 use quorate_client::connection::ask_any;
+use quorate_client::legacy;
 use serde::Deserialize;
 use std::time::{Duration, Instant};
 
@@ -130,9 +132,9 @@ fn advice(at: &At) -> String {
 }
 
 /// Older releases answer with the list of their subcommands.
-fn explain_older_release(error: String) -> String {
-    if error.starts_with("QUORATE CLUSTER has") {
+fn explain_older_release(error: RequestError) -> String {
+    if error.reply().and_then(|it| legacy::usage_of("CLUSTER", it)).is_some() {
         return "this node's release cannot rotate the authority: upgrade all nodes first".into();
     }
-    error
+    error.into()
 }

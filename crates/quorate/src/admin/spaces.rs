@@ -8,13 +8,16 @@ use crate::cli::byzantine::NewConsistency;
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
 use quorate_base::prefix::{self, Wildcard};
 use quorate_base::text::{printable, shell_quote};
+use quorate_client::connection::RequestError;
 use quorate_client::connection::ask_any;
+use quorate_client::legacy;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{Cell, cell, table, warn};
 use quorate_cluster::elections::name_of;
 use quorate_cluster::residency::POSTPONED_REPLY;
 use quorate_cluster::status::MemberStatus;
 use quorate_cluster::{locality, regions};
+use quorate_resp::ErrorCode;
 use serde_json::Value;
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -314,6 +317,10 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
 
 /// Asks the first of the nodes that answers.
 fn ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, String> {
+    Ok(try_ask(args, words)?)
+}
+
+fn try_ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, RequestError> {
     let searches = matches!(words, ["DROP", _, "KEEP", "eventual", ..])
         || words.windows(2).any(|pair| pair == ["CONSISTENCY", "eventual"]);
     let words = [&["QUORATE", "SPACE"], words].concat();
@@ -326,83 +333,56 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
     let until = Instant::now() + SETTLING_TIMEOUT;
     let mut is_printed = false;
     loop {
-        match ask(args, &words) {
-            Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < until => {
-                if !is_printed {
-                    if why == POSTPONED_REPLY {
-                        eprintln!("wiping traces of other strict spaces before the release");
-                    } else {
-                        eprintln!("waiting for an earlier cluster change to finish");
-                    }
-                    is_printed = true;
-                }
-                sleep(SETTLING_PAUSE);
-            }
-            Err(why) if is_too_old(&why, &words) => {
-                return Err(
-                    "that node runs a release without eventual spaces, where every space is strong; \
-                     upgrade all nodes first"
-                        .into(),
-                );
-            }
-            Err(why) if lacks_locality(&why, &words) => {
-                return Err("that node runs a release without --leaders, --voters, --readers and \
-                            --stale; upgrade all nodes first"
-                    .into());
-            }
-            Err(why) if lacks_residency(&why, &words) => {
-                return Err(
-                    "that node runs a release without strict spaces; upgrade all nodes first"
-                        .into(),
-                );
-            }
-            Err(why) if words[0] == "UNDROP" && why.contains("QUORATE SPACE has LIST") => {
-                return Err(
-                    "that node runs a release without undrop; upgrade all nodes first".into()
-                );
-            }
-            Err(why) if lacks_literal(&why, &words) => {
-                // That release takes every prefix literally, and cannot store the confirmation.
-                words.truncate(words.len() - 2);
-                if words.len() == 2 {
-                    return Err("that node runs a release without --literal-prefix; upgrade all nodes first".into());
+        let Err(error) = try_ask(args, &words) else { return Ok(done) };
+        if error.code() == Some(ErrorCode::TryAgain) && Instant::now() < until {
+            if !std::mem::replace(&mut is_printed, true) {
+                if error.reply() == Some(POSTPONED_REPLY) {
+                    eprintln!("wiping traces of other strict spaces before the release");
+                } else {
+                    eprintln!("waiting for an earlier cluster change to finish");
                 }
             }
-            answer => return answer.map(|_| done),
+            sleep(SETTLING_PAUSE);
+            continue;
+        }
+        let Some(usage) = error.reply().and_then(|it| legacy::usage_of("SPACE", it)) else {
+            return Err(error.into());
+        };
+        match missing_feature(usage, &words) {
+            Some(what) => {
+                return Err(format!(
+                    "that node runs a release without {what}; upgrade all nodes first"
+                ));
+            }
+            // That release takes every prefix literally, and cannot store the confirmation.
+            None if lacks_literal(usage, &words) => words.truncate(words.len() - 2),
+            None => return Err(error.into()),
         }
     }
 }
 
-/// Returns whether the error is the usage text of a release without eventual spaces.
-fn is_too_old(error: &str, words: &[&str]) -> bool {
+/// Names what a change needs and a release with this usage text lacks.
+fn missing_feature(usage: &str, words: &[&str]) -> Option<&'static str> {
+    let options = || words[2..].iter().step_by(2);
     let names_kind = matches!(words, ["DROP", _, "KEEP", _])
-        || words[2..]
-            .iter()
-            .step_by(2)
-            .any(|word| ["CONSISTENCY", "UNSAFE-COMMANDS"].contains(word));
-    names_kind && error.contains("QUORATE SPACE has LIST") && !error.contains("CONSISTENCY")
+        || options().any(|word| ["CONSISTENCY", "UNSAFE-COMMANDS"].contains(word));
+    let names_locality = options().any(|word| LOCALITY.contains(&word.to_lowercase().as_str()));
+    let names_residency = words.iter().any(|word| ["STRICT", "RELEASE"].contains(word));
+    if names_kind && !usage.contains("CONSISTENCY") {
+        Some("eventual spaces, where every space is strong")
+    } else if names_locality && !usage.contains("LEADERS") {
+        Some("--leaders, --voters, --readers and --stale")
+    } else if names_residency && !usage.contains("STRICT") {
+        Some("strict spaces")
+    } else if words[0] == "UNDROP" {
+        Some("undrop")
+    } else {
+        (words.len() == 4 && lacks_literal(usage, words)).then_some("--literal-prefix")
+    }
 }
 
-/// Returns whether the error is the usage text of a release without locality settings.
-fn lacks_locality(error: &str, words: &[&str]) -> bool {
-    let mut options = words[2..].iter().step_by(2);
-    options.any(|word| LOCALITY.contains(&word.to_lowercase().as_str()))
-        && error.contains("QUORATE SPACE has LIST")
-        && !error.contains("LEADERS")
-}
-
-/// Returns whether the error is the usage text of a release without strict spaces.
-fn lacks_residency(error: &str, words: &[&str]) -> bool {
-    words.iter().any(|word| ["STRICT", "RELEASE"].contains(word))
-        && error.contains("QUORATE SPACE has LIST")
-        && !error.contains("STRICT")
-}
-
-/// Returns whether the error is the usage text of a release that accepts any prefix.
-fn lacks_literal(error: &str, words: &[&str]) -> bool {
-    matches!(words, [_, _, .., "LITERAL", "yes"])
-        && error.contains("QUORATE SPACE has LIST")
-        && !error.contains("LITERAL")
+fn lacks_literal(usage: &str, words: &[&str]) -> bool {
+    matches!(words, [_, _, .., "LITERAL", "yes"]) && !usage.contains("LITERAL")
 }
 
 fn field(space: &Value, name: &str) -> String {
@@ -510,9 +490,12 @@ mod tests {
     fn a_release_without_kinds_is_told_from_other_errors() {
         let older = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n]";
         let create = ["CREATE", "a", "PREFIX", "a:", "CONSISTENCY", "eventual"];
-        assert!(is_too_old(older, &create) && is_too_old(older, &["DROP", "a", "KEEP", "strong"]));
-        assert!(!is_too_old(older, &create[..4]));
-        assert!(!is_too_old("ERR space 'a' exists", &create));
+        let usage = legacy::usage_of("SPACE", older).unwrap();
+        for words in [&create[..], &["DROP", "a", "KEEP", "strong"]] {
+            assert!(missing_feature(usage, words).unwrap().starts_with("eventual spaces"));
+        }
+        assert_eq!(missing_feature(usage, &create[..4]), None);
+        assert_eq!(legacy::usage_of("SPACE", "ERR space 'a' exists"), None);
     }
 
     #[test]

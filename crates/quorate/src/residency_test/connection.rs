@@ -6,7 +6,7 @@ use quorate_client::connection::{Session, ask_any, command};
 use quorate_client::residency::Rules;
 use quorate_client::survey::Survey;
 use quorate_cluster::status::MemberStatus;
-use quorate_resp::Value;
+use quorate_resp::{ErrorCode, ErrorKind, Value};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,7 @@ pub(super) fn retry<T>(
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt() {
-            Err(why) if why.starts_with("TRYAGAIN") && Instant::now() < deadline => {
+            Err(why) if ErrorCode::of(&why) == ErrorCode::TryAgain && Instant::now() < deadline => {
                 check_stop(stop)?;
             }
             done => return done,
@@ -97,9 +97,9 @@ impl Node {
     /// Describes a space, if the node knows it.
     pub(super) fn space(&self, name: &str) -> Result<Option<serde_json::Value>, String> {
         let words = ["QUORATE", "SPACE", "SHOW", name];
-        match command(&self.at, self.address.as_ref()?, &words, REPLY_TIMEOUT)? {
-            Err(error) if error.starts_with("ERR no such space") => Ok(None),
-            reply => reply.map(Some),
+        match command(&self.at, self.address.as_ref()?, &words, REPLY_TIMEOUT) {
+            Err(error) if error.kind() == Some(ErrorKind::NoSuchSpace) => Ok(None),
+            reply => Ok(Some(reply?)),
         }
     }
 }

@@ -12,6 +12,7 @@ use quorate_client::connection::Session;
 use quorate_client::import::{Report, Writer};
 use quorate_client::terminal::warn;
 use quorate_data::database;
+use quorate_resp::ErrorCode;
 use quorate_resp::Value;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -94,7 +95,11 @@ pub(super) fn copy_keys(
     });
     // The connection may have been idle for long while the backup was restored.
     copied.and_then(|()| writer.finish()).map_err(|why| {
-        let advice = if why.starts_with("RESIDENCY") { "" } else { "; run it again to continue" };
+        let advice = if ErrorCode::of(&why) == ErrorCode::Residency {
+            ""
+        } else {
+            "; run it again to continue"
+        };
         format!("{why}. Keys already written remain{advice}")
     })?;
     let code = if report.has_left() { ExitCode::from(LEFT_OUT) } else { ExitCode::SUCCESS };

@@ -3,6 +3,7 @@
 use crate::support::node::{quorate, run_to_end};
 use crate::support::nodes::ask;
 use crate::support::{Client, Node, Value as Reply, eventually, members};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,15 +62,19 @@ impl Place {
 
     /// Flips a bit of `text` in the first table file that has it.
     fn damage(&self, text: &str) {
-        let is_table = |path: &Path| path.parent().is_some_and(|dir| dir.ends_with("tables"));
-        let mut tables = self.files().into_iter().filter(|(path, _)| is_table(path));
-        let found = tables.find_map(|(path, bytes)| {
-            Some((bytes.windows(text.len()).position(|it| it == text.as_bytes())?, path, bytes))
-        });
-        let (at, path, mut bytes) = found.expect("a table has the text");
-        bytes[at] ^= 1;
-        fs::write(path, bytes).expect("a file of ours");
+        damage_table(self.files(), text);
     }
+}
+
+fn damage_table(files: BTreeMap<PathBuf, Vec<u8>>, text: &str) {
+    let is_table = |path: &Path| path.parent().is_some_and(|dir| dir.ends_with("tables"));
+    let mut tables = files.into_iter().filter(|(path, _)| is_table(path));
+    let found = tables.find_map(|(path, bytes)| {
+        Some((bytes.windows(text.len()).position(|it| it == text.as_bytes())?, path, bytes))
+    });
+    let (at, path, mut bytes) = found.expect("a table has the text");
+    bytes[at] ^= 1;
+    fs::write(path, bytes).expect("a file of ours");
 }
 
 fn files_in(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -249,6 +254,75 @@ fn a_salvaged_member_rejoins_its_cluster_and_repairs_its_other_replicas() {
     nodes[other].terminate();
     assert_eq!(ask(&mut nodes[at].client(), &["GET", "key"]).bytes(), b"<triple>");
     assert_eq!(ask(&mut nodes[at].client(), &["GET", "one:later"]).bytes(), b"1");
+}
+
+/// Waits until the journal of a running node, whose files come and go, contains `text`.
+fn wait_for_journal(dir: &Path, text: &[u8]) {
+    eventually("the journal has the write", || {
+        let entries = fs::read_dir(dir.join("journal")).expect("a directory").flatten();
+        let mut files = entries.filter_map(|entry| fs::read(entry.path()).ok());
+        files.any(|bytes| bytes.windows(text.len()).any(|it| it == text)).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn the_only_voter_of_two_nodes_is_repaired_from_the_replica_that_a_salvage_would_overwrite() {
+    let place = members::Place::new();
+    let mut first = place.start("a", &["--workers", "1", "--shards", "1"]);
+    let second = place.join("b", &members::token(&first, ""), &["--workers", "1"]);
+    eventually("the second node follows", || {
+        let shards = second.client().line("QUORATE SHARDS");
+        let follows =
+            |line: String| line.starts_with("shard=0 ") && line.contains("state=follower");
+        shards.items().iter().map(Reply::text).any(follows).then_some(())
+    });
+    run(&mut first.client(), "SET key <value>");
+    wait_for_journal(&place.data("b"), b"<value>");
+    first.terminate();
+    damage_table(files_in(&place.data("a")), "<value>");
+
+    let salvage = |more: &[&str]| {
+        let mut command = quorate();
+        command.arg("check").arg(place.data("a")).arg("--salvage").arg(place.data("new"));
+        command.args(more).output().expect("the binary runs")
+    };
+    let refused = salvage(&[]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--replace-replicas"), "{refused:?}");
+    assert_eq!(salvage(&["--replace-replicas"]).status.code(), Some(3));
+    first.start_again();
+    eventually("it is repaired", || first.stderr().contains("is readable again").then_some(()));
+    assert_eq!(second.client().line("GET key").text(), "<value>");
+}
+
+#[test]
+#[ignore = "long"]
+fn the_only_voter_of_two_nodes_stops_after_a_rollback_and_recovery_keeps_the_later_writes() {
+    let place = members::Place::new();
+    let mut first = place.start("a", &["--workers", "1", "--shards", "1"]);
+    let second = place.join("b", &members::token(&first, ""), &["--workers", "1"]);
+    run(&mut first.client(), "SET key old");
+    members::wait_until_healthy(&first);
+    first.signal(Signal::STOP);
+    let copy = std::process::Command::new("cp")
+        .arg("-a")
+        .args([place.data("a"), place.data("old")])
+        .status();
+    assert!(copy.expect("cp runs").success());
+    first.signal(Signal::CONT);
+    (0..20).for_each(|_| run(&mut first.client(), "SET key <new>"));
+    run(&mut first.client(), "SET last <last>");
+    wait_for_journal(&place.data("b"), b"<last>");
+    first.kill();
+    fs::remove_dir_all(place.data("a")).expect("a directory of ours");
+    fs::rename(place.data("old"), place.data("a")).expect("a directory of ours");
+    first.start_again();
+    members::wait_for(&second, "status", "quorate recover");
+    eventually("it is recovered", || {
+        members::run(&second, &["recover", "--yes"]).status.success().then_some(())
+    });
+    members::wait_until_healthy(&second);
+    assert_eq!(first.client().line("GET key").text(), "<new>");
 }
 
 #[test]

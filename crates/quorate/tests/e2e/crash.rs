@@ -179,7 +179,7 @@ impl Books {
         }
     }
 
-    /// Writes until the connection ends or the node refuses.
+    /// Writes until the connection ends.
     fn write(
         &mut self,
         address: SocketAddr,
@@ -203,13 +203,7 @@ impl Books {
                     last = client.read()?;
                 }
                 let failed = last.is_error() || last.items().iter().any(Value::is_error);
-                if failed {
-                    // Rejecting a queued command aborts its transaction.
-                    let text = last.text();
-                    let expected = ["shutting down", "EXECABORT"].iter().any(|w| text.contains(w));
-                    assert!(expected, "a write failed: {last:?}");
-                    return Ok(());
-                }
+                assert!(!failed, "a write failed: {last:?}");
                 self.books[at].acknowledged += 1;
                 total.fetch_add(1, Ordering::Relaxed);
             }

@@ -3,6 +3,7 @@
 use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::node::quorate;
 use crate::support::{Node, eventually};
+use std::path::Path;
 use std::process::Command;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -153,11 +154,56 @@ fn a_rolled_back_node_catches_up_if_its_only_replica_has_been_replicated_since()
     live[sole].kill();
     copy(&place, "snapshot", NAMES[sole]);
     live[sole].start_again();
-    eventually("it restarts twice", || {
-        (live[sole].stderr().matches("This node restarts").count() >= 2).then_some(())
-    });
+    eventually("it restarts", || live[sole].stderr().contains("This node restarts").then_some(()));
     wait_until_healthy(&live[(sole + 1) % 3]);
     assert_eq!(live[sole].client().line("GET x:k").text(), "new");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_rolled_back_node_that_has_become_an_only_replica_leaves_room_for_its_newest_directory() {
+    let place = Place::new();
+    let mut live = backed_up(&place);
+    start_again(&mut live);
+    let replicas = |node: &Node| node.client().line("QUORATE SHARDS").items().len();
+    let before = replicas(&live[0]);
+    let create = "space create e --prefix e: --consistency eventual --shards 1";
+    assert!(run(&live[0], &Vec::from_iter(create.split(' '))).status.success());
+    eventually("it is replicated", || live.iter().all(|it| replicas(it) > before).then_some(()));
+    wait_until_healthy(&live[0]);
+    for (at, name) in NAMES.into_iter().enumerate() {
+        assert!(live[at].terminate().status.success());
+        copy(&place, name, &format!("snapshot-{name}"));
+        live[at].start_again();
+        wait_until_healthy(&live[at]);
+    }
+    assert!(run(&live[0], &["space", "alter", "e", "--replicas", "1"]).status.success());
+    let sole = eventually("one replica is left", || {
+        let holders = Vec::from_iter((0..3).filter(|at| replicas(&live[*at]) > before));
+        (holders.len() == 1).then(|| holders[0])
+    });
+    wait_until_healthy(&live[0]);
+    assert_eq!(live[sole].client().line("SET e:k new").bytes(), b"OK");
+    live[sole].kill();
+    copy(&place, NAMES[sole], "newest");
+    copy(&place, &format!("snapshot-{}", NAMES[sole]), NAMES[sole]);
+    live[sole].start_again();
+    eventually("it refuses", || live[sole].stderr().contains("newest directory").then_some(()));
+    live[sole].kill();
+    let check = |args: &[&Path]| {
+        let output = crate::support::node::quorate()
+            .arg("check")
+            .arg(place.data(NAMES[sole]))
+            .args(args)
+            .output();
+        output.expect("the binary runs").status.code()
+    };
+    assert_eq!(check(&[]), Some(3));
+    assert_eq!(check(&[Path::new("--salvage"), &place.data("salvaged")]), Some(1));
+    copy(&place, "newest", NAMES[sole]);
+    live[sole].start_again();
+    wait_until_healthy(&live[(sole + 1) % 3]);
+    assert_eq!(live[sole].client().line("GET e:k").text(), "new");
 }
 
 #[test]

@@ -25,6 +25,26 @@ fn a_unix_socket_is_taken_over_after_a_crash_and_its_idle_clients_time_out() {
 }
 
 #[test]
+fn input_after_quit_does_not_cost_the_replies_before_it() {
+    let place = Place::new();
+    let node = place.start("a", &[]);
+    let mut client = node.client();
+    let value = vec![b'x'; 1 << 20];
+    client.call(&[&b"SET"[..], b"key", &value]);
+    client.queue(&["GET", "key"]);
+    client.queue(&["QUIT"]);
+    client.flush().unwrap();
+    let mut other = node.client();
+    eventually("it has quit", || {
+        other.line("INFO commandstats").text().contains("cmdstat_quit").then_some(())
+    });
+    client.queue(&["PING"]);
+    client.flush().unwrap();
+    assert!(client.read().unwrap().bytes() == value);
+    assert_eq!(client.read().unwrap().text(), "OK");
+}
+
+#[test]
 fn every_listed_address_serves() {
     let (place, addresses) = (Place::new(), free_ports(2));
     let list = format!("{},{}", addresses[0], addresses[1]);

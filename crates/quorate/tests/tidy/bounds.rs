@@ -16,7 +16,7 @@ struct Bound {
     then: String,
 }
 
-fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
+pub(crate) fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("a directory of sources") {
         let path = entry.expect("an entry of it").path();
         if path.is_dir() {

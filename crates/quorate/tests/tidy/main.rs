@@ -3,6 +3,7 @@
 
 mod bounds;
 mod documents;
+mod errors;
 mod layering;
 mod native_code;
 mod tiers;

@@ -83,7 +83,7 @@ impl LocalMember {
 }
 
 /// Returns the directories of all spaces.
-pub(super) fn list(root: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn list(root: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(root) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,

@@ -27,7 +27,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-/// How far a salvaged log starts beyond what is left of the old one, whose real end may be lost.
+/// How far a salvaged log starts at least beyond what is left of the old one, whose real end may be lost.
 /// Archivers and learners then copy the shard again, instead of continuing what they have.
 const SKIPPED: (Index, Term) = (1 << 32, 1 << 16);
 
@@ -36,7 +36,7 @@ const SKIPPED: (Index, Term) = (1 << 32, 1 << 16);
 pub(super) fn salvage(
     (old, new): (&Path, &Path),
     store: &Store,
-    unopened: &BTreeSet<ShardId>,
+    (unopened, may_replace): (&BTreeSet<ShardId>, bool),
     report: &mut Report,
 ) -> Result<Salvaged, Failure> {
     let (identity, belongs) = read_identity(old)?.ok_or("the directory has no identity")?;
@@ -50,6 +50,16 @@ pub(super) fn salvage(
     let damaged = BTreeSet::from_iter(report.shards.iter().map(|found| found.shard));
     let mut start = Start::salvaging(&config, random()?, damaged.clone());
     let mut plan = start.plan(&mut inspect(old)?.journal, store, unopened)?;
+    if let Some(sole) = plan.sole.iter().find(|it| it.has_learners && !may_replace) {
+        let shard = sole.shard;
+        return Err(format!(
+            "shard {shard} has a non-voting replica on another node, which a salvage would overwrite. \
+             Start this node first: it repairs unreadable keys from that replica. If the shard stays \
+             down, stop it and run `quorate recover`, or add --replace-replicas if the other replica \
+             is incomplete"
+        )
+        .into());
+    }
 
     let (mut journal, _) = open_journal(&dir.journal(), dir.identity.journal)?;
     journal.prepare()?;
@@ -59,7 +69,7 @@ pub(super) fn salvage(
         new_store.allow_chunks();
     }
     let (mut tables, mut required) = (Tables::new(new_store, config.map.seed()), BTreeMap::new());
-    for SoleReplica { shard, entries, defect } in std::mem::take(&mut plan.sole) {
+    for SoleReplica { shard, entries, defect, .. } in std::mem::take(&mut plan.sole) {
         let entries = Continuation::new(entries, store.table(shard).mark().applied);
         let is_eventual = map.is_some_and(|map| map.copies.contains_key(&shard));
         let kind = if is_eventual { SpaceKind::Eventual } else { config.kind_of(shard) };
@@ -69,8 +79,10 @@ pub(super) fn salvage(
             restore_map(tables.store(), map)?;
         }
         let end = tables.store().table(shard).mark();
+        // Two salvages of one directory must not pass for the same log.
+        let skipped = [SKIPPED.0 + random()? % SKIPPED.0, SKIPPED.1 + random()? % SKIPPED.1];
         let mark =
-            Checkpoint { applied: end.applied + SKIPPED.0, term: end.term + SKIPPED.1, ..end };
+            Checkpoint { applied: end.applied + skipped[0], term: end.term + skipped[1], ..end };
         tables.write(shard, mark, Vec::new())?;
         journal.append(&only_replica(map, shard, cluster.node, mark, random()?)?, false)?;
         required.insert(shard, mark.applied);

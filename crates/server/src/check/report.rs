@@ -21,6 +21,10 @@ const LISTED_MAX: usize = 20;
 pub(super) struct Report {
     /// `None` if the node's identity is lost.
     pub(super) is_member: Option<bool>,
+    /// A standalone node does not start without a journal.
+    pub(super) lacks_journal: bool,
+    pub(super) is_rolled_back: bool,
+    pub(super) has_byzantine_damage: bool,
     /// The size of the table files.
     pub(super) bytes: u64,
     /// Damage outside the shards' tables.
@@ -109,14 +113,23 @@ impl Report {
         }
         Some(match self.is_member {
             _ if self.is_intact() => return None,
+            _ if self.is_rolled_back => "Start the node with its newest directory.".into(),
             None => "Restore a backup or, in a cluster, replace the node.".into(),
             Some(true) => format!(
                 "Check the disk, then start the node. It repairs whatever a peer still has. If a \
                  damaged shard has no other replica, keep everything else:\n\n  quorate check {} --salvage NEW_DIR",
                 quoted(dir)
             ),
-            Some(false) if !self.shards.iter().any(ShardReport::has_loss) => {
-                "No key is lost. Check the disk, then start the node.".into()
+            Some(false)
+                if !self.lacks_journal && !self.shards.iter().any(ShardReport::has_loss) =>
+            {
+                let advice = if self.has_byzantine_damage {
+                    "Check the disk. A byzantine replica fetches its table from the other members, if \
+                     enough are intact. If its journal is damaged, the member must be replaced."
+                } else {
+                    "No key is lost. Check the disk, then start the node."
+                };
+                advice.into()
             }
             Some(false) => format!(
                 "Check the disk. Restore a backup, or keep everything else:\n\n  quorate check {} --salvage NEW_DIR",
@@ -169,7 +182,9 @@ impl ShardReport {
             self.shortfall.iter().map(|why| format!("keys may be missing or outdated: {why}")),
         );
         if self.loss.has_metadata {
-            lines.push("lost: the function libraries and ACL users, if this shard had any".into());
+            lines.push("may be lost or outdated: the ACL users, the default user's PASSWORD, the function \
+                 libraries, and the effect of SWAPDB. Start the node where no client reaches it, and \
+                 set them again with `CONFIG SET requirepass` and `ACL SETUSER`".into());
         }
         let ranges = self.loss.ranges.iter().map(|LostRange { range, after, before }| {
             let after = after.as_deref().map_or("the start".into(), key_name);

@@ -12,9 +12,6 @@
 //!        Elsewhere   two processes claim this node's id; one runs on a copied directory
 //! Map    Noted       the peer has learned of this node
 //! ```
-//!
-//! A rolled-back node cannot catch up while its old map says that it has a shard's only replica. It fetches
-//! the current map, and tries again whenever that is newer.
 
 use super::Request;
 use crate::call::{self, Answer, Call};
@@ -25,10 +22,8 @@ use crate::tls::Tls;
 use quorate_base::ids::NodeId;
 use quorate_cluster::ClusterMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Intervals between announcements, before and after a peer has accepted one.
 const FIRST: Duration = Duration::from_millis(500);
@@ -50,23 +45,17 @@ pub(super) struct Here {
     pub(super) roster: Roster,
     pub(super) observed: Arc<Observed>,
     pub(super) membership: Sender<Request>,
-    /// See [`crate::known::Known::stuck_flag`].
-    pub(super) is_stuck: Arc<AtomicBool>,
 }
 
 impl Here {
     /// Calls others until the process ends.
     pub(super) fn run(self) {
-        let (mut elsewhere, first_version) = (0, self.map().map(|map| map.version));
+        let mut elsewhere = 0;
         loop {
             let places = Arc::clone(&self.roster.borrow());
             let others = places.iter().filter(|(node, _)| **node != self.node);
             let (linked, silent): (Vec<_>, Vec<_>) =
                 others.partition(|(node, _)| self.observed.is_linked(**node));
-            if self.is_stuck.load(Relaxed) {
-                silent.iter().for_each(|(node, addresses)| self.fetch_map(**node, addresses));
-                self.is_stuck.store(self.map().map(|map| map.version) == first_version, Relaxed);
-            }
             // All known peers may be gone, so also try the `--join` address.
             let guide = self.config.join.as_ref().filter(|_| linked.is_empty());
             let mut is_heard = !linked.is_empty();
@@ -113,16 +102,6 @@ impl Here {
             let _ = self.membership.send(Request::Removed);
         }
         answer
-    }
-
-    /// Hands a peer's cluster map to the membership thread, which keeps it if it is newer.
-    fn fetch_map(&self, peer: NodeId, addresses: &[String]) {
-        let get = |address: &String| self.ask(address, &Call::GetMap { node: self.node });
-        if let Some(Answer::Map(map)) = addresses.iter().find_map(get) {
-            let (call, answer) = (Call::Map { node: peer, map }, oneshot::channel().0);
-            // Sending fails only during shutdown.
-            let _ = self.membership.send(Request::Call { call, answer });
-        }
     }
 
     fn ask(&self, address: &str, call: &Call) -> Option<Answer> {

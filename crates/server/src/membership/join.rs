@@ -9,6 +9,7 @@ use crate::datadir::DataDir;
 use crate::error::ServeError;
 use crate::tls::{self, FINGERPRINT_BYTES, NodeCredentials, Tls};
 use quorate_client::certificates::TlsError;
+use quorate_resp::ErrorCode;
 use rustls::AlertDescription;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -63,7 +64,9 @@ pub(crate) fn join(
             Some(address) => ask(config, dir, brought, &address, config.token.as_deref())?,
             None => loop {
                 match form(config, dir, brought, &listener) {
-                    Err(ServeError::Join { reason, .. }) if reason.contains("NOQUORUM") => {
+                    Err(ServeError::Join { reason, .. })
+                        if ErrorCode::of(&reason) == ErrorCode::NoQuorum =>
+                    {
                         tracing::warn!(
                             "{reason}. If most nodes lost their data, see `quorate recover --help`"
                         );

@@ -2,8 +2,14 @@
 //!
 //! The peers cannot tell such a node from a clone that runs while the original is down. So the process
 //! sends a random token to the address that the cluster has for the node. A clone never receives it.
+//!
+//! A node must not catch up while it has a shard's only replica: its peers would then reject its newest
+//! directory, the only one with that shard's later writes. Its own cluster map is outdated, so it fetches
+//! the current one first. If that keeps it from catching up, it tries again with each newer map.
 
 use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Shared};
+use crate::call::{self, Answer, Call};
+use crate::membership::Request;
 use crate::serve::Fatal;
 use quorate_base::ids::NodeId;
 use quorate_client::dial::{self, Name};
@@ -13,10 +19,11 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::rc::Rc;
+use std::sync::mpsc::channel;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 /// The pause after a token that did not arrive. A name may not resolve to a new pod yet.
 const RETRY: Duration = Duration::from_secs(2);
@@ -24,6 +31,9 @@ const RETRY: Duration = Duration::from_secs(2);
 /// How long a process is linked with a majority before a single peer can no longer stop it. Running peers
 /// make contact much sooner.
 const SETTLING_SECONDS: u32 = 10;
+
+/// How often the directory's cluster map is polled while a newer one is being stored, and how many times.
+const STORING: (Duration, u32) = (Duration::from_millis(20), 250);
 
 /// Recognises a connection from this process to itself.
 #[derive(Default)]
@@ -71,16 +81,55 @@ pub(super) async fn settle(shared: Rc<Shared>) {
     }
 }
 
+/// Hands the cluster maps of `peers` to the membership thread, which stores a newer one. Returns the
+/// version that the directory has afterwards, or `None` in a static cluster.
+async fn update_map(shared: &Shared, peers: &[NodeId]) -> Option<u64> {
+    let (membership, tls) = (shared.own.calls.clone()?, shared.own.tls.clone()?);
+    let (get, mut places) = (Call::GetMap { node: shared.own.node }, Vec::new());
+    for peer in peers {
+        places.push((*peer, shared.roster.borrow().get(peer).cloned().unwrap_or_default()));
+    }
+    let update = move || {
+        let ask = |address: &String| {
+            let stream = call::connect(address).ok()?;
+            tls.unless_changed(|| call::ask(stream, tls.call().ok()?, &get).ok())
+        };
+        let mut newest = 0;
+        for (node, addresses) in places {
+            if let Some(Answer::Map(map)) = addresses.iter().find_map(ask) {
+                newest = map.version.max(newest);
+                let (call, answer) = (Call::Map { node, map }, oneshot::channel().0);
+                membership.send(Request::Call { call, answer }).ok()?;
+            }
+        }
+        let stored = || {
+            let (sender, map) = channel();
+            membership.send(Request::GetMap(sender)).ok()?;
+            Some(map.recv().ok()?.version)
+        };
+        for _ in (0..STORING.1).take_while(|_| stored() < Some(newest)) {
+            std::thread::sleep(STORING.0);
+        }
+        stored()
+    };
+    tokio::task::spawn_blocking(update).await.ok()?
+}
+
 /// Runs until the process ends, or replaces it.
 pub(super) async fn watch(shared: Rc<Shared>) {
     let (me, known) = (shared.own.node, &shared.own.known);
-    let is_due = || known.should_catch_up(shared.roster.borrow().len());
+    let is_due = || known.starts().seems_rolled_back(shared.roster.borrow().len());
+    let refusing_map = if known.is_stuck() { Some(update_map(&shared, &[]).await) } else { None };
     loop {
         shared.rejected.notified().await;
         let address = shared.roster.borrow().get(&me).and_then(|it| it.first().cloned());
         let Some(address) = address.filter(|_| is_due()) else { continue };
         let token = shared.prng.borrow_mut().next_u64().to_le_bytes();
-        if shared.echo.check(address, token).await.is_ok() && is_due() {
+        let witnesses = Vec::from_iter(known.starts().witnesses());
+        if shared.echo.check(address, token).await.is_ok()
+            && Some(update_map(&shared, &witnesses).await) != refusing_map
+            && is_due()
+        {
             let error =
                 known.begin_rollback(peers(&shared)).map_or_else(|error| error, |()| restart());
             Fatal.stop(&format!(

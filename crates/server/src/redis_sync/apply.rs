@@ -11,6 +11,7 @@ mod cross_shard;
 use super::target::{Order, Target, words};
 use super::trusted::Trusted;
 use crate::serve::spawn;
+use quorate_resp::{ErrorCode, ErrorKind};
 use quorate_resp::{Token, Value, take_value, write_request};
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Write as _;
@@ -42,23 +43,8 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 /// Skipped items that are logged individually.
 const NAMED_MAX: u64 = 50;
 
-/// Errors of commands that were not executed and can be retried.
-const RETRYABLE: [&[u8]; 4] =
-    [b"NOQUORUM", b"TRYAGAIN", b"LOADING", b"EVENTUAL The write was not executed"];
-
-/// Errors of `MSET`, `DEL` and flushes that may have reached only some shards. They have no id to ask
-/// about, but these commands are idempotent.
-const PARTIAL: [&[u8]; 2] = [b"UNKNOWN PARTIAL", b"UNKNOWN FLUSH"];
-
-/// Errors of commands that [`cross_shard`] can replace.
-const CROSS_SHARD: [&[u8]; 2] = [b"CROSSSLOT", b"EVENTUAL This MOVE"];
-
 /// The bytes of each word that name a command in the log.
 const DESCRIBED_BYTES: usize = 100;
-
-/// Errors that stop the stream and force a full sync.
-const FATAL: [&[u8]; 5] =
-    [b"ERR The node is shutting down", b"MISCONF", b"OOM", b"READONLY", b"ERR the store failed"];
 
 /// Queues commands for the thread that applies them.
 pub(super) struct Applier {
@@ -369,7 +355,7 @@ impl Rounds {
             // Every primary of a Redis Cluster sends the same FUNCTION DELETE.
             return Ok(());
         }
-        if is_any(error, &CROSS_SHARD) && self.target.may_span_shards(&args) {
+        if needs_splitting(error) && self.target.may_span_shards(&args) {
             if order != Order::Alone {
                 return Err("an eventual space was created while following".into());
             }
@@ -395,7 +381,7 @@ impl Rounds {
             self.select(database)?;
         }
         self.ask(words, |reply| match error_in(reply) {
-            Some(error) if is_any(&error, &RETRYABLE) || error.starts_with(b"UNKNOWN") => {
+            Some(error) if is_retryable(&error) || ErrorCode::of(&error) == ErrorCode::Unknown => {
                 Err(error)
             }
             Some(_) => Ok(None),
@@ -495,12 +481,11 @@ impl Rounds {
     /// Resolves a command's outcome from its error reply.
     fn decide(&mut self, error: Vec<u8>, is_copy: bool) -> Result<Outcome, String> {
         let text = String::from_utf8_lossy(&error).into_owned();
-        let is = |kinds: &[&[u8]]| is_any(&error, kinds);
-        let is_unknown = is(&[b"UNKNOWN "]);
-        if is(&FATAL) || !self.target.in_cluster && (is_unknown || is(&RETRYABLE)) {
+        let is_unknown = ErrorCode::of(&error) == ErrorCode::Unknown;
+        if is_fatal(&error) || !self.target.in_cluster && (is_unknown || is_retryable(&error)) {
             return Err(text);
         }
-        if is(&RETRYABLE) || is(&PARTIAL) {
+        if is_retryable(&error) || is_partial(&error) {
             return Ok(Outcome::NotExecuted(text));
         }
         if !is_unknown {
@@ -511,7 +496,7 @@ impl Rounds {
         let outcome = |reply: &[u8]| match reply.strip_prefix(b"*2\r\n$8\r\nEXECUTED\r\n") {
             // A nested UNKNOWN means that the reply was too long to retain.
             Some(reply) => Ok(Some(Outcome::Executed(
-                error_in(reply).filter(|error| !error.starts_with(b"UNKNOWN")),
+                error_in(reply).filter(|error| ErrorCode::of(error) != ErrorCode::Unknown),
             ))),
             None if reply.starts_with(b"-") => Err(error_in(reply).unwrap_or_default()),
             None if is_copy || reply == b"*1\r\n$12\r\nNOT-EXECUTED\r\n" => {
@@ -523,8 +508,28 @@ impl Rounds {
     }
 }
 
-fn is_any(error: &[u8], kinds: &[&[u8]]) -> bool {
-    kinds.iter().any(|kind| error.starts_with(kind))
+/// Whether the command was not executed, and can be retried.
+fn is_retryable(error: &[u8]) -> bool {
+    let code = ErrorCode::of(error);
+    code.is_transient() && code != ErrorCode::Unknown
+        || ErrorKind::of(error) == Some(ErrorKind::ReplicaRefusesWrites)
+}
+
+/// Whether an `MSET`, `DEL` or flush may have reached only some shards. It has no id to ask about, but
+/// these commands are idempotent.
+fn is_partial(error: &[u8]) -> bool {
+    matches!(ErrorKind::of(error), Some(ErrorKind::PartialWrite | ErrorKind::PartialFlush))
+}
+
+/// Whether [`cross_shard`] can replace the command.
+fn needs_splitting(error: &[u8]) -> bool {
+    ErrorCode::of(error) == ErrorCode::CrossSlot || error.starts_with(b"EVENTUAL This MOVE")
+}
+
+/// Whether the error stops the stream and forces a full sync.
+fn is_fatal(error: &[u8]) -> bool {
+    matches!(ErrorCode::of(error), ErrorCode::Misconf | ErrorCode::Oom | ErrorCode::ReadOnly)
+        || matches!(ErrorKind::of(error), Some(ErrorKind::ShuttingDown | ErrorKind::StoreFailed))
 }
 
 fn ends_transaction(command: &[u8]) -> bool {

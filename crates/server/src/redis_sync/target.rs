@@ -90,7 +90,7 @@ impl Target {
     /// Whether a command needs several keys at once.
     pub(super) fn may_span_shards(&self, args: &[&[u8]]) -> bool {
         let Some(spec) = self.spec(args) else { return false };
-        let has_several = spec.name == "move" || self.keys(args).is_none_or(|keys| keys.len() > 1);
+        let has_several = spec.names_database || self.keys(args).is_none_or(|keys| keys.len() > 1);
         has_several && !matches!(spec.split, Split::Same | Split::Sum)
     }
 

@@ -158,9 +158,6 @@ impl Load for Equivalence {
 impl Sequential for Equivalence {
     fn observe(&mut self, now_us: u64, conditions: Conditions) {
         let mut state = self.cluster.state();
-        if conditions.terms != state.conditions.terms {
-            state.elected_at = now_us;
-        }
         state.conditions = conditions;
         state.disturbed_at = state.disturbed_at.max(conditions.last_exit_us);
         if !conditions.is_healthy {

@@ -20,6 +20,7 @@ fn served() -> impl Iterator<Item = &'static str> {
             "departures",
             "undos",
             "pipelines",
+            "deadlines",
         ]
         .contains(name)
     })

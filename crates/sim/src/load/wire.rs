@@ -41,13 +41,12 @@ const REFUSALS: [&str; 11] = [
     "READONLY",
 ];
 /// Prefixes of other errors that mean "not executed".
-const PLAIN_REFUSALS: [&str; 6] = [
+const PLAIN_REFUSALS: [&str; 5] = [
     "EVENTUAL The write was not executed",
     "ERR The keys of this command lie in several shards and hold more than",
     "ERR the store failed",
     "ERR max number of clients",
     "ERR Errors trying to SHUTDOWN",
-    "ERR The node is shutting down",
 ];
 /// Marks a refusal because the cluster's feature level is too low.
 const NOT_YET: &str = "before all nodes are upgraded";

@@ -58,8 +58,7 @@ struct Connection {
 impl ManualCluster {
     /// Opens a connection, which is usable at once. `client` identifies it in the story.
     pub fn connect(&mut self, client: usize, node: usize) -> Conn {
-        self.clients.last += 1;
-        let conn = Conn(self.clients.last);
+        let conn = Conn(self.clients.last.advance());
         let is_closed = !self.accepts(node);
         let new = Connection { client, node, is_closed, ..Connection::default() };
         self.clients.all.insert(conn.0, new);

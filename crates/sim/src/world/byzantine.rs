@@ -16,6 +16,7 @@ use quorate_byzantine::{Charter, Effect, Event, Lie, MemberId, Participant};
 use quorate_cluster::status::ByzantineStatus;
 use quorate_data::table::{Flush, Table};
 use quorate_drivers::byzantine::{SpaceJournal, hosted, status, submit};
+use quorate_node::ReplyId;
 use quorate_node::byzantine::Task;
 use quorate_node::{ConnId, WorkerId};
 use quorate_storage::journal::memory::Fate;
@@ -50,7 +51,7 @@ struct Process {
     journal: SpaceJournal<MemoryDisk>,
     is_syncing: bool,
     /// The clients that wait for a reply, by ticket.
-    waiting: BTreeMap<u64, (WorkerId, ConnId, u64)>,
+    waiting: BTreeMap<u64, (WorkerId, ConnId, ReplyId)>,
     last_ticket: u64,
 }
 
@@ -139,7 +140,7 @@ impl World {
     pub(super) fn on_byzantine_task(
         &mut self,
         node: usize,
-        client: (WorkerId, ConnId, u64),
+        client: (WorkerId, ConnId, ReplyId),
         task: Task,
     ) {
         let (Task::Request(_, proto, request), Some(process)) =

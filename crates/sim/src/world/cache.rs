@@ -49,10 +49,12 @@ impl World {
             let (backlogs, changed_at) = (self.merged(), self.now);
             self.oversized = Oversized { since: BTreeMap::new(), topology, backlogs, changed_at };
         }
-        if self.is_catching_up() {
-            return;
+        let behind = self.nodes_catching_up();
+        if behind.is_empty() {
+            self.oversized.backlogs.clear();
+        } else if behind.iter().any(|node| self.machines[*node].able_since.is_some()) {
+            return self.oversized.since.clear();
         }
-        self.oversized.backlogs.clear();
         for node in 0..self.shape.nodes {
             let Some(keys) = self.cached_keys(node).filter(|keys| *keys > 3 * CAPACITY_KEYS / 2)
             else {
@@ -70,18 +72,18 @@ impl World {
         }
     }
 
-    /// Whether a healthy replica lacks batches that a linked one had at the last change of topology.
-    fn is_catching_up(&self) -> bool {
+    /// Returns the nodes whose replicas lack batches that a linked one had at the last change of topology.
+    fn nodes_catching_up(&self) -> Vec<usize> {
         let Oversized { backlogs, changed_at, .. } = &self.oversized;
         if backlogs.is_empty() || self.now >= changed_at + CATCH_UP_US_MAX {
-            return false;
+            return Vec::new();
         }
-        self.merged().iter().any(|(&(shard, node), merged)| {
+        let behind = self.merged().into_iter().filter(|&((shard, node), ref merged)| {
             let is_linked = |peer| self.net.end_of(node, peer).is_some_and(|end| end.up);
             let mut peers = backlogs.range((shard, 0)..=(shard, usize::MAX));
-            self.machines[node].able_since.is_some()
-                && peers.any(|(&(_, peer), backlog)| is_linked(peer) && !merged.covers(backlog))
-        })
+            peers.any(|(&(_, peer), backlog)| is_linked(peer) && !merged.covers(backlog))
+        });
+        behind.map(|((_, node), _)| node).collect()
     }
 
     fn merged(&self) -> Merged {

@@ -147,7 +147,7 @@ impl World {
     }
 
     /// Returns the sum of the running replicas' terms, which changes with any leader.
-    pub(super) fn terms(&self) -> u64 {
+    fn terms(&self) -> u64 {
         let processes = self.machines[..self.shape.nodes].iter().flat_map(|it| &it.process);
         let replicas = processes.flat_map(|it| &it.slots).flat_map(|slot| slot.worker.replicas());
         replicas.map(|replica| replica.term).sum()

@@ -98,6 +98,12 @@ impl World {
             Fault::PowerLoss { nodes, .. } => nodes.iter().any(|node| runs(*node)),
             Fault::RotJournal { node, .. } => runs(*node) && self.may_damage(*node),
             Fault::RotStore { node, .. } => runs(*node) && self.may_damage(*node),
+            // An eventual replica's journal may have the only copy of a write.
+            Fault::RotJournals { .. } => {
+                (0..self.shape.nodes).all(|node| runs(node) && !self.machines[node].damaged)
+                    && self.shape.level == LEVEL
+                    && self.operator.is_none()
+            }
             Fault::RotEverywhere { .. } | Fault::ReadErrors { .. } => {
                 self.machines.iter().all(|machine| !machine.damaged)
                     && self.shape.level == LEVEL
@@ -205,6 +211,7 @@ impl World {
                 self.stop(node, End::PowerLoss, down_us);
             }
             Fault::RotEverywhere { seed, down_us } => self.rot_everywhere(seed, down_us),
+            Fault::RotJournals { seed, down_us } => self.rot_journals(seed, down_us),
             Fault::ReadErrors { nodes, for_us } => self.fail_reads(&nodes, for_us),
             Fault::RotStore { node, seed, down_us } => {
                 let damaged = self.machines[node].damage_table(seed);

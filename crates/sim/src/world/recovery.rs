@@ -19,7 +19,7 @@ const NOTICED: Micros = 10 * SECOND;
 const RECOVERED_MAX: Micros = 120 * SECOND;
 
 /// The operator's connection ids start here, above those of the clients.
-const OPERATOR: ConnId = 1 << 60;
+const OPERATOR: u64 = 1 << 60;
 
 impl World {
     /// Sometimes destroys as many nodes as possible while leaving each shard one replica. The
@@ -81,7 +81,7 @@ impl World {
             }
             for shard in &stuck {
                 let node = left[shard] as usize - 1;
-                let conn = OPERATOR + (round << 32) + ConnId::from(*shard);
+                let conn = ConnId(OPERATOR + (round << 32) + u64::from(*shard));
                 let client = self.clients.len();
                 let line = format!("QUORATE RECOVER {shard}\r\n").into_bytes();
                 for what in [ToNode::Connect, ToNode::Bytes(line)] {

@@ -24,7 +24,6 @@ impl World {
                 && members().all(|machine| machine.process.is_some())
                 && slots().all(|slot| slot.sessions.len() == peers),
             last_exit_us: self.last_exit_at,
-            terms: self.terms(),
             definitions: (versions().min().unwrap_or(0), versions().max().unwrap_or(0)),
             is_ending: self.clients.is_ending,
         };

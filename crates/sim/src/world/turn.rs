@@ -122,7 +122,12 @@ impl World {
         let machine = &mut self.machines[node];
         let time = machine.clock.read(self.now);
         let Some(process) = &mut machine.process else { return };
-        process.slots[usize::from(worker)].worker.end_turn(time, &mut effects);
+        let own = &mut process.slots[usize::from(worker)].worker;
+        own.end_turn(time, &mut effects);
+        // Planted bugs test the checks of what clients can see.
+        if !quorate_base::mutation::is_any_active() {
+            own.check_invariants();
+        }
         self.witness_turn(node, &effects);
         for effect in effects {
             self.carry_out(node, worker, effect);
@@ -286,7 +291,7 @@ impl World {
 fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &mut Vec<Effect>) {
     let event = match input {
         Input::Connected(conn, client, local) => {
-            let peer = format!("10.0.0.{}:{}", client % 256, 10_000 + conn % 50_000);
+            let peer = format!("10.0.0.{}:{}", client % 256, 10_000 + conn.0 % 50_000);
             Event::Connected { conn, peer, local: local.unwrap_or_else(|| "10.0.1.1:6379".into()) }
         }
         Input::Received(conn, bytes) => {
@@ -329,12 +334,12 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
 
 fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
     match input {
-        Input::Connected(conn, client, _) => trace.add([1, *conn, *client as u64]),
+        Input::Connected(conn, client, _) => trace.add([1, conn.0, *client as u64]),
         Input::Received(conn, bytes) => {
-            trace.add([2, *conn]);
+            trace.add([2, conn.0]);
             trace.add_bytes(bytes);
         }
-        Input::Disconnected(conn) => trace.add([3, *conn]),
+        Input::Disconnected(conn) => trace.add([3, conn.0]),
         Input::Message(from, message) => {
             // The content affects the hash through its consequences.
             trace.add([4, u64::from(*from), message_kind(message)]);
@@ -357,25 +362,25 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
         Input::TableDamaged(shard, _) => trace.add([61, u64::from(*shard)]),
         Input::Wiped => trace.add([41]),
         Input::ByzantineSpace(_) => trace.add([42]),
-        Input::ByzantineReply(conn, reply_id, _) => trace.add([43, *conn, *reply_id]),
+        Input::ByzantineReply(conn, reply_id, _) => trace.add([43, conn.0, reply_id.0]),
         Input::Tick => trace.add([12]),
         Input::Shutdown => trace.add([13]),
         Input::Change(ticket, _) => trace.add([16, *ticket]),
         Input::Map(map) => trace.add([21, map.version]),
         Input::TableOpened(shard, _) => trace.add([18, u64::from(*shard)]),
         Input::ReadAheadResult(stretch) => trace.add([19, stretch.ticket]),
-        Input::Ended(conn) => trace.add([22, *conn]),
-        Input::Observed(job, _) => trace.add([23, *job]),
-        Input::Controlled { conn, reply_id, .. } => trace.add([24, *conn, *reply_id]),
+        Input::Ended(conn) => trace.add([22, conn.0]),
+        Input::Observed(job, _) => trace.add([23, job.0]),
+        Input::Controlled { conn, reply_id, .. } => trace.add([24, conn.0, reply_id.0]),
     }
 }
 
 fn message_kind(message: &quorate_node::Message) -> u64 {
     use quorate_node::Message as M;
     match message {
-        M::Forward(forwarded) => 100 + forwarded.reply_id,
-        M::Reply { reply_id, .. } => 200 + reply_id,
-        M::Borrow { job, .. } | M::Lend { job, .. } | M::Wake { job } => 300 + job,
+        M::Forward(forwarded) => 100 + forwarded.reply_id.0,
+        M::Reply { reply_id, .. } => 200 + reply_id.0,
+        M::Borrow { job, .. } | M::Lend { job, .. } | M::Wake { job } => 300 + job.0,
         M::Return { shards } => shards.len() as u64,
         _ => 0,
     }

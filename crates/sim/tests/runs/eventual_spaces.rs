@@ -73,6 +73,15 @@ fn a_cache_returns_to_its_limit_after_a_slow_catch_up() {
 
 #[test]
 #[ignore = "long"]
+fn a_catch_up_still_suspends_eviction_after_a_short_fault_of_its_node() {
+    run_sound(
+        663_600_469_582,
+        &Options { load: Some("cache"), faults_us: 10 * SECOND, ..options() },
+    );
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
     run_sound(718_796_738_892, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }

@@ -503,6 +503,24 @@ fn concurrent_pipelines_are_those_of_one_sequential_server() {
 
 #[test]
 #[ignore = "long"]
+fn keys_with_one_expiry_expire_together_in_transactions() {
+    let options = Options {
+        load: Some("deadlines"),
+        shards: Some(16),
+        faults_us: 6 * SECOND,
+        ..Options::default()
+    };
+    let mut stats = Stats::default();
+    for seed in 0..12 {
+        let outcome = run_seed(seed, &Options { far: seed % 2 == 1, ..options.clone() });
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.tally.keys > 500, "{:?}", stats.tally);
+}
+
+#[test]
+#[ignore = "long"]
 fn replicas_that_are_all_damaged_repair_each_other() {
     let kinds = vec![Kind::Rot];
     let options = Options { nodes: Some(3), kinds, faults_us: 6 * SECOND, ..Options::default() };
@@ -982,6 +1000,58 @@ fn leaders_settle_although_their_load_depends_on_where_they_are() {
 
 #[test]
 #[ignore = "long"]
+fn replicas_that_have_lost_different_keys_of_one_transaction_repair_each_other() {
+    let kinds = vec![Kind::Rot, Kind::Crash, Kind::Partition];
+    let options = Options { kinds, all_kinds: true, faults_us: 5 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(7_100_009, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_repair_does_not_flush_the_discarded_changes_of_a_resigning_leader() {
+    let (load, faults_us) = (Some("cold"), 10 * SECOND);
+    let options = Options { far: true, copies: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(562_811_733_723, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_transaction_that_only_reads_sees_no_field_expire_between_its_shards() {
+    let options = Options { load: Some("deadlines"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(567_289_660_370, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_listing_does_not_deadlock_after_a_new_leader_has_lost_its_hold() {
+    let (load, faults_us) = (Some("pipelines"), 10 * SECOND);
+    let options = Options { far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(567_320_660_375, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn read_errors_of_a_node_do_not_reach_its_clone() {
+    let (load, faults_us) = (Some("queues"), 10 * SECOND);
+    let options = Options { copies: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(663_530_469_583, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn read_errors_at_a_joining_replica_do_not_stop_its_node() {
+    let options = Options {
+        grows: true,
+        eventual: true,
+        far: true,
+        faults_us: 10 * SECOND,
+        ..Options::default()
+    };
+    assert_sound(&run_seed(918_976_108_444, &options));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_replica_that_has_lost_its_backlog_does_not_take_a_slower_one_for_divergent() {
     let kinds = vec![Kind::Rot, Kind::Crash, Kind::Partition];
     let options = Options {
@@ -1009,4 +1079,30 @@ fn a_migration_to_a_far_region_outpaces_clients_near_its_source() {
     let options =
         Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(469_153_157_914, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_final_read_outwaits_a_lost_round_and_a_silent_proposer() {
+    let faults_us = 10 * SECOND;
+    let options = Options { byzantine: true, far: true, faults_us, ..Options::default() };
+    assert_sound(&run_seed(262_155_497_133, &options));
+}
+
+fn rot_on_three_nodes(others: &[Kind]) -> Options {
+    let (kinds, faults_us) = ([&[Kind::Rot], others].concat(), 10 * SECOND);
+    Options { nodes: Some(3), kinds, faults_us, ..Options::default() }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_snapshot_that_is_older_than_a_damaged_table_lowers_the_commit_index() {
+    let options = rot_on_three_nodes(&[Kind::Crash, Kind::Disk, Kind::Pause]);
+    assert_sound(&run_seed(8_830_003_070, &options));
+}
+
+#[test]
+#[ignore = "long"]
+fn holes_between_two_terms_in_all_journals_do_not_stop_a_shard() {
+    assert_sound(&run_seed(8_830_004_032, &rot_on_three_nodes(&[Kind::Crash, Kind::Targeted])));
 }

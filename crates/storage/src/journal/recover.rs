@@ -13,6 +13,7 @@ use super::{RESERVE_BYTES, is_full, unless_full};
 use quorate_base::codec::Reader;
 use quorate_base::{Index, ShardId};
 use quorate_log::Entry;
+use quorate_log::Gap;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
@@ -39,6 +40,8 @@ pub struct RecoveredShard {
     pub state: Vec<u8>,
     /// The entries that were not replaced, by index. Some may already be durable in the store.
     pub entries: Vec<Entry>,
+    /// What else is known, if damage has cost the shard entries.
+    pub gap: Option<Gap>,
 }
 
 /// Statistics of a recovery.

@@ -13,7 +13,7 @@
 //!
 //! There are two copies, overwritten in place, and the valid one with the higher counter wins. When a
 //! segment begins, and on opening and closing, one copy is synced and then left alone. The other
-//! follows marks and trims without a sync, so a power failure may tear it or leave it behind.
+//! follows every second, mark and trim without a sync, so a power failure may tear it or leave it behind.
 
 use super::{Disk, Journal, JournalError, unless_full};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -117,7 +117,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Brings the root up to date, if all records are synced.
-    pub(super) fn update_root(&mut self) -> Result<(), JournalError> {
+    pub fn update_root(&mut self) -> Result<(), JournalError> {
         let is_due = |writer: &mut RootWriter| {
             (writer.needs_sync || writer.sequence < self.significant)
                 && self.significant <= self.synced

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | a shard's state | a state of that shard, a start frame, or the root's summary |
 //! | where its log ends | an entry of that shard, or the summary |
-//! | whether its earlier entries were replaced | the next entry, or the summary, continues them in the same term (Raft's log matching) |
+//! | whether its earlier entries were replaced | the next entry, or the summary, continues them in the same term or repeats one (Raft's log matching) |
 //!
 //! Entries that the table contains need no evidence. If the end of the journal is lost, that is a hole
 //! with nothing after it, unless the root says that the journal was closed.
@@ -17,8 +17,8 @@ use super::recover::Segment;
 use super::root::{Root, Summary};
 use super::{Disk, JournalError, RecoveredShard, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use quorate_base::codec::Reader;
-use quorate_base::{Index, ShardId};
-use quorate_log::Entry;
+use quorate_base::{Index, ShardId, Term};
+use quorate_log::{Entry, Gap};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -48,6 +48,7 @@ struct Shard {
     breaks: Vec<Index>,
     /// The index of the last entry, which may be in a hole.
     last: Index,
+    last_term: Term,
     required: Index,
     doubt: Doubt,
 }
@@ -178,16 +179,17 @@ impl Salvage {
         shard: ShardId,
         applied: Index,
     ) -> (RecoveredShard, Option<Shortfall>) {
-        let Shard { state, mut entries, breaks, last, required, doubt } =
+        let Shard { state, entries: all, breaks, last, last_term, required, doubt } =
             std::mem::take(self.shard(shard));
         // Entries up to the first break were the log at some time, so a lost replica may keep them.
-        let doubtful = breaks.into_iter().find(|index| *index > applied);
+        let doubtful = breaks.iter().find(|index| **index > applied);
         let mut next = applied + 1;
-        entries.retain(|entry| {
-            let follows = entry.index == next && doubtful.is_none_or(|index| next <= index);
-            next += u64::from(follows);
-            follows
-        });
+        let (entries, later): (Vec<_>, Vec<_>) =
+            all.into_iter().filter(|it| it.index > applied).partition(|entry| {
+                let follows = entry.index == next && doubtful.is_none_or(|index| next <= *index);
+                next += u64::from(follows);
+                follows
+            });
         let shortfall = if applied < required {
             Some(Shortfall::Table(required))
         } else if doubt != Doubt::default() && next > last {
@@ -197,7 +199,12 @@ impl Salvage {
         } else {
             None
         };
-        (RecoveredShard { state, entries }, shortfall)
+        let is_linked = |a: &Entry, b: &Entry| a.index + 1 == b.index && !breaks.contains(&a.index);
+        let gap = shortfall.filter(|it| !matches!(it, Shortfall::Table(_))).map(|_| Gap {
+            runs: later.chunk_by(is_linked).map(<[Entry]>::to_vec).collect(),
+            end: (doubt == Doubt::default()).then_some((last_term, last)),
+        });
+        (RecoveredShard { state, entries, gap }, shortfall)
     }
 
     fn shard(&mut self, shard: ShardId) -> &mut Shard {
@@ -254,7 +261,7 @@ impl Salvage {
             let shard = self.shard(shard);
             shard.truncate(summary.last.0, |last| (last.index, last.term) == summary.last);
             shard.state.clone_from(&summary.state);
-            (shard.last, shard.required) = (summary.last.0, summary.required);
+            ((shard.last, shard.last_term), shard.required) = (summary.last, summary.required);
             shard.doubt = Doubt::default();
         }
     }
@@ -263,9 +270,16 @@ impl Salvage {
 impl Shard {
     fn push(&mut self, entry: Entry) {
         let before = entry.index.saturating_sub(1);
-        self.truncate(before, |last| (last.index, last.term) == (before, entry.term));
+        let found = self.entries.binary_search_by_key(&entry.index, |it| it.index);
+        if found.is_ok_and(|at| self.entries[at].term == entry.term) {
+            self.truncate(entry.index, |_| true);
+            self.entries.pop();
+        } else {
+            self.truncate(before, |last| (last.index, last.term) == (before, entry.term));
+        }
         (self.last, self.required, self.doubt.end) =
             (entry.index, self.required.min(before), false);
+        self.last_term = entry.term;
         self.entries.push(entry);
     }
 

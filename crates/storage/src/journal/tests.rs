@@ -620,7 +620,10 @@ fn an_idle_shard_is_named_and_its_state_outlives_its_segment() {
     assert_eq!(journal.trim(&|_| Index::MAX).unwrap(), 2 * SEGMENT_BYTES);
     assert_eq!(journal.bytes(), SEGMENT_BYTES);
     let (_, recovered) = open(journal.into_disk());
-    assert_eq!(recovered.shards[&9], RecoveredShard { state: b"idle".to_vec(), entries: vec![] });
+    assert_eq!(
+        recovered.shards[&9],
+        RecoveredShard { state: b"idle".to_vec(), ..RecoveredShard::default() }
+    );
 }
 
 #[test]

@@ -1,34 +1,20 @@
 //! The elements that commands use of hashes, sets, lists and sorted sets. With invalid arguments a
 //! command fails before it uses any.
 
+use crate::command::demand::{Demand, Probe};
 use crate::commands::{element_scan, object};
-use crate::db::cursors::Cursors;
 use crate::keyspace::fetching::BRIEF_ELEMENTS;
 use crate::keyspace::loading::{gap_to_length, gap_to_whole};
-use crate::keyspace::lookup::Gap;
-use crate::settings::Settings;
+use crate::keyspace::lookup::{Depth, Gap};
+use crate::parse;
 use crate::types::{hash, set, zset};
-use crate::value::entry::{Coll, Kind};
+use crate::value::entry::Kind;
 use crate::value::partial::{End, Range};
 use crate::value::sorted::{Sub, prefix_end};
-use crate::{Keyspace, parse};
-use quorate_base::Millis;
 use std::ops::Bound::{Excluded, Included};
 
 /// `SPOP` draws from at least this many members of a set that does not fit in memory.
 const DRAWN_FROM: usize = 1_000;
-
-/// A partly loaded collection, and the command that names it at `args[at]`.
-pub(in crate::commands) struct Probe<'a> {
-    pub(in crate::commands) coll: &'a Coll,
-    pub(in crate::commands) args: &'a [&'a [u8]],
-    pub(in crate::commands) at: usize,
-    pub(in crate::commands) settings: &'a Settings,
-    pub(super) cursors: &'a Cursors,
-    pub(in crate::commands) keyspace: &'a Keyspace,
-    pub(super) place: u64,
-    pub(in crate::commands) now: Millis,
-}
 
 impl Probe<'_> {
     pub(in crate::commands) fn names(&self, names: impl Iterator<Item = Sub>) -> Result<(), Gap> {
@@ -57,7 +43,7 @@ impl Probe<'_> {
     }
 
     /// The length, `first` members from the front and `last` members from the back.
-    pub(super) fn ends(&self, first: usize, last: usize) -> Result<(), Gap> {
+    pub(in crate::commands) fn ends(&self, first: usize, last: usize) -> Result<(), Gap> {
         let prefix = self.coll.kind.ranked_prefix().0;
         self.length()?;
         self.range(&Range::first(prefix, first))?;
@@ -65,7 +51,7 @@ impl Probe<'_> {
     }
 
     /// The members from the nearer end up to the ranks in two arguments.
-    pub(super) fn ranks(
+    pub(in crate::commands) fn ranks(
         &self,
         start_at: usize,
         stop_at: usize,
@@ -78,7 +64,7 @@ impl Probe<'_> {
     }
 
     /// Returns an optional count argument.
-    pub(super) fn count_at(&self, at: usize) -> usize {
+    pub(in crate::commands) fn count_at(&self, at: usize) -> usize {
         self.integer(at).map_or(1, |count| count.try_into().unwrap_or(0))
     }
 
@@ -116,37 +102,37 @@ impl Probe<'_> {
 }
 
 /// Every argument after the key.
-pub(super) fn named(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn named(it: &Probe<'_>) -> Result<(), Gap> {
     it.names(it.args[2..].iter().map(|member| it.name(member)))
 }
 
-pub(super) fn named_and_length(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn named_and_length(it: &Probe<'_>) -> Result<(), Gap> {
     it.length().and_then(|()| named(it))
 }
 
 /// Members are the last argument and every second one before it. Taking an option for one is harmless.
-pub(super) fn scored(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn scored(it: &Probe<'_>) -> Result<(), Gap> {
     it.length()?;
     it.names(it.args[3..].iter().rev().step_by(2).map(|member| it.name(member)))
 }
 
-pub(super) fn drawn(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn drawn(it: &Probe<'_>) -> Result<(), Gap> {
     it.ends(it.count_at(2).saturating_add(DRAWN_FROM), 0)
 }
 
-pub(super) fn sampled(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn sampled(it: &Probe<'_>) -> Result<(), Gap> {
     if it.coll.kind != Kind::Stream {
         it.length()?;
     }
     it.range(&Range::first(it.coll.kind.ranked_prefix().0, object::SAMPLES))
 }
 
-pub(super) fn multi_popped(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn multi_popped(it: &Probe<'_>) -> Result<(), Gap> {
     let count = it.count_at(it.args.len() - 1);
     it.ends(count, count)
 }
 
-pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     match it.rank_range(2, 3)? {
         Some((from, to)) => it.ends(from, it.members() - to),
         None => Ok(()),
@@ -155,7 +141,7 @@ pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
 
 /// One page, and the element that names the next. A forgotten cursor is searched for in everything
 /// if that fits, and otherwise restarts the scan.
-pub(super) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
+pub(in crate::commands) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
     let (Ok(cursor), Ok(options)) = (
         element_scan::cursor(it.args[2]),
         element_scan::options(&it.args[3..], Some(it.coll.kind)),
@@ -181,4 +167,24 @@ pub(super) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
     let Some(end) = hash.end() else { return Ok(()) };
     let page = it.coll.elements.span(Included(from), Excluded(end)).take(options.count);
     it.names(page.filter_map(|(sub, _)| hash.field(sub)).flat_map(|field| hash.names(&field)))
+}
+
+pub(in crate::commands) fn of_set(args: &[&[u8]]) -> Demand {
+    let reads = has_word(args, 3, "get") || has_word(args, 3, "ifeq");
+    Demand::Record(if reads { Depth::Value } else { Depth::Head })
+}
+
+pub(in crate::commands) fn of_zrange(args: &[&[u8]]) -> Demand {
+    if has_word(args, 4, "byscore") || has_word(args, 4, "bylex") {
+        Demand::Whole
+    } else if has_word(args, 4, "rev") {
+        Demand::Part(Kind::Zset, |it| it.ranks(2, 3, true))
+    } else {
+        Demand::Part(Kind::Zset, |it| it.ranks(2, 3, false))
+    }
+}
+
+/// Whether `word` is among the arguments from position `from` on.
+pub(in crate::commands) fn has_word(args: &[&[u8]], from: usize, word: &str) -> bool {
+    args.iter().skip(from).any(|arg| parse::is_word(arg, word))
 }

@@ -1,37 +1,37 @@
 //! The elements that commands use of a partly loaded hash; see `commands/demand.rs`.
 
 use super::options::{Form, Options};
-use crate::commands::demand::Probe;
+use crate::command::demand::Probe;
 use crate::commands::string::TimeUnit;
 use crate::keyspace::lookup::Gap;
 use crate::types::hash::{Fields, earliest};
 
 /// A read of the fields from `args[from]` on.
-pub(in crate::commands) fn read(it: &Probe<'_>, from: usize) -> Result<(), Gap> {
+pub(super) fn read(it: &Probe<'_>, from: usize) -> Result<(), Gap> {
     it.names(it.args[from..].iter().flat_map(|field| Fields::new(it.coll, 0).names(field)))
 }
 
-pub(in crate::commands) fn counted(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn counted(it: &Probe<'_>) -> Result<(), Gap> {
     it.length()?;
     let expired = Fields::new(it.coll, it.keyspace.expired_until()).expired_range();
     expired.map_or(Ok(()), |range| it.sparse_range(&range))
 }
 
 /// A write to every `step`th field from `args[from]` on, which sets no TTL.
-pub(in crate::commands) fn written(it: &Probe<'_>, from: usize, step: usize) -> Result<(), Gap> {
+pub(super) fn written(it: &Probe<'_>, from: usize, step: usize) -> Result<(), Gap> {
     edited(it, &it.args[from..], step, earliest(it.coll).is_some())
 }
 
 /// The unit accepts the most times, and does not affect the list.
-pub(in crate::commands) fn expire(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn expire(it: &Probe<'_>) -> Result<(), Gap> {
     with_options(it, Form::Expire(TimeUnit::PXAT))
 }
 
-pub(in crate::commands) fn get_ex(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn get_ex(it: &Probe<'_>) -> Result<(), Gap> {
     with_options(it, Form::Get)
 }
 
-pub(in crate::commands) fn set_ex(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn set_ex(it: &Probe<'_>) -> Result<(), Gap> {
     with_options(it, Form::Set)
 }
 

@@ -1,13 +1,17 @@
 //! The commands that set and report the TTLs of hash fields.
 
+use super::demand;
 use super::open;
 use super::options::{Condition, Form, Options, Ttl, only_fields};
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Run, Spec};
 use crate::commands::string::TimeUnit;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::types::hash::Editor;
+use crate::value::entry::Kind;
 use quorate_base::Millis;
+use quorate_base::feature::Feature;
 
 const FIELDS: &str = "key FIELDS numfields field...";
 
@@ -15,28 +19,38 @@ const NO_FIELD: i64 = -2;
 const NO_TTL: i64 = -1;
 
 pub(super) const HEXPIRE: Spec = setter("hexpire", |ctx, args| expire(ctx, args, TimeUnit::EX))
+    .demands(Demand::Part(Kind::Hash, demand::expire))
+    .since(Feature::FieldTtl)
     .doc(
         "key seconds [NX|XX|GT|LT] FIELDS numfields field...",
         "Sets the TTL of fields in seconds.",
     );
 
 pub(super) const HPEXPIRE: Spec = setter("hpexpire", |ctx, args| expire(ctx, args, TimeUnit::PX))
+    .demands(Demand::Part(Kind::Hash, demand::expire))
+    .since(Feature::FieldTtl)
     .doc(
         "key milliseconds [NX|XX|GT|LT] FIELDS numfields field...",
         "Sets the TTL of fields in milliseconds.",
     );
 
 pub(super) const HEXPIREAT: Spec =
-    setter("hexpireat", |ctx, args| expire(ctx, args, TimeUnit::EXAT)).doc(
-        "key unix-seconds [NX|XX|GT|LT] FIELDS numfields field...",
-        "Sets the expiry of fields in Unix seconds.",
-    );
+    setter("hexpireat", |ctx, args| expire(ctx, args, TimeUnit::EXAT))
+        .demands(Demand::Part(Kind::Hash, demand::expire))
+        .since(Feature::FieldTtl)
+        .doc(
+            "key unix-seconds [NX|XX|GT|LT] FIELDS numfields field...",
+            "Sets the expiry of fields in Unix seconds.",
+        );
 
 pub(super) const HPEXPIREAT: Spec =
-    setter("hpexpireat", |ctx, args| expire(ctx, args, TimeUnit::PXAT)).doc(
-        "key unix-milliseconds [NX|XX|GT|LT] FIELDS numfields field...",
-        "Sets the expiry of fields in Unix milliseconds.",
-    );
+    setter("hpexpireat", |ctx, args| expire(ctx, args, TimeUnit::PXAT))
+        .demands(Demand::Part(Kind::Hash, demand::expire))
+        .since(Feature::FieldTtl)
+        .doc(
+            "key unix-milliseconds [NX|XX|GT|LT] FIELDS numfields field...",
+            "Sets the expiry of fields in Unix milliseconds.",
+        );
 
 const fn setter(name: &'static str, run: Run) -> Spec {
     Spec::write(name, -6, Keys::FIRST, run).cannot_merge().fast().uses(KeyUse::UPDATE)
@@ -74,22 +88,30 @@ pub(super) const HTTL: Spec =
     Spec::read("httl", -5, Keys::FIRST, |ctx, args| report(ctx, args, TimeUnit::EX))
         .fast()
         .nondeterministic()
+        .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
+        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the TTL of fields in seconds.");
 
 pub(super) const HPTTL: Spec =
     Spec::read("hpttl", -5, Keys::FIRST, |ctx, args| report(ctx, args, TimeUnit::PX))
         .fast()
         .nondeterministic()
+        .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
+        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the TTL of fields in milliseconds.");
 
 pub(super) const HEXPIRETIME: Spec =
     Spec::read("hexpiretime", -5, Keys::FIRST, |ctx, args| report(ctx, args, TimeUnit::EXAT))
         .fast()
+        .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
+        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the expiry of fields in Unix seconds.");
 
 pub(super) const HPEXPIRETIME: Spec =
     Spec::read("hpexpiretime", -5, Keys::FIRST, |ctx, args| report(ctx, args, TimeUnit::PXAT))
         .fast()
+        .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
+        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the expiry of fields in Unix milliseconds.");
 
 fn report(ctx: &mut Ctx<'_>, args: &[&[u8]], unit: TimeUnit) -> Result<(), Error> {
@@ -111,6 +133,8 @@ pub(super) const HPERSIST: Spec = Spec::write("hpersist", -5, Keys::FIRST, hpers
     .cannot_merge()
     .fast()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 4, 1)))
+    .since(Feature::FieldTtl)
     .doc(FIELDS, "Removes the TTL of fields.");
 
 fn hpersist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -127,8 +151,12 @@ fn hpersist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) const HGETEX: Spec =
-    Spec::write("hgetex", -5, Keys::FIRST, hgetex).cannot_merge().fast().doc(
+pub(super) const HGETEX: Spec = Spec::write("hgetex", -5, Keys::FIRST, hgetex)
+    .cannot_merge()
+    .fast()
+    .demands(Demand::Part(Kind::Hash, demand::get_ex))
+    .since(Feature::FieldTtl)
+    .doc(
         "key [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|PERSIST] FIELDS \
          numfields field...",
         "Returns fields and changes their TTL.",
@@ -158,7 +186,7 @@ pub(super) const HSETEX: Spec = Spec::grow("hsetex", -6, Keys::FIRST, hsetex)
     .needs_agreement_if(|args| set_options(args).is_some_and(|it| it.condition == Some(Condition::Absent)))
     .cannot_merge_if(|args| set_options(args).is_some_and(|it| matches!(it.ttl, Some(Ttl::Until(_)))))
     .fast().uses(KeyUse::UPDATE)
-    .doc(
+    .demands(Demand::Part(Kind::Hash, demand::set_ex)).since(Feature::FieldTtl).doc(
         "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|KEEPTTL] \
          FIELDS numfields (field value)...",
         "Sets fields and their TTL.");
@@ -272,7 +300,7 @@ mod tests {
             h.change(0, |it| it.finish_sweep((Eviction::Never, 0))).unwrap();
             let (reads, mut removed) = (h.tables[0].reads(), 0);
             for _ in 0..40 {
-                removed += h.change(0, |it| it.expire_fields(7));
+                removed += h.change(0, |it| it.expire_fields(7, &|_| false));
                 fetch(h.db.shard(0), 100);
             }
             assert_eq!((removed, h.db.shard(0).keys(), h.tables[0].reads()), (100, keys, reads));

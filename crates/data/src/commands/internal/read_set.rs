@@ -13,6 +13,7 @@
 //! The effects are valid only while the keys are unchanged since they were read. The coordinator
 //! ensures that (`node/src/distributed_txn/read_set.rs`).
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
 use crate::commands::generic::type_name;
 use crate::db::Db;
@@ -20,12 +21,12 @@ use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, adopted, event_effect};
+use crate::keyspace::lookup::Depth;
 use crate::keyspace::prepared::TransactionId;
 use crate::keyspace::requests::RequestId;
 use crate::place::SpaceMap;
 use crate::table::{NoTable, TableError};
 use crate::value::entry::{Entry, Kind};
-use quorate_base::hash::hash64;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;
 
@@ -39,7 +40,9 @@ pub const COMMANDS: &[Spec] =
 pub(crate) const OF_NODES: u32 = flag::NOSCRIPT | flag::INTERNAL;
 
 /// `keys|type key`: like `TYPE`, but never counts as a key miss.
-pub const PROBE: Spec = Spec::read("keys|type", 2, Keys::FIRST, type_name).with(OF_NODES);
+pub const PROBE: Spec = Spec::read("keys|type", 2, Keys::FIRST, type_name)
+    .with(OF_NODES)
+    .demands(Demand::Record(Depth::Head));
 
 /// The shard to which the node has confined these commands.
 pub(crate) fn only(ctx: &Ctx<'_>) -> ShardId {
@@ -80,7 +83,8 @@ fn adopt(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// and has this type.
 pub const AWAIT: Spec =
     Spec::read("keys|await", -5, Keys::Range { first: 2, last: -1, step: 3 }, wait)
-        .with(OF_NODES | flag::BLOCKING);
+        .with(OF_NODES | flag::BLOCKING)
+        .demands(Demand::Record(Depth::Head));
 
 fn wait(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let shard = only(ctx);
@@ -168,13 +172,6 @@ impl Keyspace {
         let id = TransactionId { coordinator: self.shard(), request };
         self.hold(id, Vec::new(), effects);
         self.settle_transaction(id, true).map(|_| ())
-    }
-
-    /// Like [`Keyspace::stable_token`], but unique per shard, so that migrating a key invalidates
-    /// its watches.
-    pub fn token(&mut self, key: &[u8]) -> Result<(bool, u64), TableError> {
-        let (live, token) = self.stable_token(key)?;
-        Ok((live, token ^ hash64(0, &self.shard().to_le_bytes())))
     }
 }
 

@@ -22,6 +22,7 @@
 //! in a savepoint (`keyspace/savepoint.rs`), and the restored entry is returned, so neither the shard
 //! nor its replicas see a change. The effects are valid while the key's version is unchanged.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyPositions, Keys, Spec, flag};
 use crate::commands::internal::read_set::{MALFORMED, OF_NODES, only};
 use crate::commands::{all, demand};
@@ -52,7 +53,9 @@ pub const WHOLE: u8 = 0;
 pub const REMOTE: u8 = 1;
 
 /// `keys|try key max [time seed command …]`
-pub const TRY: Spec = Spec::read("keys|try", -3, Keys::FIRST, try_out).with(OF_NODES);
+pub const TRY: Spec = Spec::read("keys|try", -3, Keys::FIRST, try_out).with(OF_NODES).demands(
+    Demand::ByArguments(|args| if accepts_preview(args) { Demand::Tried } else { Demand::Whole }),
+);
 
 fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let shard = only(ctx);
@@ -66,7 +69,9 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             ctx.db.migrate_key(shard, key, &mut out)?;
         } else {
             put_bytes(&mut out, &ctx.db.preview(key)?);
-            put_bytes(&mut out, b"");
+            // There are no effects and no failures.
+            [b"", b""].iter().for_each(|it| put_bytes(&mut out, *it));
+            put_varint(&mut out, size.unwrap_or(0));
         }
         ctx.reply.bulk(&out);
         return Ok(());

@@ -3,7 +3,9 @@
 use super::edit::{ListMut, Shrink};
 use super::{End, reply_and_drop};
 use crate::command::Halves;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
+use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::parse;
@@ -15,6 +17,7 @@ pub(super) const LMOVE: Spec = Spec::grow("lmove", 5, Keys::FIRST_TWO, lmove)
     .needs_agreement()
     .uses_two(KeyUse::TAKE, KeyUse::INSERT)
     .halved(|args| Some(halves(args, End::parse(args[3]).ok()?, End::parse(args[4]).ok()?)))
+    .demands(Demand::Part(Kind::List, |it| it.ends(2, 2)))
     .doc("source destination LEFT|RIGHT LEFT|RIGHT", "Moves an element between lists.");
 
 fn lmove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -26,6 +29,7 @@ pub(super) const RPOPLPUSH: Spec = Spec::grow("rpoplpush", 3, Keys::FIRST_TWO, r
     .needs_agreement()
     .uses_two(KeyUse::TAKE, KeyUse::INSERT)
     .halved(|args| Some(halves(args, End::Right, End::Left)))
+    .demands(Demand::Part(Kind::List, |it| it.ends(2, 2)))
     .doc("source destination", "Moves the last element of a list to the front of another.");
 
 fn rpoplpush(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -46,6 +50,7 @@ pub(super) const BLMOVE: Spec = Spec::grow("blmove", 6, Keys::FIRST_TWO, blmove)
     .needs_agreement()
     .uses_two(KeyUse::TAKE, KeyUse::INSERT)
     .waits(Wait::ToMove)
+    .demands(Demand::Part(Kind::List, |it| it.ends(2, 2)))
     .doc(
         "source destination LEFT|RIGHT LEFT|RIGHT timeout",
         "Moves an element between lists, or blocks until there is one.",
@@ -64,6 +69,7 @@ pub(super) const BRPOPLPUSH: Spec = Spec::grow("brpoplpush", 4, Keys::FIRST_TWO,
     .needs_agreement()
     .uses_two(KeyUse::TAKE, KeyUse::INSERT)
     .waits(Wait::ToMove)
+    .demands(Demand::Part(Kind::List, |it| it.ends(2, 2)))
     .doc(
         "source destination timeout",
         "Moves the last element of a list to the front of another, or blocks.",
@@ -78,6 +84,7 @@ pub(super) const LMPOP: Spec = Spec::write("lmpop", -4, Keys::counted(1), lmpop)
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Part(Kind::List, parts::multi_popped))
     .doc("numkeys key... LEFT|RIGHT [COUNT count]", "Pops elements from the first non-empty list.");
 
 fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -92,6 +99,7 @@ pub(super) const BLMPOP: Spec = Spec::write("blmpop", -5, Keys::counted(2), blmp
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::List, Timeout::First))
+    .demands(Demand::Part(Kind::List, parts::multi_popped))
     .doc(
         "timeout numkeys key... LEFT|RIGHT [COUNT count]",
         "Pops elements from the first non-empty list, or blocks.",
@@ -110,6 +118,7 @@ pub(super) const BLPOP: Spec = Spec::write("blpop", -3, Keys::ALL_BUT_LAST, blpo
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::List, Timeout::Last))
+    .demands(Demand::Part(Kind::List, |it| it.ends(1, 0)))
     .doc("key... timeout", "Pops the first element of the first non-empty list, or blocks.");
 
 fn blpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -120,6 +129,7 @@ pub(super) const BRPOP: Spec = Spec::write("brpop", -3, Keys::ALL_BUT_LAST, brpo
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::List, Timeout::Last))
+    .demands(Demand::Part(Kind::List, |it| it.ends(0, 1)))
     .doc("key... timeout", "Pops the last element of the first non-empty list, or blocks.");
 
 fn brpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -5,6 +5,8 @@
 //! Redis also closes a node at `stream-node-max-bytes`, so it may trim large entries a little
 //! further.
 
+use super::demand;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::db::effect_size::element_bytes;
 use crate::error::Error;
@@ -13,6 +15,7 @@ use crate::parse;
 use crate::settings::Settings;
 use crate::types::stream::id::{Id, NewId};
 use crate::types::stream::{ENTRY_SUB_BYTES, Editor, View};
+use crate::value::entry::Kind;
 
 /// The most entries that trimming with `~` removes at once, whatever the node size.
 const LIMIT_MAX: u64 = 1_000_000;
@@ -50,6 +53,7 @@ pub(super) const XADD: Spec = Spec::grow("xadd", -5, Keys::FIRST, xadd)
     .uses(KeyUse::UPDATE)
     .nondeterministic()
     .signals()
+    .demands(Demand::Part(Kind::Stream, demand::trimmed))
     .doc(
         "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)...",
         "Appends a message to a stream.",
@@ -102,6 +106,7 @@ pub(super) const XTRIM: Spec = Spec::write("xtrim", -4, Keys::FIRST, xtrim)
     .cannot_merge()
     .uses(KeyUse::DELETE)
     .frees_space()
+    .demands(Demand::Part(Kind::Stream, demand::trimmed))
     .doc(
         "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
         "Deletes the oldest messages of a stream.",
@@ -240,6 +245,7 @@ pub(super) const XDEL: Spec = Spec::write("xdel", -3, Keys::FIRST, xdel)
     .fast()
     .uses(KeyUse::DELETE)
     .frees_space()
+    .demands(Demand::Part(Kind::Stream, demand::named))
     .doc("key id...", "Deletes messages of a stream.");
 
 fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -267,8 +273,12 @@ pub(super) fn parse_ids(args: &[&[u8]]) -> Result<Vec<Id>, Error> {
     args.iter().map(|arg| Id::parse(arg)).collect()
 }
 
-pub(super) const XSETID: Spec =
-    Spec::grow("xsetid", -3, Keys::FIRST, xsetid).cannot_merge().fast().uses(KeyUse::UPDATE).doc(
+pub(super) const XSETID: Spec = Spec::grow("xsetid", -3, Keys::FIRST, xsetid)
+    .cannot_merge()
+    .fast()
+    .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::Stream, demand::groups))
+    .doc(
         "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         "Sets the last id of a stream.",
     );

@@ -33,7 +33,7 @@ impl ByStream<'_> {
         args: &[&[u8]],
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
-        let is_grouped = spec.name == "xreadgroup";
+        let is_grouped = spec.is(crate::command::flag::WRITE);
         let request = parse_request(args, spec.name, is_grouped)?;
         let options = &args[..args.len() - 2 * request.keys.len()];
         let mut streams =

@@ -4,11 +4,14 @@
 use super::add::{Keep, parse_options};
 use super::pending::{ATTEMPTS_PER_COUNT, parse_autoclaim, parse_filter};
 use super::read::parse_request;
-use crate::commands::demand::Probe;
+use crate::command::demand::Demand;
+use crate::command::demand::Probe;
+use crate::commands::demand::parts::has_word;
 use crate::keyspace::lookup::Gap;
 use crate::parse;
 use crate::types::stream::id::Id;
 use crate::types::stream::{Consumer, Group, Pending, View, entry_sub, owned_sub, pending_sub};
+use crate::value::entry::Kind;
 use crate::value::partial::{End, Range};
 use crate::value::sorted::Sub;
 
@@ -20,8 +23,37 @@ const CONSUMER_READS_MAX: usize = if cfg!(test) { 2 } else { 8 };
 
 const ALL: [Id; 2] = [Id::MIN, Id::MAX];
 
+pub(super) fn of_xinfo(args: &[&[u8]]) -> Demand {
+    match args {
+        _ if has_word(args, 3, "full") => Demand::Whole,
+        [_, sub, ..] if parse::is_word(sub, "groups") => Demand::Part(Kind::Stream, counted),
+        [_, sub, ..] if parse::is_word(sub, "consumers") => {
+            Demand::Part(Kind::Stream, group_counted)
+        }
+        _ => Demand::Part(Kind::Stream, groups),
+    }
+}
+
+pub(super) fn of_xgroup(args: &[&[u8]]) -> Demand {
+    match args {
+        [_, sub, ..] if parse::is_word(sub, "destroy") => Demand::Part(Kind::Stream, group_counted),
+        [_, sub, ..] if parse::is_word(sub, "delconsumer") => {
+            Demand::Part(Kind::Stream, consumer_removed)
+        }
+        _ => Demand::Part(Kind::Stream, groups),
+    }
+}
+
+pub(super) fn of_xpending(args: &[&[u8]]) -> Demand {
+    match args.len() {
+        3 => Demand::Part(Kind::Stream, group_counted),
+        6..=9 => Demand::Part(Kind::Stream, listed),
+        _ => Demand::Part(Kind::Stream, groups),
+    }
+}
+
 /// The entries that `MAXLEN` or `MINID` may remove.
-pub(in crate::commands) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     let Some(trim) = parse_options(it.args, it.settings, |_| Ok(())).ok().and_then(|it| it.trim)
     else {
         return Ok(());
@@ -36,11 +68,11 @@ pub(in crate::commands) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     it.range(&entries(Id::MIN, until, count as usize))
 }
 
-pub(in crate::commands) fn named(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn named(it: &Probe<'_>) -> Result<(), Gap> {
     ids(it, it.args[2..].iter().filter_map(|id| Id::parse(id).ok()))
 }
 
-pub(in crate::commands) fn interval(it: &Probe<'_>, is_reversed: bool) -> Result<(), Gap> {
+pub(super) fn interval(it: &Probe<'_>, is_reversed: bool) -> Result<(), Gap> {
     let (from, to) = if is_reversed { (it.args[3], it.args[2]) } else { (it.args[2], it.args[3]) };
     let (Ok(from), Ok(to)) = (Id::parse_start(from), Id::parse_end(to)) else { return Ok(()) };
     let count = it.args[4..]
@@ -49,7 +81,7 @@ pub(in crate::commands) fn interval(it: &Probe<'_>, is_reversed: bool) -> Result
     it.range(&Range { is_reversed, ..entries(from, to, count) })
 }
 
-pub(in crate::commands) fn read(it: &Probe<'_>, is_grouped: bool) -> Result<(), Gap> {
+pub(super) fn read(it: &Probe<'_>, is_grouped: bool) -> Result<(), Gap> {
     let Ok(request) = parse_request(it.args, "", is_grouped) else { return Ok(()) };
     let Some(id) = it.args.get(it.at + request.keys.len()) else { return Ok(()) };
     if *id == b"+" {
@@ -83,7 +115,7 @@ fn undelivered(it: &Probe<'_>, group: &Group, count: usize) -> Result<(), Gap> {
 }
 
 /// The groups, the consumers, and the first and last entries.
-pub(in crate::commands) fn groups(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn groups(it: &Probe<'_>) -> Result<(), Gap> {
     let prefix = it.coll.kind().ranked_prefix().0;
     below(it, &owned_sub(0, Id::MIN))?;
     it.range(&Range::first(prefix, 1))?;
@@ -91,12 +123,12 @@ pub(in crate::commands) fn groups(it: &Probe<'_>) -> Result<(), Gap> {
 }
 
 /// All pending lists too, whose lengths are not stored.
-pub(in crate::commands) fn counted(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn counted(it: &Probe<'_>) -> Result<(), Gap> {
     below(it, it.coll.kind().ranked_prefix().0).and_then(|()| groups(it))
 }
 
 /// The pending lists of one group.
-pub(in crate::commands) fn group_counted(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn group_counted(it: &Probe<'_>) -> Result<(), Gap> {
     let Some(group) = named_group(it)? else { return Ok(()) };
     let consumers = || View::new(it.coll).consumers(&group);
     if consumers().nth(CONSUMER_READS_MAX).is_some() {
@@ -107,7 +139,7 @@ pub(in crate::commands) fn group_counted(it: &Probe<'_>) -> Result<(), Gap> {
 }
 
 /// The pending list that `XGROUP DELCONSUMER` removes.
-pub(in crate::commands) fn consumer_removed(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn consumer_removed(it: &Probe<'_>) -> Result<(), Gap> {
     let (Some(group), Some(name)) = (named_group(it)?, it.args.get(4)) else { return Ok(()) };
     let Some(consumer) = View::new(it.coll).consumer(&group, name) else { return Ok(()) };
     // Ranges load in steps and within the size limit, which named elements do not.
@@ -117,17 +149,17 @@ pub(in crate::commands) fn consumer_removed(it: &Probe<'_>) -> Result<(), Gap> {
     pending_page(it, &group, Some(&consumer), ALL, SEARCHED_MAX, |_| true)
 }
 
-pub(in crate::commands) fn acknowledged(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn acknowledged(it: &Probe<'_>) -> Result<(), Gap> {
     let Some(group) = named_group(it)? else { return Ok(()) };
     deliveries(it, &group, &Vec::from_iter(it.args[3..].iter().filter_map(|id| Id::parse(id).ok())))
 }
 
-pub(in crate::commands) fn claimed(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn claimed(it: &Probe<'_>) -> Result<(), Gap> {
     acknowledged(it).and_then(|()| named(it))
 }
 
 /// The pending entries that `XAUTOCLAIM` may examine, and the next one for its cursor.
-pub(in crate::commands) fn examined(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn examined(it: &Probe<'_>) -> Result<(), Gap> {
     let (Some(group), Ok(from), Ok((count, _))) =
         (named_group(it)?, Id::parse_start(it.args[5]), parse_autoclaim(&it.args[6..]))
     else {
@@ -141,7 +173,7 @@ pub(in crate::commands) fn examined(it: &Probe<'_>) -> Result<(), Gap> {
 }
 
 /// `XPENDING` with a range.
-pub(in crate::commands) fn listed(it: &Probe<'_>) -> Result<(), Gap> {
+pub(super) fn listed(it: &Probe<'_>) -> Result<(), Gap> {
     let (Some(group), Ok(filter)) = (named_group(it)?, parse_filter(&it.args[3..])) else {
         return Ok(());
     };

@@ -1,7 +1,9 @@
 //! XGROUP and XACK.
 
 use super::add::parse_ids;
+use super::demand;
 use super::{help, subcommand_syntax};
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec, flag};
 use crate::db::Db;
 use crate::error::Error;
@@ -10,6 +12,7 @@ use crate::parse;
 use crate::place::database;
 use crate::types::stream::id::Id;
 use crate::types::stream::{Editor, PENDING_BYTES, View};
+use crate::value::entry::Kind;
 
 /// The keyspace event for a new consumer, even one created implicitly.
 pub(super) const CONSUMER_CREATED: &str = "xgroup-createconsumer";
@@ -45,6 +48,7 @@ pub(super) const XGROUP: Spec = Spec::container(
     |ctx, args| XGROUP.run_sub(ctx, args),
 )
 .cannot_merge()
+.demands(Demand::ByArguments(demand::of_xgroup))
 .doc("", "Manages consumer groups.");
 
 const CREATE: Spec = Spec::grow("create", -5, Keys::SECOND, create)
@@ -221,6 +225,7 @@ pub(super) const XACK: Spec = Spec::write("xack", -4, Keys::FIRST, xack)
     .cannot_merge()
     .fast()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::Stream, demand::acknowledged))
     .doc("key group id...", "Acknowledges messages.");
 
 fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,7 +1,9 @@
 //! XINFO.
 
+use super::demand;
 use super::group::no_group_for_key;
 use super::{help, subcommand_syntax};
+use crate::command::demand::Demand;
 use crate::command::{Ctx, Keys, Spec, flag};
 use crate::db::Db;
 use crate::error::Error;
@@ -27,6 +29,7 @@ pub(super) const XINFO: Spec = Spec::container(
     &[CONSUMERS, GROUPS, Spec::help(|ctx, _| help(ctx, "XINFO", HELP)), STREAM],
     |ctx, args| XINFO.run_sub(ctx, args),
 )
+.demands(Demand::ByArguments(demand::of_xinfo))
 .doc("", "Inspects streams, groups and consumers.");
 
 /// How many entries `XINFO STREAM key FULL` shows of each kind.

@@ -1,6 +1,8 @@
 //! Commands on entries that were delivered and not acknowledged: XPENDING, XCLAIM, XAUTOCLAIM.
 
+use super::demand;
 use super::group::CONSUMER_CREATED;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
 use crate::keyspace::events::Classes;
@@ -8,6 +10,7 @@ use crate::parse;
 use crate::place::database;
 use crate::types::stream::id::Id;
 use crate::types::stream::{Editor, Group, PENDING_BYTES, Pending, View, reply_entry};
+use crate::value::entry::Kind;
 use quorate_base::Millis;
 use quorate_resp::Reply;
 
@@ -39,8 +42,10 @@ impl Filter<'_> {
     }
 }
 
-pub(super) const XPENDING: Spec =
-    Spec::read("xpending", -3, Keys::FIRST, xpending).nondeterministic().doc(
+pub(super) const XPENDING: Spec = Spec::read("xpending", -3, Keys::FIRST, xpending)
+    .nondeterministic()
+    .demands(Demand::ByArguments(demand::of_xpending))
+    .doc(
         "key group [[IDLE min-idle-time] start end count [consumer]]",
         "Returns the unacknowledged messages of a group.",
     );
@@ -140,6 +145,7 @@ pub(super) const XCLAIM: Spec = Spec::write("xclaim", -6, Keys::FIRST, xclaim)
     .fast()
     .uses(KeyUse::UPDATE)
     .nondeterministic()
+    .demands(Demand::Part(Kind::Stream, demand::claimed))
     .doc(
         "key group consumer min-idle-time id... [IDLE ms] [TIME unix-ms] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
@@ -254,6 +260,7 @@ pub(super) const XAUTOCLAIM: Spec = Spec::write("xautoclaim", -6, Keys::FIRST, x
     .fast()
     .uses(KeyUse::DELETE)
     .nondeterministic()
+    .demands(Demand::Part(Kind::Stream, demand::examined))
     .doc(
         "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         "Transfers idle pending messages to a consumer.",

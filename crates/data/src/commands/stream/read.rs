@@ -1,6 +1,8 @@
 //! XREAD and XREADGROUP.
 
+use super::demand;
 use super::group::CONSUMER_CREATED;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, OnTimeout, Spec, Wait, Wanted};
 use crate::error::Error;
 use crate::keyspace::events::Classes;
@@ -9,6 +11,7 @@ use crate::place::database;
 use crate::types::stream::id::Id;
 use crate::types::stream::progress::Progress;
 use crate::types::stream::{Consumer, Editor, Group, PENDING_BYTES, View, reply_entry};
+use crate::value::entry::Kind;
 use quorate_resp::{Proto, Reply};
 
 pub(super) const MISSING_GROUP: Error = Error::text("ERR Missing GROUP option for XREADGROUP");
@@ -87,8 +90,10 @@ fn is_relative(id: &[u8]) -> bool {
     matches!(id, b"$" | b"+")
 }
 
-pub(super) const XREAD: Spec =
-    Spec::read("xread", -4, Keys::found(keys), xread).waits(Wait::ToRead).doc(
+pub(super) const XREAD: Spec = Spec::read("xread", -4, Keys::found(keys), xread)
+    .waits(Wait::ToRead)
+    .demands(Demand::Part(Kind::Stream, |it| demand::read(it, false)))
+    .doc(
         "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
         "Returns messages after the given ids, optionally blocking.",
     );
@@ -146,6 +151,7 @@ pub(super) const XREADGROUP: Spec = Spec::write("xreadgroup", -7, Keys::found(ke
     .cannot_merge()
     .uses(KeyUse::READ)
     .waits(Wait::ToRead)
+    .demands(Demand::Part(Kind::Stream, |it| demand::read(it, true)))
     .doc(
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
         "Delivers messages to a consumer of a group, optionally blocking.",

@@ -1,6 +1,8 @@
 //! Taking the members with the lowest or highest scores, blocking or not.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
+use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::parse::{self, is_word};
@@ -34,6 +36,7 @@ pub(super) const ZPOPMIN: Spec = Spec::write("zpopmin", -2, Keys::FIRST, zpopmin
     .fast()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Part(Kind::Zset, |it| it.ends(it.count_at(2), 0)))
     .doc("key [count]", "Removes and returns the lowest-scoring members.");
 
 fn zpopmin(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -45,6 +48,7 @@ pub(super) const ZPOPMAX: Spec = Spec::write("zpopmax", -2, Keys::FIRST, zpopmax
     .fast()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Part(Kind::Zset, |it| it.ends(0, it.count_at(2))))
     .doc("key [count]", "Removes and returns the highest-scoring members.");
 
 fn zpopmax(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -67,6 +71,7 @@ pub(super) const BZPOPMIN: Spec = Spec::write("bzpopmin", -3, Keys::ALL_BUT_LAST
     .fast()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::Zset, Timeout::Last))
+    .demands(Demand::Part(Kind::Zset, |it| it.ends(1, 0)))
     .doc(
         "key... timeout",
         "Pops the lowest-scoring member of the first non-empty sorted set, or blocks.",
@@ -81,6 +86,7 @@ pub(super) const BZPOPMAX: Spec = Spec::write("bzpopmax", -3, Keys::ALL_BUT_LAST
     .fast()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::Zset, Timeout::Last))
+    .demands(Demand::Part(Kind::Zset, |it| it.ends(0, 1)))
     .doc(
         "key... timeout",
         "Pops the highest-scoring member of the first non-empty sorted set, or blocks.",
@@ -104,6 +110,7 @@ pub(super) const ZMPOP: Spec = Spec::write("zmpop", -4, Keys::counted(1), zmpop)
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .frees_space()
+    .demands(Demand::Part(Kind::Zset, parts::multi_popped))
     .doc(
         "numkeys key... MIN|MAX [COUNT count]",
         "Pops members from the first non-empty sorted set.",
@@ -122,6 +129,7 @@ pub(super) const BZMPOP: Spec = Spec::write("bzmpop", -5, Keys::counted(2), bzmp
     .needs_agreement()
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::Zset, Timeout::First))
+    .demands(Demand::Part(Kind::Zset, parts::multi_popped))
     .doc(
         "timeout numkeys key... MIN|MAX [COUNT count]",
         "Pops members from the first non-empty sorted set, or blocks.",

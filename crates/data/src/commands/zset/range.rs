@@ -1,7 +1,9 @@
 //! Ranges of members by rank, score or name: reading, counting, storing and removing them.
 
 use super::pairs_reply;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::keyspace::events::{Classes, Stored};
 use crate::parse::{self, is_word};
@@ -266,16 +268,19 @@ fn read(
     Ok(())
 }
 
-pub(super) const ZRANGE: Spec = Spec::read("zrange", -4, Keys::FIRST, zrange).doc(
-    "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-    "Returns members by rank, score or name.",
-);
+pub(super) const ZRANGE: Spec = Spec::read("zrange", -4, Keys::FIRST, zrange)
+    .demands(Demand::ByArguments(parts::of_zrange))
+    .doc(
+        "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        "Returns members by rank, score or name.",
+    );
 
 fn zrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     read(ctx, args, None, None)
 }
 
 pub(super) const ZREVRANGE: Spec = Spec::read("zrevrange", -4, Keys::FIRST, zrevrange)
+    .demands(Demand::Part(Kind::Zset, |it| it.ranks(2, 3, true)))
     .doc("key start stop [WITHSCORES]", "Returns members by rank, highest first.");
 
 fn zrevrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -413,6 +418,7 @@ pub(super) const ZREMRANGEBYRANK: Spec =
         .merges()
         .uses(KeyUse::DELETE)
         .frees_space()
+        .demands(Demand::Part(Kind::Zset, |it| it.ranks(2, 3, false)))
         .doc("key start stop", "Removes the members between two ranks.");
 
 fn zremrangebyrank(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

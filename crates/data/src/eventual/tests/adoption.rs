@@ -66,7 +66,7 @@ impl Retirement {
         }
         assert_eq!(self.primary.eventual().backlog().changes(), 0);
         self.primary.harness.change(0, |keyspace| {
-            while keyspace.expire_due(100) + keyspace.queued_reads() > 0 {
+            while keyspace.expire_due(100, &|_| false) + keyspace.queued_reads() > 0 {
                 fetch(keyspace, 100);
             }
             crate::testing::sweep(keyspace, 100, (Eviction::Never, u64::MAX)).unwrap();
@@ -234,7 +234,7 @@ fn timestamps_are_looked_up_only_after_their_read_ahead() {
     let (reads, offer) = (all.primary.harness.tables[0].reads(), [all.unshared[0].clone().into()]);
     let step = |primary: &mut Replica| {
         primary.keyspace().compact_stable(100);
-        let expired = primary.harness.change(0, |keyspace| keyspace.expire_due(100));
+        let expired = primary.harness.change(0, |keyspace| keyspace.expire_due(100, &|_| false));
         (expired, primary.keyspace().request_for_adoption(&offer))
     };
     assert_eq!([step(&mut all.primary), step(&mut all.primary)], [(0, Wait::Brief); 2]);

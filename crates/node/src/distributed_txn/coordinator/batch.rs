@@ -1,7 +1,9 @@
 //! A batch: requests that execute in sequence and commit as one distributed transaction.
 
+use super::time::BatchTime;
 use crate::distributed_txn::known_commits::KnownCommits;
 use crate::script::instances::ExecutionId;
+use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::watchers::Author;
@@ -15,6 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Stands for the coordinator in a plan, as the source of the replies to `PUBLISH` and the like.
 pub(crate) const AT_DECISION: ShardId = ShardId::MAX;
+
+/// The bytes of read sets that one batch processes in a turn. Local shards answer within the turn.
+/// At the bound: it goes on in the next turn.
+const TURN_BYTES_MAX: usize = 8 << 20;
+
+/// What a scouting step counts for.
+const STEP_BYTES: usize = 16 << 10;
 
 /// A client's command or transaction at its coordinator.
 #[derive(Debug)]
@@ -100,6 +109,8 @@ pub(crate) enum Stage {
     Fetching,
     /// What a scouting execution lacks for its next command.
     Stepping,
+    /// The next turn, because it has used its share of this one.
+    Yielding { is_scouting: bool },
     /// The reply to a command over all keys.
     Listing,
     /// The votes of the shards that it changes.
@@ -141,6 +152,8 @@ pub(crate) struct Batch {
     pub(crate) fetched: BTreeMap<ShardId, Vec<u8>>,
     pub(crate) replies: Replies,
     pub(crate) held: BTreeMap<ShardId, Hold>,
+    /// The leaders of the shards that it holds as a whole, as known when it asked for those holds.
+    pub(crate) holding_leaders: Vec<(ShardId, Option<NodeId>)>,
     /// The shards that were asked to prepare.
     pub(crate) prepared: BTreeSet<ShardId>,
     /// The place hashes of the keys that have changed since an optimistic read.
@@ -148,6 +161,11 @@ pub(crate) struct Batch {
     pub(crate) shown: BTreeMap<ShardId, Shown>,
     /// What was committed when an optimistic read began, as long as the answers show nothing newer.
     pub(crate) snapshot: Option<KnownCommits>,
+    pub(crate) time: BatchTime,
+    /// The turn in which it has last executed, and the bytes of read sets that it has processed in that.
+    work: (u64, usize),
+    /// The rounds since its read set was rationed that have made little progress.
+    pub(crate) short_rounds: u32,
 }
 
 impl Batch {
@@ -176,10 +194,14 @@ impl Batch {
             fetched: BTreeMap::new(),
             replies: Replies::new(),
             held: BTreeMap::new(),
+            holding_leaders: Vec::new(),
             prepared: BTreeSet::new(),
             changed: BTreeSet::new(),
             shown: BTreeMap::new(),
             snapshot: None,
+            time: BatchTime::default(),
+            work: (0, 0),
+            short_rounds: 0,
         }
     }
 
@@ -192,10 +214,34 @@ impl Batch {
         (self.stage, self.requested_at) = (stage, now);
     }
 
+    pub(crate) fn fetched_bytes(&self) -> usize {
+        self.fetched.values().map(Vec::len).sum()
+    }
+
+    /// Counts an execution or a scouting step. Returns false if it must wait for the next turn.
+    pub(crate) fn may_work(&mut self, turn: u64, is_scouting: bool) -> bool {
+        let done = if self.work.0 == turn { self.work.1 } else { 0 };
+        self.work = (turn, done + if is_scouting { STEP_BYTES } else { self.fetched_bytes() });
+        done < TURN_BYTES_MAX
+    }
+
     /// Returns the hold that its reads take in a shard.
     pub(crate) fn hold_in(&self, shard: ShardId) -> Hold {
         let least = if self.class.access > Access::Optimistic { Hold::Keys } else { Hold::Nothing };
         self.held.get(&shard).map_or(least, |hold| least.max(*hold))
+    }
+
+    /// Whether it is a transaction whose shards execute their own parts, which may see keys expire.
+    pub(crate) fn has_divided_exec(&self) -> bool {
+        self.division.whole.is_none()
+            && self.members.iter().any(|it| it.exec && it.shards.len() > 1)
+    }
+
+    /// Returns the time of its read set, if a key that expires later does not invalidate that. It does break
+    /// a `WATCH`.
+    pub(crate) fn time_of_read_set(&self) -> Option<Millis> {
+        let chance = self.division.whole.as_ref()?.chance?;
+        (self.time.is_exact() && self.watched().next().is_none()).then_some(chance.now)
     }
 
     /// Returns the watched keys of all members.

@@ -1,6 +1,7 @@
 use super::batch::Needs;
 use super::*;
 use quorate_data::prepared::TransactionId;
+use quorate_protocol::ids::ConnId;
 use quorate_protocol::plan::Part;
 use quorate_protocol::request::{BatchClients, PendingRequest};
 use quorate_resp::Proto;
@@ -31,7 +32,7 @@ fn push(coordinator: &mut Coordinator, ticket: u64, client: u64, access: Access,
         exec: false,
         part: Part::default(),
         class,
-        sender: Some(hash_of((None, client))),
+        sender: Some(hash_of((None, ConnId(client)))),
         keys: keys.into(),
         shards: [0].into_iter().collect(),
         bytes: 0,

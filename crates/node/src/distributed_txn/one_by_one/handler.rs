@@ -10,7 +10,7 @@ use quorate_cluster::SpaceKind;
 use quorate_data::command::Split;
 use quorate_data::place::HASH_BITS;
 use quorate_protocol::message::Requested;
-use quorate_protocol::peer::answer::MOVED;
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Division, Part, Step};
 use quorate_protocol::replies;
@@ -57,7 +57,7 @@ impl Driver<'_> {
         let Some(target) = state.pending.remove(&request) else { return Next::Wait };
         let (division, shard) = (&transaction.what.division, target.shard);
         self.note_session_request(transaction.what.origin, shard);
-        if reply != [MOVED] {
+        if ShardAnswer::decode(&reply) != ShardAnswer::Moved {
             state.record(&division.plan, target, reply);
         } else if target.group.is_none()
             && let Some(groups) = self.regroup(&division.parts[&shard], division.plan.exec)

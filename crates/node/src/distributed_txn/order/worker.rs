@@ -1,10 +1,11 @@
 //! The worker's side of `order.rs`.
 
-use super::reply_slot;
+use super::reply_id_of;
 use crate::clients::conn::Conn;
 use crate::distributed_txn::driver::{Driver, Transactions};
 use crate::gateway::{REQUEST_MS, is_same_client};
 use crate::worker::Worker;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::{Message, TransactionRequest};
 use quorate_protocol::plan::Division;
@@ -26,7 +27,7 @@ impl Worker {
             return self.replan_transactions();
         }
         let its = behind.iter().enumerate().filter(|(_, what)| is_its(what));
-        if let Some((at, _)) = its.min_by_key(|(_, what)| reply_slot(what.origin)) {
+        if let Some((at, _)) = its.min_by_key(|(_, what)| reply_id_of(what.origin)) {
             let next = behind.remove(at);
             self.on_transaction(next);
         }
@@ -38,7 +39,7 @@ impl Worker {
     pub(crate) fn begin_after_earlier(
         &mut self,
         conn: &mut Conn,
-        reply_id: u64,
+        reply_id: ReplyId,
         division: Division,
     ) {
         let follows_in_line = conn.unsettled && conn.line.is_some();
@@ -98,7 +99,7 @@ impl Driver<'_> {
     }
 
     /// Records that a departed transaction was answered, or that its client disconnected.
-    pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, reply_id: u64) {
+    pub(crate) fn on_replied(&mut self, worker: WorkerId, conn: ConnId, reply_id: ReplyId) {
         let origin = Origin::Reply { conn, reply_id }.seen_from(worker, self.id);
         let transactions = &mut *self.transactions;
         transactions.departed.unanswered.retain(|other| *other != origin);
@@ -120,14 +121,14 @@ impl Driver<'_> {
     // --- at the client's worker --------------------------------------------------------------
 
     /// Subscribes another worker to the arrival of a reply.
-    pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, reply_id: u64) {
+    pub(crate) fn on_awaits_reply(&mut self, from: WorkerId, conn: ConnId, reply_id: ReplyId) {
         if !self.await_reply(from, conn, reply_id) {
             self.turn.send(from, Message::Replied { conn, reply_id });
         }
     }
 
     /// Notes that a worker waits for a reply; false if it has come, or never will.
-    fn await_reply(&mut self, by: WorkerId, conn: ConnId, reply_id: u64) -> bool {
+    fn await_reply(&mut self, by: WorkerId, conn: ConnId, reply_id: ReplyId) -> bool {
         let is_owed = self
             .clients
             .connected
@@ -141,7 +142,7 @@ impl Driver<'_> {
 
     /// Notifies the workers that wait for a reply of `client`; `None` means all its replies.
     #[inline]
-    pub(crate) fn report_replied(&mut self, client: ConnId, place: Option<u64>) {
+    pub(crate) fn report_replied(&mut self, client: ConnId, place: Option<ReplyId>) {
         let awaited = &mut self.transactions.departed.awaited;
         if awaited.is_empty() {
             return;

@@ -49,6 +49,8 @@ pub(crate) fn fetched_keys(
     replies_of: impl Fn(ShardId) -> Vec<Vec<u8>>,
 ) -> Result<FetchedKeys, Vec<u8>> {
     let (mut copied, mut bytes) = (FetchedKeys::default(), 0);
+    let chance = division.whole.as_ref().and_then(|whole| whole.chance);
+    let now = chance.map(|it| it.now.to_string()).unwrap_or_default();
     for (&shard, part) in &division.parts {
         // A shard may have nothing but watched keys.
         for (args, reply) in part.commands.iter().zip(replies_of(shard)) {
@@ -62,7 +64,7 @@ pub(crate) fn fetched_keys(
                 let items = answer.split_first_chunk();
                 items.map(|(time, items)| copied.add(shard, *time, items))
             } else {
-                copied.take(shard, &args.slices(), answer)
+                copied.take(shard, &args.slices(), answer, &now)
             };
             taken.ok_or_else(|| replies::error(INVALID))?;
         }
@@ -75,8 +77,8 @@ pub(crate) fn fetched_keys(
 }
 
 impl FetchedKeys {
-    /// Decodes a reply to [`ReadSetCommands::ask_for`]. Returns `None` if it is malformed.
-    fn take(&mut self, shard: ShardId, args: &[&[u8]], answer: &[u8]) -> Option<()> {
+    /// Decodes a reply to `keys|try` for an execution at the time `now`. Returns `None` if it is malformed.
+    fn take(&mut self, shard: ShardId, args: &[&[u8]], answer: &[u8], now: &str) -> Option<()> {
         let (time, mut reader) = (answer.first_chunk::<8>()?, Reader::new(answer.get(8..)?));
         match reader.u8()? {
             WHOLE => self.add(shard, *time, reader.rest()),
@@ -86,7 +88,10 @@ impl FetchedKeys {
                 let tried = Vec::from_iter(args.iter().skip(5).map(|command| command.to_vec()));
                 let replies = tried_replies(&mut reader, tried.len())?;
                 let bytes = reader.varint().unwrap_or(0).try_into().ok()?;
-                let remote = RemoteKey::new(tried, replies, effects, bytes);
+                let mut remote = RemoteKey::new(tried, replies, effects, bytes);
+                if args.get(3).is_some_and(|time| *time != now.as_bytes()) {
+                    remote.outdate();
+                }
                 self.remote.insert(args.get(1)?.to_vec(), remote);
             }
             _ => return None,

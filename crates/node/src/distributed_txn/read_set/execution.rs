@@ -63,11 +63,14 @@ impl Execution {
             wanted: BTreeSet::new(),
             listings: whole.listings.clone(),
             lacks_listing: false,
+            draws: 0,
+            pools: BTreeMap::new(),
             client_node: whole.client_node,
             existed,
             calls: 0,
             scouting,
             guesses: 0,
+            lacks_reply: copied.remote.values().any(RemoteKey::is_guess),
             remote: copied.remote,
             bulky: BTreeSet::new(),
             now: chance.now,
@@ -154,7 +157,7 @@ impl Execution {
         assert!(read_set.scouting.is_none(), "a scouting execution has no result");
         whole.ended.extend(ended);
         let lacks = read_set.lacks(limits, whole.remote_rounds, fetched_bytes);
-        whole.remote_rounds += u32::from(read_set.remote.values().any(RemoteKey::is_guess));
+        whole.remote_rounds += u32::from(read_set.lacks_reply);
         let ActiveReadSet {
             execution: id, db, remote, listings, later, failure, again, calls, ..
         } = read_set;
@@ -194,7 +197,10 @@ impl Execution {
         }
         for (key, step) in fetched.remote {
             match read_set.remote.get_mut(&key) {
-                Some(remote) => remote.add_step(step)?,
+                Some(remote) => {
+                    remote.add_step(step)?;
+                    read_set.lacks_reply = true;
+                }
                 None => _ = read_set.remote.insert(key, step),
             }
         }

@@ -6,6 +6,7 @@ use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::message::{Message, TransactionRequest};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Division, Step};
@@ -93,7 +94,7 @@ impl Driver<'_> {
     }
 
     /// Extends the deadlines of a client's held requests after a reply, and tries to resume them.
-    pub(crate) fn resume_resharded_after(&mut self, client: ConnId, reply_id: u64) {
+    pub(crate) fn resume_resharded_after(&mut self, client: ConnId, reply_id: ReplyId) {
         let Some(kept) = self.transactions.resharded.get_mut(&client) else { return };
         let now = self.turn.now.mono;
         for what in kept.values_mut().filter(|what| what.until > now) {
@@ -117,7 +118,7 @@ impl Driver<'_> {
         let conn = self.clients.connected.get_mut(&client).map(|client| &mut client.conn);
         let answered = conn.as_ref().and_then(|conn| conn.output.last_filled());
         let now = self.turn.now.mono;
-        let is_hopeless = |reply_id: &u64, what: &mut TransactionRequest| {
+        let is_hopeless = |reply_id: &ReplyId, what: &mut TransactionRequest| {
             Some(*reply_id) < answered || what.until <= now
         };
         for (_, what) in kept.extract_if(.., is_hopeless) {

@@ -12,8 +12,8 @@
 //!
 //! The node periodically compares its state with the map, and repeats its request to the meta group
 //! until the map reflects it. So nothing depends on a single message, or on state lost in a crash.
-//! A listed replica that is beyond repair retires itself, so that its readable batches are adopted. One
-//! that the node no longer has is reported as gone.
+//! A listed replica that is beyond repair retires itself once a peer is intact (`worker/repair/lost.rs`), so
+//! that its readable batches are adopted. One that the node no longer has is reported as gone.
 
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::BATCHES_BYTES;
@@ -21,6 +21,7 @@ use crate::eventual::{Leaving, LocalReplica};
 use crate::maintenance::read_ahead::Reader;
 use crate::replication::replica::Phase;
 use crate::worker::Worker;
+use crate::worker::repair::lost;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
@@ -97,10 +98,14 @@ impl Worker {
     /// kept.
     fn give_up_replica(&mut self, shard: ShardId, wanted: Listed) {
         let id = wanted.name.id;
+        let may_have_writes = self.may_have_writes(shard, id);
+        if may_have_writes && !lost::is_replaceable(self, shard, wanted) {
+            return;
+        }
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         let other = copies.members().find(|it| it.name.id != id && it.state.writes());
         let other = other.map(|it| it.name.id);
-        if !self.may_have_writes(shard, id) {
+        if !may_have_writes {
             self.ask_meta_for(shard, ReplicaSetChange::Gone(id));
         } else if wanted.state == EventualState::Retired {
             self.salvage_backlog(shard, id);
@@ -114,7 +119,7 @@ impl Worker {
     fn may_have_writes(&mut self, shard: ShardId, id: ReplicaId) -> bool {
         let (local, keyspace) = (&self.shards.logs[shard], self.shards.db.shard(shard));
         match local.log.copy() {
-            _ if local.log.last_index() == 0 => false,
+            _ if local.log.last_index() == 0 && local.log.entries_after_gap().is_empty() => false,
             Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => true,
             Some(ReplicaName::NONE) => keyspace.table_knows_replica(id) != Ok(false),
             name => name.is_some_and(|name| name.id == id) && !local.log.is_lost(),
@@ -130,10 +135,14 @@ impl Worker {
         }
         let (first, durable) = (log.journal_from(), self.reopen(shard));
         let log = self.shards[shard].entries_after(durable.max(first - 1));
-        self.shards
-            .db
-            .shard(shard)
-            .salvage_backlog(log.iter().map(|it| (it.index, &it.payload[..])));
+        let mut loss = std::mem::take(&mut self.shards.eventual_mut(shard).loss);
+        loss.add_own(Vec::from_iter(
+            self.shards[shard].log.entries_after_gap().into_iter().map(|it| it.payload),
+        ));
+        let gathered = (log.last().map_or(durable, |it| it.index) + 1..).zip(loss.batches());
+        let batches = log.iter().map(|it| (it.index, &it.payload[..])).chain(gathered);
+        self.shards.db.shard(shard).salvage_backlog(batches);
+        self.shards.eventual_mut(shard).loss = loss;
         let own = LocalReplica::new(id, durable, &VersionVector::default());
         self.shards.eventual_mut(shard).own = Some(own);
         self.migrator().hurry(shard);
@@ -440,7 +449,8 @@ impl Replicator<'_> {
         if self.topology.kind(shard) != SpaceKind::Eventual || self.stopping {
             return;
         }
-        self.shards.eventual_mut(shard).suspended = None;
+        let eventual = self.shards.eventual_mut(shard);
+        (eventual.suspended, eventual.loss) = Default::default();
         let copy = Some(ReplicaName { id: wanted.name.id, life: self.turn.prng.next_u64() | 1 });
         self.shards.replica(shard).phase =
             Phase::Opening { voters: Vec::new(), founds: false, copy };

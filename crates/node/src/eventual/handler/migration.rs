@@ -188,7 +188,7 @@ impl Replicator<'_> {
         let share = self.shards.db.shard(shard).ownership().share(delivery.id);
         let is_opened = share.is_some_and(|share| share.role == Role::Opened);
         let deliveries = &mut self.shards.eventual_mut(shard).deliveries;
-        let (Piece::Keys(items) | Piece::Open(items)) = &delivery.piece else {
+        let (Piece::Keys(items) | Piece::Open { items, .. }) = &delivery.piece else {
             deliveries.attempts.remove(&delivery.from);
             deliveries.attempts.extend(is_at_rest.then_some((delivery.from, attempt)));
             return true;

@@ -13,6 +13,7 @@ use quorate_data::command::{Keys, Merging, Split, flag};
 use quorate_data::{Error, Spec};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::Args;
+use quorate_resp::{ErrorReply, error_reply};
 
 /// The error for a request that would have to be atomic across shards.
 pub(crate) const ACROSS_SHARDS: &str = "CROSSSLOT Keys in request don't hash to the same slot: \
@@ -41,7 +42,7 @@ impl Worker {
         spec: &Spec,
         args: &[&[u8]],
         shards: &[ShardId],
-    ) -> Result<(), String> {
+    ) -> Result<(), ErrorReply> {
         let merging = self.space_rules().merging_of(spec, args);
         let is_copy =
             |shard: &&ShardId| self.shards.get(**shard).is_some_and(|it| it.log.copy().is_some());
@@ -102,7 +103,7 @@ impl SpaceRules<'_> {
 
     /// Rejects a client's command if the space of one of its keys does not support it.
     #[cold]
-    pub(crate) fn check_spaces(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
+    pub(crate) fn check_spaces(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), ErrorReply> {
         let is_refused =
             matches!(spec.merging(args), Some(Merging::NeedsAgreement | Merging::Refused));
         let has_one_key = matches!(spec.keys, Keys::Range { first: 1, last: 1, .. });
@@ -128,7 +129,7 @@ impl SpaceRules<'_> {
         &self,
         queued: &[(Command, Args)],
         watched: impl Iterator<Item = Vec<u8>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ErrorReply> {
         if !self.topology.has_eventual || !queued.iter().any(|(command, _)| command.may_write()) {
             return Ok(());
         }
@@ -154,12 +155,12 @@ impl SpaceRules<'_> {
     }
 
     /// Rejects WATCH in eventual spaces that do not allow unsafe commands.
-    pub(crate) fn check_watched_spaces(&self, keys: &[&[u8]]) -> Result<(), String> {
+    pub(crate) fn check_watched_spaces(&self, keys: &[&[u8]]) -> Result<(), ErrorReply> {
         let mut spaces = keys.iter().filter_map(|key| self.eventual_space_of(key));
         spaces.try_for_each(|space| check(space, "watch", Some(Merging::NeedsAgreement)))
     }
 
-    fn check_together(&self, keys: &[Vec<u8>]) -> Result<(), String> {
+    fn check_together(&self, keys: &[Vec<u8>]) -> Result<(), ErrorReply> {
         let shard_of = |key: &Vec<u8>| self.config.map.place(key).shard;
         let spans_shards = keys.iter().any(|key| shard_of(key) != shard_of(&keys[0]));
         let is_eventual = keys.iter().any(|key| self.eventual_space_of(key).is_some());
@@ -181,10 +182,10 @@ impl SpaceRules<'_> {
     }
 }
 
-fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), String> {
+fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), ErrorReply> {
     let (name, command) = (&space.name, || command.to_uppercase());
     match merging {
-        Some(Merging::NeedsAgreement) if !space.allows_unsafe => Err(format!(
+        Some(Merging::NeedsAgreement) if !space.allows_unsafe => Err(error_reply!(
             "EVENTUAL This {} needs copies that agree, and space '{name}' is eventual: clients \
              of two replicas could both succeed where only one should, or get the same element. \
              Use a strong space, or accept the risk with `quorate space alter {} \
@@ -193,7 +194,7 @@ fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), S
             command(),
             quorate_base::text::shell_quote(name)
         )),
-        Some(Merging::Refused) => Err(format!(
+        Some(Merging::Refused) => Err(error_reply!(
             "EVENTUAL This {} needs one order of all changes, and space '{name}' is eventual. \
              Use a strong space",
             command()

@@ -6,6 +6,7 @@ use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::{Asker, Message};
 use quorate_protocol::peer::Address;
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) fn begin(
     worker: &mut Worker,
     conn: ConnId,
-    reply_id: u64,
+    reply_id: ReplyId,
     answer: Answer,
     version: Version,
 ) {

@@ -289,7 +289,9 @@ impl Worker {
         }
         let opens = sealed && (is_last || !NodeGuard::OpenWithLastChanges.is_on());
         Ok(match (opens, idle) {
-            (true, _) => Some(Piece::Open(items)),
+            (true, _) => {
+                Some(Piece::Open { items, watches: self.migrator().export_watches(shard) })
+            }
             (_, true) => None,
             _ => Some(Piece::Keys(items)),
         })
@@ -650,6 +652,18 @@ impl Migrator<'_> {
         }
         self.shards.trace(self.turn, shard, before);
         self.shards.mark_ready(shard);
+    }
+
+    /// Returns the tokens of the watched keys that `shard` has sealed, if their target can keep them.
+    fn export_watches(&mut self, shard: ShardId) -> Vec<u8> {
+        let Some(outgoing) = &self.shards.replica(shard).moves.outgoing else { return Vec::new() };
+        let Migration { to, part, .. } = outgoing.migration.clone();
+        if !self.topology.are_strong([shard, to].into_iter())
+            || !self.topology.all_know(self.links, Feature::MigratingWatches)
+        {
+            return Vec::new();
+        }
+        self.shards.db.shard(shard).export_watches(Some(&part))
     }
 
     /// Returns the shard's effective replica count. Forgotten nodes do not count, and an even

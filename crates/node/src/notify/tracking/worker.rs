@@ -7,10 +7,13 @@ use crate::executor::keys_of;
 use crate::notify::Notifier;
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_data::database;
 use quorate_data::watchers::Changes;
+use quorate_protocol::ids::NO_CONN;
+use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::{
     Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
@@ -209,7 +212,7 @@ impl Worker {
         };
         let conn = &mut client.conn;
         let Some(tracking) = &conn.tracking else { return };
-        if tracking.options.redirect > 0 {
+        if tracking.options.redirect > NO_CONN {
             let (worker, to) = (tracking.redirect_worker, tracking.options.redirect);
             return self.pass_on(worker, to, (self.id, id), what);
         }
@@ -304,7 +307,7 @@ impl Worker {
     fn answer_confirmed(&mut self) {
         let (now, is_complete) =
             (self.turn.now.mono, self.notifications.tracking.unconfirmed.is_empty());
-        let is_over = |waits: &mut (ConnId, u64, u64)| is_complete || waits.2 <= now;
+        let is_over = |waits: &mut (ConnId, ReplyId, Millis)| is_complete || waits.2 <= now;
         let over: Vec<_> = self.notifications.tracking.waiting.extract_if(.., is_over).collect();
         for (conn, reply_id, _) in over {
             self.on_reply(conn, reply_id, b"+OK\r\n".to_vec());
@@ -398,7 +401,7 @@ impl Notifier<'_> {
             write_behind(conn, |reply| {
                 reply.push(2);
                 reply.bulk(b"tracking-redir-broken");
-                reply.int(gone as i64);
+                reply.int(gone.0 as i64);
             });
             self.clients.activate(id);
         }

@@ -52,7 +52,8 @@ impl Worker {
         // A new leader may need this follower before it can commit anything.
         let local = &self.shards[shard];
         let may_send = match log_kind(&*local.log) {
-            SpaceKind::Strong => local.log.is_leader(),
+            // A snapshot that cannot finish would replace a table that may have the unreadable keys.
+            SpaceKind::Strong => local.log.is_leader() && local.damage.repair().is_none(),
             SpaceKind::Eventual => true,
         };
         if !may_send || !self.shards.is_serving(shard) {
@@ -248,7 +249,7 @@ impl Worker {
         true
     }
 
-    fn end_install(&mut self, shard: ShardId, mark: Checkpoint) {
+    pub(crate) fn end_install(&mut self, shard: ShardId, mark: Checkpoint) {
         self.turn.mark(RarePath::SnapshotInstalled);
         self.turn.report_shard_event(shard, ShardEventKind::SnapshotInstalled, None);
         let keyspace = self.shards.db.remove(shard).expect("log and data stay together");
@@ -268,6 +269,10 @@ impl Worker {
         let local = &mut self.shards[shard];
         local.damage = Damage::default();
         local.log.install(mark.applied, mark.term);
+        // The snapshot may be older than the table that it replaces, and the log then ends with it.
+        let commit = self.shards.commits[shard as usize].min(self.shards[shard].log.last_index());
+        self.shards.commits[shard as usize] = commit;
+        let local = &mut self.shards[shard];
         let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         (replica.applied_index, replica.reported_index) = (mark.applied, mark.applied);
         replica.phase = Phase::Serving;

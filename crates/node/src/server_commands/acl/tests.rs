@@ -40,11 +40,13 @@ fn a_user_may_do_what_the_rules_say() {
     ] {
         node.check(client, line, reply);
     }
-    // An unknown script is rejected when queued, as it could be loaded before EXEC.
+    // In a transaction, a script is unknown until an earlier command caches it.
+    let by_sha = "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0";
     node.run(client, "MULTI");
-    let unknown = "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0";
-    node.check(client, unknown, "-NOSCRIPT No matching script. Please use EVAL.|");
-    node.run(client, "DISCARD");
+    for line in [by_sha, "EVAL \"return 1\" 0", by_sha] {
+        node.check(client, line, "+QUEUED|");
+    }
+    node.check(client, "EXEC", "*3|-NOSCRIPT No matching script. Please use EVAL.|:1|:1|");
     // A script has its caller's permissions.
     for call in ["redis.call('get','other')", "redis.call('flushall')"] {
         let reply = node.run(client, &format!("EVAL \"return {call}\" 0"));
@@ -195,6 +197,18 @@ fn a_blocked_client_that_loses_permission_is_disconnected() {
     assert!(node.is_closed(client));
     node.check(admin, "RPUSH list x", ":1|");
     node.check(admin, "LLEN list", ":1|");
+}
+
+#[test]
+fn a_blocked_client_stays_through_changes_that_still_allow_its_command() {
+    let mut node = Node::new(2);
+    let (admin, client) = (node.client(), node.client());
+    node.check(admin, "ACL SETUSER a on >old ~list ~other +@all", "+OK|");
+    node.check(client, "AUTH a old", "+OK|");
+    node.feed(client, b"BLPOP list 0\r\n");
+    node.check(admin, "ACL SETUSER a >new resetkeys ~list -get", "+OK|");
+    node.check(admin, "RPUSH list x", ":1|");
+    assert_eq!(node.text(client), "*2|$4|list|$1|x|");
 }
 
 #[test]

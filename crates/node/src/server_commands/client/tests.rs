@@ -1,4 +1,5 @@
 use crate::testing::Node;
+use quorate_protocol::ids::ConnId;
 use quorate_script::sha1_hex;
 
 #[test]
@@ -33,7 +34,7 @@ fn a_list_shows_the_clients_of_all_workers() {
 #[test]
 fn kill_closes_those_who_fit() {
     let mut node = Node::new(2);
-    let clients: Vec<u64> = (0..5).map(|_| node.client()).collect();
+    let clients: Vec<ConnId> = (0..5).map(|_| node.client()).collect();
     node.check(clients[0], "CLIENT KILL 127.0.0.1:50002", "+OK|");
     assert!(node.is_closed(clients[1]));
     node.check(clients[0], "CLIENT KILL 127.0.0.1:50002", "-ERR No such client|");
@@ -191,7 +192,7 @@ fn names_are_checked() {
 fn a_blocked_client_is_unblocked_wherever_it_waits() {
     for workers in [1, 2, 4] {
         let mut node = Node::new(workers);
-        let clients: Vec<u64> = (0..2 * workers).map(|_| node.client()).collect();
+        let clients: Vec<ConnId> = (0..2 * workers).map(|_| node.client()).collect();
         let asker = clients[0];
         let (here, there) = (node.key_at(0, "k"), node.key_at(workers - 1, "k"));
         for &client in &clients[1..] {
@@ -216,7 +217,7 @@ fn a_blocked_client_is_unblocked_wherever_it_waits() {
 fn a_command_that_waited_is_silent_too() {
     for workers in [1, 2, 4] {
         let mut node = Node::new(workers);
-        let clients: Vec<u64> = (0..workers).map(|_| node.client()).collect();
+        let clients: Vec<ConnId> = (0..workers).map(|_| node.client()).collect();
         let key = node.key_at(0, "k");
         for &client in &clients {
             let other = node.client();

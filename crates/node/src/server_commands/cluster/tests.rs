@@ -4,11 +4,12 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::Prng;
 use quorate_base::slot::slot_of;
+use quorate_protocol::ids::ConnId;
 
 const SHARDS: u32 = 4;
 
 /// Three nodes with a leader for each shard, and a client at each.
-fn three() -> (Cluster, [u64; 3]) {
+fn three() -> (Cluster, [ConnId; 3]) {
     let mut cluster = Cluster::new(3, 2, SHARDS);
     cluster.elect();
     cluster.advance(100);
@@ -19,7 +20,7 @@ fn three() -> (Cluster, [u64; 3]) {
 /// Sends a command and follows redirects, counting them in `seen`.
 fn follow(
     cluster: &mut Cluster,
-    clients: &[u64],
+    clients: &[ConnId],
     mut at: usize,
     line: &str,
     seen: &mut usize,
@@ -34,7 +35,7 @@ fn follow(
 }
 
 /// The leaders that a node shows, as `first-last=node`.
-fn shown(cluster: &mut Cluster, at: usize, client: u64) -> Vec<String> {
+fn shown(cluster: &mut Cluster, at: usize, client: ConnId) -> Vec<String> {
     let text = cluster.run(at, client, "CLUSTER NODES");
     let lines = text.split('\n').filter(|line| line.contains("connected"));
     let mut all = Vec::new();

@@ -56,7 +56,7 @@ fn a_late_answer_to_an_earlier_attempt_does_not_lift_a_seal() {
         net.delay(C, A, PIECES);
         // In the second attempt the target opens the keys, and the source does not learn of it.
         net.elect(SOURCE, B);
-        net.run_until_sent(B, C, |message| matches!(piece(message), Some(Piece::Open(_))));
+        net.run_until_sent(B, C, |message| matches!(piece(message), Some(Piece::Open { .. })));
         net.delay(C, B, PIECES);
         // The third attempt begins, and the answer to the first arrives.
         net.elect(SOURCE, A);

@@ -6,11 +6,10 @@ use crate::distributed_txn::coordinator::batch::{Access, Batch, Cohort, Member, 
 use crate::executor::Done;
 use crate::residency::admission::RuleCheck;
 use crate::worker::Worker;
-use quorate_base::codec::put_bytes;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::requests::RequestState;
-use quorate_protocol::peer::answer::{MORE_KEYS, MOVED, contended};
+use quorate_protocol::peer::answer::{ShardAnswer, contended, more_keys};
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::replies;
 use std::collections::BTreeSet;
@@ -25,6 +24,8 @@ const RETRY_MS: Millis = 20;
 pub(super) enum Failure {
     /// A version has changed, or a participant has lost the batch's state.
     Conflict,
+    /// One of its keys has expired while it ran.
+    Expired,
     /// It may not wait for a batch of this coordinator, which has the keys with these place hashes.
     Contended((ShardId, Vec<u64>)),
     /// Keys are migrating, from this shard if it is known.
@@ -111,14 +112,14 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
             Failure::Contended((other, _)) if *other != own && (is_suspect || is_weary) => {
                 return Disposition::Returned(contended(*other, &[]));
             }
-            Failure::Ending => return Disposition::Returned(vec![MOVED]),
+            Failure::Ending => return Disposition::Returned(ShardAnswer::Moved.encode()),
             _ if !is_suspect => return Disposition::Retry,
-            Failure::Voided => return Disposition::Returned(vec![MOVED]),
+            Failure::Voided => return Disposition::Returned(ShardAnswer::Moved.encode()),
             Failure::Moved(_) | Failure::Error(..) if member.is_plain => {
-                return Disposition::Returned(vec![MOVED]);
+                return Disposition::Returned(ShardAnswer::Moved.encode());
             }
             Failure::Dragging if member.is_plain && member.is_script => {
-                return Disposition::Returned(vec![MOVED]);
+                return Disposition::Returned(ShardAnswer::Moved.encode());
             }
             Failure::Error(_, reply) if is_alone => return Disposition::Refused(reply.clone()),
             Failure::Unsupported if is_alone => return Disposition::Returned(unsupported(member)),
@@ -129,6 +130,8 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
             Failure::Dragging => member.class.cohort = Cohort::Alone,
             Failure::Stalled => member.class.cohort = Cohort::Stalled,
             Failure::Conflict => member.class.access = member.class.access.max(Access::Held),
+            // A read set tolerates that.
+            Failure::Expired => member.class.uses_read_set |= is_weary,
             Failure::Moved(_) => member.retry_at = now + RETRY_MS,
             Failure::Contended(_) | Failure::TooSlow | Failure::Awaited => {}
         }
@@ -155,11 +158,9 @@ fn remember_needs(worker: &Worker, batch: &mut Batch) {
 /// The answer that makes the client's node execute a request itself.
 fn unsupported(member: &Member) -> Vec<u8> {
     if member.request.sequence.is_none() {
-        return vec![MOVED];
+        return ShardAnswer::Moved.encode();
     }
-    let mut answer = vec![MORE_KEYS];
-    member.needs.keys.iter().for_each(|key| put_bytes(&mut answer, key));
-    answer
+    more_keys(&member.needs.keys)
 }
 
 /// Rolls a batch back, and gives each member its fate.
@@ -185,7 +186,7 @@ pub(super) fn sort_out(
         let (request, sender) = (member.request, member.request.sender());
         let disposition = match disposition(&mut member) {
             _ if sender.is_some_and(|it| returned.contains(&it)) => {
-                Disposition::Returned(vec![MOVED])
+                Disposition::Returned(ShardAnswer::Moved.encode())
             }
             Disposition::Returned(answer) => Disposition::Returned(answer),
             _ if sender.is_some_and(|it| delayed.contains(&it)) => Disposition::Retry,
@@ -210,7 +211,7 @@ pub(super) fn sort_out(
                 }) =>
             {
                 returned.extend(sender);
-                worker.give_back(request, vec![MOVED]);
+                worker.give_back(request, ShardAnswer::Moved.encode());
             }
             Disposition::BrokenWatch => {
                 worker.shards.touch(&mut worker.turn, shard);
@@ -229,7 +230,7 @@ pub(super) fn sort_out(
             |member: &Member| member.request.sender().is_some_and(|it| returned.contains(&it));
         for member in state(worker, shard).take_queued(follows) {
             state(worker, shard).dismiss(&member, None);
-            worker.give_back(member.request, vec![MOVED]);
+            worker.give_back(member.request, ShardAnswer::Moved.encode());
         }
     }
     if !retried.is_empty() {

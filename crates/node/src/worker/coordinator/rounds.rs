@@ -10,12 +10,13 @@ use super::failure::{self, Disposition, Failure};
 use super::{Step, state};
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
+use crate::distributed_txn::coordinator::time::split_expiry;
 use crate::distributed_txn::driver::{begins_with, replies_of, tokens_of, versions};
 use crate::distributed_txn::known_commits::split_commit;
 use crate::distributed_txn::read_set::answered::FetchedKeys;
 use crate::distributed_txn::read_set::answered::fetched_keys;
 use crate::distributed_txn::read_set::{
-    ADOPT, Executed, Execution, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
+    ADOPT, Executed, Execution, GUESSES_MAX, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
 };
 use crate::distributed_txn::scouting::{FIRST_ROUND, Scouting};
 use crate::distributed_txn::script_batches::Stopwatch;
@@ -24,27 +25,30 @@ use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
 use crate::worker::routing::has_key_patterns;
 use crate::worker::{Worker, listings};
-use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
+use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
-use quorate_data::db::READ_SET_TOO_LARGE;
+use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_protocol::blocking::CONTENTION_MS;
 use quorate_protocol::message::Requested;
-use quorate_protocol::peer::answer::{
-    BUSY, CHANGED, HELD, HOLDS, LOOKED, MOVED, TOKENS, contender,
-};
+use quorate_protocol::peer::answer::{HOLDS, ShardAnswer, contended_places};
 use quorate_protocol::peer::message::{Body, Hold};
 use quorate_protocol::peer::stale::Shown;
 use quorate_protocol::plan::args_of;
-use quorate_protocol::plan::{self, Division, Part, ReadSetCommands};
+use quorate_protocol::plan::{self, Division, Part, ReadSetCommands, ScriptInputs};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_resp::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Rounds on remote keys of a batch with a script whose keys are all in one shard.
 /// At the bound: the script goes to that shard, where it needs none.
 const PLAIN_ROUNDS_MAX: u32 = 8;
+
+/// Rounds of a script whose keys do not fit in a read set, and whose commands depend on each other.
+/// At the bound: it fails without effect, rather than take a round for each key.
+const RATIONED_ROUNDS_MAX: u32 = 64;
 
 fn refuse(text: &str) -> Step {
     Step::Abort(Failure::Error(None, replies::error(text)))
@@ -104,8 +108,9 @@ pub(super) fn on_answer(
     shard: ShardId,
     mut answer: Vec<u8>,
 ) -> Step {
-    match (batch.stage, answer.first().copied()) {
-        (Stage::Watching | Stage::Fetching, Some(LOOKED)) | (Stage::Preparing, Some(HELD)) => {
+    match (batch.stage, ShardAnswer::decode(&answer)) {
+        (Stage::Watching | Stage::Fetching, ShardAnswer::Looked(_))
+        | (Stage::Preparing, ShardAnswer::Held(_)) => {
             let Some(shown) = Shown::split_from(shard, &mut answer) else { return refuse(INVALID) };
             let known = batch.shown.entry(shard).or_insert(shown);
             (known.index, known.time) = (known.index.max(shown.index), known.time.max(shown.time));
@@ -114,43 +119,70 @@ pub(super) fn on_answer(
                     if answer.pop() == Some(1) && separate_pipelines(batch, shard) {
                         return Step::Abort(Failure::Awaited);
                     }
+                    let Some(expiry) = split_expiry(&mut answer) else { return refuse(INVALID) };
+                    batch.time.note_expiry(expiry);
                     batch.replies.insert(shard, replies_of(&answer, false));
                 }
-                _ => {
+                stage => {
+                    let Some(expiry) = split_expiry(&mut answer) else { return refuse(INVALID) };
+                    if stage == Stage::Fetching && batch.has_divided_exec() {
+                        batch.time.note_expiry(expiry);
+                    }
                     let Some(commit) = split_commit(&mut answer) else { return refuse(INVALID) };
                     batch.snapshot.take_if(|known| !known.covers(shard, shown.index, commit));
                     worker.cluster.known_commits.note(shard, commit);
+                    if batch.rounds > 0
+                        && batch
+                            .fetched
+                            .get(&shard)
+                            .is_none_or(|old| tokens_of(old) != tokens_of(&answer))
+                    {
+                        batch.time.on_news(shard, shown.index, commit);
+                    }
                     batch.fetched.insert(shard, answer);
                 }
             }
         }
-        (Stage::Fetching, _) if answer == HOLDS => {}
-        (Stage::Stepping, Some(LOOKED)) => {
-            if Shown::split_from(shard, &mut answer).and(split_commit(&mut answer)).is_none() {
+        (Stage::Fetching, ShardAnswer::Reply(HOLDS)) => {}
+        (Stage::Stepping, ShardAnswer::Looked(_)) => {
+            let shown = Shown::split_from(shard, &mut answer);
+            if shown.and(split_expiry(&mut answer)).and(split_commit(&mut answer)).is_none() {
                 return refuse(INVALID);
             }
             worker.cluster.scouts.on_answer(batch.id, shard, answer);
         }
-        (Stage::Validating, Some(TOKENS)) if is_unchanged(batch, shard, &answer[1..]) => {
+        (Stage::Validating, ShardAnswer::Tokens(tokens)) if is_unchanged(batch, shard, tokens) => {
             batch.held.remove(&shard);
         }
-        (Stage::Validating, Some(TOKENS)) if batch.class.access == Access::Optimistic => {
-            note_changes(worker, batch, shard, &answer[1..]);
+        (Stage::Validating, ShardAnswer::Tokens(tokens))
+            if batch.class.access == Access::Optimistic =>
+        {
+            note_changes(worker, batch, shard, tokens);
         }
-        (_, Some(MOVED)) => return Step::Abort(Failure::Moved(Some(shard))),
-        (_, Some(BUSY | CHANGED | TOKENS)) => return Step::Abort(Failure::Conflict),
-        _ if answer.starts_with(b"-UNKNOWN") => return Step::Abort(Failure::Conflict),
-        (_, Some(b'-')) => return Step::Abort(Failure::Error(Some(shard), answer)),
-        _ => {
-            return contender(&answer)
-                .map_or_else(|| refuse(INVALID), |it| Step::Abort(Failure::Contended(it)));
+        // Its holds have kept writers away.
+        (_, ShardAnswer::Tokens(_)) => return Step::Abort(Failure::Expired),
+        (_, ShardAnswer::Moved) => return Step::Abort(Failure::Moved(Some(shard))),
+        (
+            _,
+            ShardAnswer::Busy | ShardAnswer::Changed | ShardAnswer::Error(ErrorCode::Unknown, _),
+        ) => return Step::Abort(Failure::Conflict),
+        (_, ShardAnswer::Error(..)) => return Step::Abort(Failure::Error(Some(shard), answer)),
+        (_, ShardAnswer::Contended(other, places)) => {
+            return Step::Abort(Failure::Contended((other, contended_places(places))));
         }
+        _ => return refuse(INVALID),
     }
     batch.missing.remove(&shard);
     match batch.stage {
         _ if !batch.missing.is_empty() => Step::Wait,
         Stage::Watching => check_watches(worker, batch),
         Stage::Fetching if batch.division.whole.is_some() => Step::Execute,
+        Stage::Fetching | Stage::Preparing
+            if batch.has_divided_exec()
+                && batch.time.has_expiry_by(batch.shown.values().copied()) =>
+        {
+            Step::Abort(Failure::Expired)
+        }
         Stage::Fetching => {
             let replies =
                 batch.fetched.iter().map(|(shard, seen)| (*shard, replies_of(seen, true)));
@@ -175,9 +207,20 @@ fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
     let (commands, can_answer) =
         (worker.commands.clone(), worker.shards.may_execute(batch.id.coordinator));
     let (mut written, mut writes_any, mut senders) = (BTreeSet::new(), false, BTreeSet::new());
+    // A missing key can have several valid tokens, of which its shard repeats the first.
+    let mut accepted = BTreeSet::new();
     failure::sort_out(worker, batch, |member: &mut Member| {
-        let mut watched = member.part.watched.iter();
-        if watched.any(|(key, live, token)| current.get(key) != Some(&(*live, *token))) {
+        let (mut is_broken, mut is_undecided) = (false, false);
+        for (key, live, token) in &member.part.watched {
+            if current.get(key) == Some(&(*live, *token)) {
+                accepted.extend((!live).then(|| key.clone()));
+            } else if !live && accepted.contains(key) {
+                is_undecided = true;
+            } else {
+                is_broken = true;
+            }
+        }
+        if is_broken {
             // An answer would overtake the connection's earlier requests.
             let is_first = member.sender.is_none_or(|sender| !senders.contains(&sender));
             return if is_first && can_answer {
@@ -185,7 +228,9 @@ fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
             } else {
                 Disposition::Retry
             };
-        } else if member.part.watched.iter().any(|(key, ..)| writes_any || written.contains(key)) {
+        } else if is_undecided
+            || member.part.watched.iter().any(|(key, ..)| writes_any || written.contains(key))
+        {
             return Disposition::Retry;
         }
         senders.extend(member.sender);
@@ -339,6 +384,8 @@ fn fetch_read_set(
     }
     batch.begin_stage(Stage::Fetching, worker.turn.now.mono);
     batch.held.extend(listed.iter().map(|shard| (*shard, Hold::Shard)));
+    let leader_of = |shard| worker.cluster.routes.get(shard).and_then(|route| route.leader);
+    batch.holding_leaders.extend(listed.iter().map(|shard| (*shard, leader_of(shard))));
     let grown =
         batch.division.parts.iter().filter(|(shard, part)| old.parts.get(shard) != Some(part));
     let shards = BTreeSet::from_iter(grown.map(|(shard, _)| shard).chain(listed).copied());
@@ -359,6 +406,12 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     if let Some(step) = list(worker, batch) {
         return step;
     }
+    let whole = batch.division.whole.as_ref().expect("it has a read set");
+    if !whole.is_rationed && batch.fetched_bytes() > READ_SET_BYTES_MAX {
+        let whole = ReadSetCommands { is_rationed: true, ..whole.clone() };
+        return fetch_read_set(worker, batch, whole, &[]);
+    }
+    let has_new_time = set_time(worker, batch);
     let copied = match read_set_of(batch) {
         Ok(copied) => copied,
         Err(reply) => return Step::Abort(Failure::Error(None, reply)),
@@ -408,6 +461,9 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return commit(worker, batch, executed);
     }
     batch.rounds += 1;
+    if has_new_time {
+        batch.time.set_known(&worker.cluster.known_commits, batch.shown.values().copied());
+    }
     if batch.rounds > worker.config.limits.script_rounds {
         return refuse(if lacks_listing { TOO_MANY_PAGES } else { TOO_MANY_STEPS });
     }
@@ -417,6 +473,11 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         whole.pages_ahead = whole.listings.len() - 1;
         return Step::Execute;
     };
+    batch.short_rounds += u32::from(whole.is_rationed && executed.calls < GUESSES_MAX);
+    if batch.short_rounds > RATIONED_ROUNDS_MAX {
+        return refuse(READ_SET_TOO_LARGE);
+    }
+    let scouts = !whole.is_rationed;
     worker.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
     if tried_in.is_some()
         && !is_shared
@@ -427,6 +488,7 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     let rounds = (batch.rounds, worker.config.limits.script_rounds);
     let scouting = Scouting::after(rounds, executed.calls, worker.links.farthest_ms());
     if scouting.is_some()
+        && scouts
         && !is_shared
         && let Ok(copied) = read_set_of(batch)
         && let Some(whole) = &mut batch.division.whole
@@ -436,6 +498,18 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return Step::Scout;
     }
     widen(worker, batch, lacked)
+}
+
+/// Gives a read set its time, or a later one if it needs that. Returns whether it did.
+fn set_time(worker: &mut Worker, batch: &mut Batch) -> bool {
+    let whole = batch.division.whole.as_mut().expect("it has a read set");
+    let is_due = whole.chance.is_none() || batch.time.advance();
+    if is_due {
+        let now = batch.shown.values().map(|it| it.time).fold(worker.turn.now.wall, Millis::max);
+        let seed = whole.chance.map_or_else(|| worker.turn.prng.next_u64(), |it| it.seed);
+        whole.chance = Some(ScriptInputs { time_us: worker.turn.next_time_us(), now, seed });
+    }
+    is_due
 }
 
 /// Returns the shard of a key that keeps lacking replies, unless this one has a remote key itself.
@@ -503,6 +577,7 @@ pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) 
     if let Err(failure) = recorded.and_then(|()| check_placement(worker, batch)) {
         return Step::Abort(failure);
     }
+    batch.time.on_listing();
     if batch.division.missing_listing().is_none() {
         return Step::Execute;
     }
@@ -542,9 +617,14 @@ fn prepare(worker: &mut Worker, batch: &mut Batch, parts: BTreeMap<ShardId, Part
     // A single valid command has a shortcut, and its failure aborts no `EXEC`.
     let is_one_command = matches!(&batch.members[..], [only] if !only.exec && !only.is_plain);
     let exec = !is_one_command && batch.division.whole.is_none();
+    let time = if batch.has_divided_exec() {
+        Some(batch.time.plan(worker.turn.now.wall))
+    } else {
+        batch.time_of_read_set()
+    };
     for (shard, part) in parts {
         batch.prepared.insert(shard);
-        ask(worker, batch, shard, Body::Prepare { id: batch.id, patient: true, exec, part });
+        ask(worker, batch, shard, Body::Prepare { id: batch.id, patient: true, exec, time, part });
     }
     await_answers(batch, Step::Validate)
 }
@@ -570,13 +650,17 @@ pub(super) fn validate(worker: &mut Worker, batch: &mut Batch) -> Step {
     {
         return Step::Decide;
     }
+    let is_timed = batch.time_of_read_set().is_some();
     let listed =
         batch.held.iter().filter(|(_, hold)| **hold == Hold::Shard).map(|(shard, _)| shard);
     for shard in BTreeSet::from_iter(batch.division.parts.keys().chain(listed).copied()) {
         let keys = batch.division.parts.get(&shard).map(|part| worker.commands.keys_of_part(part));
         let keys = args_of(&keys.unwrap_or_default());
-        let body =
-            if is_optimistic { Body::Watch(keys) } else { Body::Release { id: batch.id, keys } };
+        let body = if is_optimistic {
+            Body::Watch(keys)
+        } else {
+            Body::Release { id: batch.id, is_timed, keys }
+        };
         ask(worker, batch, shard, body);
     }
     await_answers(batch, Step::Decide)

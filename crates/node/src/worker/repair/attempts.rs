@@ -2,6 +2,7 @@
 
 use super::{Worker, merging};
 use crate::replication::replica::Phase;
+use crate::shards::Shards;
 use crate::shards::repair::{Repair, Source, Step};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -45,6 +46,10 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
     let phase = local.replica.as_ref().map(|replica| &replica.phase);
     let can_replay = matches!(phase, Some(Phase::Serving | Phase::Incomplete));
     let is_flushing = worker.shards.db.get(shard).is_some_and(Keyspace::is_flushing);
+    let term_start = local.replica.as_ref().and_then(|replica| replica.term_start_index);
+    let is_at_rest = repair.pauses_commands()
+        && !worker.shards.has_changes(shard)
+        && local.log.commit() >= memory;
     if is_blocked && local.log.bytes() > BLOCKED_BYTES_MAX {
         return worker.abandon_table(shard, "its table stays unreadable");
     }
@@ -60,14 +65,31 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
         {
             fail(worker, shard);
         }
-        Step::Resigning(peer) if can_replay && (is_blocked || !local.log.is_leader()) => {
+        Step::Resigning(peer)
+            if can_replay && (is_blocked || !local.log.is_leader() || is_at_rest) =>
+        {
             ask(worker, shard, peer);
+        }
+        // A suspended replica's memory may hold changes that are not in its log.
+        Step::Replaying(..) | Step::Fetching(..) | Step::Patching(..) if !can_replay => {
+            fail(worker, shard);
         }
         // It has become the leader meanwhile.
         Step::Replaying(_, index) | Step::Patching(index, _) if memory > index => {
             fail(worker, shard);
         }
         Step::Replaying(peer, index) if memory == index => fetch(worker, shard, peer, index),
+        // The log delivers no entries of a leader's own term. A paused leader has put no data in them.
+        Step::Replaying(peer, index)
+            if repair.pauses_commands()
+                && is_blocked
+                && index <= local.log.commit()
+                && term_start.is_some_and(|start| memory + 1 >= start) =>
+        {
+            worker.shards.replica(shard).applied_index = index;
+            worker.shards[shard].log.applied(index);
+            fetch(worker, shard, peer, index);
+        }
         Step::Rewriting if !is_flushing && !worker.shards.has_changes(shard) => {
             rewrite(worker, shard);
         }
@@ -87,9 +109,26 @@ pub(super) fn ask_again(worker: &mut Worker, shard: ShardId) {
     }
 }
 
+/// Returns the non-voting replicas that the log alone brings up to date, if this is the only voter.
+fn learners_of_sole_voter(shards: &Shards, shard: ShardId) -> Option<Vec<NodeId>> {
+    let is_sole = shards.kind(shard) == SpaceKind::Strong && shards.voters_led(shard) == Some(1);
+    is_sole.then(|| {
+        let checkpoint = shards.db.get(shard).map_or(0, |keyspace| keyspace.durable().applied);
+        let followers = shards[shard].log.followers().into_iter();
+        followers.filter(|it| it.matched >= checkpoint).map(|it| it.node).collect()
+    })
+}
+
 fn begin(worker: &mut Worker, shard: ShardId) {
-    let mut peers = worker.shards.keepers(shard);
-    peers.retain(|node| *node != worker.links.node && worker.links.is_up(*node));
+    let learners = learners_of_sole_voter(&worker.shards, shard);
+    let is_sole_voter = learners.is_some();
+    let mut peers = learners.unwrap_or_else(|| worker.shards.keepers(shard));
+    // A new eventual replica can log no batch before it has its snapshot.
+    let may_ask = match worker.shards.kind(shard) {
+        SpaceKind::Strong => true,
+        SpaceKind::Eventual => !worker.shards[shard].log.is_lost(),
+    };
+    peers.retain(|node| may_ask && *node != worker.links.node && worker.links.is_up(*node));
     // The leader is furthest ahead, so reaching its index skips the most.
     peers.sort_by_key(|node| worker.shards[shard].log.leader() == Some(*node));
     let mut sources =
@@ -114,7 +153,9 @@ fn begin(worker: &mut Worker, shard: ShardId) {
         }
         Some(Source::Peer(_)) if worker.topology.has_older(&worker.links, Feature::RangeRepair) => {
             let repair = repair(worker, shard);
-            if repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS {
+            let may_wait =
+                repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS;
+            if may_wait || is_sole_voter {
                 return fail(worker, shard);
             }
             worker.abandon_table(shard, "its table stays unreadable");
@@ -127,7 +168,10 @@ fn begin(worker: &mut Worker, shard: ShardId) {
         }
         Some(Source::Peer(peer)) => {
             enter(worker, shard, Step::Resigning(peer));
-            if worker.shards.may_execute(shard) {
+            if is_sole_voter {
+                repair(worker, shard).pause_commands();
+                worker.shards.mark_ready(shard);
+            } else if worker.shards.may_execute(shard) {
                 super::hand_over(worker, shard);
             }
             advance(worker, shard);
@@ -138,7 +182,7 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             && merging::drop_state(worker, shard) => {}
         // No source has helped, so an eventual replica serves what it can read.
         None if worker.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
-        None if repair(worker, shard).needs_snapshot() => {
+        None if repair(worker, shard).needs_snapshot() && !is_sole_voter => {
             worker.abandon_table(shard, "too much of its table is unreadable");
         }
         None => {}

@@ -18,7 +18,7 @@ use crate::shards::Shards;
 use crate::shards::repair::Step;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_base::{Millis, ShardId};
+use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_data::Keyspace;
@@ -27,7 +27,7 @@ use quorate_data::eventual::{
 };
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::keyspace::flush::EVENTUAL_KEY;
-use quorate_data::table::KeyRanges;
+use quorate_data::table::{KeyRanges, Patch};
 use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::eventual::Batch;
 use quorate_protocol::peer::repair::Repairing;
@@ -135,17 +135,32 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     let copies = &worker.shards.eventual(shard).expect("the shard is eventual").copies;
     let source = copies.at(peer).map(|it| it.name.id);
     let before = progress(worker, shard);
-    if let Err(error) = replay(worker, shard, source, &supply.lacking) {
-        match error.unreadable() {
-            Some(error) => worker.report_damage(shard, error),
-            None => return worker.abandon_table(shard, &error.to_string()),
+    let replayed = match replay(worker, shard, source, &supply.lacking) {
+        Ok(replayed) => replayed,
+        Err(error) => {
+            match error.unreadable() {
+                Some(error) => worker.report_damage(shard, error),
+                None => return worker.abandon_table(shard, &error.to_string()),
+            }
+            worker.reopen(shard);
+            return give_up(worker, shard, supply.is_intact);
         }
-        return give_up(worker, shard, supply.is_intact);
-    }
+    };
     worker.shards.db.shard(shard).drop_unstable_places(&mut supply, source);
     let Supply { excerpt, elements, is_intact, .. } = *supply;
     let is_cut = excerpt.is_none();
-    if flush(worker, shard, excerpt) {
+    let last = worker.shards[shard].log.last_index() + replayed.batches.len() as Index;
+    let patches = merge_excerpts(worker, shard, excerpt, last);
+    let may_get_more = is_cut
+        || elements.as_ref().is_some_and(|it| !it.ranges.is_empty())
+        || worker.shards.keepers(shard).len() > 2;
+    if replayed.is_log_readable && !may_get_more && !is_replay_covered(worker, shard) {
+        // With these batches in its log, the replica could no longer serve its readable keys.
+        worker.reopen(shard);
+        return give_up(worker, shard, is_intact);
+    }
+    log_batches(worker, shard, replayed.batches);
+    if flush(worker, shard, patches) {
         return;
     }
     let after = progress(worker, shard);
@@ -212,15 +227,22 @@ fn progress(worker: &mut Worker, shard: ShardId) -> ([KeyRanges; 2], u64) {
     ([repair.unreadable().clone(), repair.supplied()], worker.shards[shard].log.last_index())
 }
 
-/// Replays the log and then logs the peer's batches, skipping what is unreadable.
+/// The peer's batches that the keyspace has merged, and the log does not have yet.
+struct Replayed {
+    batches: Vec<Batch>,
+    /// The log alone touches no unreadable key.
+    is_log_readable: bool,
+}
+
+/// Replays the log and then the peer's batches, skipping what is unreadable.
 fn replay(
     worker: &mut Worker,
     shard: ShardId,
     source: Option<ReplicaId>,
     lacking: &[Batch],
-) -> Result<(), ReplayError> {
+) -> Result<Replayed, ReplayError> {
     let durable = worker.reopen(shard);
-    let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
     let me = local.log.copy().expect("the shard is eventual").id;
     keyspace.open_skipping(me).map_err(ReplayError::Table)?;
     for entry in local.entries_after(durable) {
@@ -229,40 +251,66 @@ fn replay(
     // As in a stream, nothing is accepted from a replica that has left the roster.
     let is_member =
         |it: &Keyspace| it.eventual().zip(source).is_some_and(|(it, id)| it.roster().has(id));
+    let (is_log_readable, mut batches) = (keyspace.skipped().is_empty(), Vec::new());
     for batch in lacking {
         if is_member(keyspace) && matches!(keyspace.arrival(batch), Ok(Arrival::Next)) {
-            keyspace.replay_skipping(local.log.next_index(), batch)?;
-            local.log.propose(batch.to_vec()).expect("a replica under repair is not lost");
+            keyspace.replay_skipping(local.log.next_index() + batches.len() as Index, batch)?;
+            batches.push(Batch::clone(batch));
         }
     }
-    let (last, causes) = (local.log.last_index(), keyspace.causes_of_skipping().clone());
+    let causes = keyspace.causes_of_skipping().clone();
     keyspace.take_damage();
-    worker.shards.replica(shard).applied_index = last;
-    worker.shards.mark_ready(shard);
     let now = worker.turn.now.mono;
     causes.iter().for_each(|range| repair(worker, shard).add(&range, now));
-    Ok(())
+    Ok(Replayed { batches, is_log_readable })
 }
 
-/// Adds an excerpt to the earlier ones, and installs all if they cover what was skipped.
-fn flush(worker: &mut Worker, shard: ShardId, excerpt: Option<Excerpt>) -> bool {
+fn log_batches(worker: &mut Worker, shard: ShardId, batches: Vec<Batch>) {
+    let log = &mut worker.shards[shard].log;
+    for batch in batches {
+        log.propose(batch.to_vec()).expect("a replica under repair is not lost");
+    }
+    worker.shards.replica(shard).applied_index = worker.shards[shard].log.last_index();
+    worker.shards.mark_ready(shard);
+}
+
+/// Adds an excerpt to the earlier ones, and returns the places of the usable ones as of log index `last`.
+fn merge_excerpts(
+    worker: &mut Worker,
+    shard: ShardId,
+    excerpt: Option<Excerpt>,
+    last: Index,
+) -> Vec<Patch> {
     let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
-    let applied = local.applied();
     let repair = local.damage.repair_mut().expect("the table is being repaired");
     let (mut patches, mut covered, mut bytes) = (Vec::new(), KeyRanges::default(), 0);
     repair.keep_excerpts(excerpt, |excerpt| {
         bytes += excerpt.bytes();
         let is_new = excerpt.places.without(&covered) == excerpt.places;
         let is_usable = is_new && bytes <= EXCERPTS_BYTES_MAX;
-        let patch = is_usable.then(|| keyspace.merge_excerpt(excerpt, applied.0)).flatten();
+        let patch = is_usable.then(|| keyspace.merge_excerpt(excerpt, last)).flatten();
         let Some(patch) = patch else { return false };
         covered.extend(excerpt.places.iter());
         patches.push(patch);
         true
     });
-    if patches.is_empty() || !places_in(keyspace.skipped()).without(&covered).is_empty() {
+    patches
+}
+
+/// Whether the kept excerpts have all places that the replay has skipped.
+fn is_replay_covered(worker: &mut Worker, shard: ShardId) -> bool {
+    let skipped = places_in(worker.shards.db.shard(shard).skipped());
+    skipped.without(&repair(worker, shard).supplied()).is_empty()
+}
+
+/// Installs the patches of the kept excerpts, if they cover what was skipped.
+fn flush(worker: &mut Worker, shard: ShardId, patches: Vec<Patch>) -> bool {
+    if patches.is_empty() || !is_replay_covered(worker, shard) {
         return false;
     }
+    let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let applied = local.applied();
+    let repair = local.damage.repair_mut().expect("the table is being repaired");
     repair.drop_excerpts();
     let Some(repaired) = keyspace.begin_merged_flush(applied, patches, repair.unreadable()) else {
         return false;

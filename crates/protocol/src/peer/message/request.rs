@@ -6,9 +6,11 @@ use crate::peer::delivery::Delivery;
 use crate::peer::stale::StaleRead;
 use crate::plan::{Part, Plan, Replies};
 use crate::request::Args;
+use quorate_base::Millis;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
+use quorate_base::wire_tags;
 use quorate_cluster::Change;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
@@ -92,8 +94,8 @@ pub enum Body {
     /// Reads, and returns the versions of `keys`. This and the following variants belong to
     /// distributed transactions.
     Look { keys: Args, commands: Vec<Args> },
-    /// Locks the keys of a part and stages its changes.
-    Prepare { id: TransactionId, patient: bool, exec: bool, part: Part },
+    /// Locks the keys of a part and stages its changes, which it makes at `time` if there is one.
+    Prepare { id: TransactionId, patient: bool, exec: bool, time: Option<Millis>, part: Part },
     /// Executes the coordinator's part and commits, given the other shards' `replies`.
     Decide { patient: bool, part: Part, plan: Plan, replies: Replies },
     /// Commits or aborts a prepared part.
@@ -104,11 +106,79 @@ pub enum Body {
     Transact { exec: bool, part: Part },
     /// Reads for a coordinator, and returns the versions of the part's keys.
     Fetch { id: TransactionId, hold: Hold, part: Part },
-    /// Ends a hold, and returns the versions of `keys` if it has lasted.
-    Release { id: TransactionId, keys: Args },
+    /// Ends a hold, and returns the versions of `keys` if it has lasted. A transaction that `is_timed`
+    /// has executed at one time, so only an expiry that another has seen counts as a change.
+    Release { id: TransactionId, is_timed: bool, keys: Args },
+}
+
+wire_tags! {
+    /// The kind of a [`Body`].
+    pub(super) enum BodyTag {
+        Command = 1,
+        Part = 2,
+        Exec = 3,
+        Watch = 4,
+        Open = 5,
+        Outcome = 6,
+        Change = 7,
+        Explain = 8,
+        Look = 9,
+        Prepare = 10,
+        Decide = 11,
+        Settle = 12,
+        RequestState = 13,
+        Deliver = 14,
+        Probe = 15,
+        Transact = 16,
+        Fetch = 17,
+        Release = 18,
+        TimedPrepare = 19,
+    }
 }
 
 impl Request {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.ticket);
+        put_varint(out, self.round);
+        let (named, signed) = (self.name.is_some(), self.author.is_some());
+        let (ruled, swapped) = (self.authority > 0, self.swaps_known > 0);
+        let (ordered, proxied) = (self.sequence.is_some(), self.on_behalf_of.is_some());
+        let (digests, guarded) = (self.has_digests, !self.later_writes.is_empty());
+        let present = [named, signed, ruled, swapped, ordered, proxied, digests, guarded];
+        let present = present.into_iter().zip(0..);
+        out.push(present.map(|(is_present, bit)| u8::from(is_present) << bit).sum());
+        if let Some((id, floor)) = self.name {
+            out.extend_from_slice(&id.session.to_le_bytes());
+            put_varint(out, id.number);
+            put_varint(out, floor);
+        }
+        if let Some(author) = self.author {
+            put_varint(out, author.0);
+        }
+        if ruled {
+            put_varint(out, self.authority);
+        }
+        if swapped {
+            put_varint(out, self.swaps_known);
+        }
+        if let Some(Sequence { client, place }) = self.sequence {
+            put_varint(out, client.0);
+            out.push(place as u8);
+        }
+        if let Some(node) = self.on_behalf_of {
+            put_varint(out, node);
+        }
+        if guarded {
+            put_varint(out, self.later_writes.len() as u64);
+        }
+        for id in &self.later_writes {
+            out.extend_from_slice(&id.session.to_le_bytes());
+            put_varint(out, id.number);
+        }
+        out.push(if self.proto == Proto::Resp3 { 3 } else { 2 });
+        self.body.encode(out);
+    }
+
     pub(super) fn decode(
         reader: &mut Reader<'_>,
         body: impl FnOnce(&mut Reader<'_>) -> Option<Body>,
@@ -121,12 +191,15 @@ impl Request {
         } else {
             None
         };
-        let author = if follows & 2 != 0 { Some(reader.varint()?) } else { None };
+        let author = if follows & 2 != 0 { Some(ConnId(reader.varint()?)) } else { None };
         let authority = if follows & 4 != 0 { reader.varint()? } else { 0 };
         let swaps_known = if follows & 8 != 0 { reader.varint()? } else { 0 };
         let sequence = if follows & 16 != 0 {
             let (client, places) = (reader.varint()?, [Place::First, Place::Next, Place::Recalled]);
-            Some(Sequence { client, place: *places.get(usize::from(reader.u8()?))? })
+            Some(Sequence {
+                client: ConnId(client),
+                place: *places.get(usize::from(reader.u8()?))?,
+            })
         } else {
             None
         };
@@ -190,14 +263,19 @@ impl Body {
             Self::Watch(keys) | Self::Look { keys, .. } | Self::Release { keys, .. } => {
                 keys.slices().into_iter().for_each(visit);
             }
+            _ => self.expected_tokens().iter().for_each(|(key, ..)| visit(key)),
+        }
+    }
+
+    /// Returns the keys that the request expects to be unchanged, with their existence and tokens.
+    pub fn expected_tokens(&self) -> &[(Vec<u8>, bool, u64)] {
+        match self {
             Self::Exec { watched, .. }
             | Self::Prepare { part: Part { watched, .. }, .. }
             | Self::Decide { part: Part { watched, .. }, .. }
             | Self::Transact { part: Part { watched, .. }, .. }
-            | Self::Fetch { part: Part { watched, .. }, .. } => {
-                watched.iter().for_each(|(key, ..)| visit(key));
-            }
-            _ => {}
+            | Self::Fetch { part: Part { watched, .. }, .. } => watched,
+            _ => &[],
         }
     }
 
@@ -245,62 +323,63 @@ impl Body {
         }
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Probe => out.push(15),
+            Self::Probe => BodyTag::Probe.put(out),
             Self::Command(args) | Self::Stale(StaleRead { args, .. }) => {
-                out.push(1);
+                BodyTag::Command.put(out);
                 put_args(out, args);
             }
             Self::Part { map, args } => {
-                out.push(2);
+                BodyTag::Part.put(out);
                 put_varint(out, *map);
                 put_args(out, args);
             }
             Self::Exec { watched, commands } => {
-                out.push(3);
+                BodyTag::Exec.put(out);
                 put_watched(out, watched);
                 put_commands(out, commands);
             }
             Self::Watch(keys) => {
-                out.push(4);
+                BodyTag::Watch.put(out);
                 put_args(out, keys);
             }
             Self::Open(session) => {
-                out.push(5);
+                BodyTag::Open.put(out);
                 out.extend_from_slice(&session.to_le_bytes());
             }
             Self::Outcome(id) => {
-                out.push(6);
+                BodyTag::Outcome.put(out);
                 out.extend_from_slice(&id.session.to_le_bytes());
                 put_varint(out, id.number);
             }
             Self::Change(change) => {
-                out.push(7);
+                BodyTag::Change.put(out);
                 change.encode(out);
             }
             Self::Explain(shard) => {
-                out.push(8);
+                BodyTag::Explain.put(out);
                 put_varint(out, u64::from(*shard));
             }
             Self::Deliver(delivery) => {
-                out.push(14);
+                BodyTag::Deliver.put(out);
                 delivery.encode(out);
             }
             Self::Look { keys, commands } => {
-                out.push(9);
+                BodyTag::Look.put(out);
                 put_args(out, keys);
                 put_commands(out, commands);
             }
-            Self::Prepare { id, patient, exec, part } => {
-                out.push(10);
+            Self::Prepare { id, patient, exec, time, part } => {
+                time.map_or(BodyTag::Prepare, |_| BodyTag::TimedPrepare).put(out);
+                time.iter().for_each(|time| put_varint(out, *time));
                 put_transaction(out, *id);
                 out.extend([u8::from(*patient), u8::from(*exec)]);
                 put_watched(out, &part.watched);
                 put_commands(out, &part.commands);
             }
             Self::Decide { patient, part, plan, replies } => {
-                out.extend([11, u8::from(*patient)]);
+                out.extend([BodyTag::Decide as u8, u8::from(*patient)]);
                 put_watched(out, &part.watched);
                 put_commands(out, &part.commands);
                 plan.encode(out);
@@ -312,28 +391,28 @@ impl Body {
                 }
             }
             Self::Settle { id, committed } => {
-                out.push(12);
+                BodyTag::Settle.put(out);
                 put_transaction(out, *id);
                 out.push(u8::from(*committed));
             }
             Self::RequestState(id) => {
-                out.push(13);
+                BodyTag::RequestState.put(out);
                 out.extend_from_slice(&id.session.to_le_bytes());
                 put_varint(out, id.number);
             }
             Self::Transact { exec, part } => {
-                out.extend([16, u8::from(*exec)]);
+                out.extend([BodyTag::Transact as u8, u8::from(*exec)]);
                 put_watched(out, &part.watched);
                 put_commands(out, &part.commands);
             }
             Self::Fetch { id, hold, part } => {
-                out.extend([17, *hold as u8]);
+                out.extend([BodyTag::Fetch as u8, *hold as u8]);
                 put_transaction(out, *id);
                 put_watched(out, &part.watched);
                 put_commands(out, &part.commands);
             }
-            Self::Release { id, keys } => {
-                out.push(18);
+            Self::Release { id, is_timed, keys } => {
+                out.extend([BodyTag::Release as u8, u8::from(*is_timed)]);
                 put_transaction(out, *id);
                 put_args(out, keys);
             }
@@ -341,28 +420,31 @@ impl Body {
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(match reader.u8()? {
-            1 => Self::Command(args(reader, 1)?),
-            2 => Self::Part { map: reader.varint()?, args: args(reader, 1)? },
-            3 => {
+        Some(match BodyTag::read(reader)? {
+            BodyTag::Command => Self::Command(args(reader, 1)?),
+            BodyTag::Part => Self::Part { map: reader.varint()?, args: args(reader, 1)? },
+            BodyTag::Exec => {
                 let Part { watched, commands } = part(reader)?;
                 Self::Exec { watched, commands }
             }
-            4 => Self::Watch(args(reader, 1)?),
-            5 => Self::Open(reader.u64()?),
-            6 => Self::Outcome(RequestId { session: reader.u64()?, number: reader.varint()? }),
-            7 => Self::Change(Box::new(Change::decode(reader)?)),
-            8 => Self::Explain(reader.varint()?.try_into().ok()?),
-            14 => Self::Deliver(Box::new(Delivery::decode(reader)?)),
-            15 => Self::Probe,
-            9 => Self::Look { keys: args(reader, 0)?, commands: commands(reader)? },
-            10 => Self::Prepare {
+            BodyTag::Watch => Self::Watch(args(reader, 1)?),
+            BodyTag::Open => Self::Open(reader.u64()?),
+            BodyTag::Outcome => {
+                Self::Outcome(RequestId { session: reader.u64()?, number: reader.varint()? })
+            }
+            BodyTag::Change => Self::Change(Box::new(Change::decode(reader)?)),
+            BodyTag::Explain => Self::Explain(reader.varint()?.try_into().ok()?),
+            BodyTag::Deliver => Self::Deliver(Box::new(Delivery::decode(reader)?)),
+            BodyTag::Probe => Self::Probe,
+            BodyTag::Look => Self::Look { keys: args(reader, 0)?, commands: commands(reader)? },
+            tag @ (BodyTag::Prepare | BodyTag::TimedPrepare) => Self::Prepare {
+                time: if matches!(tag, BodyTag::Prepare) { None } else { Some(reader.varint()?) },
                 id: transaction(reader)?,
                 patient: flag(reader)?,
                 exec: flag(reader)?,
                 part: part(reader)?,
             },
-            11 => {
+            BodyTag::Decide => {
                 let (patient, part) = (flag(reader)?, part(reader)?);
                 let (plan, mut replies) = (Plan::decode(reader)?, Replies::new());
                 for _ in 0..reader.varint()? {
@@ -372,22 +454,25 @@ impl Body {
                 }
                 Self::Decide { patient, part, plan, replies }
             }
-            12 => Self::Settle { id: transaction(reader)?, committed: flag(reader)? },
-            13 => {
+            BodyTag::Settle => Self::Settle { id: transaction(reader)?, committed: flag(reader)? },
+            BodyTag::RequestState => {
                 Self::RequestState(RequestId { session: reader.u64()?, number: reader.varint()? })
             }
-            16 => {
+            BodyTag::Transact => {
                 let (exec, part) = (flag(reader)?, part(reader)?);
                 let is_one_command = part.commands.len() == 1 && part.watched.is_empty();
                 (exec || is_one_command).then_some(Self::Transact { exec, part })?
             }
-            17 => {
+            BodyTag::Fetch => {
                 let hold =
                     *[Hold::Nothing, Hold::Keys, Hold::Shard].get(usize::from(reader.u8()?))?;
                 Self::Fetch { hold, id: transaction(reader)?, part: part(reader)? }
             }
-            18 => Self::Release { id: transaction(reader)?, keys: args(reader, 0)? },
-            _ => return None,
+            BodyTag::Release => Self::Release {
+                is_timed: flag(reader)?,
+                id: transaction(reader)?,
+                keys: args(reader, 0)?,
+            },
         })
     }
 }

@@ -1,11 +1,13 @@
 //! Round trips of the messages between nodes.
 
 use super::*;
+use crate::ids::ConnId;
 use crate::peer::comparison::{Comparing, Verdict};
 use crate::peer::delivery::{Delivery, Piece};
 use crate::peer::repair::Repairing;
 use quorate_cluster::Change;
 use quorate_data::table::{KeyRange, Patch};
+use quorate_resp::Proto;
 
 use crate::plan::{Part, Plan, Step};
 use quorate_data::prepared::TransactionId;
@@ -25,7 +27,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             ticket: 7,
             round: 2,
             name: Some((id, 299)),
-            author: Some(300),
+            author: Some(ConnId(300)),
             authority: 300,
             swaps_known: 400,
             proto: Proto::Resp3,
@@ -49,7 +51,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             attempt: 1 << 60,
             time: 5,
             voters: 3,
-            piece: Piece::Open(b"items".to_vec()),
+            piece: Piece::Open { items: b"items".to_vec(), watches: Vec::new() },
         }))),
         request(Body::Exec {
             watched: vec![(b"w".to_vec(), true, 900)],
@@ -61,7 +63,13 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         request(Body::Change(Box::new(Change::Drain { node: "n".into(), on: true }))),
         request(Body::Explain(300)),
         request(Body::Look { keys: args.clone(), commands: vec![args.clone()] }),
-        request(Body::Prepare { id: transaction, patient: true, exec: false, part: part.clone() }),
+        request(Body::Prepare {
+            id: transaction,
+            patient: true,
+            exec: false,
+            time: None,
+            part: part.clone(),
+        }),
         request(Body::Decide {
             patient: false,
             part,
@@ -121,7 +129,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             linked: vec![4, 5],
         }),
         PeerMessage::UnnamedReads(UnnamedReads { keys: vec![b"k".to_vec()], may_be_stale: true }),
-        PeerMessage::ChangedOwn(vec![(300, b"k".to_vec())]),
+        PeerMessage::ChangedOwn(vec![(ConnId(300), b"k".to_vec())]),
         PeerMessage::Listening {
             worker: 3,
             listening: Listening {
@@ -201,8 +209,9 @@ fn the_requests_of_coordinators_round_trip() {
     };
     let bodies = [
         Body::Transact { exec: true, part: part.clone() },
+        Body::Prepare { id, patient: true, exec: true, time: Some(7), part: part.clone() },
         Body::Fetch { id, hold: Hold::Shard, part },
-        Body::Release { id, keys: Args::default() },
+        Body::Release { id, is_timed: true, keys: Args::default() },
     ];
     let requests = bodies.map(|body| {
         let Some(PeerMessage::Request(plain)) =
@@ -210,7 +219,7 @@ fn the_requests_of_coordinators_round_trip() {
         else {
             unreachable!("the samples have requests")
         };
-        let sequence = Some(Sequence { client: 300, place: Place::Recalled });
+        let sequence = Some(Sequence { client: ConnId(300), place: Place::Recalled });
         PeerMessage::Request(Request {
             sequence,
             on_behalf_of: Some(9),

@@ -7,6 +7,7 @@ use quorate_base::text::prefix_pattern;
 use quorate_client::connection::Session;
 use quorate_client::residency::Rules;
 use quorate_cluster::regions;
+use quorate_resp::ErrorCode;
 use quorate_resp::Value as Reply;
 use serde_json::Value;
 use std::thread::sleep;
@@ -55,7 +56,7 @@ pub(in crate::admin) fn has_keys(session: &mut Session, prefix: &[u8]) -> Result
         let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"10000"];
         let page = match call(session, &scan)? {
             Reply::Array(page) => page,
-            Reply::Error(why) if !why.starts_with("RESIDENCY") => {
+            Reply::Error(why) if ErrorCode::of(&why) != ErrorCode::Residency => {
                 return Err(format!("cannot check for existing keys with the prefix: {why}"));
             }
             _ => return Ok(false),

@@ -249,6 +249,7 @@ fn fate(reply: &Value) -> Fate {
     let mut words = text.split(' ');
     match (words.next(), words.next()) {
         (Some("NOQUORUM" | "TRYAGAIN" | "CROSSSLOT"), _) => Fate::Refused(text),
+        // Releases before 0.3 say this.
         _ if text.contains("shutting down") => Fate::Refused(text),
         (Some("UNKNOWN"), Some(id)) => Fate::Unknown(id.into()),
         _ => panic!("a write failed: {text}"),

@@ -88,6 +88,7 @@ const ITERATIONS: &[&str] = &[
 /// name, and why nothing depends on the order.
 const UNORDERED: &[(&str, &str, &str)] = &[
     ("clients/databases/worker.rs", "connected", "each is changed by itself"),
+    ("clients/registry.rs", "connected", "it only asks whether any client matches"),
     ("keyspace/watchers.rs", "keys", "the ready keys are sorted"),
     ("membership/members.rs", "connected", "each is changed by itself"),
     ("server_commands/answers.rs", "connected", "lines are sorted by client, the rest are sums"),

@@ -1,6 +1,7 @@
 //! A connection to a source server.
 
 use quorate_client::dial::connect_now;
+use quorate_resp::ErrorCode;
 use quorate_resp::{ReplyDecoder, Value, write_request};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -121,7 +122,7 @@ pub(super) fn address_of(host: &str, port: u16) -> String {
 /// An unexpected reply, for the log.
 pub(super) fn refusal(reply: &str) -> String {
     match reply.trim_start_matches('-') {
-        text if text.starts_with("NOAUTH") => {
+        text if ErrorCode::of(text) == ErrorCode::NoAuth => {
             "the source requires a password: see CONFIG SET masterauth and masteruser".into()
         }
         text => format!("the source replied '{text}'"),

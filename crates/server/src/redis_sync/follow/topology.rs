@@ -3,6 +3,7 @@
 use super::server::{Server, address_of};
 use crate::redis_sync::target::field;
 use quorate_base::slot::slot_of;
+use quorate_resp::ErrorCode;
 use quorate_resp::Value;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -55,7 +56,9 @@ impl Topology {
             }
             Value::Error(why) if why.contains("cluster support disabled") => Ok(None),
             // A replication user may lack the permission, or the command is renamed. HELLO needs none.
-            Value::Error(why) if why.starts_with("NOPERM") || why.starts_with("ERR") => {
+            Value::Error(why)
+                if matches!(ErrorCode::of(&why), ErrorCode::NoPerm | ErrorCode::Err) =>
+            {
                 if field(&server.call(&["HELLO", "2"])?, "mode") == Some(b"cluster") {
                     return Err(format!("following a Redis Cluster needs CLUSTER NODES: {why}"));
                 }

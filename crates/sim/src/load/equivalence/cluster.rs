@@ -24,8 +24,6 @@ pub(super) struct State {
     pub(super) conditions: Conditions,
     /// When the cluster was last seen with a fault or a missing link.
     pub(super) disturbed_at: Micros,
-    /// When a shard last got a new leader.
-    pub(super) elected_at: Micros,
     pub(super) sockets: Vec<Socket>,
 }
 
@@ -80,13 +78,7 @@ impl Cluster {
     pub(super) fn new(clients: usize) -> Self {
         let sockets = (0..clients).map(|_| Socket::default()).collect();
         let conditions = Conditions::default();
-        Self(Rc::new(RefCell::new(State {
-            now: 0,
-            conditions,
-            disturbed_at: 0,
-            elected_at: 0,
-            sockets,
-        })))
+        Self(Rc::new(RefCell::new(State { now: 0, conditions, disturbed_at: 0, sockets })))
     }
 
     pub(super) fn state(&self) -> RefMut<'_, State> {
@@ -100,10 +92,6 @@ impl Cluster {
     /// Whether nothing has been wrong with the cluster from shortly before `since` until now.
     pub(super) fn was_healthy(&self, since: Micros) -> bool {
         self.state().disturbed_at + SETTLED < since
-    }
-
-    pub(super) fn has_kept_leaders(&self, since: Micros) -> bool {
-        self.state().elected_at + SETTLED < since
     }
 
     /// The client's connection, if it has one.

@@ -51,7 +51,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::Special,
     },
     Difference {
-        text: "A command that needs keys of several shards together fails if these hold more than 32 MiB.",
+        text: "A command that needs whole values of several shards together fails if these hold more than 32 MiB.",
         kind: Kind::NotDrawn,
     },
     Difference {
@@ -68,9 +68,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::Special,
     },
     Difference {
-        text: "`EXEC` may fail though no watched key has changed: if such a key has moved to another \
-               shard, is a stream whose consumer groups have changed, or is missing during a flush or a \
-               change of leader; or after a fault.",
+        text: "`EXEC` may fail though no watched key has changed: if such a key is a stream whose \
+               consumer groups have changed, or is missing during a flush; or after a fault.",
         kind: Kind::Special,
     },
     Difference {

@@ -111,7 +111,7 @@ impl Reference {
 
     pub(super) fn session(&mut self, conn: ConnId) -> Session {
         let list = text(&self.inspect(0, &command!["CLIENT", "LIST"]));
-        let address = format!(":{} ", 50_000 + conn);
+        let address = format!(":{} ", 50_000 + conn.0);
         let line = list.lines().find(|line| line.contains(&address)).unwrap_or_default();
         let field = |name| line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
         Session {

@@ -331,10 +331,8 @@ impl Stream {
         let Some(Watch { since, has_stream, has_missing }) = self.pairs[&client].watch else {
             return false;
         };
-        let is_absence_forgotten =
-            self.flushed_at >= since || !self.cluster.has_kept_leaders(since);
-        let is_fragile = has_stream || has_missing && is_absence_forgotten;
-        call.is("exec") && (is_fragile || self.keys_move || !self.cluster.was_healthy(since))
+        let is_fragile = has_stream || has_missing && self.flushed_at >= since;
+        call.is("exec") && (is_fragile || !self.cluster.was_healthy(since))
     }
 
     /// A node that missed a swap aborts the transactions queued before it learns of the swap.

@@ -92,7 +92,7 @@ fn a_closed_journal_loses_nothing_that_the_tables_contain() {
         disk.replace_segments(MemoryDisk::default());
     }
     let mut contents = read(&mut disk);
-    let vote = RecoveredShard { state: b"vote".to_vec(), entries: vec![] };
+    let vote = RecoveredShard { state: b"vote".to_vec(), ..RecoveredShard::default() };
     assert_eq!(contents.take(1, 12), (vote, None));
     assert_eq!(contents.take(2, 11).1, Some(Shortfall::Entries(12)));
     assert_eq!(read(&mut reopened).take(1, 12).1, Some(Shortfall::Unknown));
@@ -115,6 +115,29 @@ fn an_obsolete_frame_costs_nothing() {
         assert_eq!((&left.state[..], left.entries.len(), shortfall), (&b"vote"[..], 10, None));
         let (left, shortfall) = contents.take(2, 0);
         assert_eq!((left.entries.len(), shortfall), (1, Some(Shortfall::Entries(2))));
+    }
+}
+
+#[test]
+fn a_repeated_entry_proves_that_a_hole_has_not_replaced_it() {
+    let of_term = |term: u64| Record {
+        shard: 1,
+        body: Body::Entry(Entry { term, index: term, payload: Arc::default() }),
+    };
+    for (last_frame, shortfall) in
+        [(vec![of_term(3)], Some(Shortfall::Entries(3))), (vec![of_term(2), of_term(3)], None)]
+    {
+        let (mut journal, _) = open_with_root(MemoryDisk::default()).unwrap();
+        journal.append(&[of_term(1), of_term(2)], true).unwrap();
+        let hole = journal.tail as usize;
+        journal.append(&[entry(2, 1, [8; 50])], true).unwrap();
+        journal.append(&last_frame, true).unwrap();
+        journal.mark().unwrap();
+        let mut disk = journal.into_disk();
+        disk.bytes_mut(1).unwrap()[hole + 85] ^= 1;
+        let mut contents = read(&mut disk);
+        assert!(contents.damage().is_some());
+        assert_eq!(contents.take(1, 0).1, shortfall);
     }
 }
 

@@ -3,8 +3,6 @@
 //! A new message, entry or file format is used only once the cluster's level shows that every node
 //! supports it, that is, after the last node is upgraded. Until then any node can be rolled back.
 
-use super::ClusterMap;
-
 /// The feature level of this release.
 pub const LEVEL: u32 = 17;
 
@@ -132,6 +130,8 @@ features! {
     ScriptLimits = 17,
     /// Leaders keep the order of connections, and coordinate transactions.
     Coordinators = 17,
+    /// A migration passes on the tokens of watched keys.
+    MigratingWatches = 17,
     /// Replicas repair key ranges from each other.
     RangeRepair = 17,
     /// Strong replicas compare their tables.
@@ -142,12 +142,4 @@ features! {
     OverwriteLostKeys = 17,
     /// The feature level from which a node uses [`ROOT_FORMAT`].
     DirectoryRoot = 17,
-}
-
-impl ClusterMap {
-    /// Whether every node supports `feature`.
-    #[inline]
-    pub fn has(&self, feature: Feature) -> bool {
-        self.level >= feature.level()
-    }
 }

@@ -1,0 +1,128 @@
+//! Fills a gap in a damaged log from other replicas while the group has no leader (Alagappan et al.,
+//! "Protocol-Aware Recovery for Consensus-Based Storage", 2018).
+//!
+//! A replica whose journal has a gap is lost (`lost`), and its log ends before the gap. If every replica
+//! has one, none may campaign. So each keeps the readable *runs* of entries after its gaps, and asks the
+//! others what follows its own last entry:
+//!
+//! ```text
+//! lost replica                                  any replica
+//!   ├── Gap { index and term of its last entry } ─▶│ looks in its log and its runs
+//!   │ ◀────────── Fill { that position, entries } ─┤
+//!   │ appends them, then what follows in its own runs; recovers at its old last entry
+//! ```
+//!
+//! # Why this is safe
+//!
+//! An index and a term identify an entry and all before it. An entry is taken only if it is known to follow
+//! the log's last one: they are adjacent in some replica's log or run, or have the same term, whose leader
+//! appended both. The log thus stays a prefix of a leader's, which is all that elections rely on. Nothing
+//! is truncated or acknowledged.
+
+use super::elections::{NEWER_LOG_BYTES_MAX, NewerLog};
+use super::wire::{Own, encode_own};
+use super::{RaftLog, store};
+use crate::{Entry, Log};
+use quorate_base::ids::NodeId;
+use quorate_base::rare::RarePath;
+use quorate_base::{Index, Term};
+use raft::Storage as _;
+use std::sync::Arc;
+
+type Entries = Vec<(Term, Arc<Vec<u8>>)>;
+
+impl RaftLog {
+    /// Whether this replica may extend its log without a leader.
+    fn fills_gaps(&self) -> bool {
+        let is_waiting = self.loss.as_ref().is_some_and(|it| it.knows_members && !it.installing);
+        is_waiting && self.may_fill_gaps && self.raft.leader_id == 0
+    }
+
+    fn end(&self) -> (Index, Term) {
+        (self.last_index(), self.raft.raft_log.last_term())
+    }
+
+    /// Asks the other replicas for the entries after this one's last.
+    pub(super) fn ask_to_fill_gap(&mut self) {
+        if self.loss.is_none() || !self.may_fill_gaps {
+            return;
+        }
+        let own = encode_own(&Own::Gap { after: self.end() });
+        let members = self.members();
+        for peer in [members.voters, members.outgoing, members.learners].concat() {
+            self.own_now.extend((peer != self.id).then(|| (peer, own.clone())));
+        }
+    }
+
+    pub(super) fn on_gap(&mut self, from: NodeId, after: (Index, Term)) {
+        if self.raft.leader_id == from && !self.raft.promotable() {
+            // A learner never campaigns, so it would go on naming that leader.
+            let term = self.raft.term;
+            self.raft.become_follower(term, 0);
+            self.settle();
+        }
+        let entries = self.entries_following(after);
+        if let Some(&(term, _)) = entries.last() {
+            let own = Own::Fill(NewerLog { term, after, commit: 0, entries });
+            self.own_durable.push((from, encode_own(&own)));
+        }
+    }
+
+    pub(super) fn on_fill(&mut self, fill: NewerLog) {
+        let mut entries = fill.entries;
+        if !self.fills_gaps() || fill.after != self.end() {
+            return;
+        }
+        // The sender's log may end in entries that a later leader has replaced, and nothing follows those.
+        let mut positions = (fill.after.0 + 1..).zip(&entries);
+        let replaced =
+            positions.position(|(index, (term, _))| self.term_in_runs(index) > Some(*term));
+        entries.truncate(replaced.unwrap_or(entries.len()));
+        while self.extend(entries) {
+            entries = self.entries_following(self.end());
+        }
+        if fill.after != self.end() {
+            self.reached.mark(RarePath::GapFilled);
+            self.ask_to_fill_gap();
+        }
+    }
+
+    fn term_in_runs(&self, index: Index) -> Option<Term> {
+        self.runs.iter().find_map(|run| {
+            run.binary_search_by_key(&index, |it| it.index).ok().map(|at| run[at].term)
+        })
+    }
+
+    /// Appends the entries up to this replica's term. Returns whether there were any.
+    fn extend(&mut self, mut entries: Entries) -> bool {
+        entries.retain(|(term, _)| *term <= self.raft.term);
+        let ((last, term), is_empty) = (self.end(), entries.is_empty());
+        let engine_entry = |(at, (term, _)): (Index, &(Term, _))| store::engine_entry(at, *term);
+        let engine_entries = Vec::from_iter((last + 1..).zip(&entries).map(engine_entry));
+        let taken = self.raft.raft_log.maybe_append(last, term, 0, &engine_entries);
+        assert!(taken.is_some(), "the entries follow the end of the log");
+        self.adopt(last + 1, entries);
+        self.settle();
+        !is_empty
+    }
+
+    /// Returns entries that are known to follow the position.
+    fn entries_following(&self, (index, term): (Index, Term)) -> Entries {
+        let (store, mut bytes) = (self.raft.store(), 0);
+        let fits = |(_, payload): &(Term, Arc<Vec<u8>>)| {
+            let has_room = bytes < NEWER_LOG_BYTES_MAX;
+            bytes += payload.len() + store::ENTRY_OVERHEAD_BYTES;
+            has_room
+        };
+        if index < store.last() && store.term(index) == Ok(term) {
+            let entry = |at| store.get(at).map(|it| (it.term, Arc::clone(&it.payload)));
+            return (index + 1..).map_while(entry).take_while(fits).collect();
+        }
+        let rest = self.runs.iter().find_map(|run| {
+            let at = run.binary_search_by_key(&index.checked_add(1)?, |it| it.index).ok()?;
+            (run[at.saturating_sub(1)].term == term).then(|| &run[at..])
+        });
+        let entry = |it: &Entry| (it.term, Arc::clone(&it.payload));
+        rest.unwrap_or_default().iter().map(entry).take_while(fits).collect()
+    }
+}
