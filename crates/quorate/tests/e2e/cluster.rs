@@ -200,7 +200,10 @@ fn slow_scripts_cause_no_failover() {
     let _turn = alone();
     for workers in ["1", "2"] {
         let cluster = Cluster::start(&["--workers", workers, "--shards", "1"]);
-        let mut client = cluster.client((cluster.leader_of_most().expect("a leader") + 1) % NODES);
+        // If another node wins the first election, balancing starts a new term a few seconds later.
+        eventually("the first node leads", || (cluster.leads(0) == 1).then_some(()));
+        cluster.settle();
+        let mut client = cluster.client(1);
         for (name, value) in
             [("script-instruction-limit", "1000000000000"), ("script-time-limit", "2500")]
         {
