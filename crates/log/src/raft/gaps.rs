@@ -17,7 +17,11 @@
 //! An index and a term identify an entry and all before it. An entry is taken only if it is known to follow
 //! the log's last one: they are adjacent in some replica's log or run, or have the same term, whose leader
 //! appended both. The log thus stays a prefix of a leader's, which is all that elections rely on. Nothing
-//! is truncated or acknowledged.
+//! is acknowledged.
+//!
+//! A fill may bring entries that a later leader has replaced. A replica that knows that leader's first
+//! entry answers the next request from there. The asker truncates its log only for a term in which it had
+//! entries itself, which proves that the truncated ones were not in its old log.
 
 use super::elections::{NEWER_LOG_BYTES_MAX, NewerLog};
 use super::wire::{Own, encode_own};
@@ -61,6 +65,7 @@ impl RaftLog {
             self.raft.become_follower(term, 0);
             self.settle();
         }
+        let after = self.end_of_term(after).unwrap_or(after);
         let entries = self.entries_following(after);
         if let Some(&(term, _)) = entries.last() {
             let own = Own::Fill(NewerLog { term, after, commit: 0, entries });
@@ -70,21 +75,54 @@ impl RaftLog {
 
     pub(super) fn on_fill(&mut self, fill: NewerLog) {
         let mut entries = fill.entries;
-        if !self.fills_gaps() || fill.after != self.end() {
+        let before = self.end();
+        if !self.fills_gaps() {
             return;
+        } else if fill.after != before {
+            if !entries.first().is_some_and(|(term, _)| self.had_term_after(fill.after, *term)) {
+                return;
+            }
+            // A leader may have seen the entries that are truncated.
+            self.lose();
         }
         // The sender's log may end in entries that a later leader has replaced, and nothing follows those.
         let mut positions = (fill.after.0 + 1..).zip(&entries);
         let replaced =
             positions.position(|(index, (term, _))| self.term_in_runs(index) > Some(*term));
         entries.truncate(replaced.unwrap_or(entries.len()));
-        while self.extend(entries) {
-            entries = self.entries_following(self.end());
+        let mut after = fill.after;
+        while self.extend(after, entries) {
+            after = self.end();
+            entries = self.entries_following(after);
         }
-        if fill.after != self.end() {
+        if before != self.end() {
             self.reached.mark(RarePath::GapFilled);
             self.ask_to_fill_gap();
         }
+    }
+
+    /// Returns the position before `index` after which an entry of a later term than `term` follows.
+    fn end_of_term(&self, (index, term): (Index, Term)) -> Option<(Index, Term)> {
+        let store = self.raft.store();
+        let logged = (store.first() - 1..=index.min(store.last())).rev();
+        let mut logged = logged.map_while(|at| Some((at, store.term(at).ok()?))).peekable();
+        let is_replaced = logged.peek().is_some_and(|(_, own)| *own > term);
+        logged.find(|(_, own)| *own <= term).filter(|_| is_replaced).or_else(|| {
+            let mut pairs = self.runs.iter().flat_map(|run| run.windows(2));
+            let pair = pairs.find(|it| it[0].term <= term && term < it[1].term)?;
+            (pair[1].index <= index).then_some((pair[0].index, pair[0].term))
+        })
+    }
+
+    /// Whether the log before the damage had an entry of `term` where the present one continues `after`.
+    fn had_term_after(&self, after: (Index, Term), term: Term) -> bool {
+        let log = &self.raft.raft_log;
+        let had_term = self.loss.as_ref().is_some_and(|loss| loss.bound.0 == term)
+            || self.runs.iter().flatten().any(|entry| entry.term == term);
+        had_term
+            && term > log.last_term()
+            && after.0 >= log.committed
+            && log.match_term(after.0, after.1)
     }
 
     fn term_in_runs(&self, index: Index) -> Option<Term> {
@@ -93,14 +131,14 @@ impl RaftLog {
         })
     }
 
-    /// Appends the entries up to this replica's term. Returns whether there were any.
-    fn extend(&mut self, mut entries: Entries) -> bool {
+    /// Stores the entries up to this replica's term. Returns whether there were any.
+    fn extend(&mut self, (last, term): (Index, Term), mut entries: Entries) -> bool {
         entries.retain(|(term, _)| *term <= self.raft.term);
-        let ((last, term), is_empty) = (self.end(), entries.is_empty());
+        let is_empty = entries.is_empty();
         let engine_entry = |(at, (term, _)): (Index, &(Term, _))| store::engine_entry(at, *term);
         let engine_entries = Vec::from_iter((last + 1..).zip(&entries).map(engine_entry));
         let taken = self.raft.raft_log.maybe_append(last, term, 0, &engine_entries);
-        assert!(taken.is_some(), "the entries follow the end of the log");
+        assert!(taken.is_some(), "the entries follow one of the log");
         self.adopt(last + 1, entries);
         self.settle();
         !is_empty

@@ -165,3 +165,34 @@ fn a_fill_stops_before_an_entry_that_a_later_term_has_replaced() {
     log.on_fill(crate::raft::elections::NewerLog { term: 1, after: (1, 1), commit: 0, entries });
     assert_eq!((log.last_index(), log.term_at(4)), (5, Some(2)));
 }
+
+#[test]
+fn a_replaced_entry_that_fell_into_a_second_gap_is_replaced_again() {
+    let entries = |list: &[(Index, Term)]| {
+        let entry = |&(index, term): &(Index, Term)| Entry { index, term, payload: Arc::default() };
+        list.iter().map(entry).collect::<Vec<_>>()
+    };
+    // The log was 1 1 1 2 2 2. Replica 2 still has a fourth entry of term 1.
+    let replica = |id, kept: &[_], run: &[_], end| {
+        let mut log = RaftLog::new(SHARD, id, &[1, 2, 3], Restored::default(), 7).unwrap();
+        log.step(clocks(0), id % 3 + 1, &append(2, (0, 0), &[1], 0));
+        let gap = Some(crate::Gap { runs: vec![entries(run)], end: Some(end) });
+        let state = state_with_gap(&log.state(), 0, end);
+        let restored = Restored { state, entries: entries(kept), gap, ..Restored::default() };
+        let mut log = RaftLog::new(SHARD, id, &[1, 2, 3], restored, 7).unwrap();
+        log.allow_filling_gaps();
+        log
+    };
+    let mut group = Group::of(3);
+    group.logs[0] = replica(1, &[(1, 1), (2, 1)], &[(5, 2), (6, 2)], (2, 6));
+    group.logs[1] = replica(2, &[(1, 1), (2, 1), (3, 1), (4, 1)], &[(6, 2)], (2, 6));
+    group.logs[2] = replica(3, &[(1, 1)], &[(3, 1), (4, 2)], (2, 6));
+    for step in 0..200 {
+        group.logs.iter_mut().for_each(|log| log.tick(clocks(NOW + 20 * step)));
+        group.talk(if step < 100 { &[0, 1] } else { &[0, 1, 2] }, |_| false);
+        if step == 99 {
+            assert_eq!((group.logs[0].last_index(), group.logs[0].term_at(4)), (4, Some(1)));
+        }
+    }
+    assert!(group.logs.iter().all(|log| !log.is_lost() && log.term_at(4) == Some(2)));
+}
