@@ -156,7 +156,13 @@ impl Worker {
                     self.shards[shard].archived.drop_copy_of(archiver);
                     self.fail_archiver(shard, &error)
                 });
-                (answer, 0)
+                let durable = self.shards.db.shard(shard).durable().applied;
+                if self.disk.is_full && from.is_empty() && durable < since {
+                    let at = &self.config.about.client_address;
+                    (Err(format!("the disk of {at} is too full to write a table; free space")), 0)
+                } else {
+                    (answer, 0)
+                }
             }
             (b"unshared", _) if args.len() == 4 => (self.unshared_answer(shard, args[3]), 0),
             _ => (Err("the shard's leader does not support this archive request".into()), 0),
@@ -229,6 +235,8 @@ impl Worker {
         let commands = self.shards.iter().map(|local| local.commands).sum();
         if from.is_empty() {
             if self.shards.db.shard(shard).durable().applied < since {
+                // No number of flushes would reach a later index.
+                let since = since.min(self.shards.commits[shard as usize]);
                 self.shards[shard].archived.table_since = since;
                 self.maintainer().flush_if_due(shard);
                 return Ok(TableAnswer::Later);

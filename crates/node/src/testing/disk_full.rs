@@ -30,6 +30,16 @@ impl Node {
 }
 
 #[test]
+fn an_archiver_learns_that_it_waits_for_free_space() {
+    let mut node = Node::new(1);
+    let client = node.client();
+    node.check(client, "SET key value", "+OK|");
+    node.disk_full(true);
+    let reply = node.ask(client, &["QUORATE", "ARCHIVE", "TABLE", "0", "7", "1000", ""]);
+    assert!(reply.starts_with("-ERR the disk of") && reply.contains("free space"), "{reply}");
+}
+
+#[test]
 fn reads_resume_while_much_waits_for_free_space() {
     let mut node = Node::new(1);
     let (writer, reader) = (node.client(), node.client());
