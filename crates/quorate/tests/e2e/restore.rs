@@ -1,6 +1,7 @@
 //! `quorate restore`, into a data directory or a running node.
 
 use crate::support::archived::Archived;
+use crate::support::disk::SmallDisk;
 use crate::support::filled::{check, content, fill};
 use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::node::{quorate, run_to_end};
@@ -33,6 +34,19 @@ fn restored(backup: &Archived, args: &[&str]) -> String {
 
 fn path(dir: &Path) -> &str {
     dir.to_str().expect("a plain name")
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_restore_fails_without_room_for_the_journal() {
+    let original = TempDir::new().expect("a temporary directory");
+    let mut node = Node::start(original.path(), &[]);
+    assert_eq!(node.client().line("SET key value").text(), "OK");
+    node.kill();
+    let backup = Archived::new(&[original.path()], FIRST);
+    let disk = SmallDisk::mount(1);
+    let (code, said) = restore(&backup, &["--data", path(&disk.path().join("new"))]);
+    assert!(code == 1 && said.contains("no storage space"), "{said}");
 }
 
 #[test]
