@@ -15,7 +15,7 @@ use quorate_base::ShardId;
 use quorate_base::text::printable_lines;
 use quorate_data::keyspace::salvage::{Loss, copy_intact};
 use quorate_drivers::salvage::Continuation;
-use quorate_storage::journal::{Contents, Expected, FileDisk};
+use quorate_storage::journal::{Contents, FileDisk};
 use quorate_storage::store::{Store, StoreError, StoreOptions};
 use report::{Report, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
@@ -225,7 +225,7 @@ fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
         BTreeSet::from_iter(byzantine::directory::list(&dir.join(byzantine::directory::ROOT))?);
     for space in spaces.iter().filter(|space| space.is_dir()) {
         let disk = &mut FileDisk::reading(&space.join(byzantine::directory::JOURNAL));
-        let journal = Contents::read(disk, Expected::AnyRoot)?;
+        let journal = quorate_drivers::byzantine::read_journal(disk)?;
         let path = space.join(byzantine::directory::STORE);
         let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| false)?;
         let mut faults = byzantine::check::faults(space, journal, !store.shards().is_empty());

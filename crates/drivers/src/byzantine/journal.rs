@@ -4,6 +4,7 @@
 //! shard 0  entries: blocks and certificates; state: the replica's votes
 //! shard 1  state: format u8 = 1 │ the member's private key, 32
 //! shard 2  state: the block that awaits an audit, u64; absent if none
+//! shard 3  state: 1, once the journal has a root
 //! ```
 //!
 //! The key is in the journal so that it is lost with the votes: a replica that has forgotten them
@@ -18,8 +19,8 @@ use quorate_byzantine::{Frame, Record as SpaceRecord, Restored, last_entry_of};
 use quorate_data::table::Table;
 use quorate_log::{Body, Entry, Record};
 use quorate_storage::journal::{
-    Contents, Disk, Expected, Journal, JournalError, Options, Recovered, RecoveredShard,
-    RootDetail, SEGMENT_BYTES_MIN,
+    Contents, Disk, Expected, Journal, JournalError, Options, ROOT_COPIES, Recovered,
+    RecoveredShard, RootDetail, SEGMENT_BYTES_MIN,
 };
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ const FORMAT: u8 = 1;
 pub const BLOCKS: ShardId = 0;
 const KEY: ShardId = 1;
 const UNAUDITED: ShardId = 2;
+const HAS_ROOT: ShardId = 3;
 
 /// Buffers the frames of a byzantine space, and writes them together when one needs a sync.
 pub struct SpaceJournal<D> {
@@ -56,8 +58,7 @@ impl<D: Disk> SpaceJournal<D> {
         table: Box<dyn Fn() -> Box<dyn Table> + Send>,
     ) -> Result<(Self, [u8; 32], Restored), String> {
         let options = Options { segment_bytes, prepared_max: 2, id: 0 };
-        let contents = Contents::read(&mut disk, Expected::AnyRoot);
-        let opened = contents.and_then(|contents| contents.open(disk, options));
+        let opened = read_journal(&mut disk).and_then(|contents| contents.open(disk, options));
         let (mut journal, recovered) = opened.map_err(|error| match error {
             JournalError::Rot(rot) => {
                 format!("its journal is corrupt, so its key must be replaced ({rot})")
@@ -72,7 +73,9 @@ impl<D: Disk> SpaceJournal<D> {
         // Trimming ignores these until they are written again. It follows a flush, and so a sync.
         let cut_off = recovered.cut_off.get(&BLOCKS).into_iter().flatten();
         let buffered = cut_off.map(|it| Record { shard: BLOCKS, body: Body::Entry(it.clone()) });
-        let journal = Self { journal, buffered: buffered.collect(), awaited: None };
+        let has_root = Record { shard: HAS_ROOT, body: Body::State(vec![1]) };
+        let has_root = Some(has_root).filter(|_| !recovered.shards.contains_key(&HAS_ROOT));
+        let journal = Self { journal, buffered: buffered.chain(has_root).collect(), awaited: None };
         Ok((journal, key, restored(recovered, table)))
     }
 
@@ -127,6 +130,15 @@ impl<D: Disk> SpaceJournal<D> {
     pub fn inner(&mut self) -> &mut Journal<D> {
         &mut self.journal
     }
+}
+
+/// Reads a space's journal. One that has lost its root may also have lost votes, so it is damaged.
+pub fn read_journal<D: Disk>(disk: &mut D) -> Result<Contents, JournalError> {
+    let contents = Contents::read(disk, Expected::AnyRoot)?;
+    if contents.invalid_roots().len() == ROOT_COPIES && contents.has_state(HAS_ROOT) == Some(true) {
+        return Contents::read(disk, Expected::Root);
+    }
+    Ok(contents)
 }
 
 fn restored(mut recovered: Recovered, table: Box<dyn Fn() -> Box<dyn Table> + Send>) -> Restored {
@@ -195,6 +207,10 @@ mod tests {
             disk.replace(newest, left);
             assert!(open(disk).err().unwrap().contains("its key must be replaced"));
         }
+        disk.root_mut(0).clear();
+        assert!(open(disk.clone()).is_ok(), "one copy of the root suffices");
+        disk.root_mut(1).clear();
+        assert!(open(disk).err().unwrap().contains("every copy of the root is missing"));
     }
 
     #[test]
