@@ -50,7 +50,7 @@ impl Audit {
         out.write_unaudited(self.0.as_ref().map(|pending| pending.last));
     }
 
-    pub(crate) fn on_piece(&mut self, from: MemberId, piece: Vec<u8>) {
+    pub(crate) fn on_piece(&mut self, from: MemberId, piece: &[u8]) {
         if let Some(pending) = &mut self.0 {
             pending.receiver.on_piece(from, piece);
         }

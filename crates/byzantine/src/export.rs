@@ -1,7 +1,7 @@
 //! Rebuilds a replica's data from its table and blocks, without a quorum or a running replica.
 
 use crate::restored::{Restored, StoredLog};
-use crate::state_machine::{StateMachine, Verdict};
+use crate::state_machine::{Extent, StateMachine, Verdict};
 use crate::wire::Block;
 use quorate_base::{Index, Millis};
 use quorate_data::table::{Table, TableError};
@@ -114,7 +114,7 @@ impl ExportedState {
             if until.is_some_and(|until| block.index > until) {
                 break;
             } else if machine.is_checkpoint_due() {
-                machine.checkpoint();
+                machine.checkpoint(Extent::Changes);
             }
             machine.execute(block);
         }

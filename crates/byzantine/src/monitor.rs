@@ -66,9 +66,18 @@ pub enum ReplicaState {
     Behind,
     /// It has lost blocks that too few reachable replicas have. Only the replica itself knows this.
     Lost,
+    /// Part of its table is unreadable. Only the replica itself knows this.
+    Damaged,
 }
 
 impl Report {
+    /// Notes that the table of replica `id` is damaged.
+    pub(crate) fn note_damage(&mut self, id: MemberId) {
+        if let Some(replica) = self.replicas.iter_mut().find(|it| it.id == id) {
+            replica.state = ReplicaState::Damaged;
+        }
+    }
+
     /// Notes that replica `id` has lost the blocks after `last`. A snapshot needs `sources` others.
     pub(crate) fn note_loss(&mut self, id: MemberId, last: Index, sources: usize) {
         let has_them = |it: &ReplicaReport| it.state != ReplicaState::Down && it.index > last;
@@ -83,8 +92,17 @@ impl Report {
 impl ReplicaState {
     /// Returns the name that `status` shows.
     pub fn name(self) -> &'static str {
-        ["ok", "down", "wrong", "fetching", "other-charter", "clock-skew", "behind", "lost"]
-            [self as usize]
+        [
+            "ok",
+            "down",
+            "wrong",
+            "fetching",
+            "other-charter",
+            "clock-skew",
+            "behind",
+            "lost",
+            "damaged",
+        ][self as usize]
     }
 }
 

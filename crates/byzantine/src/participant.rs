@@ -217,6 +217,9 @@ impl Participant {
     /// Returns this member's view of the space.
     pub fn report(&self, now: Time) -> Report {
         let mut report = self.monitor.report(now.mono, &self.charter());
+        if self.replica.as_ref().is_some_and(Replica::is_damaged) {
+            report.note_damage(self.me);
+        }
         if let Some(last) = self.replica.as_ref().and_then(Replica::lost_after) {
             report.note_loss(self.me, last, self.charter().weak_quorum());
         }

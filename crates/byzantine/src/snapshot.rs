@@ -4,6 +4,9 @@
 //! tables never need to be hashed. It collects the pieces in memory, and replaces its table in one
 //! atomic flush.
 //!
+//! A sender with a damaged table ends its piece before the damage. If no f+1 copies are equal, the
+//! receiver takes the longest one that f+1 begin with, so each range needs only f+1 intact copies.
+//!
 //! ```text
 //! piece   checkpoint │ keys │ first key │ next key, empty after the last pair │ (key │ value) …
 //! ```
@@ -15,7 +18,7 @@ use crate::state_machine::HEAD_KEY;
 use crate::wire::{Message, strings};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis};
-use quorate_data::table::{Checkpoint, Flush, Run, Table, TableError, TableOp};
+use quorate_data::table::{Checkpoint, Flush, KeyRange, Run, Table, TableError, TableOp};
 use std::collections::BTreeMap;
 
 const PIECE_BYTES: usize = 1 << 20;
@@ -29,20 +32,24 @@ const STALL_TIMEOUTS: u64 = 10;
 pub(crate) struct SnapshotSender(BTreeMap<MemberId, (Box<dyn Table>, Millis)>);
 
 impl SnapshotSender {
+    /// Sends as much of a piece as is readable. Fails if `table` is damaged.
     pub(crate) fn on_fetch(
         &mut self,
         (now, charter): (Millis, &Charter),
         (to, checkpoint, from): (MemberId, Option<Index>, &[u8]),
         table: &dyn Table,
-    ) -> Result<Option<Message>, TableError> {
-        if checkpoint.is_none() {
+        out: &mut Outbox,
+    ) -> Result<(), TableError> {
+        // A repair may have replaced the table since the first piece.
+        let is_current = checkpoint.is_none_or(|it| it == table.mark().applied);
+        if is_current {
             self.0.insert(to, (table.snapshot(), 0));
         }
-        let Some((table, until)) = self.0.get_mut(&to) else { return Ok(None) };
+        let Some((table, until)) = self.0.get_mut(&to) else { return Ok(()) };
         *until = now + STALL_TIMEOUTS * charter.timeout_ms;
         let (mut pairs, mut next) = (Vec::new(), Vec::new());
         // Equal tables differ in their tombstones, so those must not count.
-        table.scan(from, None, &mut |key, value| {
+        let read = table.scan(from, None, &mut |key, value| {
             let Some(value) = value else { return true };
             if pairs.len() >= charter.profile.choose(PIECE_BYTES, 256) {
                 next = key.to_vec();
@@ -51,14 +58,20 @@ impl SnapshotSender {
             put_bytes(&mut pairs, key);
             put_bytes(&mut pairs, value);
             key != HEAD_KEY
-        })?;
-        let (mut piece, mark) = (Vec::new(), table.mark());
-        put_varint(&mut piece, mark.applied);
-        put_varint(&mut piece, mark.keys);
-        put_bytes(&mut piece, from);
-        put_bytes(&mut piece, &next);
-        piece.extend(pairs);
-        Ok(Some(Message::Piece(piece)))
+        });
+        if read.is_err() {
+            next = pairs_in(&pairs).last().map_or(Vec::new(), |(key, _)| KeyRange::of(key).to);
+        }
+        if read.is_ok() || !next.is_empty() {
+            let (mut piece, mark) = (Vec::new(), table.mark());
+            put_varint(&mut piece, mark.applied);
+            put_varint(&mut piece, mark.keys);
+            put_bytes(&mut piece, from);
+            put_bytes(&mut piece, &next);
+            piece.extend(pairs);
+            out.send(to, &Message::Piece(piece));
+        }
+        if is_current { read } else { Ok(()) }
     }
 
     /// Releases idle snapshots, and returns the oldest checkpoint among the others.
@@ -68,7 +81,8 @@ impl SnapshotSender {
     }
 }
 
-/// A range of a table on which f+1 replicas agree.
+/// A range of a table.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Piece {
     pub(crate) mark: Checkpoint,
     /// Empty in the first piece.
@@ -79,10 +93,28 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
-    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut strings = strings(&self.encoded_pairs);
-        std::iter::from_fn(move || strings.next().zip(strings.next()))
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let mark = Checkpoint { applied: reader.varint()?, term: 0, keys: reader.varint()? };
+        let (from, next) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+        Some(Self { mark, from, next, encoded_pairs: reader.rest().to_vec() })
     }
+
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        pairs_in(&self.encoded_pairs)
+    }
+
+    /// Whether `part`, which starts at the same key, has exactly this piece's pairs in its range.
+    fn begins_with(&self, part: &Self) -> bool {
+        let covers_it = self.next.is_empty() || self.next >= part.next;
+        let own = self.pairs().take_while(|(key, _)| *key < &part.next[..]);
+        self.mark == part.mark && part.next > part.from && covers_it && own.eq(part.pairs())
+    }
+}
+
+fn pairs_in(encoded: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut strings = strings(encoded);
+    std::iter::from_fn(move || strings.next().zip(strings.next()))
 }
 
 /// Fetches the pieces of a snapshot in order.
@@ -91,14 +123,16 @@ pub(crate) struct SnapshotReceiver {
     /// Set by the first piece.
     checkpoint: Option<Index>,
     from: Vec<u8>,
-    pieces: BTreeMap<MemberId, Vec<u8>>,
+    /// The copies of the piece that starts at `from`.
+    pieces: BTreeMap<MemberId, Piece>,
     asks_at: Millis,
     gives_up_at: Millis,
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn on_piece(&mut self, from: MemberId, piece: Vec<u8>) {
-        self.pieces.insert(from, piece);
+    pub(crate) fn on_piece(&mut self, from: MemberId, piece: &[u8]) {
+        self.pieces
+            .extend(Piece::decode(piece).filter(|it| it.from == self.from).map(|it| (from, it)));
     }
 
     pub(crate) fn ask(
@@ -107,8 +141,11 @@ impl SnapshotReceiver {
         (charter, me): (&Charter, MemberId),
         out: &mut Outbox,
     ) {
-        if self.checkpoint.is_some() && now >= self.gives_up_at {
-            *self = Self::default();
+        if now >= self.gives_up_at {
+            if self.checkpoint.is_some() {
+                *self = Self::default();
+            }
+            self.gives_up_at = now + STALL_TIMEOUTS * charter.timeout_ms;
         }
         if now >= self.asks_at {
             self.asks_at = now + charter.timeout_ms;
@@ -128,16 +165,19 @@ impl SnapshotReceiver {
         wants: impl Fn(Index) -> bool,
     ) -> Option<Piece> {
         let needed = if bug::active(Bug::OnePieceSuffices) { 1 } else { charter.weak_quorum() };
-        let sent = || charter.replicas().filter_map(|voter| self.pieces.get(&voter));
-        let mut agreed = sent().filter(|piece| sent().filter(|it| it == piece).count() >= needed);
-        let piece = agreed.find_map(|piece| {
-            let mut reader = Reader::new(piece);
-            let mark = Checkpoint { applied: reader.varint()?, term: 0, keys: reader.varint()? };
-            let fits = self.checkpoint.map_or(wants(mark.applied), |at| at == mark.applied);
-            (fits && reader.bytes()? == self.from).then_some(())?;
-            let (from, next) = (self.from.clone(), reader.bytes()?.to_vec());
-            Some(Piece { mark, from, next, encoded_pairs: reader.rest().to_vec() })
-        })?;
+        let fits = |index| self.checkpoint.map_or(wants(index), |at| at == index);
+        let sent = charter.replicas().filter_map(|voter| Some((voter, self.pieces.get(&voter)?)));
+        let sent = Vec::from_iter(sent.filter(|(_, piece)| fits(piece.mark.applied)));
+        let agreed = |confirms: fn(&Piece, &Piece) -> bool| {
+            let count = |piece| sent.iter().filter(|(_, it)| confirms(it, piece)).count();
+            let agreed = sent.iter().filter(|(_, piece)| count(piece) >= needed);
+            agreed.max_by_key(|(_, it)| (it.next.is_empty(), &it.next)).map(|(voter, _)| *voter)
+        };
+        // A liar must not slow the transfer with short pieces, so those are the last resort.
+        let has_waited = sent.len() + 1 >= charter.replicas().count() || now >= self.gives_up_at;
+        let sender =
+            agreed(Piece::eq).or_else(|| has_waited.then(|| agreed(Piece::begins_with))?)?;
+        let piece = self.pieces.remove(&sender)?;
         *self = Self {
             checkpoint: Some(piece.mark.applied).filter(|_| !piece.next.is_empty()),
             from: piece.next.clone(),
@@ -157,19 +197,19 @@ pub(crate) struct Download {
 }
 
 impl Download {
-    pub(crate) fn on_piece(&mut self, from: MemberId, piece: Vec<u8>) {
+    pub(crate) fn on_piece(&mut self, from: MemberId, piece: &[u8]) {
         self.receiver.on_piece(from, piece);
     }
 
-    /// Returns the flush that installs a complete snapshot, whose checkpoint is at least `least`.
+    /// Returns the flush that installs a complete snapshot, whose checkpoint `wants` selects.
     pub(crate) fn advance(
         &mut self,
         now: Millis,
         (charter, me): (&Charter, MemberId),
-        least: Index,
+        wants: impl Fn(Index) -> bool,
         out: &mut Outbox,
     ) -> Option<Flush> {
-        if let Some(piece) = self.receiver.take(now, charter, |checkpoint| checkpoint >= least) {
+        if let Some(piece) = self.receiver.take(now, charter, &wants) {
             if piece.from.is_empty() {
                 self.ops.clear();
             }
@@ -177,7 +217,7 @@ impl Download {
             piece.pairs().for_each(|(key, value)| run.put(key, value));
             self.ops.extend((!run.is_empty()).then_some(TableOp::Run(run)));
             // The replica may have overtaken the snapshot by executing blocks.
-            if piece.next.is_empty() && piece.mark.applied >= least {
+            if piece.next.is_empty() && wants(piece.mark.applied) {
                 let ops = std::mem::take(&mut self.ops);
                 return Some(Flush { shard: 0, mark: piece.mark, clear: true, durable: true, ops });
             }

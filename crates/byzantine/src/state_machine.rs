@@ -66,6 +66,14 @@ pub(crate) enum Verdict {
     Diverged,
 }
 
+/// What a checkpoint writes. The resulting table is the same.
+#[derive(Clone, Copy)]
+pub(crate) enum Extent {
+    Changes,
+    /// Replaces a damaged table.
+    Everything,
+}
+
 pub(crate) struct StateMachine {
     executor: Executor,
     charter: Arc<Charter>,
@@ -90,7 +98,7 @@ impl StateMachine {
         let mut machine = Self::new(charter.clone(), table, 0);
         machine.state_hash = charter.fingerprint();
         machine.executor.keyspace().distrust_table();
-        let flush = machine.checkpoint();
+        let flush = machine.checkpoint(Extent::Changes);
         (machine, flush)
     }
 
@@ -303,9 +311,9 @@ impl StateMachine {
             || self.bytes_since >= CHECKPOINT_BYTES
     }
 
-    pub(crate) fn checkpoint(&mut self) -> Flush {
+    pub(crate) fn checkpoint(&mut self, extent: Extent) -> Flush {
         (self.checkpoint, self.bytes_since) = (self.index, 0);
-        let mut flush = self.executor.checkpoint(self.index);
+        let mut flush = self.executor.checkpoint(self.index, extent);
         for (member, (_, answer)) in &self.answers {
             let mut key = vec![ANSWER_PREFIX];
             put_varint(&mut key, u64::from(*member));

@@ -7,6 +7,7 @@
 //! twins.rs      every command behaves the same after a restart
 //! ```
 
+mod damage;
 mod divergence;
 mod execution;
 mod scenarios;

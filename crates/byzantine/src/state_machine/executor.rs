@@ -3,6 +3,7 @@
 //! A decided request executes everywhere, and again after each restart, so one that exhausted memory
 //! would stop the space permanently. A request that exceeds a limit is therefore rolled back.
 
+use super::Extent;
 use super::rules::{self, Allowed, KEY_BYTES_MAX, STRING_BYTES_MAX};
 use crate::bug::{self, Bug};
 use crate::charter::{Access, Charter, Member};
@@ -15,7 +16,7 @@ use quorate_data::keyspace::version_index;
 use quorate_data::parse::is_word;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::settings::Settings;
-use quorate_data::table::{Flush, TableError};
+use quorate_data::table::{Flush, KeyRange, KeyRanges, TableError, TableOp};
 use quorate_data::{Ctx, Db, Error, Expiry, Keyspace};
 use quorate_resp::{Proto, Reply};
 
@@ -112,7 +113,7 @@ impl Executor {
         self.bytes
     }
 
-    pub(super) fn checkpoint(&mut self, index: Index) -> Flush {
+    pub(super) fn checkpoint(&mut self, index: Index, extent: Extent) -> Flush {
         self.checkpoint = index;
         if !bug::active(Bug::KeepCursors) {
             // The cache of HSCAN cursors is not in the table.
@@ -120,13 +121,26 @@ impl Executor {
             self.db = Db::new(self.db.map().clone());
             self.db.insert(keyspace);
         }
-        let flush = self.keyspace().flush_now(index, 0);
+        let flush = match extent {
+            Extent::Changes => self.keyspace().flush_now(index, 0),
+            Extent::Everything => self.flush_everything(index),
+        };
         if bug::active(Bug::StaleTombstones) {
             self.keyspace().flushed(flush.mark);
         } else {
             // SCAN counts tombstones, and a replica that restarts from this checkpoint has none.
             self.keyspace().flushed_without_tombstones(flush.mark);
         }
+        flush
+    }
+
+    fn flush_everything(&mut self, index: Index) -> Flush {
+        let keyspace = self.keyspace();
+        keyspace.distrust_table();
+        keyspace.begin_rewriting_flush(index, 0, &KeyRanges::from_iter([KeyRange::all()]));
+        let mut flush = keyspace.build_flush(usize::MAX).expect("no limit interrupts the flush");
+        // The flush clears the table, which needs no reads.
+        flush.ops.retain(|op| !matches!(op, TableOp::DeleteRange(_)));
         flush
     }
 

@@ -1,6 +1,6 @@
 use super::{WRITER, charter, key_of, words};
 use crate::crypto::{Domain, Hasher};
-use crate::state_machine::{StateMachine, rules};
+use crate::state_machine::{Extent, StateMachine, rules};
 use crate::wire::{Answer, Batch, strings};
 use crate::{Charter, Request};
 use quorate_base::hex::hex;
@@ -57,7 +57,7 @@ impl Space {
     }
 
     fn restart(&mut self) {
-        self.table.apply(&self.machine.checkpoint());
+        self.table.apply(&self.machine.checkpoint(Extent::Changes));
         let before = self.machine.heartbeat();
         self.machine = StateMachine::open(Box::new(self.table.clone())).unwrap().unwrap();
         assert_eq!(self.machine.heartbeat(), before);

@@ -59,6 +59,10 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
                 "start and upgrade the other replicas. If none has the blocks, keep all directories \
                  and follow \"Resume a stopped space\" in docs/byzantine.md"
             }
+            "damaged" => {
+                "check its disk. It fetches the table from the others, or writes it from memory at \
+                 its next checkpoint; until then, do not restart it"
+            }
             "other-charter" => "compare the members' `quorate space charter`",
             "clock-skew" => "synchronise the members' clocks",
             _ => "wait; if it stays behind, check its disk and network",

@@ -58,7 +58,9 @@ fn merge(mut views: Vec<ByzantineStatus>) -> Option<ByzantineSpace> {
         let in_state = |state| reports.clone().filter(move |(_, it)| it.state == state);
         let weight = |state: &&'static str| {
             let count = in_state(*state).count();
-            (*state == "lost" && count > 0, *state == "wrong" && count > 0, count)
+            // One report of these suffices, since the other members may not know.
+            let rank = ["wrong", "damaged", "lost"].iter().position(|it| it == state);
+            (rank.filter(|_| count > 0), count)
         };
         let state = ByzantineReplica::STATES.into_iter().max_by_key(weight)?;
         let status = in_state(state).map(|it| it.1).max_by_key(|it| (it.faults, it.index))?.clone();
@@ -81,6 +83,7 @@ impl Replica {
                     "has lost the blocks after {index}, and too few reachable replicas have them"
                 )
             }
+            "damaged" => "cannot read a part of its table".into(),
             "other-charter" => "has accepted a different charter".into(),
             "clock-skew" => format!("has a clock that differs by {} s", clock_offset_ms / 1000),
             _ => "is catching up".into(),

@@ -81,9 +81,18 @@ pub struct ByzantineRight {
 }
 
 impl ByzantineReplica {
-    /// All states, from the best to the worst.
-    pub const STATES: [&str; 8] =
-        ["ok", "behind", "fetching", "clock-skew", "other-charter", "down", "wrong", "lost"];
+    /// All states. Among equally many reports, the later state wins.
+    pub const STATES: [&str; 9] = [
+        "ok",
+        "behind",
+        "fetching",
+        "clock-skew",
+        "other-charter",
+        "down",
+        "wrong",
+        "lost",
+        "damaged",
+    ];
 }
 
 /// Appends the spaces that the map reserves and that this node does not host.

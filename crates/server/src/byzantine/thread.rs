@@ -249,6 +249,10 @@ fn log(charter: &Charter, notice: Notice) {
             tracing::info!(space, index, "the data equals that of other replicas");
         }
         Notice::Transferred(index) => tracing::info!(space, index, "installed a snapshot"),
+        Notice::Damaged => {
+            tracing::error!(space, "a part of the table is unreadable; repairing it")
+        }
+        Notice::Repaired(index) => tracing::info!(space, index, "replaced the damaged table"),
         Notice::Charter(version) => tracing::info!(space, version, "a new charter is in effect"),
         Notice::Leader(id) => tracing::debug!(space, "'{}' leads", name(id)),
         Notice::Round(index, round) => {

@@ -60,7 +60,7 @@ pub(in crate::admin) fn replicas(space: &ByzantineSpace, width: usize) -> Vec<Li
     let rows = space.replicas.iter().map(|it| &it.status).map(|replica| {
         let style = match replica.state.as_str() {
             "ok" => Style::Good,
-            "wrong" | "down" | "lost" => Style::Bad,
+            "wrong" | "down" | "lost" | "damaged" => Style::Bad,
             _ => Style::Warn,
         };
         let leads = space.status.leader.as_ref() == Some(&replica.name);

@@ -95,6 +95,8 @@ impl World {
             Notice::Adopted(_) => ("byzantine state hashes adopted", true),
             Notice::Round(..) => ("byzantine rounds after the first", false),
             Notice::Transferred(_) => ("byzantine snapshots", false),
+            Notice::Damaged => ("byzantine tables found damaged", false),
+            Notice::Repaired(_) => ("byzantine tables repaired", false),
             Notice::Diverged(_) => ("byzantine replicas that found their data corrupt", true),
             Notice::Lied(id, _) => ("lies detected", is_honest(id as usize)),
             Notice::Charter(version) => ("charter changes", version > 2 || plan.next.is_none()),

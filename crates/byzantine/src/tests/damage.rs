@@ -1,0 +1,95 @@
+//! Tables that are unreadable in places, on all replicas at once.
+
+use super::world::World;
+use super::{WRITER, charter, command, knob, repeated};
+use crate::{Lie, Notice, ReplicaState};
+use quorate_data::table::{KeyRange, Table as _};
+
+/// Returns an idle space with a checkpoint of many keys, and with later blocks.
+fn filled() -> World {
+    let mut world = World::quiet();
+    world.call(WRITER, command(&repeated("MSET", "l:# v", 0..100)), false);
+    for _ in 0..20 {
+        world.call(WRITER, command("INCR l:count"), false);
+    }
+    world.run(50);
+    assert!(world.nodes[0].disk.table.mark().keys > 100);
+    world
+}
+
+/// Makes the `nth` pair of a table unreadable.
+fn damage(world: &mut World, at: usize, nth: usize) {
+    let pairs = world.nodes[at].disk.table.pairs();
+    world.damage(at, KeyRange::of(&pairs[nth % pairs.len()].0));
+}
+
+fn is_repaired(world: &World) -> bool {
+    world.nodes.iter().all(|node| !node.disk.table.is_damaged())
+}
+
+fn own_state(world: &mut World, at: usize) -> ReplicaState {
+    let now = world.time(at);
+    world.process(at).report(now).replicas[at].state
+}
+
+#[test]
+fn idle_replicas_repair_each_other_while_running_and_after_a_restart() {
+    for restarts in [false, true] {
+        let mut world = filled();
+        let intact = world.nodes[0].disk.table.pairs();
+        for at in 0..4 {
+            if restarts {
+                world.crash_after_flushes(at, usize::MAX);
+            }
+            // These pairs are in one piece.
+            damage(&mut world, at, at);
+            if restarts {
+                world.start(at);
+            }
+        }
+        assert!(world.run_until(60_000, is_repaired));
+        assert!((0..4).all(|at| world.nodes[at].disk.table.pairs() == intact));
+        assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":21|");
+        world.expect_agreement();
+    }
+}
+
+#[test]
+fn replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
+    let mut world = filled();
+    (0..4).for_each(|at| damage(&mut world, at, 50));
+    world.run(120_000);
+    assert!((0..4).all(|at| own_state(&mut world, at) == ReplicaState::Damaged));
+    for count in 21..40 {
+        assert_eq!(world.call(WRITER, command("INCR l:count"), false), format!(":{count}|"));
+    }
+    assert!(world.run_until(1_000, is_repaired));
+    assert!((0..4).all(|at| own_state(&mut world, at) == ReplicaState::Ok));
+    for at in 0..4 {
+        world.crash_after_flushes(at, usize::MAX);
+        world.start(at);
+    }
+    let exists = command(&repeated("EXISTS", "l:#", 0..100));
+    assert_eq!(world.call(WRITER, exists, false), ":100|");
+}
+
+#[test]
+fn repairs_under_load_and_beside_a_liar_give_equal_tables() {
+    let mut repairs = 0;
+    for seed in 0..knob("SEEDS", 20) {
+        let mut world = World::new(seed, &charter(4, 2));
+        world.deletes_in_bulk = seed % 5 == 4;
+        world.lie(3, &[Lie::ALL[seed as usize % Lie::ALL.len()]]);
+        world.expect_progress(30, 60_000);
+        for _ in 0..10 {
+            let (at, nth, pause) = (world.below(3), world.below(1000), world.below(400));
+            damage(&mut world, at as usize, nth as usize);
+            world.run(pause);
+        }
+        world.expect_progress(100, 60_000);
+        assert!(world.run_until(60_000, is_repaired), "seed {seed}");
+        world.expect_agreement();
+        repairs += world.count(0, |it| matches!(it, Notice::Repaired(_)));
+    }
+    assert!(repairs > 0);
+}
