@@ -109,6 +109,8 @@ pub(crate) struct ActiveReadSet {
     pub(crate) client_node: Option<NodeId>,
     /// The keys that existed at the start, if there are listings.
     pub(crate) existed: std::sync::Arc<BTreeSet<Vec<u8>>>,
+    /// The keys of each database in `db` at the start.
+    pub(crate) fetched_keys: BTreeMap<u8, u64>,
     /// Commands that scripts have executed.
     calls: usize,
     scouting: Option<Scouting>,
@@ -182,10 +184,6 @@ pub(crate) struct MissingInputs {
 }
 
 impl ActiveReadSet {
-    pub(crate) fn used_keys(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.keys.iter().chain(&self.wanted)
-    }
-
     pub(crate) fn uses(&self, key: &[u8]) -> bool {
         self.keys.contains(key) || self.wanted.contains(key)
     }

@@ -458,6 +458,21 @@ fn a_transaction_flushes_more_small_values_than_fit_in_a_read_set() {
 }
 
 #[test]
+fn a_script_counts_and_flushes_keys_after_each_write() {
+    let mut cluster = cluster(1);
+    call(&mut cluster, 0, "SET old 1; SET gone 1; SETRANGE large 3000000 x");
+    let count = "redis.call('DEL', 'gone') for n = 1, 2000 do redis.call('SET', 'k' .. n, 1) \
+        if redis.call('DBSIZE') ~= n + 2 then wrong = n end end \
+        redis.call('DEL', 'large', 'k1') redis.call('SET', 'old', 2) return {wrong, redis.call('DBSIZE')}";
+    let reply = call(&mut cluster, 0, &format!("EVAL \"local wrong = 0 {count}\" 0; DBSIZE"));
+    assert_eq!(reply, "*2|:0|:2000|:2000|");
+    call(&mut cluster, 0, "FLUSHDB");
+    let flush = "for n = 1, 500 do redis.call('FLUSHDB') redis.call('SET', 'k' .. n, 1) end \
+        return redis.call('KEYS', '*')";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{flush}\" 0; DBSIZE")), "*1|$4|k500|:1|");
+}
+
+#[test]
 fn a_script_draws_each_random_key_anew() {
     let mut cluster = cluster(1);
     call(&mut cluster, 0, &Vec::from_iter((0..40).map(|n| format!("SET k{n} 1"))).join("; "));

@@ -22,7 +22,8 @@ use quorate_base::ShardId;
 use quorate_data::command::{KeyPositions, Keys, Spec, Split};
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::parse::{glob, is_word};
-use quorate_data::{Error, database};
+use quorate_data::value::entry::Entry;
+use quorate_data::{Error, Keyspace, database};
 use quorate_protocol::parts::{bulks, members_of, number_of, page_of};
 use quorate_protocol::plan::{Division, Listings};
 use quorate_protocol::replies;
@@ -64,14 +65,8 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
             let mut keys = keys_in(database, &page);
             // New keys go on the last page. The others cost only what they hold.
             let existed = read_set(worker).existed.clone();
-            let own = if cursor == 0 {
-                own_keys(worker, call, database, walk.pattern().unwrap_or(b"*"))
-            } else {
-                let used =
-                    Vec::from_iter(keys.iter().filter(|key| read_set(worker).uses(key)).cloned());
-                with_kinds(worker, call, used)
-            };
-            for (key, kind) in own {
+            let pattern = (cursor == 0).then(|| walk.pattern().unwrap_or(b"*"));
+            for (key, kind) in own_keys(worker, call, &keys, pattern.map(|it| (database, it))) {
                 if kind.is_none_or(|kind| walk.kind.is_some_and(|wanted| !is_word(wanted, &kind))) {
                     keys.remove(&key);
                 } else if cursor == 0 && (walk.cursor == 0 || !existed.contains(&key)) {
@@ -83,12 +78,8 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
             keys
         }
         Split::Sum => {
-            let mut count = number_of(&listing(worker, args)?).unwrap_or(0);
-            for (key, kind) in own_keys(worker, call, database, b"*") {
-                count +=
-                    i64::from(kind.is_some()) - i64::from(read_set(worker).existed.contains(&key));
-            }
-            reply.int(count.max(0));
+            let count = number_of(&listing(worker, args)?).unwrap_or(0);
+            reply.int((count + added_keys(worker, call, database)).max(0));
             return Ok(());
         }
         Split::Any => {
@@ -297,24 +288,41 @@ fn matching(
 ) -> Result<BTreeSet<Vec<u8>>, Error> {
     let mut keys =
         keys_in(database, &listing(worker, &[&database::key(database, b"KEYS"), pattern])?);
-    for (key, kind) in own_keys(worker, call, database, pattern) {
+    for (key, kind) in own_keys(worker, call, &keys, Some((database, pattern))) {
         _ = if kind.is_some() { keys.insert(key) } else { keys.remove(&key) };
     }
     Ok(keys)
 }
 
-/// Returns the matching keys that the transaction uses, each with its type if it exists now.
+/// Returns the `listed` keys that the transaction uses and the `matching` ones that it holds, each with
+/// its type if it exists now. Keys that it merely names cost nothing.
 fn own_keys(
     worker: &mut Worker,
     call: &Call<'_>,
-    database: u8,
-    pattern: &[u8],
+    listed: &BTreeSet<Vec<u8>>,
+    matching: Option<(u8, &[u8])>,
 ) -> Vec<(Vec<u8>, Option<String>)> {
-    let matches = |key: &&Vec<u8>| {
-        database::split(key).0 == database && glob(pattern, database::name_in(database, key))
-    };
-    let keys = Vec::from_iter(read_set(worker).used_keys().filter(matches).cloned());
-    with_kinds(worker, call, keys)
+    let read_set = worker.cluster.transactions.read_set.as_ref().expect("a read set is active");
+    let mut keys = BTreeSet::from_iter(listed.iter().map(Vec::as_slice));
+    if let Some((database, pattern)) = matching {
+        let loaded = worker.shards.db.iter().flat_map(Keyspace::entries).map(Entry::key);
+        keys.extend(loaded.chain(read_set.remote.keys().map(Vec::as_slice)).filter(|key| {
+            database::split(key).0 == database && glob(pattern, database::name_in(database, key))
+        }));
+    }
+    let used = keys.into_iter().filter(|key| read_set.uses(key)).map(<[u8]>::to_vec).collect();
+    with_kinds(worker, call, used)
+}
+
+/// Returns how many more keys a database has than before the transaction.
+fn added_keys(worker: &mut Worker, call: &Call<'_>, database: u8) -> i64 {
+    let now = worker.shards.db.keys(database) as i64;
+    let read_set = read_set(worker);
+    let before = read_set.fetched_keys.get(&database).map_or(0, |keys| *keys as i64);
+    let remote = read_set.remote.keys().filter(|key| database::split(key).0 == database);
+    let remote = remote.cloned().collect();
+    let deleted = with_kinds(worker, call, remote).into_iter().filter(|(_, kind)| kind.is_none());
+    now - before - deleted.count() as i64
 }
 
 fn with_kinds(

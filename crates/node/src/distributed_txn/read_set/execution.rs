@@ -55,6 +55,9 @@ impl Execution {
         let exists = |key: &&Vec<u8>| copied.remote.contains_key(*key) || db.loaded(key).is_some();
         let existed = keys.iter().take_while(|_| !whole.listings.is_empty()).filter(exists);
         let existed = BTreeSet::from_iter(existed.cloned()).into();
+        let databases = copied.items.keys().take_while(|_| !whole.listings.is_empty());
+        let databases = databases.map(|shard| db.map().database_of(*shard));
+        let fetched_keys = databases.map(|database| (database, db.keys(database))).collect();
         let read_set = ActiveReadSet {
             execution: worker.functions.begin_execution(worker.id),
             trials: None,
@@ -67,6 +70,7 @@ impl Execution {
             pools: BTreeMap::new(),
             client_node: whole.client_node,
             existed,
+            fetched_keys,
             calls: 0,
             scouting,
             guesses: 0,
