@@ -6,6 +6,7 @@
 //!
 //! A sender with a damaged table ends its piece before the damage. If no f+1 copies are equal, the
 //! receiver takes the longest one that f+1 begin with, so each range needs only f+1 intact copies.
+//! A receiver that repairs its own table needs them only for the ranges that it cannot read.
 //!
 //! ```text
 //! piece   checkpoint │ keys │ first key │ next key, empty after the last pair │ (key │ value) …
@@ -47,30 +48,8 @@ impl SnapshotSender {
         }
         let Some((table, until)) = self.0.get_mut(&to) else { return Ok(()) };
         *until = now + STALL_TIMEOUTS * charter.timeout_ms;
-        let (mut pairs, mut next) = (Vec::new(), Vec::new());
-        // Equal tables differ in their tombstones, so those must not count.
-        let read = table.scan(from, None, &mut |key, value| {
-            let Some(value) = value else { return true };
-            if pairs.len() >= charter.profile.choose(PIECE_BYTES, 256) {
-                next = key.to_vec();
-                return false;
-            }
-            put_bytes(&mut pairs, key);
-            put_bytes(&mut pairs, value);
-            key != HEAD_KEY
-        });
-        if read.is_err() {
-            next = pairs_in(&pairs).last().map_or(Vec::new(), |(key, _)| KeyRange::of(key).to);
-        }
-        if read.is_ok() || !next.is_empty() {
-            let (mut piece, mark) = (Vec::new(), table.mark());
-            put_varint(&mut piece, mark.applied);
-            put_varint(&mut piece, mark.keys);
-            put_bytes(&mut piece, from);
-            put_bytes(&mut piece, &next);
-            piece.extend(pairs);
-            out.send(to, &Message::Piece(piece));
-        }
+        let (piece, read) = Piece::read(&**table, from, charter);
+        piece.iter().for_each(|piece| out.send(to, &Message::Piece(piece.encode())));
         if is_current { read } else { Ok(()) }
     }
 
@@ -93,6 +72,41 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
+    /// Returns what is readable of the piece at `from`, if anything, and the error that has cut it short.
+    fn read(
+        table: &dyn Table,
+        from: &[u8],
+        charter: &Charter,
+    ) -> (Option<Self>, Result<(), TableError>) {
+        let (mut pairs, mut next) = (Vec::new(), Vec::new());
+        // Equal tables differ in their tombstones, so those must not count.
+        let read = table.scan(from, None, &mut |key, value| {
+            let Some(value) = value else { return true };
+            if pairs.len() >= charter.profile.choose(PIECE_BYTES, 256) {
+                next = key.to_vec();
+                return false;
+            }
+            put_bytes(&mut pairs, key);
+            put_bytes(&mut pairs, value);
+            key != HEAD_KEY
+        });
+        if read.is_err() {
+            let Some((last, _)) = pairs_in(&pairs).last() else { return (None, read) };
+            next = KeyRange::of(last).to;
+        }
+        (Some(Self { mark: table.mark(), from: from.to_vec(), next, encoded_pairs: pairs }), read)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        put_varint(&mut bytes, self.mark.applied);
+        put_varint(&mut bytes, self.mark.keys);
+        put_bytes(&mut bytes, &self.from);
+        put_bytes(&mut bytes, &self.next);
+        bytes.extend_from_slice(&self.encoded_pairs);
+        bytes
+    }
+
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         let mark = Checkpoint { applied: reader.varint()?, term: 0, keys: reader.varint()? };
@@ -174,17 +188,28 @@ impl SnapshotReceiver {
             agreed.max_by_key(|(_, it)| (it.next.is_empty(), &it.next)).map(|(voter, _)| *voter)
         };
         // A liar must not slow the transfer with short pieces, so those are the last resort.
-        let has_waited = sent.len() + 1 >= charter.replicas().count() || now >= self.gives_up_at;
+        let has_waited = self.has_waited(now, charter);
         let sender =
             agreed(Piece::eq).or_else(|| has_waited.then(|| agreed(Piece::begins_with))?)?;
         let piece = self.pieces.remove(&sender)?;
+        Some(self.pass(now, charter, piece))
+    }
+
+    /// Whether no better copies of the piece can be expected.
+    fn has_waited(&self, now: Millis, charter: &Charter) -> bool {
+        let missing = charter.replicas().filter(|voter| !self.pieces.contains_key(voter));
+        missing.count() <= 1 || self.asks_at > 0 && now >= self.gives_up_at
+    }
+
+    /// Continues after `piece`, and returns it.
+    fn pass(&mut self, now: Millis, charter: &Charter, piece: Piece) -> Piece {
         *self = Self {
             checkpoint: Some(piece.mark.applied).filter(|_| !piece.next.is_empty()),
             from: piece.next.clone(),
             gives_up_at: now + STALL_TIMEOUTS * charter.timeout_ms,
             ..Self::default()
         };
-        Some(piece)
+        piece
     }
 }
 
@@ -194,6 +219,8 @@ pub(crate) struct Download {
     receiver: SnapshotReceiver,
     /// One for each piece. The charter's `max-size` bounds them.
     ops: Vec<TableOp>,
+    /// The key at which the replica's own table has last failed.
+    unreadable_at: Option<Vec<u8>>,
 }
 
 impl Download {
@@ -202,14 +229,17 @@ impl Download {
     }
 
     /// Returns the flush that installs a complete snapshot, whose checkpoint `wants` selects.
+    /// `damaged` is the replica's own table, if its readable parts are right.
     pub(crate) fn advance(
         &mut self,
         now: Millis,
         (charter, me): (&Charter, MemberId),
         wants: impl Fn(Index) -> bool,
+        damaged: Option<&dyn Table>,
         out: &mut Outbox,
     ) -> Option<Flush> {
-        if let Some(piece) = self.receiver.take(now, charter, &wants) {
+        let agreed = self.receiver.take(now, charter, &wants);
+        if let Some(piece) = agreed.or_else(|| self.read_own(now, charter, damaged?)) {
             if piece.from.is_empty() {
                 self.ops.clear();
             }
@@ -221,8 +251,27 @@ impl Download {
                 let ops = std::mem::take(&mut self.ops);
                 return Some(Flush { shard: 0, mark: piece.mark, clear: true, durable: true, ops });
             }
+            if damaged.is_some() {
+                // The next turn tries the own table first.
+                return None;
+            }
         }
         self.receiver.ask(now, (charter, me), out);
         None
+    }
+
+    fn read_own(&mut self, now: Millis, charter: &Charter, table: &dyn Table) -> Option<Piece> {
+        let receiver = &mut self.receiver;
+        // The peers choose the checkpoint if they can, because they may have left this one.
+        let fits = match receiver.checkpoint {
+            Some(checkpoint) => checkpoint == table.mark().applied,
+            None => receiver.has_waited(now, charter),
+        };
+        if !fits || self.unreadable_at.as_ref() == Some(&receiver.from) {
+            return None;
+        }
+        let (piece, _) = Piece::read(table, &receiver.from, charter);
+        self.unreadable_at = piece.is_none().then(|| receiver.from.clone());
+        Some(receiver.pass(now, charter, piece?))
     }
 }

@@ -122,8 +122,8 @@ impl StateMachine {
             }
             Some(Self { time, leader, state_hash, answers, ..machine })
         };
-        let mut machine =
-            { read }().ok_or_else(|| TableError::new("the table's head record is corrupt"))?;
+        let mut machine = { read }()
+            .ok_or_else(|| TableError::malformed("the table's head record is corrupt"))?;
         machine.executor.load()?;
         Ok(Some(machine))
     }

@@ -55,6 +55,31 @@ fn idle_replicas_repair_each_other_while_running_and_after_a_restart() {
 }
 
 #[test]
+fn a_replica_needs_peers_only_for_the_ranges_that_it_cannot_read() {
+    for places in [&[0, 0, 60, 60][..], &[0, 1, 70], &[3, 40]] {
+        let mut world = filled();
+        let intact = world.nodes[0].disk.table.pairs();
+        (0..4).for_each(|at| world.crash_after_flushes(at, usize::MAX));
+        places.iter().enumerate().for_each(|(at, nth)| damage(&mut world, at, *nth));
+        (0..places.len().max(3)).for_each(|at| world.start(at));
+        assert!(world.run_until(120_000, is_repaired), "{places:?}");
+        assert!((0..4).all(|at| world.nodes[at].disk.table.pairs() == intact));
+        assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":21|");
+    }
+}
+
+#[test]
+fn a_damaged_replica_that_was_away_takes_a_later_checkpoint() {
+    let mut world = filled();
+    world.crash_after_flushes(0, usize::MAX);
+    damage(&mut world, 0, 50);
+    (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
+    world.start(0);
+    assert!(world.run_until(60_000, is_repaired));
+    world.expect_agreement();
+}
+
+#[test]
 fn replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
     let mut world = filled();
     (0..4).for_each(|at| damage(&mut world, at, 50));
