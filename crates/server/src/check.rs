@@ -112,6 +112,7 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         report.files.push(ROLLED_BACK.into());
     }
     let owner = identity.as_ref().map_or(0, |identity| identity.journal);
+    let had_byzantine = identity.as_ref().is_some_and(|identity| identity.byzantine);
     let identity = identity.filter(|_| is_standalone);
     // The definitions are stored in the shard of the empty key.
     let definitions = identity.as_ref().map(|identity| identity.map().place(b"").shard);
@@ -158,6 +159,12 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         report.shards.extend(Some(found).filter(|found| !found.is_intact()));
     }
     let has_byzantine = check_byzantine(dir, &mut report)?;
+    if had_byzantine && !has_byzantine {
+        report.has_byzantine_damage = true;
+        report
+            .files
+            .push("the node is a member of a byzantine space, but has no files of one".into());
+    }
     report.salvaged = match (target, &args.salvage) {
         (Some(target), _) => Some(target.finish(has_byzantine)?),
         (None, Some(new)) => {
@@ -228,7 +235,7 @@ fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
         let journal = quorate_drivers::byzantine::read_journal(disk)?;
         let path = space.join(byzantine::directory::STORE);
         let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| false)?;
-        let mut faults = byzantine::check::faults(space, journal, !store.shards().is_empty());
+        let mut faults = byzantine::check::faults(space, journal, store.table(0).mark().applied);
         faults.extend(scrub(&store, 0, &unopened, &mut report.bytes));
         report.has_byzantine_damage |= !faults.is_empty();
         report.files.extend(faults);

@@ -26,6 +26,8 @@ pub(crate) struct Observed {
     certificates: Mutex<Vec<CertificateStatus>>,
     byzantine: Mutex<BTreeMap<String, ByzantineStatus>>,
     scrub: Mutex<Option<ScrubStatus>>,
+    /// The last pass over the table of each byzantine space.
+    byzantine_scrubs: Mutex<BTreeMap<String, ScrubStatus>>,
     disk_free_bytes: AtomicU64,
     refused_clients: AtomicU64,
     was_active: AtomicBool,
@@ -50,6 +52,7 @@ impl Default for Observed {
             certificates: Mutex::default(),
             byzantine: Mutex::default(),
             scrub: Mutex::default(),
+            byzantine_scrubs: Mutex::default(),
             disk_free_bytes: AtomicU64::new(UNKNOWN),
             refused_clients: AtomicU64::new(0),
             was_active: AtomicBool::new(false),
@@ -105,6 +108,22 @@ impl Observed {
     /// Records a completed pass of the scrub.
     pub(crate) fn scrubbed(&self, pass: ScrubStatus) {
         *locked(&self.scrub) = Some(pass);
+    }
+
+    /// Records a completed pass over a byzantine space's table, or that the space has stopped.
+    pub(crate) fn scrubbed_byzantine(&self, name: &str, pass: Option<ScrubStatus>) {
+        let mut passes = locked(&self.byzantine_scrubs);
+        passes.remove(name);
+        passes.extend(pass.map(|pass| (name.to_owned(), pass)));
+    }
+
+    fn last_scrub(&self) -> Option<ScrubStatus> {
+        let mut all = (*locked(&self.scrub))?;
+        for pass in locked(&self.byzantine_scrubs).values() {
+            all.finished_ms = all.finished_ms.min(pass.finished_ms);
+            (all.bytes, all.faults) = (all.bytes + pass.bytes, all.faults + pass.faults);
+        }
+        Some(all)
     }
 
     /// Records the journal's size.
@@ -174,7 +193,7 @@ impl Observed {
             journal,
             certificates: locked(&self.certificates).clone(),
             byzantine: self.byzantine().values().cloned().collect(),
-            scrub: *locked(&self.scrub),
+            scrub: self.last_scrub(),
             disk_free_bytes: self.free_bytes(),
             process_bytes: process_bytes(),
             machine_bytes: kib_of("/proc/meminfo", "MemTotal:"),

@@ -8,6 +8,7 @@ use crate::serve::spawn;
 use crate::store::scrub;
 use quorate_base::Index;
 use quorate_byzantine::{Event, Frame, Restored};
+use quorate_cluster::status::ScrubStatus;
 use quorate_data::table::Flush;
 use quorate_drivers::byzantine::SpaceJournal;
 use quorate_storage::durable;
@@ -51,6 +52,7 @@ impl Disk {
     pub(super) fn open(
         directory: &Path,
         inputs: &Inputs,
+        on_scrubbed: impl Fn(Option<ScrubStatus>) + Send + 'static,
     ) -> Result<(Self, [u8; 32], Restored), String> {
         let damaged = directory.join(DAMAGED_STORE);
         let store = Arc::new(open_store(&directory.join(STORE), &damaged)?);
@@ -71,7 +73,9 @@ impl Disk {
             start("scrub", inputs, move |_| {
                 let mut sleep = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
                 // The compaction repeats the read, and tells the replica.
-                scrub::repeat(&store, &mut sleep, &|_, _| _ = recheck.try_send(()), &|_| {});
+                let report = |_, _: &_| _ = recheck.try_send(());
+                scrub::repeat(&store, &mut sleep, &report, &|pass| on_scrubbed(Some(pass)));
+                on_scrubbed(None);
                 Ok::<_, StoreError>(())
             }),
         ];

@@ -7,7 +7,7 @@ use quorate_base::hex::hex;
 use quorate_base::{Index, Millis};
 use quorate_byzantine::{ExportError, ExportedState, Restored};
 use quorate_client::terminal::count;
-use quorate_drivers::byzantine::SpaceJournal;
+use quorate_drivers::byzantine::{self, SpaceJournal};
 use quorate_storage::journal::FileDisk;
 use quorate_storage::store::Store;
 use ring::digest::{Context, SHA256};
@@ -46,6 +46,14 @@ pub fn from_files(
     let store = store.map_err(|error| format!("cannot read the replica's table: {error}"))?;
     let restored = read_journal(&directory.join(JOURNAL), Arc::new(store), block)?;
     let state = ExportedState::recover(&restored, block).map_err(explain)?;
+    let journal = &mut FileDisk::reading(&directory.join(JOURNAL));
+    if block.is_none() && !byzantine::read_journal(journal).is_ok_and(|it| it.damage().is_none()) {
+        return Err(format!(
+            "the replica's journal has lost its root, so it may lack later blocks; use another one. \
+             --block {} exports what it has",
+            state.index()
+        ));
+    }
 
     let unfinished = rdb_file::unfinished(path);
     let written = rdb_file::create(&unfinished).and_then(|file| {

@@ -104,7 +104,9 @@ pub(super) fn start(
 
 impl Thread {
     fn run(&mut self, directory: &Path, charter: Charter) -> Result<(), String> {
-        let (disk, key, restored) = Disk::open(directory, &self.sender)?;
+        let (observed, name) = (Arc::clone(&self.spaces.observed), self.name.clone());
+        let on_scrubbed = move |pass| observed.scrubbed_byzantine(&name, pass);
+        let (disk, key, restored) = Disk::open(directory, &self.sender, on_scrubbed)?;
         let links = Links::new(&charter, &key, self.sender.clone())?;
         let (clock, nonce) = (Clock::start(), random().map_err(|error| error.to_string())?);
         let mut participant = Participant::start(clock.now(), charter, key, nonce, restored)?;
