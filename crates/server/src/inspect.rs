@@ -34,6 +34,9 @@ pub enum Finding {
     /// Synced frames are corrupt or missing. The tables may contain all that they held.
     #[error("{0}")]
     Journal(Rot),
+    /// The device cannot read a part of a journal segment.
+    #[error("{} has unreadable blocks, which may have held the last writes", .0.display())]
+    Unreadable(PathBuf),
 }
 
 /// Checks the data directory `dir`. The caller must make sure that no node uses it. Fails if it is no
@@ -68,8 +71,9 @@ pub fn inspect(dir: &Path) -> Result<Inspection, Error> {
     // A crash while the journal was being replaced may have left only the new one.
     let names = ["journal", crate::damage::UNFINISHED].map(|name| dir.join(name));
     let path = names.iter().find(|path| path.exists()).unwrap_or(&names[0]);
-    let journal = Contents::read(&mut FileDisk::reading(path), expected);
-    let journal = journal.map_err(ServeError::Journal)?;
+    let mut disk = FileDisk::salvaging(path);
+    let journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
+    findings.extend(disk.unreadable().into_iter().map(Finding::Unreadable));
     findings.extend(journal.invalid_roots().iter().cloned().map(Finding::Repairable));
     findings.extend(journal.damage().cloned().map(Finding::Journal));
     Ok(Inspection { findings, journal, is_member })

@@ -60,6 +60,7 @@ mod waste;
 
 pub use error::{ReadError, StoreError};
 
+use crate::journal::bad_blocks::is_device_error;
 use lsm_tree::{Cache, DescriptorTable};
 use quorate_base::ShardId;
 use quorate_data::table::{Checkpoint, Flush, KeyRange, Table};
@@ -199,6 +200,12 @@ impl Store {
             match leftovers::open_current(&path, is_needed(id), open) {
                 Ok(shard) => shards.extend(shard.map(|shard| (id, Arc::new(shard)))),
                 Err(error @ StoreError::Damaged { .. }) => drop(damaged.insert(id, error)),
+                // A node waits for its disk to recover, but a salvage goes on without the table.
+                Err(StoreError::Io { path, source, .. })
+                    if shared.is_read_only && is_device_error(&source) =>
+                {
+                    damaged.insert(id, StoreError::damaged(&path, source.to_string()));
+                }
                 Err(error) => return Err(error),
             }
         }

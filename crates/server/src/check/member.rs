@@ -9,7 +9,7 @@ use super::salvage::{self, Tables};
 use super::{Failure, Source};
 use crate::config::Config;
 use crate::datadir::{DataDir, RESTORING, milliseconds_since_1970, read_identity, write_file};
-use crate::inspect::inspect;
+use crate::inspect::{Finding, Inspection, inspect};
 use crate::serve::node_config;
 use crate::startup::open_journal;
 use crate::{damage, identity_files};
@@ -40,6 +40,15 @@ pub(super) fn salvage(
     report: &mut Report,
 ) -> Result<Salvaged, Failure> {
     let (identity, belongs) = read_identity(old)?.ok_or("the directory has no identity")?;
+    let Inspection { findings, mut journal, .. } = inspect(old)?;
+    if let Some(unreadable) = findings.iter().find(|it| matches!(it, Finding::Unreadable(_)))
+        && journal.damage().is_none()
+    {
+        return Err(format!(
+            "{unreadable} or votes, so a salvage could contradict the cluster. Replace the node"
+        )
+        .into());
+    }
     let restoring = salvage::begin(old, new)?;
     let dir = restoring.data_dir(identity, belongs)?;
     copy_own_files(old, &dir)?;
@@ -49,7 +58,7 @@ pub(super) fn salvage(
     let map = cluster.map.as_deref();
     let damaged = BTreeSet::from_iter(report.shards.iter().map(|found| found.shard));
     let mut start = Start::salvaging(&config, random()?, damaged.clone());
-    let mut plan = start.plan(&mut inspect(old)?.journal, store, unopened)?;
+    let mut plan = start.plan(&mut journal, store, unopened)?;
     if let Some(sole) = plan.sole.iter().find(|it| it.has_learners && !may_replace) {
         let shard = sole.shard;
         return Err(format!(

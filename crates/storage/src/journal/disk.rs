@@ -1,7 +1,10 @@
 //! The few file operations the journal needs, and their real implementation.
 
+use super::bad_blocks::read_around;
 use super::frame::BLOCK_BYTES;
 use crate::durable;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -123,6 +126,8 @@ pub struct FileDisk {
     direct: bool,
     /// The segment being written.
     open: Option<OpenSegment>,
+    /// The segments with unreadable blocks, if reads skip those.
+    unreadable: Option<RefCell<BTreeSet<u64>>>,
 }
 
 #[derive(Debug)]
@@ -160,7 +165,18 @@ impl FileDisk {
 
     /// Returns a handle for reading `directory`, which need not exist.
     pub fn reading(directory: &Path) -> Self {
-        Self { directory: directory.to_owned(), direct: false, open: None }
+        Self { directory: directory.to_owned(), direct: false, open: None, unreadable: None }
+    }
+
+    /// Like [`FileDisk::reading`], but a block that the device cannot read appears corrupt.
+    pub fn salvaging(directory: &Path) -> Self {
+        Self { unreadable: Some(RefCell::default()), ..Self::reading(directory) }
+    }
+
+    /// Returns the segments in which [`FileDisk::salvaging`] has met such blocks.
+    pub fn unreadable(&self) -> Vec<PathBuf> {
+        let numbers = self.unreadable.as_ref().map(|it| it.borrow().clone()).unwrap_or_default();
+        numbers.into_iter().map(|number| self.path(number)).collect()
     }
 
     /// Returns another handle to the directory, for a thread that only reads.
@@ -255,7 +271,13 @@ impl Disk for FileDisk {
     }
 
     fn read(&self, number: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        File::open(self.path(number))?.read_exact_at(bytes, offset)
+        let file = File::open(self.path(number))?;
+        let read = |offset, bytes: &mut [u8]| file.read_exact_at(bytes, offset);
+        let Some(unreadable) = &self.unreadable else { return read(offset, bytes) };
+        if !read_around(read, offset, bytes)? {
+            unreadable.borrow_mut().insert(number);
+        }
+        Ok(())
     }
 
     fn drop_cached(&self, number: u64) -> io::Result<()> {

@@ -13,7 +13,7 @@ pub enum JournalError {
     /// A file operation failed. The journal is poisoned.
     #[error(
         "{op} {}: {source}. Stop the node, check the disk and restart: every acknowledged write \
-         is recovered or reported as lost", path.display()
+         is recovered or reported as lost. If a read keeps failing, run `quorate check`", path.display()
     )]
     Io {
         /// The failed operation.

@@ -70,6 +70,7 @@
 //! error but a full disk, the disk's contents are unknown: the journal is poisoned and every later
 //! call returns that first error.
 
+pub(crate) mod bad_blocks;
 mod contents;
 pub mod disk;
 pub mod error;

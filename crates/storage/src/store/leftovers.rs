@@ -1,6 +1,6 @@
 //! Tells a shard's current generation from the leftovers of a crash.
 //!
-//! The pointer decides. If it is corrupt or names a missing generation, and the directory has only
+//! The pointer decides. If it is unreadable or names a missing generation, and the directory has only
 //! one, that one is current. A missing pointer usually means that no persist completed or that the
 //! shard was dropped, so the generation then counts only if the caller needs it. Any generation that
 //! opens is a consistent state; the caller checks its checkpoint against the journal.
@@ -17,7 +17,7 @@ pub(super) fn open_current<T>(
     let numbers = generations(shard_dir)?;
     match (files::read_pointer(shard_dir), &numbers[..]) {
         (Ok(Some(number)), all) if all.contains(&number) => open(number).map(Some),
-        (Ok(Some(_)) | Err(StoreError::Damaged { .. }), &[only]) => open(only).map(Some),
+        (Ok(Some(_)) | Err(_), &[only]) => open(only).map(Some),
         (Ok(Some(number)), _) => {
             Err(StoreError::damaged(shard_dir, format!("its generation {number} is missing")))
         }
@@ -53,6 +53,23 @@ mod tests {
     use crate::store::{Store, StoreOptions};
     use quorate_data::table::{Checkpoint, Flush};
     use std::fs;
+
+    #[test]
+    fn a_table_opens_without_reading_its_pointer_or_its_primary_manifest() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), StoreOptions::default()).unwrap();
+        let mark = Checkpoint { applied: 5, term: 1, keys: 0 };
+        store.write(Flush { shard: 3, mark, clear: false, durable: true, ops: vec![] }).unwrap();
+        store.persist(3).unwrap();
+        drop(store);
+        for path in ["3/pointer", "3/1/current"].map(|name| dir.path().join(name)) {
+            // Reading a directory fails, as reading a bad sector does.
+            fs::remove_file(&path).and_then(|()| fs::create_dir(&path)).unwrap();
+        }
+        let (store, _) =
+            Store::open_intact(dir.path(), StoreOptions::default(), &|_| true).unwrap();
+        assert_eq!(store.table(3).mark(), mark);
+    }
 
     #[test]
     fn a_lost_corrupt_or_stale_pointer_is_rebuilt_and_opening_deletes_nothing() {

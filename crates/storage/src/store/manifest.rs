@@ -98,12 +98,10 @@ pub(super) fn read(dir: &Path) -> Result<Manifest, StoreError> {
         (Err(StoreError::Damaged { .. }), Err(error)) if error.kind() != ErrorKind::NotFound => {
             Err(StoreError::io("read", &dir.join(SPARE), error))
         }
-        (Err(error @ StoreError::Damaged { .. }), Ok(spare)) => {
-            match verify(dir, &spare, Copies::Spare) {
-                Ok(manifest) if is_newest(dir, manifest.version, &spare)? => Ok(manifest),
-                _ => Err(error),
-            }
-        }
+        (Err(error), Ok(spare)) => match verify(dir, &spare, Copies::Spare) {
+            Ok(manifest) if is_newest(dir, manifest.version, &spare)? => Ok(manifest),
+            _ => Err(error),
+        },
         (Err(error), _) => Err(error),
     }
 }

@@ -1,0 +1,61 @@
+//! Reads around the bad sectors of a disk, so that a salvage gets the rest of a segment.
+
+use super::frame::BLOCK_BYTES;
+use std::io;
+
+/// Stands for unreadable bytes. Zeros would pass for space that was never written.
+const FILLER: u8 = 0xa5;
+
+/// Whether the device has failed, and not the request.
+pub(crate) fn is_device_error(error: &io::Error) -> bool {
+    rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
+}
+
+/// Fills `bytes` from `offset`. Returns false if any block was unreadable twice, and was replaced.
+pub(super) fn read_around(
+    read: impl Fn(u64, &mut [u8]) -> io::Result<()>,
+    offset: u64,
+    bytes: &mut [u8],
+) -> io::Result<bool> {
+    let attempt = |offset, bytes: &mut [u8]| match read(offset, bytes) {
+        Err(error) if is_device_error(&error) => Ok(false),
+        result => result.map(|()| true),
+    };
+    if attempt(offset, bytes)? {
+        return Ok(true);
+    }
+    let to_boundary = offset.next_multiple_of(BLOCK_BYTES as u64) - offset;
+    let (first, rest) = bytes.split_at_mut((to_boundary as usize).min(bytes.len()));
+    let (mut at, mut is_whole) = (offset, true);
+    for block in std::iter::once(first).chain(rest.chunks_mut(BLOCK_BYTES)) {
+        if !block.is_empty() && !attempt(at, block)? {
+            block.fill(FILLER);
+            is_whole = false;
+        }
+        at += block.len() as u64;
+    }
+    Ok(is_whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_bad_block_is_replaced() {
+        let bad = BLOCK_BYTES as u64..2 * BLOCK_BYTES as u64;
+        let read = |offset: u64, bytes: &mut [u8]| {
+            if offset < bad.end && bad.start < offset + bytes.len() as u64 {
+                return Err(rustix::io::Errno::IO.into());
+            }
+            bytes.fill(1);
+            Ok(())
+        };
+        let mut bytes = vec![0; 3 * BLOCK_BYTES];
+        assert!(!read_around(read, 100, &mut bytes).unwrap());
+        let expected = (100..).map(|at| if bad.contains(&at) { FILLER } else { 1 });
+        assert!(bytes.iter().zip(expected).all(|(byte, expected)| *byte == expected));
+        assert!(read_around(read, bad.end, &mut bytes).unwrap());
+        assert!(read_around(|_, _| Err(io::ErrorKind::NotFound.into()), 0, &mut bytes).is_err());
+    }
+}
