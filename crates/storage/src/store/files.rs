@@ -35,7 +35,7 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), StoreError> {
 
 /// Returns the free bytes available to this process on the file system of `dir`.
 pub(super) fn free_bytes(dir: &Path) -> Result<u64, StoreError> {
-    let stat = rustix::fs::statvfs(dir)
+    let stat = rustix::fs::statvfs(dir.ancestors().find(|it| it.exists()).unwrap_or(dir))
         .map_err(|e| StoreError::io("check the free space of", dir, e.into()))?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
@@ -104,6 +104,13 @@ pub(super) fn create_tree(dir: &Path) -> Result<(), StoreError> {
     [TABLES, SUMS].map(|name| dir.join(name)).iter().try_for_each(|path| {
         fs::create_dir_all(path).map_err(|e| StoreError::io("create", path, e))
     })
+}
+
+/// Creates the directories of a tree again if they were deleted, since memory may have the only copy of
+/// its keys.
+pub(super) fn restore_tree(dir: &Path) -> Result<(), StoreError> {
+    let paths = [TABLES, SUMS].map(|name| dir.join(name));
+    paths.iter().filter(|path| !path.exists()).try_for_each(|path| create_dir(path))
 }
 
 pub(super) fn table_path(dir: &Path, table: u64) -> PathBuf {

@@ -172,6 +172,7 @@ impl Generation {
 
     /// Makes `recent` a durable run of the tree, and `state` its state.
     pub(super) fn add(&self, recent: &Recent, state: State) -> Result<(), StoreError> {
+        files::restore_tree(self.path())?;
         let runs = self.runs();
         // Most of a queue's tombstones are for keys that never reached a file.
         let pairs = recent
@@ -190,10 +191,12 @@ impl Generation {
     pub(super) fn compact(&self) -> Result<bool, StoreError> {
         let Ok(_compacting) = self.compacting.try_lock() else { return Ok(false) };
         if self.needs_manifest.load(Relaxed) {
+            files::restore_tree(self.path())?;
             return self.commit(None, |_| {}).map(|()| true);
         }
         let runs = self.runs();
         let Some(plan) = self.plan_for(&runs) else { return Ok(false) };
+        files::restore_tree(self.path())?;
         match self.run(plan, &runs) {
             Err(StoreError::Full { path, .. }) => {
                 self.was_misjudged.store(true, Relaxed);

@@ -51,7 +51,7 @@ fn generations(shard_dir: &Path) -> Result<Vec<u64>, StoreError> {
 #[cfg(test)]
 mod tests {
     use crate::store::{Store, StoreOptions};
-    use quorate_data::table::{Checkpoint, Flush};
+    use quorate_data::table::{Checkpoint, Flush, KeyRange, TableOp};
     use std::fs;
 
     #[test]
@@ -69,6 +69,39 @@ mod tests {
         let (store, _) =
             Store::open_intact(dir.path(), StoreOptions::default(), &|_| true).unwrap();
         assert_eq!(store.table(3).mark(), mark);
+    }
+
+    #[test]
+    fn a_table_is_written_again_after_its_directories_were_deleted() {
+        for (deleted, clear) in
+            ["3/1/tables", "3/1", "3", ""].into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("store");
+            let store = Store::open(&path, StoreOptions::default()).unwrap();
+            for applied in [1, 2] {
+                let mark = Checkpoint { applied, term: 1, keys: 1 };
+                let ops =
+                    vec![TableOp::DeleteRange(KeyRange::all()), TableOp::Put(vec![1], vec![2])];
+                store
+                    .write(Flush {
+                        shard: 3,
+                        mark,
+                        clear: clear && applied == 2,
+                        durable: true,
+                        ops,
+                    })
+                    .unwrap();
+                store.persist(3).unwrap();
+                if applied == 1 {
+                    fs::remove_dir_all(path.join(deleted)).unwrap();
+                }
+            }
+            while matches!(store.maintain(3), Ok(true)) {}
+            drop(store);
+            let (store, _) = Store::open_intact(&path, StoreOptions::default(), &|_| true).unwrap();
+            assert_eq!(store.table(3).get(&[1]), Ok(Some(vec![2])), "{deleted}, {clear}");
+        }
     }
 
     #[test]
