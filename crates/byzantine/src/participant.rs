@@ -22,6 +22,13 @@ use std::sync::Arc;
 /// The ticket of this member's own approvals.
 const APPROVAL_TICKET: u64 = u64::MAX;
 
+/// The ticket and the length of the requests that only bring the next checkpoint nearer.
+const PADDING_TICKET: u64 = u64::MAX - 1;
+const PADDING_BYTES: usize = 64 << 10;
+
+/// The charter timeouts for which a damaged replica first tries to fetch its table.
+const FETCH_TIMEOUTS: u64 = 20;
+
 /// A running member of a space.
 pub struct Participant {
     me: MemberId,
@@ -32,6 +39,8 @@ pub struct Participant {
     monitor: Monitor,
     /// When to check whether the accepted charter needs an approval; `None` while one is pending.
     approves_at: Option<Millis>,
+    /// When a damaged replica submits padding; `None` while that is pending.
+    pads_at: Option<Millis>,
     liar: Option<Box<Liar>>,
 }
 
@@ -60,6 +69,7 @@ impl Participant {
             accepted: shared,
             monitor: Monitor::default(),
             approves_at: Some(0),
+            pads_at: Some(0),
             liar: None,
         })
     }
@@ -96,6 +106,7 @@ impl Participant {
     pub fn end_turn(&mut self, now: Time, effects: &mut Vec<Effect>) {
         self.monitor.tick(now.mono, &self.charter());
         self.approve(now.mono);
+        self.hasten_checkpoint(now.mono);
         let mut has_input = true;
         while std::mem::take(&mut has_input) {
             let mut own = Vec::new();
@@ -114,6 +125,7 @@ impl Participant {
                     Effect::Reply { ticket: APPROVAL_TICKET, .. } => {
                         self.approves_at = Some(now.mono + self.accepted.timeout_ms);
                     }
+                    Effect::Reply { ticket: PADDING_TICKET, .. } => self.pads_at = Some(now.mono),
                     Effect::Notice(Notice::Lied(id, what)) => {
                         effects.extend(self.monitor.on_fault(now.mono, id, what).then_some(effect));
                     }
@@ -137,6 +149,19 @@ impl Participant {
             let request = Request::Approve((*self.accepted).clone()).encode(Proto::Resp2);
             self.gateway.submit(now, APPROVAL_TICKET, request, false);
             self.approves_at = None;
+        }
+    }
+
+    /// Fills blocks while only the memory has the replica's data, since an idle space takes no checkpoint.
+    fn hasten_checkpoint(&mut self, now: Millis) {
+        let Some(at) = &mut self.pads_at else { return };
+        if !self.replica.as_ref().is_some_and(Replica::needs_checkpoint) {
+            *at = now + FETCH_TIMEOUTS * self.accepted.timeout_ms;
+        } else if now >= *at {
+            let mut request = Request::Watch(Vec::new()).encode(Proto::Resp2);
+            request.resize(PADDING_BYTES, 0);
+            self.gateway.submit(now, PADDING_TICKET, request, false);
+            self.pads_at = None;
         }
     }
 

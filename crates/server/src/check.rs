@@ -234,7 +234,7 @@ fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
         let disk = &mut FileDisk::reading(&space.join(byzantine::directory::JOURNAL));
         let journal = quorate_drivers::byzantine::read_journal(disk)?;
         let path = space.join(byzantine::directory::STORE);
-        let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| false)?;
+        let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| true)?;
         let mut faults = byzantine::check::faults(space, journal, store.table(0).mark().applied);
         faults.extend(scrub(&store, 0, &unopened, &mut report.bytes));
         report.has_byzantine_damage |= !faults.is_empty();

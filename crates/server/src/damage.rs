@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 /// The temporary name of a new journal.
 pub(crate) const UNFINISHED: &str = "journal.new";
 
-/// Rolls back or completes an interrupted [`replace_journal`].
-pub(crate) fn finish(dir: &DataDir) -> Result<(), ServeError> {
-    let (journal, unfinished) = (dir.journal(), unfinished(dir));
+/// Rolls back or completes an interrupted replacement of a journal.
+pub(crate) fn finish(journal: &Path) -> Result<(), ServeError> {
+    let unfinished = journal.with_file_name(UNFINISHED);
     if !unfinished.exists() {
         return Ok(());
     }
@@ -32,7 +32,7 @@ pub(crate) fn finish(dir: &DataDir) -> Result<(), ServeError> {
         return std::fs::remove_dir_all(&unfinished).map_err(|e| failed("remove", &unfinished, e));
     }
     // The new journal was complete before the corrupt one was set aside.
-    rename(&unfinished, &journal)
+    rename(&unfinished, journal)
 }
 
 /// Creates an empty journal for [`finish`] to install. Otherwise an interrupted first start could
@@ -54,7 +54,7 @@ pub(crate) fn replace_journal(
     rot: &Rot,
     plan: &Plan,
 ) -> Result<(), ServeError> {
-    let (journal, unfinished) = (dir.journal(), unfinished(dir));
+    let (journal, unfinished) = (dir.journal(), dir.path.join(UNFINISHED));
     let is_missing = is_empty(&journal)?;
     // While this directory exists, `finish` discards a new journal left by a crash.
     durable::create_dir_all(&journal).map_err(|e| failed("create", &journal, e))?;
@@ -141,12 +141,8 @@ pub(crate) fn list_set_aside(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-fn unfinished(dir: &DataDir) -> PathBuf {
-    dir.path.join(UNFINISHED)
-}
-
 /// Renames a directory to an unused `.damaged-N` path, and returns that path.
-fn set_aside(path: &Path) -> Result<PathBuf, ServeError> {
+pub(crate) fn set_aside(path: &Path) -> Result<PathBuf, ServeError> {
     let name = |n: u64| path.with_extension(format!("damaged-{n}"));
     let aside = (1..).map(name).find(|aside| !aside.exists()).expect("some number is free");
     rename(path, &aside)?;

@@ -58,7 +58,7 @@ impl Found {
     ) -> Result<Self, ServeError> {
         let seed = random().map_err(ServeError::Thread)?;
         let mut start = Start::new(config, seed).rolled_back(is_rolled_back);
-        damage::finish(dir)?;
+        damage::finish(&dir.journal())?;
         let mut contents = read_journal(dir, start.has_peers())?;
         let options =
             StoreOptions { cache_bytes, owner: dir.identity.journal, ..StoreOptions::default() };

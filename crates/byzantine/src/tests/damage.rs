@@ -80,15 +80,17 @@ fn a_damaged_replica_that_was_away_takes_a_later_checkpoint() {
 }
 
 #[test]
-fn replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
+fn idle_replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
     let mut world = filled();
     (0..4).for_each(|at| damage(&mut world, at, 50));
-    world.run(120_000);
+    world.run(100);
     assert!((0..4).all(|at| own_state(&mut world, at) == ReplicaState::Damaged));
-    for count in 21..40 {
-        assert_eq!(world.call(WRITER, command("INCR l:count"), false), format!(":{count}|"));
-    }
-    assert!(world.run_until(1_000, is_repaired));
+    assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":21|");
+    assert!(world.run_until(60_000, is_repaired));
+    world.run(5_000);
+    let idle = world.executed(0);
+    world.run(60_000);
+    assert_eq!(world.executed(0), idle, "the padding ends");
     assert!((0..4).all(|at| own_state(&mut world, at) == ReplicaState::Ok));
     for at in 0..4 {
         world.crash_after_flushes(at, usize::MAX);

@@ -141,6 +141,41 @@ pub fn read_journal<D: Disk>(disk: &mut D) -> Result<Contents, JournalError> {
     Ok(contents)
 }
 
+/// Writes what is left of a damaged journal to the `new` disk, for a table at `checkpoint`. Returns false if
+/// the key or the latest votes may be lost. Peers supply lost blocks, and certificates verify the others.
+pub fn repair_journal<D: Disk>(
+    mut damaged: Contents,
+    checkpoint: Index,
+    new: D,
+    segment_bytes: u64,
+) -> Result<bool, JournalError> {
+    let key = damaged.take(KEY, 0).0.state;
+    let applied = last_entry_of(checkpoint);
+    let (RecoveredShard { state, mut entries, gap }, shortfall) = damaged.take(BLOCKS, applied);
+    let has_votes = shortfall.is_none() || gap.as_ref().is_some_and(|gap| gap.end.is_some());
+    if key.is_empty() || !has_votes {
+        return Ok(false);
+    }
+    entries.extend(gap.into_iter().flat_map(|gap| gap.runs).flatten());
+    // The damage may hide that an audit is due.
+    let unaudited = entries.last().map_or(checkpoint, |entry| entry.index / 2);
+    let states = [
+        (KEY, key),
+        (HAS_ROOT, vec![1]),
+        (UNAUDITED, unaudited.to_le_bytes().into()),
+        (BLOCKS, state),
+    ];
+    let states = states.map(|(shard, state)| Record { shard, body: Body::State(state) });
+    let options = Options { segment_bytes, prepared_max: 0, id: 0 };
+    let mut journal = damaged.successor(new, options)?;
+    journal.append(&states, false)?;
+    journal.require_tables([(BLOCKS, applied)])?;
+    for entry in entries {
+        journal.append(&[Record { shard: BLOCKS, body: Body::Entry(entry) }], false)?;
+    }
+    journal.mark().map(|()| true)
+}
+
 fn restored(mut recovered: Recovered, table: Box<dyn Fn() -> Box<dyn Table> + Send>) -> Restored {
     let mut take = |shard| recovered.shards.remove(&shard).unwrap_or_default();
     let RecoveredShard { state, mut entries, .. } = take(BLOCKS);
@@ -211,6 +246,41 @@ mod tests {
         assert!(open(disk.clone()).is_ok(), "one copy of the root suffices");
         disk.root_mut(1).clear();
         assert!(open(disk).err().unwrap().contains("every copy of the root is missing"));
+    }
+
+    #[test]
+    fn a_damaged_journal_is_repaired_unless_its_latest_votes_are_hit() {
+        let disk = SpaceJournal::create(MemoryDisk::default(), 1, &[7; 32]).unwrap();
+        let (mut journal, ..) = open(disk).unwrap();
+        for n in 2..8 {
+            let records =
+                vec![SpaceRecord::Entry(n.into(), vec![n; 99]), SpaceRecord::State(vec![n])];
+            journal.push(Frame { ticket: 1, records, sync: true });
+            journal.write(true).unwrap();
+        }
+        journal.inner().mark().unwrap();
+        let disk = journal.journal.into_disk();
+        for (hit, kept) in [(3, Some(&[4, 5, 6, 7][..])), (5, Some(&[4, 6, 7])), (7, None)] {
+            let (mut disk, mut new) = (disk.clone(), MemoryDisk::default());
+            for number in disk.numbers() {
+                let bytes = disk.bytes_mut(number).unwrap();
+                let at = bytes.windows(99).position(|it| it == [hit; 99]);
+                at.into_iter().for_each(|at| bytes[at] ^= 1);
+            }
+            let damaged = read_journal(&mut disk).unwrap();
+            assert_eq!(
+                repair_journal(damaged, 1, &mut new, SEGMENT_BYTES_MIN).unwrap(),
+                kept.is_some()
+            );
+            let Some(kept) = kept else { continue };
+            (0..ROOT_COPIES).for_each(|copy| new.root_mut(copy).clone_from(disk.root_mut(copy)));
+            let (_, key, restored) = open(new).unwrap();
+            assert_eq!(
+                (key, restored.state, restored.unaudited),
+                ([7; 32], Some(vec![7]), Some(3))
+            );
+            assert_eq!(Vec::from_iter(restored.entries.into_keys()), kept);
+        }
     }
 
     #[test]

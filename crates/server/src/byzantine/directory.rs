@@ -5,6 +5,7 @@
 //!   member.json   this node's public key, and the port that it suggests
 //!   charter.toml  the accepted charter
 //!   journal/      the private key, votes and blocks
+//!   journal.damaged-N/  a journal that was repaired
 //!   root/         how far the journal reaches
 //!   store/        the table
 //!   store.damaged/  an unreadable table, until another has replaced it

@@ -4,13 +4,16 @@
 use super::THREAD_PREFIX;
 use super::directory::{self, DAMAGED_STORE, JOURNAL, STORE};
 use super::thread::{Input, Sender as Inputs};
+use crate::damage;
+use crate::error::ServeError;
 use crate::serve::spawn;
+use crate::startup::journal_disk;
 use crate::store::scrub;
 use quorate_base::Index;
 use quorate_byzantine::{Event, Frame, Restored};
 use quorate_cluster::status::ScrubStatus;
 use quorate_data::table::Flush;
-use quorate_drivers::byzantine::SpaceJournal;
+use quorate_drivers::byzantine::{SpaceJournal, read_journal, repair_journal};
 use quorate_storage::durable;
 use quorate_storage::journal::{FileDisk, JournalError};
 use quorate_storage::store::{Store, StoreError, StoreOptions};
@@ -57,6 +60,8 @@ impl Disk {
         let damaged = directory.join(DAMAGED_STORE);
         let store = Arc::new(open_store(&directory.join(STORE), &damaged)?);
         let [read, written, compacted] = [(); 3].map(|()| Arc::clone(&store));
+        let checkpoint = store.table(0).mark().applied;
+        repair(&directory.join(JOURNAL), checkpoint).map_err(|error| error.to_string())?;
         let disk = FileDisk::open(&directory.join(JOURNAL), true);
         let disk = disk.map_err(|error| format!("cannot open its journal: {error}"))?;
         let (file, key, restored) =
@@ -96,6 +101,23 @@ impl Drop for Joined {
     fn drop(&mut self) {
         let _ = self.0.take().map(JoinHandle::join);
     }
+}
+
+/// Replaces a damaged journal whose key and latest votes are intact.
+fn repair(journal: &Path, checkpoint: Index) -> Result<(), ServeError> {
+    damage::finish(journal)?;
+    let contents = read_journal(&mut FileDisk::reading(journal))?;
+    let Some(rot) = contents.damage().cloned().filter(|_| journal.exists()) else { return Ok(()) };
+    let new = journal_disk(&journal.with_file_name(damage::UNFINISHED))?;
+    if repair_journal(contents, checkpoint, new, SEGMENT_BYTES)? {
+        let aside = damage::set_aside(journal)?;
+        tracing::error!(
+            "{rot}. The latest votes are intact. The journal was moved to {}, which holds the private \
+             key, and which you can delete. Check the disk",
+            aside.display()
+        );
+    }
+    damage::finish(journal)
 }
 
 /// Moves a corrupt table to `damaged`, and starts with an empty one.

@@ -42,7 +42,8 @@ pub fn from_files(
     copy_tree(&directory.join(STORE), &copy.0).map_err(|error| {
         format!("cannot copy the table in {} to {}: {error}", directory.display(), copy.0.display())
     })?;
-    let store = Store::open(&copy.0, STORE_OPTIONS);
+    let store = Store::open_intact(&copy.0, STORE_OPTIONS, &|_| true)
+        .and_then(|(store, damaged)| damaged.into_values().next().map_or(Ok(store), Err));
     let store = store.map_err(|error| format!("cannot read the replica's table: {error}"))?;
     let restored = read_journal(&directory.join(JOURNAL), Arc::new(store), block)?;
     let state = ExportedState::recover(&restored, block).map_err(explain)?;
