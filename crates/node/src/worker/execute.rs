@@ -135,10 +135,13 @@ impl Worker {
         result
     }
 
-    /// Begins another turn if this one has changed so much that its frame would grow too long.
+    /// Begins another turn if this one has changed so much that its frame would grow too long, or if its
+    /// time is out of date.
     #[inline]
     pub(crate) fn bound_turn(&mut self) {
-        if self.turn.changed_bytes < self.config.limits.turn_bytes {
+        if !self.turn.catch_up_with_scripts()
+            && self.turn.changed_bytes < self.config.limits.turn_bytes
+        {
             return;
         }
         if self.topology.in_cluster() {
