@@ -376,8 +376,11 @@ fn keys_in_slot(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const DBSIZE: Spec =
     Spec::read("dbsize", 1, Keys::All, dbsize).fast().split(Split::Sum).doc("", "Counts the keys.");
 
+/// The coordinator of a transaction appends the keys that it has found missing. They may be expired and
+/// still counted here. No client can pass them, and older releases ignore them.
 fn dbsize(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    ctx.reply.int(ctx.db.keys(database::of_command(args)) as i64);
+    let expired = args[1..].iter().filter(|key| ctx.db.is_counted(key)).count() as u64;
+    ctx.reply.int(ctx.db.keys(database::of_command(args)).saturating_sub(expired) as i64);
     Ok(())
 }
 

@@ -20,6 +20,7 @@ use crate::keyspace::fetching::Wait;
 use crate::keyspace::index::SEGMENT_KEYS_MAX;
 use crate::keyspace::listing::{Head, Query};
 use crate::parse::glob;
+use crate::place::Place;
 use crate::place::database::name_in;
 use crate::place::{GROUP_BITS, group, group_start};
 use crate::place::{PLACES, place_hash};
@@ -210,6 +211,15 @@ impl Db {
     /// The number of keys of a database, expired ones included until they are removed.
     pub fn keys(&self, database: u8) -> u64 {
         self.seen(database).inspect(|k| k.observe_all()).map(Keyspace::keys).sum()
+    }
+
+    /// Whether `key` is in memory and [`Db::keys`] counts it.
+    pub(crate) fn is_counted(&self, key: &[u8]) -> bool {
+        let Place { shard, hash } = self.locate(key);
+        self.get(shard).is_some_and(|keyspace| {
+            keyspace.index.get(hash, key).is_some_and(|entry| !entry.is_tomb())
+                && !keyspace.ownership.hides(hash, key)
+        })
     }
 
     /// Runs one SCAN step from `cursor`, examining about `count` keys per space. Returns the next

@@ -12,7 +12,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_cluster::{Change, SpaceKind};
 use quorate_data::command::{Keys, Split, flag};
-use quorate_data::place::HASH_BITS;
+use quorate_data::place::{HASH_BITS, SpaceMap};
 use quorate_data::requests::RequestId;
 use quorate_data::{Spec, database};
 use quorate_protocol::parts::{bulks, members_of, number_of};
@@ -123,6 +123,19 @@ impl FanOutCommand {
             (Phase::Execute, _) => Body::Part { map, args: self.command.clone() },
             (Phase::Change, _) => Body::Change(self.then.clone().expect("this phase needs one")),
         }
+    }
+
+    /// If this is a transaction's `DBSIZE` with keys, returns `body` with only those of `shard`. The others'
+    /// names may not be sent to its regions.
+    fn with_own_keys(&self, body: &Body, spaces: &SpaceMap, shard: ShardId) -> Option<Body> {
+        let (Scope::Database(_), How::Sum, Body::Part { map, args }) = (self.scope, self.how, body)
+        else {
+            return None;
+        };
+        let args = args.slices();
+        let own = args[1..].iter().filter(|key| spaces.place(key).shard == shard);
+        let own = Vec::from_iter(args[..1].iter().chain(own).copied());
+        (args.len() > 1).then(|| Body::Part { map: *map, args: Args::new(&own) })
     }
 
     /// Leaves out the shards whose keys the client's node may not list. Fails if the command asks only for those.
@@ -350,6 +363,8 @@ impl Worker {
         }
         let body =
             whole.request(self.topology.cluster_map().map_or(0, |map| map.version), shards.len());
+        let own_body = |shard: &ShardId| Some((*shard, whole.with_own_keys(&body, map, *shard)?));
+        let continued = BTreeMap::from_iter(shards.iter().filter_map(own_body));
         let gathers = &mut self.cluster.gathers;
         gathers.last += 1;
         let (gather, proto) = (gathers.last, whole.proto);
@@ -362,12 +377,12 @@ impl Worker {
                 missing,
                 must_restart,
                 request: Some(body.clone()),
-                continued: BTreeMap::new(),
+                continued: continued.clone(),
             },
         );
         for shard in shards {
             let origin = Origin::Gather { worker: self.id, gather, shard };
-            self.request(shard, origin, proto, body.clone());
+            self.request(shard, origin, proto, continued.get(&shard).unwrap_or(&body).clone());
         }
     }
 

@@ -61,6 +61,7 @@ use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
 use quorate_data::remote_key::{encode, is_on_one_key};
 use quorate_data::settings::Settings;
+use quorate_data::value::entry::Kind;
 use quorate_data::{Db, Error, Spec};
 use quorate_protocol::plan::Listings;
 use quorate_protocol::plan::{Division, Part, ReadSetCommands, Step};
@@ -107,8 +108,11 @@ pub(crate) struct ActiveReadSet {
     pub(crate) pools: BTreeMap<u8, Vec<Vec<u8>>>,
     /// See [`ReadSetCommands::client_node`].
     pub(crate) client_node: Option<NodeId>,
-    /// The keys that existed at the start, if there are listings.
-    pub(crate) existed: std::sync::Arc<BTreeSet<Vec<u8>>>,
+    /// The keys that existed at the start, if there are listings, with the types of those that are here.
+    pub(crate) existed: std::sync::Arc<BTreeMap<Vec<u8>, Option<Kind>>>,
+    /// Each counted or flushed database's keys, less those added since the start; `None` until listed.
+    pub(crate) counts: BTreeMap<u8, Option<i64>>,
+    counts_before_script: BTreeMap<u8, Option<i64>>,
     /// The keys of each database in `db` at the start.
     pub(crate) fetched_keys: BTreeMap<u8, u64>,
     /// Commands that scripts have executed.
@@ -184,6 +188,11 @@ pub(crate) struct MissingInputs {
 }
 
 impl ActiveReadSet {
+    /// Returns the fetched keys that did not exist.
+    pub(crate) fn missing_keys(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.keys.iter().filter(|key| !self.existed.contains_key(*key))
+    }
+
     pub(crate) fn uses(&self, key: &[u8]) -> bool {
         self.keys.contains(key) || self.wanted.contains(key)
     }
@@ -230,12 +239,14 @@ impl ActiveReadSet {
     /// Sets the rollback point for a script.
     fn begin_script(&mut self) {
         self.later_before_script = self.later.len();
+        self.counts_before_script.clone_from(&self.counts);
         self.remote.values_mut().for_each(|remote| remote.before_script = remote.done.len());
     }
 
     /// Rolls back a script's deferred commands and remote-key commands. A speculative run keeps
     /// them: they show what the retry needs, and the retry may complete.
     fn roll_back_deferred(&mut self) {
+        self.counts.clone_from(&self.counts_before_script);
         if self.is_guess() {
             return;
         }

@@ -468,8 +468,39 @@ fn a_script_counts_and_flushes_keys_after_each_write() {
     assert_eq!(reply, "*2|:0|:2000|:2000|");
     call(&mut cluster, 0, "FLUSHDB");
     let flush = "for n = 1, 500 do redis.call('FLUSHDB') redis.call('SET', 'k' .. n, 1) end \
-        return redis.call('KEYS', '*')";
+        assert(redis.call('DBSIZE') == 1) return redis.call('KEYS', '*')";
     assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{flush}\" 0; DBSIZE")), "*1|$4|k500|:1|");
+}
+
+#[test]
+fn a_script_scans_the_keys_whose_type_it_has_changed() {
+    let mut cluster = cluster(1);
+    call(&mut cluster, 0, &Vec::from_iter((0..40).map(|n| format!("SET k{n} 1"))).join("; "));
+    let scan = "for n = 0, 19 do redis.call('DEL', 'k' .. n) redis.call('RPUSH', 'k' .. n, 1) end \
+        local cursor, found = '0', 0 repeat local page = redis.call('SCAN', cursor, 'COUNT', 2, 'TYPE', 'list') \
+        cursor, found = page[1], found + #page[2] until cursor == '0' return found";
+    call(&mut cluster, 0, &Vec::from_iter((0..40).map(|n| format!("RPUSH l{n} 1"))).join("; "));
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{scan}\" 0")), ":60|");
+}
+
+#[test]
+fn a_ttl_counts_from_the_end_of_earlier_scripts() {
+    /// Each reading is 100 ms after the one before.
+    fn slow_watch() -> u64 {
+        thread_local!(static NOW: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+        NOW.replace(NOW.get() + 100)
+    }
+    let config = Config { script_watch: Some(slow_watch), ..Node::config(1, 1, Durability::Sync) };
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    let reply =
+        call(&mut cluster, 0, "SET before 1 PX 9000; EVAL \"return 1\" 1 k; SET after 1 PX 9000");
+    assert_eq!(reply, "+OK|:1|+OK|");
+    let mut expiry = |key| {
+        let reply = call(&mut cluster, 0, &format!("PEXPIRETIME {key}"));
+        reply.trim_matches([':', '|']).parse::<u64>().unwrap()
+    };
+    assert!(expiry("after") >= expiry("before") + 99);
 }
 
 #[test]

@@ -107,6 +107,20 @@ fn a_script_sees_no_write_from_after_its_time() {
 }
 
 #[test]
+fn a_transaction_does_not_count_the_expired_keys_that_it_replaces() {
+    let mut cluster = cluster(1);
+    let set = |options| Vec::from_iter((0..10).map(move |n| format!("SET k{n} 1{options}")));
+    for (writes, count) in [(set(""), ":10|"), (vec!["FLUSHDB".into()], ":0|")] {
+        call(&mut cluster, 0, &format!("FLUSHALL; {}", set(" PX 5000").join("; ")));
+        // The keys expire without a tick, which would remove them.
+        cluster.nodes.iter_mut().for_each(|node| node.now.wall += 5_000);
+        assert_eq!(call(&mut cluster, 0, "DBSIZE"), ":10|");
+        let reply = call(&mut cluster, 0, &exec(writes.into_iter().chain(["DBSIZE".into()])));
+        assert!(reply.ends_with(count), "{reply}");
+    }
+}
+
+#[test]
 fn a_script_may_name_keys_by_its_time() {
     let mut cluster = far_cluster();
     let script = "local t = redis.call('TIME') for n = 1, 9 do redis.call('SET', n .. ':' .. t[1] .. t[2], 1) end";

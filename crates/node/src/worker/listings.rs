@@ -65,11 +65,17 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
             let mut keys = keys_in(database, &page);
             // New keys go on the last page. The others cost only what they hold.
             let existed = read_set(worker).existed.clone();
+            let was_listed = |key: &Vec<u8>| {
+                existed.get(key).is_some_and(|kind| {
+                    walk.kind
+                        .is_none_or(|wanted| kind.is_some_and(|kind| is_word(wanted, kind.name())))
+                })
+            };
             let pattern = (cursor == 0).then(|| walk.pattern().unwrap_or(b"*"));
             for (key, kind) in own_keys(worker, call, &keys, pattern.map(|it| (database, it))) {
                 if kind.is_none_or(|kind| walk.kind.is_some_and(|wanted| !is_word(wanted, &kind))) {
                     keys.remove(&key);
-                } else if cursor == 0 && (walk.cursor == 0 || !existed.contains(&key)) {
+                } else if cursor == 0 && (walk.cursor == 0 || !was_listed(&key)) {
                     keys.insert(key);
                 }
             }
@@ -78,7 +84,7 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
             keys
         }
         Split::Sum => {
-            let count = number_of(&listing(worker, args)?).unwrap_or(0);
+            let count = count_before(worker, args[0], database)?;
             reply.int((count + added_keys(worker, call, database)).max(0));
             return Ok(());
         }
@@ -232,6 +238,8 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
                 worker.run_piece(call, &[b"del", &key]);
             }
         }
+        let added = added_keys(worker, call, database);
+        read_set(worker).counts.insert(database, Some(-added));
     }
     Ok(())
 }
@@ -312,6 +320,18 @@ fn own_keys(
     }
     let used = keys.into_iter().filter(|key| read_set.uses(key)).map(<[u8]>::to_vec).collect();
     with_kinds(worker, call, used)
+}
+
+/// Returns the number to which [`added_keys`] adds. It omits the expired keys that the read set lacks.
+fn count_before(worker: &mut Worker, command: &[u8], database: u8) -> Result<i64, Error> {
+    let active = read_set(worker);
+    if !active.counts.contains_key(&database) {
+        let missing = active.missing_keys().filter(|key| database::split(key).0 == database);
+        let words = [command.to_vec()].into_iter().chain(missing.cloned()).collect();
+        let count = listing_of(worker, words).ok().map(|reply| number_of(&reply).unwrap_or(0));
+        read_set(worker).counts.insert(database, count);
+    }
+    read_set(worker).counts[&database].ok_or(UNLISTED)
 }
 
 /// Returns how many more keys a database has than before the transaction.

@@ -14,6 +14,7 @@ use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_cluster::config::Limits;
 use quorate_data::Db;
 use quorate_data::command::flag;
+use quorate_data::value::entry::Entry;
 use quorate_protocol::plan::{ReadSetCommands, ScriptInputs};
 use quorate_protocol::request::Args;
 use quorate_resp::Proto;
@@ -52,9 +53,12 @@ impl Execution {
         db.want_events(worker.shards.db.wanted_events());
         db.keep_expired(worker.redis_sync.source().is_some());
         let keys = worker.driver().keys_of_whole(whole);
-        let exists = |key: &&Vec<u8>| copied.remote.contains_key(*key) || db.loaded(key).is_some();
-        let existed = keys.iter().take_while(|_| !whole.listings.is_empty()).filter(exists);
-        let existed = BTreeSet::from_iter(existed.cloned()).into();
+        let with_kind = |key: &Vec<u8>| {
+            let kind = db.loaded(key).map(Entry::kind);
+            (kind.is_some() || copied.remote.contains_key(key)).then(|| (key.clone(), kind))
+        };
+        let existed = keys.iter().take_while(|_| !whole.listings.is_empty()).filter_map(with_kind);
+        let existed = BTreeMap::from_iter(existed).into();
         let databases = copied.items.keys().take_while(|_| !whole.listings.is_empty());
         let databases = databases.map(|shard| db.map().database_of(*shard));
         let fetched_keys = databases.map(|database| (database, db.keys(database))).collect();
@@ -70,6 +74,8 @@ impl Execution {
             pools: BTreeMap::new(),
             client_node: whole.client_node,
             existed,
+            counts: BTreeMap::new(),
+            counts_before_script: BTreeMap::new(),
             fetched_keys,
             calls: 0,
             scouting,
