@@ -58,7 +58,7 @@ const COPY_MS_MAX: Millis = 24 * 3_600 * 1_000;
 /// Minimum interval between cuts, per shard: a cut queries every shard several times.
 const CUT_MS_PER_SHARD: Millis = 10;
 
-/// Timeout of a cut.
+/// How long a cut may go without news from any shard that it waits for.
 const CUT_TIMEOUT_MS: Millis = 5_000;
 
 /// Delay before retrying an abandoned cut.
@@ -504,6 +504,7 @@ impl Archiver {
         if shard.term != shard.led_in {
             return self.abandon_cut(now);
         }
+        let before = (shard.end, shard.is_proven);
         if let Phase::VerifyingLeaders(_) = self.phase {
             shard.is_proven |= shard.proves;
         } else {
@@ -512,6 +513,10 @@ impl Archiver {
             if shard.end.is_none_or(|end| shard.after < end) {
                 shard.log_at = now + RETRY_MS;
             }
+        }
+        if (shard.end, shard.is_proven) != before {
+            // Between far regions, the rounds together can take longer than the timeout.
+            self.until = now + CUT_TIMEOUT_MS;
         }
         self.advance_cut(marker);
     }
