@@ -656,6 +656,10 @@ impl Scheduler<'_> {
         let reading = self.shards.usage.read(self.config.worker_clock, now, local.commands);
         let mut near = near(local, self.links, now);
         let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
+        if !replica.locations.removed.is_empty() {
+            // The meta group would let a drained node leave, whose vote may still be needed.
+            return;
+        }
         let reported = &mut replica.reported;
         if !local.log.is_leader() && replica_set.is_none() {
             replica.meter.restart(reading);

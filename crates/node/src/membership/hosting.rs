@@ -10,7 +10,7 @@
 //!   ├── host: the members ───────────────────────────▶│ opening: asks for an empty table
 //!   │                                                 │ serving, as a lost replica
 //!   │◀─────── a log's own messages, a snapshot ──────▶│ …
-//!   │ members: without it, committed                  │
+//!   │ members: without it, committed and saved        │
 //!   ├── removed, as of an index ─────────────────────▶│ leaving: until its last write is durable
 //!   │                                                 │ absent: a tombstone goes to the journal,
 //!   │                                                 │ then the table is dropped
@@ -31,6 +31,9 @@
 //! it and is newer than its own. If it has been re-added since, it receives *host* again. It cannot
 //! have become a voter since, because that requires following the log past the change that added
 //! it.
+//!
+//! The leader saves that membership first. After a crash it would otherwise campaign under the one
+//! before, in which it may need the vote of the deleted replica.
 
 mod worker;
 
@@ -53,6 +56,8 @@ pub(crate) struct Locations {
     pub(crate) reaches: bool,
     /// Since when this node has reached no leader, as of the last periodic check.
     pub(crate) leaderless_since: Option<Millis>,
+    /// The former members that this leader has yet to tell to delete their replicas.
+    pub(crate) removed: Vec<NodeId>,
     /// The term and membership index that this node last announced as leader.
     announced: (Term, Index),
 }
@@ -67,6 +72,7 @@ impl Default for Locations {
             members,
             index,
             left_out: 0,
+            removed: Vec::new(),
             reaches: true,
             leaderless_since: None,
             announced,

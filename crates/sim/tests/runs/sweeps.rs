@@ -478,6 +478,20 @@ fn a_pop_that_a_former_leader_has_executed_is_not_nil() {
     assert_sound(&run_seed(11, &Options { grows: true, reshapes: true, ..options }));
 }
 
+#[test]
+#[ignore = "long"]
+fn a_replica_is_deleted_only_once_the_leader_has_saved_its_removal() {
+    let options = Options { load: Some("outcomes"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(161_710_240_407, &Options { grows: true, reshapes: true, ..options }));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_backup_completes_although_its_rounds_are_slow() {
+    let options = Options { load: Some("blobs"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(161_676_240_405, &Options { grows: true, far: true, ..options }));
+}
+
 /// Rare paths that only concurrent pipelines reach.
 const OF_PIPELINES: [&str; 1] = ["script waited for a key"];
 

@@ -87,14 +87,14 @@ impl Worker {
             let now: Vec<NodeId> = replica.locations.all().collect();
             if leads {
                 let node = self.links.node;
-                for gone in before.into_iter().filter(|peer| *peer != node && !now.contains(peer)) {
-                    self.links.post(gone, Address::Shard(shard), &PeerMessage::Removed { index });
-                }
+                replica.locations.removed.extend(before);
+                replica.locations.removed.retain(|peer| *peer != node && !now.contains(peer));
                 self.membership().invite_new_members(shard);
                 self.scheduler().report(shard);
             }
             self.check_reachability(shard);
         }
+        self.dismiss_removed(shard);
         let locations = &mut self.shards.replica(shard).locations;
         if leads && locations.announced != (term, index) {
             locations.announced = (term, index);
@@ -102,6 +102,20 @@ impl Worker {
                 self.membership().announce_leader(shard, node);
             }
         }
+    }
+
+    /// Tells the removed members to delete their replicas, once the leader has saved the membership.
+    fn dismiss_removed(&mut self, shard: ShardId) {
+        let Shard { log, replica: Some(replica), .. } = &mut self.shards[shard] else { return };
+        let removed = &mut replica.locations.removed;
+        if removed.is_empty() || !log.is_leader() {
+            return removed.clear();
+        } else if !log.has_saved_members() {
+            return;
+        }
+        let message = PeerMessage::Removed { index: log.members_index() };
+        removed.drain(..).for_each(|gone| self.links.post(gone, Address::Shard(shard), &message));
+        self.scheduler().report(shard);
     }
 
     /// Handles a leader's announcement.
@@ -371,7 +385,7 @@ impl Membership<'_> {
         if !local.log.is_leader() {
             return;
         }
-        if here && !names(&local.log.members(), from) {
+        if here && !names(&local.log.members(), from) && local.log.has_saved_members() {
             let index = local.log.members_index();
             self.links.post(from, Address::Shard(shard), &PeerMessage::Removed { index });
         } else {
