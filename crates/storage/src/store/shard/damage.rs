@@ -30,10 +30,16 @@ impl Shard {
         let mut found = None;
         for part in view.files().parts() {
             let Some(range) = part.file.damage() else { continue };
-            match part.first_error(&range) {
-                None => part.file.forget_damage(),
+            let error = part.first_error(&range).or_else(|| {
+                // The block that a reader met may not be the only one.
+                part.file.forget_damage();
+                part.first_error(&part.file.range())
+            });
+            match error {
+                None => {}
                 Some(_) if found.is_some() => {}
                 Some(error) => {
+                    let error = with_following_blocks(part, error);
                     found = self.first_loss(&view, part, &error);
                     if found.is_none() {
                         self.drop_own_records(&view, part, error.range());
@@ -120,6 +126,18 @@ impl Shard {
         writer.recent.delete_from_file(part.file.id, range.clone());
         self.publish(&mut writer);
     }
+}
+
+/// Extends an error over the unreadable blocks that follow it, so that one repair covers them all.
+fn with_following_blocks(part: &Part, error: ReadError) -> ReadError {
+    let mut range = error.range().clone();
+    while range.to < KeyRange::all().to
+        && let Some(next) =
+            part.first_error(&KeyRange::of(&range.to)).filter(|next| next.range().to > range.to)
+    {
+        range.to.clone_from(&next.range().to);
+    }
+    error.at(range)
 }
 
 /// Reads every block of a file, and returns an error for each unreadable range.

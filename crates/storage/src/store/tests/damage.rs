@@ -240,6 +240,22 @@ fn a_lost_file_costs_its_range_and_damage_outside_its_blocks_nothing() {
 }
 
 #[test]
+fn one_failed_read_leads_to_the_repair_of_a_whole_truncated_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let model = fill(&store, 1);
+    assert!(store.table(0).get(&key(0)).is_ok());
+    change(&file(dir.path(), 0), |bytes| bytes.truncate(20_000));
+    assert!(store.table(0).get(&key(200)).is_err());
+    for _ in 0..2 {
+        let range = maintain(&store).unwrap_err();
+        repair(&store, &model, &range);
+        store.persist(0).unwrap();
+    }
+    check_whole(store, dir.path(), &model);
+}
+
+#[test]
 fn a_bad_chunk_costs_only_the_key_that_owns_it() {
     for way in ["range", "overwrite", "delete"] {
         let dir = tempfile::tempdir().unwrap();
