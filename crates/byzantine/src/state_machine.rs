@@ -57,6 +57,34 @@ const EXPIRED_MAX: usize = 1024;
 /// slows the space only for its share of the time.
 const TERM_TIMEOUTS: u64 = 10;
 
+/// Whether a table is known to be that of another space than `charter`'s.
+pub fn is_of_another_space(table: &dyn Table, charter: &Charter) -> bool {
+    let head = table.get(HEAD_KEY).ok().flatten().unwrap_or_default();
+    Head::decode(&head).is_some_and(|head| head.charter.space != charter.space)
+}
+
+/// A table's last record.
+struct Head {
+    time: Millis,
+    leader: MemberId,
+    state_hash: Digest,
+    charter: Charter,
+    approvals: BTreeMap<MemberId, Digest>,
+}
+
+impl Head {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let (time, leader, state_hash) =
+            (reader.varint()?, member(&mut reader)?, array(&mut reader)?);
+        let (charter, mut approvals) = (Charter::decode(reader.bytes()?)?, BTreeMap::new());
+        while !reader.is_empty() {
+            approvals.insert(member(&mut reader)?, array(&mut reader)?);
+        }
+        Some(Self { time, leader, state_hash, charter, approvals })
+    }
+}
+
 /// How a state compares with the hash in the next decided block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -112,18 +140,17 @@ impl StateMachine {
             answers.extend(member(&mut Reader::new(&key[1..])).zip(last));
             true
         })?;
-        let (index, mut reader) = (table.mark().applied, Reader::new(&head));
-        let read = || {
-            let (time, leader) = (reader.varint()?, member(&mut reader)?);
-            let state_hash = array(&mut reader)?;
-            let mut machine = Self::new(Charter::decode(reader.bytes()?)?, table, index);
-            while !reader.is_empty() {
-                machine.approvals.insert(member(&mut reader)?, array(&mut reader)?);
-            }
-            Some(Self { time, leader, state_hash, answers, ..machine })
-        };
-        let mut machine = { read }()
+        let Head { time, leader, state_hash, charter, approvals } = Head::decode(&head)
             .ok_or_else(|| TableError::malformed("the table's head record is corrupt"))?;
+        let index = table.mark().applied;
+        let mut machine = Self {
+            time,
+            leader,
+            state_hash,
+            answers,
+            approvals,
+            ..Self::new(charter, table, index)
+        };
         machine.executor.load()?;
         Ok(Some(machine))
     }

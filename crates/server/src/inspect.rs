@@ -35,7 +35,7 @@ pub enum Finding {
     #[error("{0}")]
     Journal(Rot),
     /// The device cannot read a part of a journal segment.
-    #[error("{} has unreadable blocks, which may have held the last writes", .0.display())]
+    #[error("{} has blocks that the device cannot read", .0.display())]
     Unreadable(PathBuf),
 }
 
@@ -72,7 +72,10 @@ pub fn inspect(dir: &Path) -> Result<Inspection, Error> {
     let names = ["journal", crate::damage::UNFINISHED].map(|name| dir.join(name));
     let path = names.iter().find(|path| path.exists()).unwrap_or(&names[0]);
     let mut disk = FileDisk::salvaging(path);
-    let journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
+    let mut journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
+    if !disk.unreadable().is_empty() {
+        journal = Contents::read(&mut disk, Expected::Unreadable).map_err(ServeError::Journal)?;
+    }
     findings.extend(disk.unreadable().into_iter().map(Finding::Unreadable));
     findings.extend(journal.invalid_roots().iter().cloned().map(Finding::Repairable));
     findings.extend(journal.damage().cloned().map(Finding::Journal));

@@ -34,6 +34,8 @@ const HAS_ROOT: ShardId = 3;
 /// Buffers the frames of a byzantine space, and writes them together when one needs a sync.
 pub struct SpaceJournal<D> {
     journal: Journal<D>,
+    /// The key's record, which is repeated because no peer can supply it.
+    key: Record,
     /// Execution stops at a checkpoint until these are synced, which bounds them.
     buffered: Vec<Record>,
     /// The last buffered frame that needs a sync.
@@ -67,6 +69,7 @@ impl<D: Disk> SpaceJournal<D> {
         })?;
         let key =
             recovered.shards.get(&KEY).ok_or("its journal is lost, so its key must be replaced")?;
+        let record = Record { shard: KEY, body: Body::State(key.state.clone()) };
         let key = key.state.strip_prefix(&[FORMAT]).and_then(|seed| seed.try_into().ok());
         let key = key.ok_or("a newer release has written its journal")?;
         journal.keep_root(RootDetail::Position).map_err(|error| error.to_string())?;
@@ -75,7 +78,8 @@ impl<D: Disk> SpaceJournal<D> {
         let buffered = cut_off.map(|it| Record { shard: BLOCKS, body: Body::Entry(it.clone()) });
         let has_root = Record { shard: HAS_ROOT, body: Body::State(vec![1]) };
         let has_root = Some(has_root).filter(|_| !recovered.shards.contains_key(&HAS_ROOT));
-        let journal = Self { journal, buffered: buffered.chain(has_root).collect(), awaited: None };
+        let buffered = buffered.chain(has_root).chain([record.clone()]).collect();
+        let journal = Self { journal, key: record, buffered, awaited: None };
         Ok((journal, key, restored(recovered, table)))
     }
 
@@ -123,6 +127,8 @@ impl<D: Disk> SpaceJournal<D> {
 
     /// Drops the blocks that a durable checkpoint covers.
     pub fn trim(&mut self, checkpoint: Index) -> Result<(), JournalError> {
+        self.buffered.retain(|record| record.shard != KEY);
+        self.buffered.push(self.key.clone());
         self.journal.trim(&|_| last_entry_of(checkpoint)).map(drop)
     }
 
@@ -141,6 +147,11 @@ pub fn read_journal<D: Disk>(disk: &mut D) -> Result<Contents, JournalError> {
     Ok(contents)
 }
 
+/// Whether a journal, damaged or not, has the key and the latest votes.
+pub fn can_vote_with(journal: &Contents) -> bool {
+    journal.has_state(KEY) == Some(true) && journal.has_latest(BLOCKS)
+}
+
 /// Writes what is left of a damaged journal to the `new` disk, for a table at `checkpoint`. Returns false if
 /// the key or the latest votes may be lost. Peers supply lost blocks, and certificates verify the others.
 pub fn repair_journal<D: Disk>(
@@ -149,13 +160,11 @@ pub fn repair_journal<D: Disk>(
     new: D,
     segment_bytes: u64,
 ) -> Result<bool, JournalError> {
-    let key = damaged.take(KEY, 0).0.state;
-    let applied = last_entry_of(checkpoint);
-    let (RecoveredShard { state, mut entries, gap }, shortfall) = damaged.take(BLOCKS, applied);
-    let has_votes = shortfall.is_none() || gap.as_ref().is_some_and(|gap| gap.end.is_some());
-    if key.is_empty() || !has_votes {
+    if !can_vote_with(&damaged) {
         return Ok(false);
     }
+    let (key, applied) = (damaged.take(KEY, 0).0.state, last_entry_of(checkpoint));
+    let RecoveredShard { state, mut entries, gap } = damaged.take(BLOCKS, applied).0;
     entries.extend(gap.into_iter().flat_map(|gap| gap.runs).flatten());
     // The damage may hide that an audit is due.
     let unaudited = entries.last().map_or(checkpoint, |entry| entry.index / 2);
@@ -260,6 +269,9 @@ mod tests {
         }
         journal.inner().mark().unwrap();
         let disk = journal.journal.into_disk();
+        let mut without_start = disk.clone();
+        without_start.bytes_mut(disk.numbers()[0]).unwrap()[..4096].fill(0xff);
+        assert!(can_vote_with(&read_journal(&mut without_start).unwrap()), "the key has one copy");
         for (hit, kept) in [(3, Some(&[4, 5, 6, 7][..])), (5, Some(&[4, 6, 7])), (7, None)] {
             let (mut disk, mut new) = (disk.clone(), MemoryDisk::default());
             for number in disk.numbers() {

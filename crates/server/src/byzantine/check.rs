@@ -3,9 +3,11 @@
 use super::charter_file;
 use super::directory::{CHARTER, LocalMember, STORE};
 use quorate_base::Index;
-use quorate_byzantine::last_entry_of;
-use quorate_drivers::byzantine::BLOCKS;
+use quorate_byzantine::{is_of_another_space, last_entry_of};
+use quorate_drivers::byzantine::{BLOCKS, can_vote_with};
+use quorate_drivers::salvage::Continuation;
 use quorate_storage::journal::{Contents, Shortfall};
+use quorate_storage::store::Store;
 use std::path::Path;
 
 /// Returns the faults of a space, except those inside its table, which has block `checkpoint`.
@@ -16,8 +18,15 @@ pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index)
     if shards.is_empty() {
         note("the journal is lost, and the member's key with it".into());
     }
-    if matches!(journal.take(BLOCKS, last_entry_of(checkpoint)).1, Some(Shortfall::Table(_))) {
+    if journal.damage().is_some() && !can_vote_with(&journal) {
+        note("the key or the latest votes are lost, so the member must be replaced".into());
+    }
+    let applied = last_entry_of(checkpoint);
+    let (records, shortfall) = journal.take(BLOCKS, applied);
+    if matches!(shortfall, Some(Shortfall::Table(_))) {
         note("the table is missing, unreadable or older than the journal".into());
+    } else if let Some(entry) = Continuation::new(records.entries, applied).gap() {
+        note(format!("neither the table nor the journal has block {}", entry / 2));
     }
     if let Err(error) = LocalMember::read(directory) {
         note(format!("the member file is unreadable: {error}"));
@@ -28,6 +37,16 @@ pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index)
         note(format!("{why}; copy it from another member"));
     }
     faults
+}
+
+/// Fails if `store` has the table of another space than the one in `directory`.
+pub(crate) fn check_owner(directory: &Path, store: &Store) -> Result<(), String> {
+    match charter_file::read(&directory.join(CHARTER)) {
+        Ok(charter) if is_of_another_space(&*store.table(0), &charter) => {
+            Err(format!("{} is the table of another space", directory.join(STORE).display()))
+        }
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! node's replica, but not its gateway.
 
 use super::THREAD_PREFIX;
+use super::check::check_owner;
 use super::directory::{self, DAMAGED_STORE, JOURNAL, STORE};
 use super::thread::{Input, Sender as Inputs};
 use crate::damage;
@@ -125,7 +126,8 @@ fn open_store(path: &Path, damaged: &Path) -> Result<Store, String> {
     // The only table is never dropped, so it is needed even if its pointer is gone.
     let opened = Store::open_intact(path, STORE_OPTIONS, &|_| true);
     let (store, unreadable) = opened.map_err(|error| error.to_string())?;
-    if let Some(StoreError::Damaged { what, .. }) = unreadable.values().next() {
+    let fault = unreadable.values().next().map(damage::describe);
+    if let Some(what) = fault.or_else(|| check_owner(&path.with_file_name(""), &store).err()) {
         drop(store);
         tracing::error!(path = %path.display(), "setting a corrupt table aside: {what}");
         // While an earlier one exists, its successor has no data.

@@ -9,7 +9,7 @@ use super::salvage::{self, Tables};
 use super::{Failure, Source};
 use crate::config::Config;
 use crate::datadir::{DataDir, RESTORING, milliseconds_since_1970, read_identity, write_file};
-use crate::inspect::{Finding, Inspection, inspect};
+use crate::inspect::inspect;
 use crate::serve::node_config;
 use crate::startup::open_journal;
 use crate::{damage, identity_files};
@@ -40,15 +40,6 @@ pub(super) fn salvage(
     report: &mut Report,
 ) -> Result<Salvaged, Failure> {
     let (identity, belongs) = read_identity(old)?.ok_or("the directory has no identity")?;
-    let Inspection { findings, mut journal, .. } = inspect(old)?;
-    if let Some(unreadable) = findings.iter().find(|it| matches!(it, Finding::Unreadable(_)))
-        && journal.damage().is_none()
-    {
-        return Err(format!(
-            "{unreadable} or votes, so a salvage could contradict the cluster. Replace the node"
-        )
-        .into());
-    }
     let restoring = salvage::begin(old, new)?;
     let dir = restoring.data_dir(identity, belongs)?;
     copy_own_files(old, &dir)?;
@@ -57,8 +48,8 @@ pub(super) fn salvage(
     let cluster = config.cluster.as_ref().expect("a member is in a cluster");
     let map = cluster.map.as_deref();
     let damaged = BTreeSet::from_iter(report.shards.iter().map(|found| found.shard));
-    let mut start = Start::salvaging(&config, random()?, damaged.clone());
-    let mut plan = start.plan(&mut journal, store, unopened)?;
+    let mut start = Start::salvaging(&config, random()?, damaged);
+    let mut plan = start.plan(&mut inspect(old)?.journal, store, unopened)?;
     if let Some(sole) = plan.sole.iter().find(|it| it.has_learners && !may_replace) {
         let shard = sole.shard;
         return Err(format!(
@@ -99,7 +90,8 @@ pub(super) fn salvage(
     let stored = store.shards();
     for shard in plan.tables().filter(|shard| stored.contains(shard)) {
         let [from, to] = [old, &dir.path].map(|dir| dir.join("store").join(shard.to_string()));
-        copy(&from, &to, damaged.contains(&shard))?;
+        // A start repairs the files whose loss `check` does not report.
+        copy(&from, &to, true)?;
         required.insert(shard, store.table(shard).mark().applied);
     }
     File::open(dir.store())?.sync_all()?;
@@ -122,7 +114,11 @@ fn copy_own_files(old: &Path, new: &DataDir) -> Result<(), Failure> {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let is_journal = name.split('.').next() == Some("journal");
         if !is_journal && !rebuilt.iter().chain(&identity_files::ALL).any(|it| *it == name) {
-            copy(&old.join(&name), &new.path.join(&name), false)?;
+            copy(
+                &old.join(&name),
+                &new.path.join(&name),
+                name == crate::byzantine::directory::ROOT,
+            )?;
         }
     }
     for name in identity_files::ALL {

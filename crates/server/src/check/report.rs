@@ -23,6 +23,8 @@ pub(super) struct Report {
     pub(super) is_member: Option<bool>,
     /// A standalone node does not start without a journal.
     pub(super) lacks_journal: bool,
+    /// The device cannot read all of the journal, so the node does not start.
+    pub(super) has_bad_sectors: bool,
     pub(super) is_rolled_back: bool,
     pub(super) has_byzantine_damage: bool,
     /// The size of the table files.
@@ -115,6 +117,10 @@ impl Report {
             _ if self.is_intact() => return None,
             _ if self.is_rolled_back => "Start the node with its newest directory.".into(),
             None => "Restore a backup or, in a cluster, replace the node.".into(),
+            Some(_) if self.has_bad_sectors => format!(
+                "The node does not start while these reads fail. Keep everything else:\n\n  quorate check {} --salvage NEW_DIR",
+                quoted(dir)
+            ),
             Some(true) => format!(
                 "Check the disk, then start the node. It repairs whatever a peer still has. If a \
                  damaged shard has no other replica, keep everything else:\n\n  quorate check {} --salvage NEW_DIR",
@@ -124,8 +130,8 @@ impl Report {
                 if !self.lacks_journal && !self.shards.iter().any(ShardReport::has_loss) =>
             {
                 let advice = if self.has_byzantine_damage {
-                    "Check the disk. A byzantine replica fetches its table from the other members, if \
-                     enough are intact. If its journal is damaged, the member must be replaced."
+                    "Check the disk, then start the node. Unless its key or latest votes are lost, a \
+                     byzantine replica repairs itself from the other members, if enough are intact."
                 } else {
                     "No key is lost. Check the disk, then start the node."
                 };

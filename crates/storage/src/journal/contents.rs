@@ -21,6 +21,8 @@ pub enum Expected {
     AnyRoot,
     /// A root, and whatever it says.
     Root,
+    /// As `AnyRoot`, but blocks are unreadable. Unless the journal was closed, they may have been its last.
+    Unreadable,
 }
 
 /// A journal as it was found, intact or not.
@@ -54,7 +56,7 @@ impl Contents {
     /// Reads the journal on `disk`. Damage is not an error; see [`Contents::damage`].
     pub fn read<D: Disk>(disk: &mut D, expected: Expected) -> Result<Self, JournalError> {
         let (mut root, mut invalid_roots) = (None, Vec::new());
-        if matches!(expected, Expected::AnyRoot | Expected::Root) {
+        if matches!(expected, Expected::AnyRoot | Expected::Root | Expected::Unreadable) {
             let copies = Root::read_copies(disk)?;
             let invalid = (0..ROOT_COPIES).filter(|copy| copies[*copy].is_none());
             invalid_roots = invalid.map(|copy| disk.root_path(copy)).collect();
@@ -62,7 +64,12 @@ impl Contents {
         }
         let segments = recover::list(disk)?;
         let lacks_root = expected == Expected::Root && root.is_none();
-        let read = if lacks_root {
+        let is_end_unknown =
+            expected == Expected::Unreadable && !root.as_ref().is_some_and(|it| it.is_closed);
+        let read = if is_end_unknown {
+            let last = root.as_ref().map_or(1, |root| root.segment);
+            Err(rot(disk.path(last), (0, 0), "unreadable blocks may hide its end"))
+        } else if lacks_root {
             Err(rot(disk.root_path(0), (0, 0), "every copy of the root is missing or corrupt"))
         } else if segments.is_empty() && expected == Expected::Segments {
             Err(rot(disk.path(1), (0, 0), "every segment is missing"))
@@ -80,7 +87,8 @@ impl Contents {
                     (rot.path, rot.offset) = (disk.path(root.segment), 0);
                     rot.what = "the segment is missing";
                 }
-                let salvage = salvage::read(disk, &segments, root.as_ref(), lacks_root)?;
+                let salvage =
+                    salvage::read(disk, &segments, root.as_ref(), lacks_root || is_end_unknown)?;
                 (Condition::Damaged(rot, salvage), Recovered::default())
             }
             Err(error) => return Err(error),
@@ -116,6 +124,14 @@ impl Contents {
                 Some(self.recovered.shards.get(&shard).is_some_and(|it| !it.state.is_empty()))
             }
             Condition::Damaged(_, salvage) => salvage.has_state(shard),
+        }
+    }
+
+    /// Whether the shard's latest state and the end of its log are known.
+    pub fn has_latest(&self, shard: ShardId) -> bool {
+        match &self.condition {
+            Condition::Intact(_) => true,
+            Condition::Damaged(_, salvage) => salvage.has_latest(shard),
         }
     }
 

@@ -56,12 +56,12 @@ struct Shard {
 /// The intact frames by sequence, each with its offset.
 type Frames = BTreeMap<u64, (usize, Found)>;
 
-/// Reads what is left of a journal. With `lacks_root`, nothing vouches for its end.
+/// Reads what is left of a journal. With `is_end_unknown`, nothing vouches for its end.
 pub(super) fn read<D: Disk>(
     disk: &D,
     segments: &BTreeMap<u64, u64>,
     root: Option<&Root>,
-    lacks_root: bool,
+    is_end_unknown: bool,
 ) -> Result<Salvage, JournalError> {
     let (frames, synced, mut salvage) = scan(disk, segments, root)?;
     let oldest = frames.last_key_value().map_or(0, |(_, (_, found))| found.header.oldest);
@@ -109,7 +109,7 @@ pub(super) fn read<D: Disk>(
         salvage.on_summary(shards);
     }
     let is_end_intact = match last {
-        Some((mut segment, offset, found)) if reached >= synced && !lacks_root => {
+        Some((mut segment, offset, found)) if reached >= synced && !is_end_unknown => {
             let next = segments.get(&(segment.number + 1));
             let may_follow = root.is_none() && matches!(next, Some(..SEGMENT_BYTES_MIN));
             let is_whole = segment.len as u64 == found.header.segment_bytes;
@@ -171,6 +171,11 @@ impl Salvage {
             Some(shard) if !shard.state.is_empty() => Some(true),
             shard => (!shard.map_or(self.doubt, |it| it.doubt).state).then_some(false),
         }
+    }
+
+    /// See [`super::Contents::has_latest`].
+    pub(super) fn has_latest(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).map_or(self.doubt, |it| it.doubt) == Doubt::default()
     }
 
     /// See [`super::Contents::take`].
