@@ -354,6 +354,12 @@ impl<R> Spec<R> {
         self.flags & flags == flags
     }
 
+    /// Whether the time of a call may depend on the size of stored values.
+    #[inline]
+    pub fn may_be_slow(&self, args: &[&[u8]]) -> bool {
+        !self.is(flag::FAST) && !matches!(self.demand.of_call(args), Demand::Record(_))
+    }
+
     /// Appends the positions of the keys among `args`; false if it needs the whole database.
     pub fn key_positions(&self, args: &[&[u8]], out: &mut KeyPositions) -> bool {
         self.keys.positions(args, out)

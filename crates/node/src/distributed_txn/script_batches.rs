@@ -70,7 +70,7 @@ impl Stopwatch {
         Self { watch, begun: watch.map_or(0, |now| now()) }
     }
 
-    pub(crate) fn ms(&self) -> u64 {
+    fn ms(&self) -> u64 {
         self.watch.map_or(0, |now| now().saturating_sub(self.begun))
     }
 

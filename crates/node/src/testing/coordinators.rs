@@ -484,7 +484,7 @@ fn a_script_scans_the_keys_whose_type_it_has_changed() {
 }
 
 #[test]
-fn a_ttl_counts_from_the_end_of_earlier_scripts() {
+fn a_ttl_counts_from_the_end_of_earlier_commands() {
     /// Each reading is 100 ms after the one before.
     fn slow_watch() -> u64 {
         thread_local!(static NOW: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
@@ -493,14 +493,14 @@ fn a_ttl_counts_from_the_end_of_earlier_scripts() {
     let config = Config { script_watch: Some(slow_watch), ..Node::config(1, 1, Durability::Sync) };
     let mut cluster = Cluster::with(3, &config);
     cluster.elect();
-    let reply =
-        call(&mut cluster, 0, "SET before 1 PX 9000; EVAL \"return 1\" 1 k; SET after 1 PX 9000");
-    assert_eq!(reply, "+OK|:1|+OK|");
-    let mut expiry = |key| {
-        let reply = call(&mut cluster, 0, &format!("PEXPIRETIME {key}"));
-        reply.trim_matches([':', '|']).parse::<u64>().unwrap()
-    };
-    assert!(expiry("after") >= expiry("before") + 99);
+    for slow in ["EVAL \"return 1\" 1 k", "SORT k"] {
+        call(&mut cluster, 0, &format!("SET before 1 PX 9000; {slow}; SET after 1 PX 9000"));
+        let mut expiry = |key| {
+            let reply = call(&mut cluster, 0, &format!("PEXPIRETIME {key}"));
+            reply.trim_matches([':', '|']).parse::<u64>().unwrap()
+        };
+        assert!(expiry("after") >= expiry("before") + 99, "{slow}");
+    }
 }
 
 #[test]

@@ -139,9 +139,7 @@ impl Worker {
     /// time is out of date.
     #[inline]
     pub(crate) fn bound_turn(&mut self) {
-        if !self.turn.catch_up_with_scripts()
-            && self.turn.changed_bytes < self.config.limits.turn_bytes
-        {
+        if !self.turn.catch_up() && self.turn.changed_bytes < self.config.limits.turn_bytes {
             return;
         }
         if self.topology.in_cluster() {
@@ -234,10 +232,17 @@ impl Worker {
         call: &Call<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Block>, Error> {
-        if call.spec.flags & flag::SCRIPT != 0 {
-            return self.run_script(call, out).map(|()| None);
-        }
-        self.run_data_call(call, out)
+        let is_script = call.spec.flags & flag::SCRIPT != 0;
+        let watch =
+            self.config.script_watch.filter(|_| is_script || call.spec.may_be_slow(call.args));
+        watch.iter().for_each(|read| self.turn.begin_timing(*read));
+        let result = if is_script {
+            self.run_script(call, out).map(|()| None)
+        } else {
+            self.run_data_call(call, out)
+        };
+        watch.iter().for_each(|read| self.turn.note_reading(read()));
+        result
     }
 
     /// Like [`Self::run_call`], for commands other than scripts.
