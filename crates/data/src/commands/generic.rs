@@ -317,10 +317,11 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             found += 1;
         }
     };
+    // A transaction that runs in one shard has its whole database there, and begins an ordinary scan.
+    let is_ranked = place_at(cursor).is_none()
+        && !(ctx.in_transaction && (cursor == 0 || database::of_command(args) > 0));
     let next = match ctx.db.only() {
-        Some(only) if place_at(cursor).is_none() => {
-            ctx.db.scan_ranked(only, cursor, options.count, &mut visit)?
-        }
+        Some(only) if is_ranked => ctx.db.scan_ranked(only, cursor, options.count, &mut visit)?,
         _ => ctx.db.scan(database::of_command(args), cursor, options.count, &mut visit)?,
     };
     ctx.reply.array(2);

@@ -214,7 +214,7 @@ impl Db {
     }
 
     /// Whether `key` is in memory and [`Db::keys`] counts it.
-    pub(crate) fn is_counted(&self, key: &[u8]) -> bool {
+    pub fn is_counted(&self, key: &[u8]) -> bool {
         let Place { shard, hash } = self.locate(key);
         self.get(shard).is_some_and(|keyspace| {
             keyspace.index.get(hash, key).is_some_and(|entry| !entry.is_tomb())

@@ -29,6 +29,7 @@
 
 pub(crate) mod answered;
 mod execution;
+mod key_counts;
 mod trials;
 
 pub(crate) use execution::Execution;
@@ -49,6 +50,7 @@ use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
 use crate::worker::routing::CROSS_SLOT;
 use crate::worker::routing::has_key_patterns;
+use key_counts::KeyCounts;
 use quorate_base::codec::Reader;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -110,11 +112,7 @@ pub(crate) struct ActiveReadSet {
     pub(crate) client_node: Option<NodeId>,
     /// The keys that existed at the start, if there are listings, with the types of those that are here.
     pub(crate) existed: std::sync::Arc<BTreeMap<Vec<u8>, Option<Kind>>>,
-    /// Each counted or flushed database's keys, less those added since the start; `None` until listed.
-    pub(crate) counts: BTreeMap<u8, Option<i64>>,
-    counts_before_script: BTreeMap<u8, Option<i64>>,
-    /// The keys of each database in `db` at the start.
-    pub(crate) fetched_keys: BTreeMap<u8, u64>,
+    pub(crate) counts: KeyCounts,
     /// Commands that scripts have executed.
     calls: usize,
     scouting: Option<Scouting>,
@@ -188,11 +186,6 @@ pub(crate) struct MissingInputs {
 }
 
 impl ActiveReadSet {
-    /// Returns the fetched keys that did not exist.
-    pub(crate) fn missing_keys(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.keys.iter().filter(|key| !self.existed.contains_key(*key))
-    }
-
     pub(crate) fn uses(&self, key: &[u8]) -> bool {
         self.keys.contains(key) || self.wanted.contains(key)
     }
@@ -239,14 +232,14 @@ impl ActiveReadSet {
     /// Sets the rollback point for a script.
     fn begin_script(&mut self) {
         self.later_before_script = self.later.len();
-        self.counts_before_script.clone_from(&self.counts);
+        self.counts.begin_script();
         self.remote.values_mut().for_each(|remote| remote.before_script = remote.done.len());
     }
 
     /// Rolls back a script's deferred commands and remote-key commands. A speculative run keeps
     /// them: they show what the retry needs, and the retry may complete.
     fn roll_back_deferred(&mut self) {
-        self.counts.clone_from(&self.counts_before_script);
+        self.counts.roll_back_script();
         if self.is_guess() {
             return;
         }

@@ -84,6 +84,17 @@ fn moves_are_counted_and_logged_as_their_clients_know_them() {
 }
 
 #[test]
+fn a_transaction_scans_a_database_with_one_shard() {
+    let mut cluster = cluster_of(3, 1);
+    let client = (0, clients(&mut cluster, 1)[0]);
+    expect(&mut cluster, client, "SET k 1", "+OK|");
+    expect(&mut cluster, client, "EVAL \"return redis.call('SCAN', 0)\" 0", "*2|$1|0|*1|$1|k|");
+    expect(&mut cluster, client, "MULTI", "+OK|");
+    expect(&mut cluster, client, "SCAN 0", "+QUEUED|");
+    expect(&mut cluster, client, "EXEC", "*1|*2|$1|0|*1|$1|k|");
+}
+
+#[test]
 fn what_a_transaction_selects_counts_if_it_is_executed() {
     let mut cluster = cluster_of(3, 1);
     let (a, b) = (clients(&mut cluster, 1)[0], clients(&mut cluster, 2)[1]);

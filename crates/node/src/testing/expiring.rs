@@ -121,6 +121,20 @@ fn a_transaction_does_not_count_the_expired_keys_that_it_replaces() {
 }
 
 #[test]
+fn a_transaction_counts_the_keys_that_it_rewrites_while_they_expire() {
+    let mut cluster = far_cluster();
+    let at = wall(&cluster) + 2_000;
+    call(&mut cluster, 0, &exec((0..20).map(|n| format!("SET k{n} 1 PXAT {}", at + 40 * n))));
+    cluster.advance(at - wall(&cluster));
+    let reply = call(
+        &mut cluster,
+        0,
+        &exec((0..20).map(|n| format!("SET k{n} 2")).chain(["DBSIZE".into()])),
+    );
+    assert!(reply.ends_with(":20|"), "{reply}");
+}
+
+#[test]
 fn a_script_may_name_keys_by_its_time() {
     let mut cluster = far_cluster();
     let script = "local t = redis.call('TIME') for n = 1, 9 do redis.call('SET', n .. ':' .. t[1] .. t[2], 1) end";

@@ -239,7 +239,7 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
             }
         }
         let added = added_keys(worker, call, database);
-        read_set(worker).counts.insert(database, Some(-added));
+        read_set(worker).counts.set_base(database, Some(-added));
     }
     Ok(())
 }
@@ -322,27 +322,29 @@ fn own_keys(
     with_kinds(worker, call, used)
 }
 
-/// Returns the number to which [`added_keys`] adds. It omits the expired keys that the read set lacks.
+/// Returns the number to which [`added_keys`] adds.
 fn count_before(worker: &mut Worker, command: &[u8], database: u8) -> Result<i64, Error> {
-    let active = read_set(worker);
-    if !active.counts.contains_key(&database) {
-        let missing = active.missing_keys().filter(|key| database::split(key).0 == database);
-        let words = [command.to_vec()].into_iter().chain(missing.cloned()).collect();
-        let count = listing_of(worker, words).ok().map(|reply| number_of(&reply).unwrap_or(0));
-        read_set(worker).counts.insert(database, count);
+    let counts = &read_set(worker).counts;
+    if let Some(base) = counts.base(database) {
+        return base.ok_or(UNLISTED);
     }
-    read_set(worker).counts[&database].ok_or(UNLISTED)
+    let words = [command.to_vec()].into_iter().chain(counts.missing(database).cloned()).collect();
+    let count = listing_of(worker, words).map(|reply| number_of(&reply).unwrap_or(0));
+    read_set(worker).counts.set_base(database, count.as_ref().ok().copied());
+    count
 }
 
 /// Returns how many more keys a database has than before the transaction.
 fn added_keys(worker: &mut Worker, call: &Call<'_>, database: u8) -> i64 {
-    let now = worker.shards.db.keys(database) as i64;
-    let read_set = read_set(worker);
-    let before = read_set.fetched_keys.get(&database).map_or(0, |keys| *keys as i64);
-    let remote = read_set.remote.keys().filter(|key| database::split(key).0 == database);
-    let remote = remote.cloned().collect();
-    let deleted = with_kinds(worker, call, remote).into_iter().filter(|(_, kind)| kind.is_none());
-    now - before - deleted.count() as i64
+    let active = read_set(worker);
+    let unchecked = active.counts.unchecked(&active.remote);
+    for (key, kind) in with_kinds(worker, call, unchecked) {
+        let active = read_set(worker);
+        let commands = active.remote[&key].done.len();
+        active.counts.on_checked(key, commands, kind.is_some());
+    }
+    let active = worker.cluster.transactions.read_set.as_ref().expect("a read set is active");
+    active.counts.added(&worker.shards.db, database)
 }
 
 fn with_kinds(

@@ -1,6 +1,7 @@
 //! One execution of commands, with a read set in place of the worker's data.
 
 use super::answered::FetchedKeys;
+use super::key_counts::KeyCounts;
 use super::trials::Trials;
 use super::{ActiveReadSet, Executed, MissingInputs};
 use crate::distributed_txn::remote_key::RemoteKey;
@@ -59,9 +60,10 @@ impl Execution {
         };
         let existed = keys.iter().take_while(|_| !whole.listings.is_empty()).filter_map(with_kind);
         let existed = BTreeMap::from_iter(existed).into();
-        let databases = copied.items.keys().take_while(|_| !whole.listings.is_empty());
-        let databases = databases.map(|shard| db.map().database_of(*shard));
-        let fetched_keys = databases.map(|database| (database, db.keys(database))).collect();
+        let counts = match whole.listings.is_empty() {
+            true => KeyCounts::default(),
+            false => KeyCounts::new(&db, &keys, &copied.remote),
+        };
         let read_set = ActiveReadSet {
             execution: worker.functions.begin_execution(worker.id),
             trials: None,
@@ -74,9 +76,7 @@ impl Execution {
             pools: BTreeMap::new(),
             client_node: whole.client_node,
             existed,
-            counts: BTreeMap::new(),
-            counts_before_script: BTreeMap::new(),
-            fetched_keys,
+            counts,
             calls: 0,
             scouting,
             guesses: 0,

@@ -103,6 +103,10 @@ const SCRIPTS: &[&str] = &[
      return {redis.pcall(unpack(ARGV, 2, n)), redis.pcall(unpack(ARGV, n + 1))}",
     "local n = ARGV[1] + 1 redis.setresp(3) \
      redis.call(unpack(ARGV, 2, n)) return redis.call(unpack(ARGV, n + 1))",
+    "redis.pcall(unpack(ARGV, 2, ARGV[1] + 1)) local cursor, seen, count = '0', {}, 0 \
+     repeat local page = redis.call('SCAN', cursor, 'COUNT', 1000) cursor = page[1] \
+     for _, key in ipairs(page[2]) do count = count + (seen[key] or 1) seen[key] = 0 end \
+     until cursor == '0' return count",
 ];
 
 /// Two versions of a library whose functions do the same as the scripts.
