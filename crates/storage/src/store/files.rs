@@ -106,11 +106,12 @@ pub(super) fn create_tree(dir: &Path) -> Result<(), StoreError> {
     })
 }
 
-/// Creates the directories of a tree again if they were deleted, since memory may have the only copy of
-/// its keys.
-pub(super) fn restore_tree(dir: &Path) -> Result<(), StoreError> {
+/// Creates the directories of a tree again if they were deleted. Returns whether its tables were.
+pub(super) fn restore_tree(dir: &Path) -> Result<bool, StoreError> {
     let paths = [TABLES, SUMS].map(|name| dir.join(name));
-    paths.iter().filter(|path| !path.exists()).try_for_each(|path| create_dir(path))
+    let has_tables = paths[0].exists();
+    paths.iter().filter(|path| !path.exists()).try_for_each(|path| create_dir(path))?;
+    Ok(!has_tables)
 }
 
 pub(super) fn table_path(dir: &Path, table: u64) -> PathBuf {

@@ -8,6 +8,7 @@ mod planning;
 
 use super::chunks::Reachable;
 use super::cursor::{Merger, Order, Query};
+use super::error::Cause;
 use super::layout::Layout;
 use super::manifest::{self, Copies, Identity, Listed, State};
 use super::policy::{Merge, Plan};
@@ -15,7 +16,7 @@ use super::recent::Recent;
 use super::runs::{BASE, Part, Run, Runs};
 use super::table_file::{Caching, TableFile, TreeDir};
 use super::waste::Estimator;
-use super::{Shared, StoreError, files, keys, run_writer};
+use super::{ReadError, Shared, StoreError, files, keys, run_writer};
 use lsm_tree::SeqNo;
 use quorate_base::ShardId;
 use std::collections::BTreeSet;
@@ -172,7 +173,7 @@ impl Generation {
 
     /// Makes `recent` a durable run of the tree, and `state` its state.
     pub(super) fn add(&self, recent: &Recent, state: State) -> Result<(), StoreError> {
-        files::restore_tree(self.path())?;
+        self.restore_directories()?;
         let runs = self.runs();
         // Most of a queue's tombstones are for keys that never reached a file.
         let pairs = recent
@@ -187,16 +188,27 @@ impl Generation {
         })
     }
 
+    /// Lets writes go on after the tree's directories were deleted, since memory or open files may have
+    /// the only copy of its keys. Rewriting a file that is gone reports its keys as damaged.
+    fn restore_directories(&self) -> Result<(), StoreError> {
+        if files::restore_tree(self.path())? {
+            self.runs().parts().for_each(|part| part.file.request_rewrite());
+            let error = ReadError::without_keys(self.path().to_owned(), Cause::Missing);
+            self.dir.shared.report(self.dir.shard, &error);
+        }
+        Ok(())
+    }
+
     /// Runs one compaction, unless another thread is compacting. Returns whether it did.
     pub(super) fn compact(&self) -> Result<bool, StoreError> {
         let Ok(_compacting) = self.compacting.try_lock() else { return Ok(false) };
         if self.needs_manifest.load(Relaxed) {
-            files::restore_tree(self.path())?;
+            self.restore_directories()?;
             return self.commit(None, |_| {}).map(|()| true);
         }
         let runs = self.runs();
         let Some(plan) = self.plan_for(&runs) else { return Ok(false) };
-        files::restore_tree(self.path())?;
+        self.restore_directories()?;
         match self.run(plan, &runs) {
             Err(StoreError::Full { path, .. }) => {
                 self.was_misjudged.store(true, Relaxed);

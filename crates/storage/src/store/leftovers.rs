@@ -105,6 +105,25 @@ mod tests {
     }
 
     #[test]
+    fn a_flush_into_a_deleted_directory_does_not_hide_the_lost_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), StoreOptions::default()).unwrap();
+        for key in [1, 2] {
+            let (mark, ops) = (Checkpoint::default(), vec![TableOp::Put(vec![key], vec![key])]);
+            store.write(Flush { shard: 3, mark, clear: false, durable: true, ops }).unwrap();
+            store.persist(3).unwrap();
+            if key == 1 {
+                fs::remove_dir_all(dir.path().join("3")).unwrap();
+            }
+        }
+        let end = std::iter::repeat_with(|| store.maintain(3)).find(|it| !matches!(it, Ok(true)));
+        drop(store);
+        let (store, _) =
+            Store::open_intact(dir.path(), StoreOptions::default(), &|_| true).unwrap();
+        assert!(end.unwrap().is_err() || store.table(3).get(&[1]).is_ok());
+    }
+
+    #[test]
     fn a_lost_corrupt_or_stale_pointer_is_rebuilt_and_opening_deletes_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let (pointer, options) = (dir.path().join("3/pointer"), StoreOptions::default());

@@ -39,7 +39,7 @@ impl Shard {
                 None => {}
                 Some(_) if found.is_some() => {}
                 Some(error) => {
-                    let error = with_following_blocks(part, error);
+                    let error = with_following_blocks(part, &error);
                     found = self.first_loss(&view, part, &error);
                     if found.is_none() {
                         self.drop_own_records(&view, part, error.range());
@@ -129,7 +129,7 @@ impl Shard {
 }
 
 /// Extends an error over the unreadable blocks that follow it, so that one repair covers them all.
-fn with_following_blocks(part: &Part, error: ReadError) -> ReadError {
+fn with_following_blocks(part: &Part, error: &ReadError) -> ReadError {
     let mut range = error.range().clone();
     while range.to < KeyRange::all().to
         && let Some(next) =
