@@ -232,7 +232,9 @@ fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
     let spaces =
         BTreeSet::from_iter(byzantine::directory::list(&dir.join(byzantine::directory::ROOT))?);
     for space in spaces.iter().filter(|space| space.is_dir()) {
-        let disk = &mut FileDisk::salvaging(&space.join(byzantine::directory::JOURNAL));
+        let disk = &mut FileDisk::salvaging(&crate::damage::find(
+            space.join(byzantine::directory::JOURNAL),
+        ));
         let journal = quorate_drivers::byzantine::read_journal(disk)?;
         let path = space.join(byzantine::directory::STORE);
         let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| true)?;

@@ -22,6 +22,13 @@ use std::path::{Path, PathBuf};
 /// The temporary name of a new journal.
 pub(crate) const UNFINISHED: &str = "journal.new";
 
+/// Returns the path at which a start will find `journal`'s segments.
+pub(crate) fn find(journal: PathBuf) -> PathBuf {
+    // A crash while the journal was being replaced may have left only the new one.
+    let unfinished = journal.with_file_name(UNFINISHED);
+    if !journal.exists() && unfinished.exists() { unfinished } else { journal }
+}
+
 /// Rolls back or completes an interrupted replacement of a journal.
 pub(crate) fn finish(journal: &Path) -> Result<(), ServeError> {
     let unfinished = journal.with_file_name(UNFINISHED);

@@ -68,10 +68,7 @@ pub fn inspect(dir: &Path) -> Result<Inspection, Error> {
             (Expected::Segments, None)
         }
     };
-    // A crash while the journal was being replaced may have left only the new one.
-    let names = ["journal", crate::damage::UNFINISHED].map(|name| dir.join(name));
-    let path = names.iter().find(|path| path.exists()).unwrap_or(&names[0]);
-    let mut disk = FileDisk::salvaging(path);
+    let mut disk = FileDisk::salvaging(&crate::damage::find(dir.join("journal")));
     let mut journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
     if !disk.unreadable().is_empty() {
         journal = Contents::read(&mut disk, Expected::Unreadable).map_err(ServeError::Journal)?;

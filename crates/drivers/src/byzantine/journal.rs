@@ -83,12 +83,20 @@ impl<D: Disk> SpaceJournal<D> {
         Ok((journal, key, restored(recovered, table)))
     }
 
-    /// Returns the replica's state without changing any file.
+    /// Returns the replica's state without changing any file. Of a damaged journal, that is the blocks
+    /// before the damage, and votes that may be outdated.
     pub fn inspect(
         mut disk: D,
         table: Box<dyn Fn() -> Box<dyn Table> + Send>,
     ) -> Result<Restored, JournalError> {
-        Ok(restored(Contents::read(&mut disk, Expected::AnyRoot)?.into_intact()?, table))
+        let mut contents = Contents::read(&mut disk, Expected::AnyRoot)?;
+        if contents.damage().is_none() {
+            return Ok(restored(contents.into_intact()?, table));
+        }
+        let (blocks, _) = contents.take(BLOCKS, last_entry_of(table().mark().applied));
+        let mut recovered = Recovered::default();
+        recovered.shards.insert(BLOCKS, blocks);
+        Ok(restored(recovered, table))
     }
 
     /// Buffers a frame.

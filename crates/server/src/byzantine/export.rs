@@ -51,7 +51,7 @@ pub fn from_files(
     let journal = &mut FileDisk::reading(&directory.join(JOURNAL));
     if block.is_none() && !byzantine::read_journal(journal).is_ok_and(|it| it.damage().is_none()) {
         return Err(format!(
-            "the replica's journal has lost its root, so it may lack later blocks; use another one. \
+            "the replica's journal is damaged or has lost its root, so it may lack later blocks; use another one. \
              --block {} exports what it has",
             state.index()
         ));

@@ -252,7 +252,7 @@ fn log(charter: &Charter, notice: Notice) {
         }
         Notice::Transferred(index) => tracing::info!(space, index, "installed a snapshot"),
         Notice::Damaged => {
-            tracing::error!(space, "a part of the table is unreadable; repairing it")
+            tracing::error!(space, "a part of the table is unreadable; repairing it");
         }
         Notice::Repaired(index) => tracing::info!(space, index, "replaced the damaged table"),
         Notice::Charter(version) => tracing::info!(space, version, "a new charter is in effect"),
