@@ -337,7 +337,9 @@ fn count_before(worker: &mut Worker, command: &[u8], database: u8) -> Result<i64
 /// Returns how many more keys a database has than before the transaction.
 fn added_keys(worker: &mut Worker, call: &Call<'_>, database: u8) -> i64 {
     let active = read_set(worker);
-    let unchecked = active.counts.unchecked(&active.remote);
+    let unchecked =
+        active.remote.iter().filter(|(key, it)| !active.counts.is_checked(key, it.done.len()));
+    let unchecked = unchecked.map(|(key, _)| key.clone()).collect();
     for (key, kind) in with_kinds(worker, call, unchecked) {
         let active = read_set(worker);
         let commands = active.remote[&key].done.len();

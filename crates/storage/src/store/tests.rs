@@ -611,7 +611,10 @@ fn the_first_failure_ends_writing_but_not_reading() {
     let store = open(dir.path());
     store.write(flush(1, 1, false, vec![put("a", "1")])).unwrap();
     std::fs::rename(dir.path().join("1/1/tables"), dir.path().join("away")).unwrap();
+    // A missing directory would be created again.
+    std::fs::write(dir.path().join("1/1/tables"), "").unwrap();
     assert!(store.persist(1).is_err());
+    std::fs::remove_file(dir.path().join("1/1/tables")).unwrap();
     std::fs::rename(dir.path().join("away"), dir.path().join("1/1/tables")).unwrap();
     for result in [store.persist(1).map(drop), store.write(flush(1, 2, false, vec![]))] {
         assert!(matches!(result, Err(StoreError::Stopped { .. })), "{result:?}");

@@ -62,7 +62,9 @@ impl Execution {
         let existed = BTreeMap::from_iter(existed).into();
         let counts = match whole.listings.is_empty() {
             true => KeyCounts::default(),
-            false => KeyCounts::new(&db, &keys, &copied.remote),
+            false => {
+                KeyCounts::new(&db, keys.iter().filter(|key| !copied.remote.contains_key(*key)))
+            }
         };
         let read_set = ActiveReadSet {
             execution: worker.functions.begin_execution(worker.id),

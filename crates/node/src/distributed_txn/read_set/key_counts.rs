@@ -4,9 +4,8 @@
 //! it is removed, as Redis does. The shards' count omits the keys that the read set lacks, because some
 //! of those are expired and not yet removed.
 
-use crate::distributed_txn::remote_key::RemoteKey;
 use quorate_data::{Db, database};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(crate) struct KeyCounts {
@@ -22,13 +21,10 @@ pub(crate) struct KeyCounts {
 }
 
 impl KeyCounts {
-    pub(super) fn new(
-        db: &Db,
-        keys: &BTreeSet<Vec<u8>>,
-        remote: &BTreeMap<Vec<u8>, RemoteKey>,
-    ) -> Self {
+    /// `keys` are those that were fetched into `db`.
+    pub(super) fn new<'a>(db: &Db, keys: impl Iterator<Item = &'a Vec<u8>>) -> Self {
         let databases = db.iter().map(|keyspace| db.map().database_of(keyspace.shard()));
-        let missing = keys.iter().filter(|key| !db.is_counted(key) && !remote.contains_key(*key));
+        let missing = keys.filter(|key| !db.is_counted(key));
         Self {
             fetched: databases.map(|database| (database, db.keys(database))).collect(),
             missing: missing.cloned().collect(),
@@ -48,14 +44,9 @@ impl KeyCounts {
         self.bases.insert(database, base);
     }
 
-    /// Returns the remote keys whose commands since the last check may have deleted them.
-    pub(crate) fn unchecked(&self, remote: &BTreeMap<Vec<u8>, RemoteKey>) -> Vec<Vec<u8>> {
-        let checked = |key: &Vec<u8>| self.checked.get(key).map_or(0, |(commands, _)| *commands);
-        remote
-            .iter()
-            .filter(|(key, it)| it.done.len() != checked(key))
-            .map(|(key, _)| key.clone())
-            .collect()
+    /// Whether it is known if a remote key exists after this many of its commands.
+    pub(crate) fn is_checked(&self, key: &[u8], commands: usize) -> bool {
+        self.checked.get(key).map_or(0, |(checked, _)| *checked) == commands
     }
 
     pub(crate) fn on_checked(&mut self, key: Vec<u8>, commands: usize, exists: bool) {
