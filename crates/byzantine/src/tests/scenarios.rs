@@ -18,24 +18,27 @@ fn a_restart_from_every_prefix_of_the_journal() {
     let (mut runs, mut locked) = (0, 0);
     let cases = [(0, false), (1, false), (0, true), (1, true)];
     for ((victim, with_all), loss) in cases.into_iter().flat_map(|it| [(it, 0), (it, 30)]) {
-        for frames in 1..=75 {
+        let has_old_lock = |world: &World| {
+            let node = &world.nodes[victim];
+            let last = node.sent.last_key_value().map(|(place, _)| *place);
+            node.lock
+                .zip(last)
+                .is_some_and(|(lock, last)| lock.index == last.0 && lock.round < last.1)
+        };
+        // Such a lock is rare, so the last runs with loss wait for one.
+        for frames in 1..=if loss == 0 { 75 } else { 78 } {
             for kept in 0.. {
                 let mut world = World::new(frames, &charter(4, 2));
                 world.lie(3, &[Lie::Equivocate, Lie::VoteForAll]);
                 world.loss = loss;
-                assert!(
-                    world.run_until(300_000, |world| world.nodes[victim].disk.frames >= frames)
-                );
+                assert!(world.run_until(3_000_000, |world| match frames {
+                    ..=75 => world.nodes[victim].disk.frames >= frames,
+                    _ => has_old_lock(world),
+                }));
                 if kept > world.nodes[victim].disk.unsynced.len() {
                     break;
                 }
-                let node = &world.nodes[victim];
-                let last = node.sent.last_key_value().map(|(place, _)| *place);
-                locked += usize::from(
-                    node.lock
-                        .zip(last)
-                        .is_some_and(|(lock, last)| lock.index == last.0 && lock.round < last.1),
-                );
+                locked += usize::from(has_old_lock(&world));
                 world.loss = 0;
                 for at in (0..4).filter(|at| with_all || *at == victim) {
                     world.crash(at, if at == victim { kept } else { 0 });
