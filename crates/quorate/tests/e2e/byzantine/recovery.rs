@@ -231,7 +231,8 @@ fn a_corrupt_table_is_kept_until_it_is_replaced() {
     it.nodes[..GATEWAY].iter_mut().for_each(|node| drop(node.kill()));
     let [store, damaged] =
         ["store", "store.damaged"].map(|name| it.place.data("m0/byzantine/ledger").join(name));
-    let manifests = (1..10).map(|generation| format!("0/{generation}/current"));
+    let manifests = (1..10)
+        .flat_map(|generation| ["current", "spare"].map(|name| format!("0/{generation}/{name}")));
     let manifests: Vec<String> = manifests.filter(|name| store.join(name).exists()).collect();
     for name in &manifests {
         fs::write(store.join(name), "corrupt").expect("a file of ours");
