@@ -45,7 +45,8 @@
 //!
 //! If the node's address leads to this process, which the caller checks, it restarts with all replicas lost
 //! (`quorate_log`). That makes up for whatever it has forgotten. So it takes the start that each peer names
-//! at their next meeting for one of its own.
+//! at their next meeting for one of its own, unless that start is later than the rollback: this directory
+//! is then a copy, or was rolled back again.
 
 #[cfg(test)]
 mod tests;
@@ -65,17 +66,29 @@ const INTRODUCTION: u8 = Tag::Introduction as u8;
 const ANSWER: u8 = Tag::Verdict as u8;
 const COMPANY: u8 = Tag::Company as u8;
 
-/// The random bits of a start. Above them is its time in seconds, and the top byte is zero.
-const START_RANDOM_BITS: u32 = 24;
+/// The random bits of a start. Above them is its time in milliseconds, and the top byte is zero.
+const START_RANDOM_BITS: u32 = 14;
+
+/// The largest start that has a time. The starts of earlier releases are wholly random.
+const TIMED_START_MAX: u64 = u64::MAX >> 8;
 
 /// Returns the id of a process that starts at this wall-clock time.
 pub fn new_start(now: Millis, random: u64) -> u64 {
-    u64::from((now / 1_000) as u32) << START_RANDOM_BITS | random >> (64 - START_RANDOM_BITS)
+    (now << START_RANDOM_BITS | random >> (64 - START_RANDOM_BITS)) & TIMED_START_MAX
 }
 
-/// Whether `start` is known to follow `other`. The starts of earlier releases are wholly random.
+/// Whether `start` is known to follow `other`.
 fn is_later(start: u64, other: u64) -> bool {
-    start > other && start >> (32 + START_RANDOM_BITS) == 0
+    start > other && start <= TIMED_START_MAX
+}
+
+/// A rollback that a directory makes up for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rollback {
+    /// The peers that it has not met since.
+    pub unmet: Vec<NodeId>,
+    /// No start that it has forgotten is later than this one.
+    pub last_start: u64,
 }
 
 /// A process of a node.
@@ -105,6 +118,8 @@ pub struct Starts {
     forked: BTreeSet<NodeId>,
     /// The peers not met since the directory made up for a rollback, and the start that each has named.
     unmet: BTreeMap<NodeId, Option<u64>>,
+    /// The latest start that those peers may name.
+    last_forgotten: u64,
 }
 
 /// The reason for rejecting a link.
@@ -189,15 +204,21 @@ impl Starts {
         Self { own: earlier, met, ..Self::default() }
     }
 
-    /// Declares that the directory has made up for a rollback, and has not met `peers` since. The loss of
-    /// its replicas must be durable.
-    pub fn with_unmet(self, peers: impl IntoIterator<Item = NodeId>) -> Self {
-        Self { unmet: peers.into_iter().map(|peer| (peer, None)).collect(), ..self }
+    /// Describes the rollback that the witnesses have just revealed.
+    pub fn rollback(&self, now: Millis, peers: Vec<NodeId>) -> Rollback {
+        let named = self.witnesses.values().copied().filter(|start| *start <= TIMED_START_MAX);
+        Rollback { unmet: peers, last_start: named.fold(new_start(now, 0), u64::max) }
     }
 
-    /// Returns the peers of [`Starts::with_unmet`] that are still to be met.
-    pub fn unmet(&self) -> impl Iterator<Item = NodeId> {
-        self.unmet.keys().copied()
+    /// Declares that the directory has made up for a rollback. The loss of its replicas must be durable.
+    pub fn with_made_up(self, rollback: Rollback) -> Self {
+        let unmet = rollback.unmet.into_iter().map(|peer| (peer, None)).collect();
+        Self { unmet, last_forgotten: rollback.last_start, ..self }
+    }
+
+    /// Returns the rollback of [`Starts::with_made_up`], with the peers that are still to be met.
+    pub fn made_up(&self) -> Rollback {
+        Rollback { unmet: self.unmet.keys().copied().collect(), last_start: self.last_forgotten }
     }
 
     /// Sets the peers that earlier processes have missed ([`Starts::settle`]).
@@ -395,7 +416,9 @@ impl Greeting {
         let met = reader.u8().filter(|count| *count == 1).and_then(|_| reader.u64());
         let theirs = Process { directory: self.directory, start };
         (self.theirs, self.named) = (Some(theirs), met.unwrap_or(0));
-        let is_forgiven = starts.unmet.get_mut(&self.node).map(|start| *start = met).is_some();
+        let is_forgotten = !is_later(self.named, starts.last_forgotten);
+        let unmet = starts.unmet.get_mut(&self.node).filter(|_| is_forgotten);
+        let is_forgiven = unmet.map(|start| *start = met).is_some();
         let is_own = is_forgiven || met.is_none_or(|met| starts.own.contains(&met));
         let at = starts.answers(self.node, theirs).map(|at| if at == 0 { self.me } else { at });
         let node = self.node;

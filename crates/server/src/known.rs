@@ -24,7 +24,7 @@ use quorate_base::ids::NodeId;
 use quorate_client::os::random;
 use quorate_protocol::peer_session::Incarnation;
 use quorate_protocol::process_identity::{
-    Greeted, Greeting, Process, Starts, TurnedAway, new_start,
+    Greeted, Greeting, Process, Rollback, Starts, TurnedAway, new_start,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -40,8 +40,8 @@ pub(crate) struct Known {
     starts: RefCell<Starts>,
     /// The directory was rolled back, and this start could not make up for it.
     is_stuck: bool,
-    /// The peers that reject it as rolled back, until it has worked in a majority.
-    rollback: RefCell<Option<Vec<NodeId>>>,
+    /// That rollback, until the directory has worked in a majority.
+    rollback: RefCell<Option<Rollback>>,
 }
 
 /// The contents of `starts.json`.
@@ -56,6 +56,9 @@ struct StartsFile {
     /// The peers that it has not met since.
     #[serde(default)]
     unmet: Vec<NodeId>,
+    /// The latest start that those peers may name.
+    #[serde(default)]
+    last_forgotten: u64,
     /// The peers that it has not met since it worked in a majority without them.
     #[serde(default)]
     missed: Vec<(NodeId, u64)>,
@@ -103,10 +106,10 @@ impl Known {
             |met: KnownPeer| (met.node, Process { directory: met.directory, start: met.start });
         let met = file.met.into_iter().map(met).collect();
         let start = new_start(milliseconds_since_1970(), random().map_err(ServeError::Thread)?);
-        let rollback = file.rolled_back.then(|| file.unmet.clone());
-        let unmet = if file.rolled_back { Vec::new() } else { file.unmet };
+        let mut made_up = Rollback { unmet: file.unmet, last_start: file.last_forgotten };
+        let rollback = file.rolled_back.then(|| std::mem::take(&mut made_up));
         let with_peers = |it: Starts| {
-            it.with_unmet(unmet.clone())
+            it.with_made_up(made_up.clone())
                 .with_missed(file.missed.clone())
                 .with_forked(file.forked.clone())
         };
@@ -171,7 +174,9 @@ impl Known {
 
     /// Durably records a rollback for the next start, which must follow at once.
     pub(crate) fn begin_rollback(&self, peers: Vec<NodeId>) -> std::io::Result<()> {
-        StartsFile::of(&self.starts.borrow(), Some(peers)).write(&self.dir)
+        let starts = self.starts.borrow();
+        let rollback = starts.rollback(milliseconds_since_1970(), peers);
+        StartsFile::of(&starts, Some(rollback)).write(&self.dir)
     }
 
     /// Durably records a peer's process before its link comes up.
@@ -256,19 +261,20 @@ fn is_full(error: &std::io::Error) -> bool {
 }
 
 impl StartsFile {
-    fn of(starts: &Starts, rollback: Option<Vec<NodeId>>) -> Self {
+    fn of(starts: &Starts, rollback: Option<Rollback>) -> Self {
         let met = |(&node, process): (&NodeId, &Process)| KnownPeer {
             node,
             directory: process.directory,
             start: process.start,
         };
         let (met, rolled_back) = (starts.met().iter().map(met).collect(), rollback.is_some());
-        let unmet = rollback.unwrap_or_else(|| starts.unmet().collect());
+        let Rollback { unmet, last_start } = rollback.unwrap_or_else(|| starts.made_up());
         Self {
             own: starts.own().to_vec(),
             met,
             rolled_back,
             unmet,
+            last_forgotten: last_start,
             missed: starts.missed().collect(),
             forked: starts.forked().collect(),
         }

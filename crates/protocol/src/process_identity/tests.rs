@@ -15,12 +15,23 @@ impl Directory {
 
     /// Starts a process on it, after the one before has ended.
     fn start(&mut self, random: &mut Prng) -> &mut Self {
-        let Starts { own, met, unmet, missed, forked, .. } = std::mem::take(&mut self.starts);
+        let rollback = self.starts.made_up();
+        let Starts { own, met, missed, forked, .. } = std::mem::take(&mut self.starts);
         self.starts = Starts::begin(random.next_u64(), own, met)
-            .with_unmet(unmet.into_keys())
+            .with_made_up(rollback)
             .with_missed(missed)
             .with_forked(forked);
         self
+    }
+
+    fn start_at(&mut self, now: Millis) -> &mut Self {
+        *self.start(&mut Prng::new(0)).starts.own.last_mut().unwrap() = new_start(now, 7);
+        self
+    }
+
+    /// Makes up for a rollback of the third node.
+    fn make_up(&mut self, now: Millis) {
+        self.starts = self.starts.clone().with_made_up(self.starts.rollback(now, vec![1, 2]));
     }
 
     /// Returns the directory's identity, which its clones share.
@@ -200,15 +211,33 @@ fn a_rolled_back_directory_is_welcome_once_it_has_made_up_for_it() {
     assert!(link(&mut a, &mut old).is_err());
     assert!(old.starts.seems_rolled_back(3));
 
-    old.starts = old.starts.with_unmet([1, 2]);
+    old.make_up(0);
     assert_eq!(link(&mut a, old.start(&mut random)), Ok(()));
     // Node 2 fails before it has recorded the meeting.
     assert_eq!(link(&mut b.clone(), &mut old), Ok(()));
     assert_eq!(link(&mut b, &mut old), Ok(()));
-    assert_eq!(old.starts.unmet().count(), 0);
+    assert!(old.starts.made_up().unmet.is_empty());
     a.starts.on_down(3);
     let verdicts = [TurnedAway::Them(3), TurnedAway::Us(1)];
     assert_eq!(link(&mut a, original.start(&mut random)), Err(verdicts));
+}
+
+#[test]
+fn a_directory_that_makes_up_for_a_rollback_claims_no_later_start() {
+    let [mut a, mut b, mut original] = cluster(&mut Prng::new(1));
+    let mut old = original.clone();
+    [&mut a, &mut b].into_iter().for_each(|it| it.starts.on_down(3));
+    // The clock has gone back since this start.
+    assert_eq!(link(&mut a, original.start_at(5_000)), Ok(()));
+    a.starts.on_down(3);
+    assert!(link(&mut a, old.start_at(1_000)).is_err());
+    old.make_up(1_000);
+    assert_eq!(link(&mut a, old.start_at(2_000)), Ok(()));
+
+    let mut copy = old.clone();
+    assert_eq!(link(&mut b, old.start_at(6_000)), Ok(()));
+    b.starts.on_down(3);
+    assert_eq!(link(&mut b, copy.start_at(7_000)), Err([TurnedAway::Them(3), TurnedAway::Us(2)]));
 }
 
 #[test]
@@ -238,17 +267,14 @@ fn one_witness_stops_a_directory_unless_it_has_worked_in_a_majority() {
 fn a_peer_that_was_away_when_the_copy_was_made_is_a_witness_of_later_starts() {
     let mut random = Prng::new(1);
     let [mut witness, _, mut original] = cluster(&mut random);
-    let start_at = |it: &mut Directory, now| {
-        *it.start(&mut Prng::new(0)).starts.own.last_mut().unwrap() = new_start(now, 7);
-    };
-    start_at(&mut original, 1_000);
+    original.start_at(1_000);
     assert!(original.starts.settle([1].into_iter()));
     let mut old = original.clone();
-    start_at(&mut original, 2_000);
+    original.start_at(2_000);
     witness.starts.on_down(3);
     assert_eq!(link(&mut witness, &mut original), Ok(()));
     witness.starts.on_down(3);
-    start_at(&mut old, 3_000);
+    old.start_at(3_000);
     assert!(link(&mut witness, &mut old).is_err() && old.starts.seems_rolled_back(3));
 }
 

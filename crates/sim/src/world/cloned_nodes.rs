@@ -125,12 +125,13 @@ impl World {
             return;
         }
         let peers = (0..self.shape.nodes).filter(|peer| *peer != node).map(|peer| self.id(peer));
-        let starts = self.machines[node].starts.clone().with_unmet(peers);
+        let starts = self.machines[node].starts.clone();
+        let rollback = starts.rollback(self.now / MILLISECOND, peers.collect());
         let machine = &mut self.machines[node];
         if machine.rollback.replace(Rollback::Noticed).is_none() {
             return self.violate(format!("node {} takes itself for rolled back", node + 1));
         }
-        machine.starts = starts;
+        machine.starts = starts.with_made_up(rollback);
         self.stop(node, End::Killed, 0);
     }
 

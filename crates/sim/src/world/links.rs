@@ -4,13 +4,15 @@ use super::{What, World};
 use crate::machine::Input;
 use crate::manual::Cue;
 use crate::net::{End, Packet, Payload};
-use crate::queue::Micros;
+use crate::queue::{MILLISECOND, Micros};
 use crate::trace::NoteKind;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_node::peer::split;
 use quorate_protocol::peer_session::{Hello, LINK_VERSION, Link, LinkError, LinkEvent};
-use quorate_protocol::process_identity::{Greeted, Greeting, Process, Starts, TurnedAway};
+use quorate_protocol::process_identity::{
+    Greeted, Greeting, Process, Starts, TurnedAway, new_start,
+};
 
 /// The id of every simulated cluster.
 const CLUSTER: u64 = 0x5155_4f52_4154_4531;
@@ -277,10 +279,10 @@ impl World {
     /// Gives a starting process its identity.
     pub(crate) fn begin_start(&mut self, node: usize) {
         if self.clones.is_some() {
-            let start = self.net.nonce();
+            let start = new_start(self.now / MILLISECOND, self.net.nonce());
             let starts = &mut self.machines[node].starts;
             *starts = Starts::begin(start, starts.own().to_vec(), starts.met().clone())
-                .with_unmet(starts.unmet());
+                .with_made_up(starts.made_up());
         }
     }
 

@@ -492,6 +492,13 @@ fn a_backup_completes_although_its_rounds_are_slow() {
     assert_sound(&run_seed(161_676_240_405, &Options { grows: true, far: true, ..options }));
 }
 
+#[test]
+#[ignore = "long"]
+fn a_clone_that_made_up_for_a_rollback_does_not_displace_the_original() {
+    let options = Options { load: Some("jobs"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(320_719_073_106, &Options { copies: true, far: true, ..options }));
+}
+
 /// Rare paths that only concurrent pipelines reach.
 const OF_PIPELINES: [&str; 1] = ["script waited for a key"];
 
