@@ -2,6 +2,7 @@
 
 use super::check;
 use crate::support::byzantine::{GATEWAY, Ledger};
+use crate::support::journal::{self, BODY_AT};
 use crate::support::members::Place;
 use crate::support::node::Launch;
 use crate::support::{Client, Node, eventually, free_address, released};
@@ -249,4 +250,44 @@ fn a_corrupt_table_is_kept_until_it_is_replaced() {
     it.nodes[..GATEWAY].iter_mut().for_each(Node::start_again);
     checkpoint(&mut it.client());
     eventually("the replacement", || (!damaged.exists()).then_some(()));
+}
+
+#[test]
+#[ignore = "long"]
+fn check_and_export_name_what_a_replica_has_lost() {
+    let mut it = Ledger::start("l:", &[]);
+    // The journal then no longer has the first blocks.
+    (0..3).for_each(|_| checkpoint(&mut it.client()));
+    (0..20).for_each(|n| check(&mut it.client(), &format!("SET l:{n} v"), "OK"));
+    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok m3=ok");
+    it.nodes.iter_mut().for_each(|node| drop(node.terminate()));
+    let space = |at: usize| it.place.data(&format!("m{at}/byzantine/ledger"));
+    let report = |it: &Ledger, at: usize| {
+        let (is_intact, report, _) = it.run(&format!("check m{at}"));
+        assert!(!is_intact && !report.contains("No key is lost"), "{report}");
+        report
+    };
+    it.ok("check m3");
+
+    fs::remove_dir_all(space(2).join("store/0")).expect("a table");
+    assert!(report(&it, 2).contains("the table is missing"));
+
+    let charter = fs::read_to_string(space(1).join("charter.toml")).expect("a charter");
+    let id = charter.lines().find(|line| line.starts_with("id")).expect("an id");
+    let other = charter.replace(id, &format!("id = \"{}\"", "7".repeat(64)));
+    fs::write(space(1).join("charter.toml"), other).expect("a file of ours");
+    assert!(report(&it, 1).contains("is the table of another space"));
+    it.fails("space export ledger 1.rdb --data m1", "is the table of another space");
+
+    let frames = journal::frames(&space(0));
+    frames[frames.len() - 16..frames.len() - 8]
+        .iter()
+        .for_each(|it| journal::flip(it, BODY_AT as u64));
+    assert!(!report(&it, 0).contains("must be replaced"));
+    it.fails("space export ledger 0.rdb --data m0", "--block");
+    // Without peers, the repaired journal still lacks those blocks.
+    it.nodes[0].start_again();
+    wait_for_log(&it.nodes[0], "The latest votes are intact");
+    it.nodes[0].terminate();
+    assert!(report(&it, 0).contains("neither the table nor the journal has block"));
 }
