@@ -72,6 +72,10 @@ impl Members {
         member.process.iter_mut().for_each(|it| it.participant.set_lies(lies, node as u64));
     }
 
+    pub(crate) fn has_damaged_table(&self) -> bool {
+        self.all.values().any(|member| member.table.is_damaged())
+    }
+
     pub(crate) fn lies(&self, node: usize) -> bool {
         self.all.get(&node).is_some_and(|member| !member.lies.is_empty())
     }
@@ -134,6 +138,14 @@ impl World {
         member.disk = process.journal.inner().disk().crash(fate);
         for peer in (0..self.shape.nodes).filter(|peer| end == End::Killed && *peer != node) {
             self.plan_byzantine(peer, MILLISECOND, Due::LinkDown(node));
+        }
+    }
+
+    /// Damages the part of a running member's table that `is_hit` accepts, and reports it as a scrub does.
+    pub(super) fn rot_byzantine_table(&mut self, node: usize, is_hit: impl Fn(&[u8]) -> bool) {
+        let member = self.byzantine.all.get(&node).filter(|member| member.process.is_some());
+        if member.is_some_and(|member| member.table.damage_some(false, is_hit)) {
+            self.byzantine_turn(node, Some(Event::TableDamaged));
         }
     }
 

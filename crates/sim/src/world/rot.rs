@@ -47,6 +47,7 @@ impl World {
     pub(super) fn rot_everywhere(&mut self, seed: u64, down_us: Micros) {
         let (nodes, share) = (self.shape.nodes as u64, 1 + seed % 4);
         let by_element = (seed / 4).is_multiple_of(2);
+        let is_byzantine_intact = !self.byzantine.has_damaged_table();
         for node in 0..self.shape.nodes {
             let is_hit = |group: &[u8]| {
                 let hash = quorate_base::hash::hash64(seed, group);
@@ -71,6 +72,9 @@ impl World {
                 });
             }
             self.machines[node].note_damage_in_place(is_damaged);
+            if is_byzantine_intact {
+                self.rot_byzantine_table(node, is_hit);
+            }
         }
         if down_us > 0 {
             (0..self.shape.nodes).for_each(|node| self.stop(node, End::PowerLoss, down_us));

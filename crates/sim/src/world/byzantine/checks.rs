@@ -4,6 +4,7 @@
 use super::NO_CLIENT;
 use crate::chance::ppm;
 use crate::queue::{MILLISECOND, Micros, SECOND};
+use crate::table::SimTable;
 use crate::trace::NoteKind;
 use crate::world::World;
 use quorate_byzantine::{MemberId, Notice, Request};
@@ -110,7 +111,7 @@ impl World {
     }
 
     /// Waits until all replicas but the liars have the last charter and every block so far, and
-    /// compares the tables of the honest ones.
+    /// have repaired their tables. Compares the tables of the honest ones.
     pub(in crate::world) fn check_byzantine_agreement(&mut self) {
         let Some(plan) = self.shape.byzantine.clone() else { return };
         let charter = plan.next.as_ref().map_or(&plan.charter, |(_, next)| next);
@@ -128,6 +129,7 @@ impl World {
             };
             let tables = honest.iter().map(|node| &self.byzantine.all[node].table);
             if replicas.iter().all(is_current)
+                && !tables.clone().any(SimTable::is_damaged)
                 && tables.clone().is_sorted_by(|a, b| a.mark() == b.mark())
             {
                 let pairs = tables.map(|table| read_pairs(table, &[], None, usize::MAX));
