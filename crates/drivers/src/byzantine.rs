@@ -2,7 +2,7 @@
 
 mod journal;
 
-pub use journal::{BLOCKS, SpaceJournal, can_vote_with, read_journal, repair_journal};
+pub use journal::{BLOCKS, OpenError, SpaceJournal, can_vote_with, read_journal, repair_journal};
 
 use quorate_base::Time;
 use quorate_base::hex::hex;

@@ -98,8 +98,9 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let inspection = inspect(dir)?;
     let (is_member, mut journal) = (inspection.is_member, inspection.journal);
     let files = inspection.findings.iter().map(Finding::to_string).collect();
-    let has_bad_sectors = inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
-    let mut report = Report { is_member, files, has_bad_sectors, ..Report::default() };
+    let has_unreadable_segment =
+        inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
+    let mut report = Report { is_member, files, has_unreadable_segment, ..Report::default() };
     let identity = read_identity(dir).ok().flatten().map(|(identity, _)| identity);
     let is_standalone = is_member == Some(false);
     if args.salvage.is_some() && identity.is_none() {
@@ -240,7 +241,6 @@ fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
         let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| true)?;
         let mut faults = byzantine::check::faults(space, journal, store.table(0).mark().applied);
         faults.extend(byzantine::check::check_owner(space, &store).err());
-        faults.extend(disk.unreadable().into_iter().map(|it| Finding::Unreadable(it).to_string()));
         faults.extend(scrub(&store, 0, &unopened, &mut report.bytes));
         report.has_byzantine_damage |= !faults.is_empty();
         report.files.extend(faults);

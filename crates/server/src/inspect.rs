@@ -34,8 +34,8 @@ pub enum Finding {
     /// Synced frames are corrupt or missing. The tables may contain all that they held.
     #[error("{0}")]
     Journal(Rot),
-    /// The device cannot read a part of a journal segment.
-    #[error("{} has blocks that the device cannot read", .0.display())]
+    /// The device can read nothing of a journal segment.
+    #[error("the device can read nothing of {}", .0.display())]
     Unreadable(PathBuf),
 }
 
@@ -69,11 +69,8 @@ pub fn inspect(dir: &Path) -> Result<Inspection, Error> {
         }
     };
     let mut disk = FileDisk::salvaging(&crate::damage::find(dir.join("journal")));
-    let mut journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
-    if !disk.unreadable().is_empty() {
-        journal = Contents::read(&mut disk, Expected::Unreadable).map_err(ServeError::Journal)?;
-    }
-    findings.extend(disk.unreadable().into_iter().map(Finding::Unreadable));
+    let journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
+    findings.extend(journal.unreadable().iter().cloned().map(Finding::Unreadable));
     findings.extend(journal.invalid_roots().iter().cloned().map(Finding::Repairable));
     findings.extend(journal.damage().cloned().map(Finding::Journal));
     Ok(Inspection { findings, journal, is_member })

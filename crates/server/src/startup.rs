@@ -2,7 +2,7 @@
 
 use crate::datadir::DataDir;
 use crate::error::ServeError;
-use crate::{damage, known};
+use crate::{damage, known, read_errors};
 use quorate_base::ShardId;
 use quorate_client::os::random;
 use quorate_drivers::start::{Defect, Opened, Start, StartError};
@@ -66,7 +66,9 @@ impl Found {
             contents.needs_table(shard)
                 && config.starts_with(contents.has_state(shard).unwrap_or(true))
         };
-        let (store, unreadable) = Store::open_intact(dir.store(), options, &is_needed)?;
+        let (store, unreadable) = read_errors::retry(StoreError::is_device_error, || {
+            Store::open_intact(dir.store(), options, &is_needed)
+        })?;
         let plan = start.plan(&mut contents, &store, &unreadable.keys().copied().collect());
         let plan = plan.map_err(|why| refusal(dir, &contents, &unreadable, why))?;
 
@@ -145,7 +147,7 @@ fn read_journal(dir: &DataDir, has_peers: bool) -> Result<Contents, ServeError> 
         (false, true) => Expected::Segments,
         (false, false) => Expected::Nothing,
     };
-    Ok(Contents::read(&mut FileDisk::reading(&dir.journal()), expected)?)
+    Ok(read_errors::read_journal(&dir.journal(), |disk| Contents::read(disk, expected))?)
 }
 
 /// Names the file that keeps the node from starting.

@@ -500,8 +500,8 @@ impl Machine {
     }
 }
 
-/// Flips a bit in a segment, truncates it or deletes it. Returns false if it finds none suitable. A
-/// flip in the last frames is excluded, because it cannot be distinguished from a torn tail.
+/// Flips a bit in a segment, makes a block unreadable, truncates it or deletes it. Returns false if it
+/// finds none suitable. A flip in the last frames is excluded, because it looks like a torn tail.
 fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
     const TRIES: usize = 20;
     let mut prng = Prng::new(seed);
@@ -523,10 +523,13 @@ fn rot(disk: &mut MemoryDisk, options: &Options, seed: u64) -> bool {
         match way {
             0 => damaged.replace(numbers[nth as usize], None),
             1 => bytes.truncate((bit / 8) as usize),
-            _ => bytes[(bit / 8) as usize] ^= 1 << (bit % 8),
+            2 => bytes[(bit / 8) as usize] ^= 1 << (bit % 8),
+            // Half of the bad blocks are at the end, where only the error tells them from a torn write.
+            _ if bit.is_multiple_of(2) => damaged.break_block(numbers[nth as usize], used - 1),
+            _ => damaged.break_block(numbers[nth as usize], (bit / 8) as usize),
         }
         // A bug that accepts a corrupt frame leaves the count unchanged, so that case is kept.
-        let hides = way > 1 && frames(&damaged).is_ok_and(|left| left < all);
+        let hides = way == 2 && frames(&damaged).is_ok_and(|left| left < all);
         if !hides {
             *disk = damaged;
             return true;

@@ -20,7 +20,7 @@ use quorate_data::table::Table;
 use quorate_log::{Body, Entry, Record};
 use quorate_storage::journal::{
     Contents, Disk, Expected, Journal, JournalError, Options, ROOT_COPIES, Recovered,
-    RecoveredShard, RootDetail, SEGMENT_BYTES_MIN,
+    RecoveredShard, RootDetail, Rot, SEGMENT_BYTES_MIN,
 };
 use std::sync::Arc;
 
@@ -30,6 +30,32 @@ pub const BLOCKS: ShardId = 0;
 const KEY: ShardId = 1;
 const UNAUDITED: ShardId = 2;
 const HAS_ROOT: ShardId = 3;
+
+/// Why a space cannot use its journal.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Synced frames are damaged.
+    #[error("its journal is corrupt, so its key must be replaced ({0})")]
+    Corrupt(Box<Rot>),
+    /// The journal has no key.
+    #[error("its journal is lost, so its key must be replaced")]
+    Lost,
+    /// The key's record has an unknown format.
+    #[error("a newer release has written its journal")]
+    NewerFormat,
+    /// Any other failure.
+    #[error(transparent)]
+    Journal(JournalError),
+}
+
+impl From<JournalError> for OpenError {
+    fn from(error: JournalError) -> Self {
+        match error {
+            JournalError::Rot(rot) => Self::Corrupt(rot),
+            error => Self::Journal(error),
+        }
+    }
+}
 
 /// Buffers the frames of a byzantine space, and writes them together when one needs a sync.
 pub struct SpaceJournal<D> {
@@ -58,21 +84,14 @@ impl<D: Disk> SpaceJournal<D> {
         mut disk: D,
         segment_bytes: u64,
         table: Box<dyn Fn() -> Box<dyn Table> + Send>,
-    ) -> Result<(Self, [u8; 32], Restored), String> {
+    ) -> Result<(Self, [u8; 32], Restored), OpenError> {
         let options = Options { segment_bytes, prepared_max: 2, id: 0 };
-        let opened = read_journal(&mut disk).and_then(|contents| contents.open(disk, options));
-        let (mut journal, recovered) = opened.map_err(|error| match error {
-            JournalError::Rot(rot) => {
-                format!("its journal is corrupt, so its key must be replaced ({rot})")
-            }
-            error => error.to_string(),
-        })?;
-        let key =
-            recovered.shards.get(&KEY).ok_or("its journal is lost, so its key must be replaced")?;
+        let (mut journal, recovered) = read_journal(&mut disk)?.open(disk, options)?;
+        let key = recovered.shards.get(&KEY).ok_or(OpenError::Lost)?;
         let record = Record { shard: KEY, body: Body::State(key.state.clone()) };
         let key = key.state.strip_prefix(&[FORMAT]).and_then(|seed| seed.try_into().ok());
-        let key = key.ok_or("a newer release has written its journal")?;
-        journal.keep_root(RootDetail::Position).map_err(|error| error.to_string())?;
+        let key = key.ok_or(OpenError::NewerFormat)?;
+        journal.keep_root(RootDetail::Position)?;
         // Trimming ignores these until they are written again. It follows a flush, and so a sync.
         let cut_off = recovered.cut_off.get(&BLOCKS).into_iter().flatten();
         let buffered = cut_off.map(|it| Record { shard: BLOCKS, body: Body::Entry(it.clone()) });
@@ -212,7 +231,7 @@ mod tests {
     use quorate_data::table::NoTable;
     use quorate_storage::journal::MemoryDisk;
 
-    fn open(disk: MemoryDisk) -> Result<(SpaceJournal<MemoryDisk>, [u8; 32], Restored), String> {
+    fn open(disk: MemoryDisk) -> Result<(SpaceJournal<MemoryDisk>, [u8; 32], Restored), OpenError> {
         SpaceJournal::open(disk, SEGMENT_BYTES_MIN, Box::new(|| Box::new(NoTable)))
     }
 
@@ -257,12 +276,14 @@ mod tests {
         for left in [None, Some(start)] {
             let mut disk = disk.clone();
             disk.replace(newest, left);
-            assert!(open(disk).err().unwrap().contains("its key must be replaced"));
+            assert!(matches!(open(disk), Err(OpenError::Corrupt(_))));
         }
         disk.root_mut(0).clear();
         assert!(open(disk.clone()).is_ok(), "one copy of the root suffices");
         disk.root_mut(1).clear();
-        assert!(open(disk).err().unwrap().contains("every copy of the root is missing"));
+        assert!(
+            open(disk).err().unwrap().to_string().contains("every copy of the root is missing")
+        );
     }
 
     #[test]

@@ -5,6 +5,8 @@
 
 mod eventual;
 mod every_file;
+#[cfg(target_os = "linux")]
+mod read_errors;
 
 use crate::support::journal::{self, BLOCK_BYTES, BODY_AT, Frame, flip};
 use crate::support::node::run_to_end;

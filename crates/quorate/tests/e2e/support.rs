@@ -2,6 +2,8 @@
 //! loads, and guards that end the processes they started, also when a test panics.
 
 pub(crate) mod archived;
+#[cfg(target_os = "linux")]
+pub(crate) mod bad_sectors;
 pub(crate) mod browser;
 pub(crate) mod byzantine;
 pub(crate) mod certificates;

@@ -2,6 +2,7 @@
 
 use super::charter_file;
 use super::directory::{CHARTER, LocalMember, STORE};
+use crate::inspect::Finding;
 use quorate_base::Index;
 use quorate_byzantine::{is_of_another_space, last_entry_of};
 use quorate_drivers::byzantine::{BLOCKS, can_vote_with};
@@ -13,6 +14,8 @@ use std::path::Path;
 /// Returns the faults of a space, except those inside its table, which has block `checkpoint`.
 pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index) -> Vec<String> {
     let mut faults = Vec::from_iter(journal.damage().map(ToString::to_string));
+    let unreadable = journal.unreadable().iter().cloned().map(Finding::Unreadable);
+    faults.extend(unreadable.map(|finding| finding.to_string()));
     let mut note = |what: String| faults.push(format!("{}: {what}", directory.display()));
     let shards = journal.shards();
     if shards.is_empty() {

@@ -5,16 +5,16 @@ use super::THREAD_PREFIX;
 use super::check::check_owner;
 use super::directory::{self, DAMAGED_STORE, JOURNAL, STORE};
 use super::thread::{Input, Sender as Inputs};
-use crate::damage;
 use crate::error::ServeError;
 use crate::serve::spawn;
 use crate::startup::journal_disk;
 use crate::store::scrub;
+use crate::{damage, read_errors};
 use quorate_base::Index;
 use quorate_byzantine::{Event, Frame, Restored};
 use quorate_cluster::status::ScrubStatus;
 use quorate_data::table::Flush;
-use quorate_drivers::byzantine::{SpaceJournal, read_journal, repair_journal};
+use quorate_drivers::byzantine::{OpenError, SpaceJournal, read_journal, repair_journal};
 use quorate_storage::durable;
 use quorate_storage::journal::{FileDisk, JournalError};
 use quorate_storage::store::{Store, StoreError, StoreOptions};
@@ -44,6 +44,28 @@ pub(super) struct Disk {
     _threads: [Joined; 4],
 }
 
+/// Why a space cannot open its files.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DiskError {
+    #[error(transparent)]
+    Journal(#[from] OpenError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Files(#[from] ServeError),
+}
+
+impl DiskError {
+    /// Whether the device has failed an operation, which may succeed later.
+    pub(super) fn is_device_error(&self) -> bool {
+        match self {
+            Self::Journal(OpenError::Journal(error)) => error.is_device_error(),
+            Self::Store(error) => error.is_device_error(),
+            Self::Journal(_) | Self::Files(_) => false,
+        }
+    }
+}
+
 enum JournalTask {
     Append(Frame),
     Trim(Index),
@@ -57,14 +79,13 @@ impl Disk {
         directory: &Path,
         inputs: &Inputs,
         on_scrubbed: impl Fn(Option<ScrubStatus>) + Send + 'static,
-    ) -> Result<(Self, [u8; 32], Restored), String> {
+    ) -> Result<(Self, [u8; 32], Restored), DiskError> {
         let damaged = directory.join(DAMAGED_STORE);
         let store = Arc::new(open_store(&directory.join(STORE), &damaged)?);
         let [read, written, compacted] = [(); 3].map(|()| Arc::clone(&store));
         let checkpoint = store.table(0).mark().applied;
-        repair(&directory.join(JOURNAL), checkpoint).map_err(|error| error.to_string())?;
-        let disk = FileDisk::open(&directory.join(JOURNAL), true);
-        let disk = disk.map_err(|error| format!("cannot open its journal: {error}"))?;
+        repair(&directory.join(JOURNAL), checkpoint)?;
+        let disk = journal_disk(&directory.join(JOURNAL))?;
         let (file, key, restored) =
             SpaceJournal::open(disk, SEGMENT_BYTES, Box::new(move || read.table(0)))?;
         let ((journal, tasks), (flushes, due), (wake, woken)) =
@@ -105,12 +126,12 @@ impl Drop for Joined {
 }
 
 /// Replaces a damaged journal whose key and latest votes are intact.
-fn repair(journal: &Path, checkpoint: Index) -> Result<(), ServeError> {
+fn repair(journal: &Path, checkpoint: Index) -> Result<(), DiskError> {
     damage::finish(journal)?;
-    let contents = read_journal(&mut FileDisk::reading(journal))?;
+    let contents = read_errors::read_journal(journal, read_journal).map_err(OpenError::from)?;
     let Some(rot) = contents.damage().cloned().filter(|_| journal.exists()) else { return Ok(()) };
     let new = journal_disk(&journal.with_file_name(damage::UNFINISHED))?;
-    if repair_journal(contents, checkpoint, new, SEGMENT_BYTES)? {
+    if repair_journal(contents, checkpoint, new, SEGMENT_BYTES).map_err(OpenError::from)? {
         let aside = damage::set_aside(journal)?;
         tracing::error!(
             "{rot}. The latest votes are intact. The journal was moved to {}, which holds the private \
@@ -118,14 +139,13 @@ fn repair(journal: &Path, checkpoint: Index) -> Result<(), ServeError> {
             aside.display()
         );
     }
-    damage::finish(journal)
+    Ok(damage::finish(journal)?)
 }
 
 /// Moves a corrupt table to `damaged`, and starts with an empty one.
-fn open_store(path: &Path, damaged: &Path) -> Result<Store, String> {
+fn open_store(path: &Path, damaged: &Path) -> Result<Store, DiskError> {
     // The only table is never dropped, so it is needed even if its pointer is gone.
-    let opened = Store::open_intact(path, STORE_OPTIONS, &|_| true);
-    let (store, unreadable) = opened.map_err(|error| error.to_string())?;
+    let (store, unreadable) = Store::open_intact(path, STORE_OPTIONS, &|_| true)?;
     let fault = unreadable.values().next().map(damage::describe);
     if let Some(what) = fault.or_else(|| check_owner(&path.with_file_name(""), &store).err()) {
         drop(store);
@@ -137,10 +157,11 @@ fn open_store(path: &Path, damaged: &Path) -> Result<Store, String> {
             std::fs::rename(path, damaged)
                 .and_then(|()| durable::sync_dir(&path.with_file_name("")))
         };
-        moved.map_err(|error| format!("cannot move its corrupt table: {error}"))?;
-        return Store::open(path, STORE_OPTIONS).map_err(|error| error.to_string());
+        let doing = "move the corrupt table";
+        moved.map_err(|source| ServeError::DataDir { doing, path: path.to_owned(), source })?;
+        return Ok(Store::open(path, STORE_OPTIONS)?);
     }
-    store.remove_leftovers().map_err(|error| error.to_string())?;
+    store.remove_leftovers()?;
     Ok(store)
 }
 

@@ -2,12 +2,13 @@
 //! or panic here stops the space, but not the node.
 
 use super::directory::LocalMember;
-use super::disk::Disk;
+use super::disk::{Disk, DiskError};
 use super::links::Links;
 use super::{Spaces, THREAD_PREFIX, charter_file};
 use crate::clock::Clock;
 use crate::inbox;
 use crate::membership::Client;
+use crate::read_errors::PAUSE;
 use crate::serve::spawn;
 use quorate_base::{Millis, Time};
 use quorate_byzantine::{Charter, Effect, Event, MemberId, Notice, Participant};
@@ -21,7 +22,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::MissedTickBehavior;
@@ -104,9 +105,18 @@ pub(super) fn start(
 
 impl Thread {
     fn run(&mut self, directory: &Path, charter: Charter) -> Result<(), String> {
-        let (observed, name) = (Arc::clone(&self.spaces.observed), self.name.clone());
-        let on_scrubbed = move |pass| observed.scrubbed_byzantine(&name, pass);
-        let (disk, key, restored) = Disk::open(directory, &self.sender, on_scrubbed)?;
+        let (disk, key, restored) = loop {
+            let (observed, name) = (Arc::clone(&self.spaces.observed), self.name.clone());
+            let on_scrubbed = move |pass| observed.scrubbed_byzantine(&name, pass);
+            match Disk::open(directory, &self.sender, on_scrubbed) {
+                Err(error) if error.is_device_error() => {
+                    if !self.wait_for_disk(&error) {
+                        return Ok(());
+                    }
+                }
+                opened => break opened.map_err(|error| error.to_string())?,
+            }
+        };
         let links = Links::new(&charter, &key, self.sender.clone())?;
         let (clock, nonce) = (Clock::start(), random().map_err(|error| error.to_string())?);
         let mut participant = Participant::start(clock.now(), charter, key, nonce, restored)?;
@@ -137,6 +147,29 @@ impl Thread {
                 }
             }
         })
+    }
+
+    /// Reports `error`, and rejects requests until the next attempt. Returns false if the space is to stop.
+    fn wait_for_disk(&mut self, error: &DiskError) -> bool {
+        let why = Some(format!("it retries until its disk works: {error}"));
+        if let Some(status) = self.spaces.observed.byzantine().get_mut(&self.name)
+            && status.error != why
+        {
+            tracing::error!(space = self.name, "a byzantine space waits for its disk: {error}");
+            status.error = why;
+        }
+        let (why, until) = (self.spaces.why_stopped(&self.name), Instant::now() + PAUSE);
+        while Instant::now() < until {
+            match self.inputs.try_recv() {
+                Ok(Input::Stop) => return false,
+                Ok(Input::Request(client, ..)) => {
+                    self.spaces.fail(client, &format!("BYZANTINE {why}"));
+                }
+                Ok(_) => {}
+                Err(_) => std::thread::sleep(Duration::from_millis(Participant::TICK_MS)),
+            }
+        }
+        true
     }
 
     /// Returns false if the space is to stop.

@@ -7,7 +7,7 @@ use quorate_base::{Index, Prng, ShardId, Term};
 use quorate_storage::journal::{Contents, Expected, MemoryDisk};
 use std::collections::BTreeSet;
 
-/// The bits that are tried in one journal.
+/// The places that are tried in one journal.
 const TRIES: usize = 30;
 
 type Entries = BTreeSet<(ShardId, Index, Term)>;
@@ -28,12 +28,17 @@ fn readable(machine: &Machine, mut disk: MemoryDisk) -> Option<(Entries, bool)> 
     Some((entries, is_damaged))
 }
 
-fn with_flipped_bit(disk: &MemoryDisk, prng: &mut Prng) -> Option<MemoryDisk> {
+/// Returns `disk` with a flipped bit or an unreadable block.
+fn with_damage(disk: &MemoryDisk, prng: &mut Prng) -> Option<MemoryDisk> {
     let (mut damaged, numbers) = (disk.clone(), disk.numbers());
     let nth = prng.next_u64().checked_rem(numbers.len() as u64)?;
     let bytes = damaged.bytes_mut(numbers[nth as usize])?;
     let used = bytes.iter().rposition(|byte| *byte != 0)? + 1;
-    bytes[prng.below(used as u64) as usize] ^= 1;
+    let at = prng.below(used as u64) as usize;
+    bytes[at] ^= 1;
+    if at.is_multiple_of(2) {
+        damaged.break_block(numbers[nth as usize], at);
+    }
     Some(damaged)
 }
 
@@ -49,7 +54,7 @@ impl World {
         let mut prng = Prng::new(seed);
         for (machine, intact) in self.machines.iter_mut().zip(&intact) {
             let found = (0..TRIES).find_map(|_| {
-                let disk = with_flipped_bit(machine.stopped_journal(), &mut prng)?;
+                let disk = with_damage(machine.stopped_journal(), &mut prng)?;
                 let (left, is_noticed) = readable(machine, disk.clone())?;
                 let lost = Entries::from_iter(intact.difference(&left).copied());
                 (is_noticed && !lost.is_empty() && lost.is_subset(&spare)).then_some((disk, lost))

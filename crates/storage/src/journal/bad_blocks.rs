@@ -1,40 +1,45 @@
-//! Reads around the bad sectors of a disk, so that a salvage gets the rest of a segment.
+//! Reads around the bad sectors of a disk, so that the rest of a segment can be used.
 
 use super::frame::BLOCK_BYTES;
+use std::collections::BTreeSet;
 use std::io;
 
 /// Stands for unreadable bytes. Zeros would pass for space that was never written.
-const FILLER: u8 = 0xa5;
+pub(super) const FILLER: u8 = 0xa5;
+
+/// Unreadable blocks, each as its segment and its offset.
+pub type BadBlocks = BTreeSet<(u64, usize)>;
 
 /// Whether the device has failed, and not the request.
 pub(crate) fn is_device_error(error: &io::Error) -> bool {
     rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }
 
-/// Fills `bytes` from `offset`. Returns false if any block was unreadable twice, and was replaced.
+/// Fills `bytes` from `offset`. Returns the offsets of the blocks that were unreadable twice, and replaced.
 pub(super) fn read_around(
     read: impl Fn(u64, &mut [u8]) -> io::Result<()>,
     offset: u64,
     bytes: &mut [u8],
-) -> io::Result<bool> {
+) -> io::Result<Vec<usize>> {
     let attempt = |offset, bytes: &mut [u8]| match read(offset, bytes) {
         Err(error) if is_device_error(&error) => Ok(false),
         result => result.map(|()| true),
     };
+    let mut bad = Vec::new();
     if attempt(offset, bytes)? {
-        return Ok(true);
+        return Ok(bad);
     }
-    let to_boundary = offset.next_multiple_of(BLOCK_BYTES as u64) - offset;
-    let (first, rest) = bytes.split_at_mut((to_boundary as usize).min(bytes.len()));
-    let (mut at, mut is_whole) = (offset, true);
+    let mut at = offset as usize;
+    let (first, rest) =
+        bytes.split_at_mut((at.next_multiple_of(BLOCK_BYTES) - at).min(bytes.len()));
     for block in std::iter::once(first).chain(rest.chunks_mut(BLOCK_BYTES)) {
-        if !block.is_empty() && !attempt(at, block)? {
+        if !block.is_empty() && !attempt(at as u64, block)? {
             block.fill(FILLER);
-            is_whole = false;
+            bad.push(at - at % BLOCK_BYTES);
         }
-        at += block.len() as u64;
+        at += block.len();
     }
-    Ok(is_whole)
+    Ok(bad)
 }
 
 #[cfg(test)]
@@ -52,10 +57,10 @@ mod tests {
             Ok(())
         };
         let mut bytes = vec![0; 3 * BLOCK_BYTES];
-        assert!(!read_around(read, 100, &mut bytes).unwrap());
+        assert_eq!(read_around(read, 100, &mut bytes).unwrap(), [BLOCK_BYTES]);
         let expected = (100..).map(|at| if bad.contains(&at) { FILLER } else { 1 });
         assert!(bytes.iter().zip(expected).all(|(byte, expected)| *byte == expected));
-        assert!(read_around(read, bad.end, &mut bytes).unwrap());
+        assert!(read_around(read, bad.end, &mut bytes).unwrap().is_empty());
         assert!(read_around(|_, _| Err(io::ErrorKind::NotFound.into()), 0, &mut bytes).is_err());
     }
 }

@@ -4,7 +4,7 @@ use super::error::{JournalError, Rot};
 use super::recover::{self, Intact};
 use super::root::{ROOT_COPIES, Root};
 use super::salvage::{self, Salvage};
-use super::{Disk, Journal, Options, Recovered, RecoveredShard, SEGMENT_BYTES_MIN};
+use super::{BLOCK_BYTES, Disk, Journal, Options, Recovered, RecoveredShard, SEGMENT_BYTES_MIN};
 use quorate_base::{Index, ShardId};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,8 +21,6 @@ pub enum Expected {
     AnyRoot,
     /// A root, and whatever it says.
     Root,
-    /// As `AnyRoot`, but blocks are unreadable. Unless the journal was closed, they may have been its last.
-    Unreadable,
 }
 
 /// A journal as it was found, intact or not.
@@ -33,6 +31,7 @@ pub struct Contents {
     condition: Condition,
     root: Option<Root>,
     invalid_roots: Vec<PathBuf>,
+    unreadable: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -56,7 +55,7 @@ impl Contents {
     /// Reads the journal on `disk`. Damage is not an error; see [`Contents::damage`].
     pub fn read<D: Disk>(disk: &mut D, expected: Expected) -> Result<Self, JournalError> {
         let (mut root, mut invalid_roots) = (None, Vec::new());
-        if matches!(expected, Expected::AnyRoot | Expected::Root | Expected::Unreadable) {
+        if matches!(expected, Expected::AnyRoot | Expected::Root) {
             let copies = Root::read_copies(disk)?;
             let invalid = (0..ROOT_COPIES).filter(|copy| copies[*copy].is_none());
             invalid_roots = invalid.map(|copy| disk.root_path(copy)).collect();
@@ -64,12 +63,7 @@ impl Contents {
         }
         let segments = recover::list(disk)?;
         let lacks_root = expected == Expected::Root && root.is_none();
-        let is_end_unknown =
-            expected == Expected::Unreadable && !root.as_ref().is_some_and(|it| it.is_closed);
-        let read = if is_end_unknown {
-            let last = root.as_ref().map_or(1, |root| root.segment);
-            Err(rot(disk.path(last), (0, 0), "unreadable blocks may hide its end"))
-        } else if lacks_root {
+        let read = if lacks_root {
             Err(rot(disk.root_path(0), (0, 0), "every copy of the root is missing or corrupt"))
         } else if segments.is_empty() && expected == Expected::Segments {
             Err(rot(disk.path(1), (0, 0), "every segment is missing"))
@@ -77,6 +71,13 @@ impl Contents {
             recover::read(disk, &segments).and_then(|(intact, recovered)| {
                 check_end(disk, &segments, &intact, root.as_ref()).map(|()| (intact, recovered))
             })
+        };
+        // A journal with a bad block is replaced even if it has lost nothing, since it may write there.
+        let read = match (disk.bad_blocks().first(), read) {
+            (Some(&(number, offset)), Ok(_) | Err(JournalError::Rot(_))) => {
+                Err(rot(disk.path(number), (offset as u64, 0), "the device cannot read this block"))
+            }
+            (_, read) => read,
         };
         let (condition, recovered) = match read {
             Ok((intact, recovered)) => (Condition::Intact(Box::new(intact)), recovered),
@@ -87,13 +88,23 @@ impl Contents {
                     (rot.path, rot.offset) = (disk.path(root.segment), 0);
                     rot.what = "the segment is missing";
                 }
-                let salvage =
-                    salvage::read(disk, &segments, root.as_ref(), lacks_root || is_end_unknown)?;
+                let salvage = salvage::read(disk, &segments, root.as_ref(), lacks_root)?;
                 (Condition::Damaged(rot, salvage), Recovered::default())
             }
             Err(error) => return Err(error),
         };
-        Ok(Self { recovered, condition, root, invalid_roots })
+        let bad_blocks = disk.bad_blocks();
+        let unreadable = segments.into_iter().filter(|&(number, len)| {
+            let count = bad_blocks.range((number, 0)..=(number, usize::MAX)).count();
+            count > 0 && (count * BLOCK_BYTES) as u64 >= len
+        });
+        let unreadable = unreadable.map(|(number, _)| disk.path(number)).collect();
+        Ok(Self { recovered, condition, root, invalid_roots, unreadable })
+    }
+
+    /// Returns the segments of which the device can read nothing. That is an outage, not a bad sector.
+    pub fn unreadable(&self) -> &[PathBuf] {
+        &self.unreadable
     }
 
     /// Returns the first damage to synced data, whether or not any shard needs that data.

@@ -1,10 +1,9 @@
 //! The few file operations the journal needs, and their real implementation.
 
-use super::bad_blocks::read_around;
+use super::bad_blocks::{BadBlocks, read_around};
 use super::frame::BLOCK_BYTES;
 use crate::durable;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -34,6 +33,9 @@ pub trait Disk {
 
     /// Fills `bytes` from a segment.
     fn read(&self, number: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
+
+    /// Returns the blocks that the device cannot read, for which [`Disk::read`] has supplied filler.
+    fn bad_blocks(&self) -> BadBlocks;
 
     /// Evicts a segment from the page cache, best effort, so that [`Disk::read`] reads the disk.
     /// After a failed sync the two may silently differ.
@@ -85,6 +87,10 @@ impl<D: Disk> Disk for &mut D {
         (**self).read(number, offset, bytes)
     }
 
+    fn bad_blocks(&self) -> BadBlocks {
+        (**self).bad_blocks()
+    }
+
     fn drop_cached(&self, number: u64) -> io::Result<()> {
         (**self).drop_cached(number)
     }
@@ -126,8 +132,8 @@ pub struct FileDisk {
     direct: bool,
     /// The segment being written.
     open: Option<OpenSegment>,
-    /// The segments with unreadable blocks, if reads skip those.
-    unreadable: Option<RefCell<BTreeSet<u64>>>,
+    /// `None` if a bad block fails the read.
+    bad_blocks: Option<RefCell<BadBlocks>>,
 }
 
 #[derive(Debug)]
@@ -165,18 +171,12 @@ impl FileDisk {
 
     /// Returns a handle for reading `directory`, which need not exist.
     pub fn reading(directory: &Path) -> Self {
-        Self { directory: directory.to_owned(), direct: false, open: None, unreadable: None }
+        Self { directory: directory.to_owned(), direct: false, open: None, bad_blocks: None }
     }
 
     /// Like [`FileDisk::reading`], but a block that the device cannot read appears corrupt.
     pub fn salvaging(directory: &Path) -> Self {
-        Self { unreadable: Some(RefCell::default()), ..Self::reading(directory) }
-    }
-
-    /// Returns the segments in which [`FileDisk::salvaging`] has met such blocks.
-    pub fn unreadable(&self) -> Vec<PathBuf> {
-        let numbers = self.unreadable.as_ref().map(|it| it.borrow().clone()).unwrap_or_default();
-        numbers.into_iter().map(|number| self.path(number)).collect()
+        Self { bad_blocks: Some(RefCell::default()), ..Self::reading(directory) }
     }
 
     /// Returns another handle to the directory, for a thread that only reads.
@@ -273,11 +273,14 @@ impl Disk for FileDisk {
     fn read(&self, number: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let file = File::open(self.path(number))?;
         let read = |offset, bytes: &mut [u8]| file.read_exact_at(bytes, offset);
-        let Some(unreadable) = &self.unreadable else { return read(offset, bytes) };
-        if !read_around(read, offset, bytes)? {
-            unreadable.borrow_mut().insert(number);
-        }
+        let Some(bad_blocks) = &self.bad_blocks else { return read(offset, bytes) };
+        let offsets = read_around(read, offset, bytes)?;
+        bad_blocks.borrow_mut().extend(offsets.into_iter().map(|offset| (number, offset)));
         Ok(())
+    }
+
+    fn bad_blocks(&self) -> BadBlocks {
+        self.bad_blocks.as_ref().map(|it| it.borrow().clone()).unwrap_or_default()
     }
 
     fn drop_cached(&self, number: u64) -> io::Result<()> {

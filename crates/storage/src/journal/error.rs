@@ -1,5 +1,6 @@
 //! The journal's errors. Each message says what to do next.
 
+use super::bad_blocks::is_device_error;
 use quorate_base::{Index, ShardId};
 use std::fmt;
 use std::io;
@@ -64,6 +65,13 @@ pub struct Rot {
     /// The affected entries by shard; at most [`Rot::LOST_MAX`]. Further states and entries may be
     /// affected but unidentifiable.
     pub lost: Vec<Lost>,
+}
+
+impl JournalError {
+    /// Whether the device has failed an operation, which may succeed later.
+    pub fn is_device_error(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if is_device_error(source))
+    }
 }
 
 impl Rot {

@@ -3,6 +3,7 @@
 //! It keeps the previous contents of every unsynced sector, so that [`MemoryDisk::crash`] can keep,
 //! lose or tear each one independently.
 
+use super::bad_blocks::{BadBlocks, FILLER};
 use super::disk::Disk;
 use super::frame::BLOCK_BYTES;
 use super::root::ROOT_COPIES;
@@ -45,6 +46,8 @@ struct Segment {
     bytes: Vec<u8>,
     /// The last durable contents, by sector number.
     unsynced: BTreeMap<usize, Vec<u8>>,
+    /// The offsets of the unreadable blocks.
+    bad: Vec<usize>,
 }
 
 impl MemoryDisk {
@@ -80,11 +83,20 @@ impl MemoryDisk {
         self.segments.get_mut(&number).map(|segment| &mut segment.bytes)
     }
 
+    /// Makes the block that contains `offset` unreadable, if the segment has such a block.
+    pub fn break_block(&mut self, number: u64, offset: usize) {
+        let Some(segment) = self.segments.get_mut(&number) else { return };
+        if let Some(block) = segment.bytes.chunks_mut(BLOCK_BYTES).nth(offset / BLOCK_BYTES) {
+            block.fill(FILLER);
+            segment.bad.push(offset - offset % BLOCK_BYTES);
+        }
+    }
+
     /// Replaces or removes a segment behind the journal's back.
     pub fn replace(&mut self, number: u64, bytes: Option<Vec<u8>>) {
         match bytes {
             Some(bytes) => {
-                self.segments.insert(number, Segment { bytes, unsynced: BTreeMap::new() });
+                self.segments.insert(number, Segment { bytes, ..Segment::default() });
             }
             None => drop(self.segments.remove(&number)),
         }
@@ -155,6 +167,11 @@ impl Disk for MemoryDisk {
         let from = segment.bytes.get(offset as usize..).and_then(|rest| rest.get(..bytes.len()));
         bytes.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
+    }
+
+    fn bad_blocks(&self) -> BadBlocks {
+        let segments = self.segments.iter();
+        segments.flat_map(|(number, it)| it.bad.iter().map(|offset| (*number, *offset))).collect()
     }
 
     fn drop_cached(&self, _number: u64) -> io::Result<()> {

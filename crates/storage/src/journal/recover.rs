@@ -153,8 +153,18 @@ impl<'a, D: Disk> Segment<'a, D> {
 
     /// Whether the segment ends within the frame at `offset`, or has no room for one.
     pub(super) fn ends_at(&mut self, offset: usize) -> Result<bool, JournalError> {
-        let bytes = self.header(offset)?.map_or(BLOCK_BYTES, |found| found.padded_bytes());
-        Ok(offset + bytes > self.len)
+        Ok(self.frame_end(offset)? > self.len)
+    }
+
+    /// Whether the device cannot read a frame that may be at `offset`.
+    pub(super) fn hides_frame(&mut self, offset: usize) -> Result<bool, JournalError> {
+        let frame = (self.number, offset)..(self.number, self.frame_end(offset)?);
+        Ok(self.disk.bad_blocks().range(frame).next().is_some())
+    }
+
+    /// Returns the end of the frame at `offset`, or of its first block if it has no valid header.
+    fn frame_end(&mut self, offset: usize) -> Result<usize, JournalError> {
+        Ok(offset + self.header(offset)?.map_or(BLOCK_BYTES, |found| found.padded_bytes()))
     }
 
     /// Returns `len` bytes at `offset`, or fewer at the end of the segment.

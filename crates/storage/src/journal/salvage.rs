@@ -9,7 +9,8 @@
 //! | whether its earlier entries were replaced | the next entry, or the summary, continues them in the same term or repeats one (Raft's log matching) |
 //!
 //! Entries that the table contains need no evidence. If the end of the journal is lost, that is a hole
-//! with nothing after it, unless the root says that the journal was closed.
+//! with nothing after it, unless the root says that the journal was closed. So is an unreadable block
+//! where the next frame would be.
 
 use super::contents::Shortfall;
 use super::frame::{BLOCK_BYTES, Found, Item, Kind};
@@ -113,7 +114,11 @@ pub(super) fn read<D: Disk>(
             let next = segments.get(&(segment.number + 1));
             let may_follow = root.is_none() && matches!(next, Some(..SEGMENT_BYTES_MIN));
             let is_whole = segment.len as u64 == found.header.segment_bytes;
-            !may_follow && (is_whole || !segment.ends_at(offset + found.padded_bytes())?)
+            let end = offset + found.padded_bytes();
+            let mut spare = Segment::new(disk, segment.number + 1, *next.unwrap_or(&0), Vec::new());
+            spare.journal = segment.journal;
+            let is_hidden = segment.hides_frame(end)? || spare.hides_frame(0)?;
+            !may_follow && !is_hidden && (is_whole || !segment.ends_at(end)?)
         }
         _ => false,
     };

@@ -1,6 +1,7 @@
 //! The store's errors, which are always the machine's fault and never a client's.
 
 use super::holes::overlap;
+use crate::journal::bad_blocks::is_device_error;
 use quorate_data::table::{KeyRange, TableError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -88,6 +89,11 @@ pub(super) enum Cause {
 const SMALL_BYTES: u64 = 64 << 10;
 
 impl StoreError {
+    /// Whether the device has failed an operation, which may succeed later.
+    pub fn is_device_error(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if is_device_error(source))
+    }
+
     /// Wraps the error of an operation that may be retried if the disk was full.
     pub(super) fn io(doing: &'static str, path: &Path, source: std::io::Error) -> Self {
         if is_full(&source) {

@@ -31,6 +31,7 @@ pub(crate) struct Launch {
     pub(crate) namespace: Option<String>,
     pub(crate) data: PathBuf,
     pub(crate) args: Vec<String>,
+    pub(crate) env: Vec<(&'static str, PathBuf)>,
 }
 
 /// The exit status and output of a process.
@@ -83,7 +84,13 @@ impl Launch {
     /// The binary under test on this machine.
     pub(crate) fn new(data: &Path, args: &[&str]) -> Self {
         let args = args.iter().map(|&arg| arg.to_owned()).collect();
-        Self { program: QUORATE.into(), namespace: None, data: data.to_owned(), args }
+        Self {
+            program: QUORATE.into(),
+            namespace: None,
+            data: data.to_owned(),
+            args,
+            env: Vec::new(),
+        }
     }
 
     fn spawn(&self, address: SocketAddr, output: &Path) -> Child {
@@ -98,6 +105,7 @@ impl Launch {
             .arg("--data")
             .arg(&self.data)
             .args(&self.args)
+            .envs(self.env.clone())
             .stdin(std::process::Stdio::null())
             .stdout(file("stdout"))
             .stderr(file("stderr"))

@@ -119,6 +119,31 @@ fn an_obsolete_frame_costs_nothing() {
 }
 
 #[test]
+fn a_bad_block_puts_the_end_in_doubt_only_if_the_next_frame_may_be_there() {
+    let mut journal = rooted();
+    journal.append(&[entry(1, 13, "x"), entry(2, 13, "y")], true).unwrap();
+    journal.prepare().unwrap();
+    let (end, disk) = (journal.tail as usize, journal.into_disk());
+    let newest = disk.numbers()[disk.numbers().len() - 2];
+    for (number, offset, shortfall) in [
+        // No later frame proves that the last one was synced.
+        (newest, end - BLOCK_BYTES, Some(Shortfall::Unknown)),
+        (newest, end, Some(Shortfall::Unknown)),
+        (newest, end + BLOCK_BYTES, None),
+        (newest + 1, 0, Some(Shortfall::Unknown)),
+        (newest + 1, BLOCK_BYTES, None),
+        (1, 3 * BLOCK_BYTES, None),
+    ] {
+        let mut disk = disk.clone();
+        disk.break_block(number, offset);
+        let mut contents = read(&mut disk);
+        assert_eq!(contents.damage().unwrap().what, "the device cannot read this block");
+        assert!(contents.unreadable().is_empty());
+        assert_eq!(contents.take(1, 2).1, shortfall, "segment {number}, offset {offset}");
+    }
+}
+
+#[test]
 fn a_repeated_entry_proves_that_a_hole_has_not_replaced_it() {
     let of_term = |term: u64| Record {
         shard: 1,
@@ -177,11 +202,12 @@ fn check_salvage(ops: &[Op], seed: u64) {
     let bytes = disk.bytes_mut(number).unwrap();
     let blocks = (bytes.len() / BLOCK_BYTES) as u64;
     let [from, to] = [(); 2].map(|()| prng.below(blocks) as usize * BLOCK_BYTES);
-    match prng.below(6) {
+    match prng.below(7) {
         0 | 1 => bytes[to + prng.below(120) as usize] ^= 1,
         2 => bytes.truncate(to + prng.below(2) as usize * 100),
         3 => bytes.copy_within(from..from + BLOCK_BYTES, to),
         4 => disk.replace(number, None),
+        5 => disk.break_block(number, to),
         _ => disk.replace_segments(older),
     }
     let (mut contents, mut content) = (read(&mut disk), model.content(model.frames.len()));

@@ -1,0 +1,122 @@
+//! Read errors at startup: a node waits for them to pass, and then treats bad sectors as corrupt.
+
+use super::{KEYS, assert_there, frames, written};
+use crate::support::bad_sectors::BadSectors;
+use crate::support::byzantine::{GATEWAY, Ledger};
+use crate::support::journal::{self, BLOCK_BYTES, Frame};
+use crate::support::members::{Place, joined, wait_until_healthy};
+use crate::support::node::{Exit, Launch, quorate};
+use crate::support::nodes::ask;
+use crate::support::{Node, eventually, free_address};
+use std::path::Path;
+
+/// Makes one block unreadable, counted from the start of `frame`.
+fn break_block(sectors: &BadSectors, frame: &Frame, nth: u64) {
+    let from = frame.offset + nth * BLOCK_BYTES as u64;
+    sectors.set(&frame.path, from..from + BLOCK_BYTES as u64);
+}
+
+fn start(data: &Path, sectors: &BadSectors) -> Result<Node, Exit> {
+    let launch = Launch { env: sectors.env(), ..Launch::new(data, &["--workers", "2"]) };
+    Node::try_launch(free_address(), launch)
+}
+
+/// Returns the exit code and the output of `quorate check`.
+fn check(data: &Path, sectors: &BadSectors) -> (Option<i32>, String) {
+    let output = quorate().arg("check").arg(data).envs(sectors.env()).output().expect("it runs");
+    (output.status.code(), String::from_utf8(output.stdout).expect("text"))
+}
+
+#[test]
+#[ignore = "long"]
+fn a_standalone_node_starts_unless_a_bad_sector_may_hide_a_write() {
+    let (data, sectors) = (written(), BadSectors::new());
+    let frames = frames(data.path());
+    let last_write = frames.iter().rfind(|it| it.body_bytes > 0).expect("there is data");
+
+    sectors.set(&last_write.path, 0..i64::MAX as u64);
+    let exit = start(data.path(), &sectors).err().expect("the segment is unreadable");
+    assert!(exit.stderr.contains("Input/output error"), "{exit:?}");
+    assert!(check(data.path(), &sectors).1.contains("does not start while these reads fail"));
+
+    break_block(&sectors, last_write, 0);
+    let exit = start(data.path(), &sectors).err().expect("a write is unreadable");
+    assert!(exit.stderr.contains("the device cannot read this block"), "{exit:?}");
+    let (code, report) = check(data.path(), &sectors);
+    assert!(code == Some(3) && !report.contains("No key is lost"), "{report}");
+
+    break_block(&sectors, last_write, 100);
+    let (code, report) = check(data.path(), &sectors);
+    assert!(code == Some(3) && report.contains("No key is lost"), "{report}");
+    let node = start(data.path(), &sectors).expect("the block is unused");
+    assert!(node.stderr().contains("Nothing was lost"));
+    drop(node);
+    assert_there(data.path(), 0);
+}
+
+#[test]
+#[ignore = "long"]
+fn members_repair_a_bad_sector_in_each_journal() {
+    let place = Place::new();
+    let mut nodes = joined(&place, &["--workers", "1", "--shards", "1"]);
+    for n in 0..3 * KEYS {
+        assert_eq!(ask(&mut nodes[0].client(), &["SET", &format!("k{n}"), "v"]).text(), "OK");
+    }
+    // The repair needs proof that the bad sectors hide no vote, which the root gives.
+    for node in &nodes {
+        eventually("an idle journal", || {
+            journal::frames(&node.launch.data).last().filter(|it| it.body_bytes == 0).map(drop)
+        });
+    }
+    nodes.iter_mut().for_each(|node| drop(node.kill()));
+    let sectors = [(); 3].map(|()| BadSectors::new());
+    std::thread::scope(|scope| {
+        for (nth, (node, sectors)) in nodes.iter_mut().zip(&sectors).enumerate() {
+            let key = format!("k{}", nth as u64 * KEYS + KEYS / 2);
+            let frames = journal::frames(&node.launch.data);
+            let bytes = std::fs::read(&frames[0].path).expect("a segment");
+            let at = bytes.windows(key.len()).position(|it| it == key.as_bytes());
+            let block = at.expect("the journal has the key") / BLOCK_BYTES;
+            break_block(sectors, &frames[0], block as u64);
+            node.launch.env = sectors.env();
+            scope.spawn(|| node.start_again());
+        }
+    });
+    wait_until_healthy(&nodes[0]);
+    for node in &nodes {
+        assert!(node.stderr().contains("the device cannot read this block"));
+        assert_eq!(ask(&mut node.client(), &["DBSIZE"]).number(), Some(3 * KEYS as i64));
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_byzantine_space_outlasts_an_outage_and_repairs_a_bad_sector() {
+    let (mut it, sectors) = (Ledger::start("l:", &[]), BadSectors::new());
+    // Without the fourth replica, every write needs the first.
+    it.nodes[3].kill();
+    let write = |it: &Ledger| {
+        eventually("a write", || (it.client().line("SET l:a 1").text() == "OK").then_some(()));
+    };
+    let wait_for_log = |it: &Ledger, text| {
+        eventually(text, || it.nodes[0].stderr().contains(text).then_some(()));
+    };
+    (0..10).for_each(|_| write(&it));
+    it.nodes[0].kill();
+    let frames = journal::frames(&it.place.data("m0/byzantine/ledger"));
+    let early = &frames[frames.len() / 2];
+    sectors.set(&early.path, 0..i64::MAX as u64);
+    it.nodes[0].launch.env = sectors.env();
+    it.nodes[0].start_again();
+    wait_for_log(&it, "a byzantine space waits for its disk");
+    assert!(it.status(0)["error"].to_string().contains("Input/output error"));
+    sectors.heal();
+    write(&it);
+
+    it.nodes[0].kill();
+    break_block(&sectors, early, 0);
+    it.nodes[0].start_again();
+    wait_for_log(&it, "The latest votes are intact");
+    write(&it);
+    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok");
+}

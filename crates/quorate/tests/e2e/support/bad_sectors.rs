@@ -1,0 +1,41 @@
+//! Makes a part of a file unreadable for a process, through a preloaded library. Needs Linux and `cc`.
+
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
+
+pub(crate) struct BadSectors(TempDir);
+
+impl BadSectors {
+    pub(crate) fn new() -> Self {
+        let directory = TempDir::new().expect("a temporary directory");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/bad_sectors.c");
+        let mut cc = Command::new("cc");
+        cc.args(["-shared", "-fPIC", source, "-o"]).arg(directory.path().join("library.so"));
+        assert!(cc.status().expect("a C compiler").success());
+        Self(directory)
+    }
+
+    /// Returns the environment of a process that is to see the errors.
+    pub(crate) fn env(&self) -> Vec<(&'static str, PathBuf)> {
+        vec![("LD_PRELOAD", self.0.path().join("library.so")), ("BAD_SECTORS", self.list())]
+    }
+
+    /// Makes these bytes of a file the only unreadable ones, also if the file is renamed.
+    pub(crate) fn set(&self, path: &Path, bytes: Range<u64>) {
+        let inode = fs::metadata(path).expect("the file exists").ino();
+        fs::write(self.list(), format!("{inode} {} {}", bytes.start, bytes.end))
+            .expect("a file of ours");
+    }
+
+    pub(crate) fn heal(&self) {
+        fs::remove_file(self.list()).expect("some bytes are unreadable");
+    }
+
+    fn list(&self) -> PathBuf {
+        self.0.path().join("list")
+    }
+}
