@@ -51,6 +51,8 @@ pub(crate) struct Coordinator {
     claims: HashSet<u64, ByHash>,
     /// For each connection, its undecided requests, and when one was last decided.
     senders: HashMap<u64, (u32, Millis), ByHash>,
+    /// The keys of the requests that were decided since the waiting ones were last examined.
+    advanced: HashSet<u64, ByHash>,
     /// The highest ticket from each gateway.
     tickets: BTreeMap<Option<NodeId>, u64>,
     arrivals: u64,
@@ -150,6 +152,9 @@ impl Coordinator {
 
     /// Records that a request leaves. `decided_at` is set if it has executed.
     pub(crate) fn dismiss(&mut self, member: &Member, decided_at: Option<Millis>) {
+        if decided_at.is_some() && !self.waiting.is_empty() {
+            self.advanced.extend(member.claimed_keys());
+        }
         let Some(sender) = member.sender else { return };
         let (count, progress) = self.senders.get_mut(&sender).expect("it was counted");
         (*count, *progress) = (*count - 1, decided_at.unwrap_or(*progress));
@@ -247,22 +252,30 @@ impl Coordinator {
     }
 
     /// Takes the requests that can start now. A request may wait for `timeout_ms`, which restarts
-    /// when an earlier one of its connection is decided.
+    /// when an earlier one of its connection or of its keys is decided.
     pub(crate) fn form_batches(&mut self, now: Millis, timeout_ms: Millis) -> Formed {
         let arrived = self.arrivals;
         let has_lingered = |batch: &Batch| matches!(batch.stage, Stage::Lingering { until, arrivals } if until <= now || arrivals <= arrived);
         self.take_batches(has_lingered).iter().for_each(|batch| self.end(batch));
-        let mut candidates = VecDeque::new();
+        let (mut candidates, mut advanced) = (VecDeque::new(), HashSet::default());
         if std::mem::take(&mut self.is_stale) {
             self.reserved.clear();
             candidates = std::mem::take(&mut self.waiting);
+            advanced = std::mem::take(&mut self.advanced);
         }
         candidates.extend(self.arrived.drain(..));
         // Scripts that have used undeclared keys are likely to use those of any other script.
         let is_brief = |batch: &Batch| (1..=SHARED_ROUNDS_MAX).contains(&batch.rounds);
         let holds_scripts = self.running.values().any(is_brief);
         let (mut forming, mut ended) = (Forming::default(), Vec::new());
-        for member in candidates {
+        for mut member in candidates {
+            if !advanced.is_empty()
+                && member.claimed_keys().chain(&member.sender).any(|it| advanced.contains(it))
+            {
+                // The requests behind it advance too.
+                advanced.extend(member.claimed_keys().chain(&member.sender));
+                member.since = now;
+            }
             let progress = member.sender.and_then(|it| self.senders.get(&it)).map_or(0, |it| it.1);
             if member.request.cancelled.is_some() || now >= member.since.max(progress) + timeout_ms
             {
@@ -313,8 +326,7 @@ impl Coordinator {
     }
 
     fn keep_waiting(&mut self, now: Millis, forming: &Forming, member: Member) {
-        let keys = member.keys.iter().filter(|_| member.class.access > Access::Optimistic);
-        self.reserved.extend(keys.filter(|key| !forming.owners.contains_key(key)));
+        self.reserved.extend(member.claimed_keys().filter(|key| !forming.owners.contains_key(key)));
         self.reserved.extend(member.sender);
         if now < member.retry_at {
             self.wake_at(member.retry_at);

@@ -53,6 +53,13 @@ pub(crate) struct Member {
     pub(crate) attempts: u32,
 }
 
+impl Member {
+    /// Returns the keys on which it takes turns with other requests.
+    pub(super) fn claimed_keys(&self) -> impl Iterator<Item = &u64> {
+        self.keys.iter().filter(|_| self.class.access > Access::Optimistic)
+    }
+}
+
 /// What scripts use without declaring it.
 #[derive(Debug, Default)]
 pub(crate) struct Needs {

@@ -120,3 +120,21 @@ fn a_batch_is_bounded_and_a_request_does_not_wait_for_ever() {
     let formed = coordinator.form_batches(TIMEOUT_MS, TIMEOUT_MS);
     assert_eq!(tickets(&formed.ended), [MEMBERS_MAX as u64]);
 }
+
+#[test]
+fn a_request_waits_as_long_as_the_queue_of_its_key_moves() {
+    let mut coordinator = Coordinator::default();
+    push(&mut coordinator, 1, 1, Access::Write, &[10]);
+    push(&mut coordinator, 2, 2, Access::Write, &[20]);
+    assert_eq!(start(&mut coordinator), [[1, 2]]);
+    for (ticket, keys) in [(3, &[10, 11][..]), (4, &[11]), (5, &[20])] {
+        push(&mut coordinator, ticket, ticket, Access::Write, keys);
+    }
+    assert!(start(&mut coordinator).is_empty());
+    let batch = coordinator.take(1).unwrap();
+    coordinator.dismiss(&batch.members[0], Some(TIMEOUT_MS));
+    coordinator.mark_stale();
+    assert_eq!(tickets(&coordinator.form_batches(TIMEOUT_MS, TIMEOUT_MS).ended), [5]);
+    coordinator.mark_stale();
+    assert_eq!(tickets(&coordinator.form_batches(2 * TIMEOUT_MS, TIMEOUT_MS).ended), [3, 4]);
+}
