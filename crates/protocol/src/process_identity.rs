@@ -343,6 +343,14 @@ impl Starts {
         true
     }
 
+    /// Whether `start` is one of this directory's, or precedes a rollback that it has made up for. A peer on
+    /// an older volume may name such a start at any time.
+    fn accounts_for(&self, start: u64) -> bool {
+        // A bound in the future, left by a wrong clock, would excuse every start.
+        let is_past = self.own.last().is_some_and(|own| is_later(*own, self.last_forgotten));
+        self.own.contains(&start) || is_past && is_later(self.last_forgotten, start)
+    }
+
     /// Returns a node that is linked with another process of `node` from the same directory as
     /// `than`; 0 stands for this node.
     fn answers(&self, node: NodeId, than: Process) -> Option<NodeId> {
@@ -419,7 +427,7 @@ impl Greeting {
         let is_forgotten = !is_later(self.named, starts.last_forgotten);
         let unmet = starts.unmet.get_mut(&self.node).filter(|_| is_forgotten);
         let is_forgiven = unmet.map(|start| *start = met).is_some();
-        let is_own = is_forgiven || met.is_none_or(|met| starts.own.contains(&met));
+        let is_own = is_forgiven || met.is_none_or(|met| starts.accounts_for(met));
         let at = starts.answers(self.node, theirs).map(|at| if at == 0 { self.me } else { at });
         let node = self.node;
         let witness = if is_own { starts.objections().find(|it| *it != node) } else { Some(node) };

@@ -241,6 +241,21 @@ fn a_directory_that_makes_up_for_a_rollback_claims_no_later_start() {
 }
 
 #[test]
+fn an_older_copy_of_a_peer_may_name_a_start_from_before_the_rollback() {
+    let [mut peer, _, mut original] = cluster(&mut Prng::new(1));
+    let mut old = original.clone();
+    let [mut peer_copy, _] = [1_000, 2_000].map(|now| {
+        peer.starts.on_down(3);
+        assert_eq!(link(&mut peer, original.start_at(now)), Ok(()));
+        peer.clone()
+    });
+    [&mut peer, &mut peer_copy].into_iter().for_each(|it| it.starts.on_down(3));
+    old.make_up(3_000);
+    assert_eq!(link(&mut peer, old.start_at(4_000)), Ok(()));
+    assert_eq!(link(&mut peer_copy, &mut old), Ok(()));
+}
+
+#[test]
 fn one_witness_stops_a_directory_unless_it_has_worked_in_a_majority() {
     let mut random = Prng::new(1);
     let [mut witness, mut absent, mut original] = cluster(&mut random);
