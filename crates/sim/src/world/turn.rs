@@ -267,7 +267,7 @@ impl World {
     pub(super) fn read_journal(&mut self, node: usize, read: JournalRead, extent: Option<Extent>) {
         let machine = &mut self.machines[node];
         let Some(process) = &machine.process else { return };
-        let extent = extent.filter(|_| !self.shape.knobs.fails_journal_reads());
+        let extent = extent.filter(|_| self.healed || !self.shape.knobs.fails_journal_reads());
         let entries = extent.and_then(|extent| extent.read(process.journal.disk()));
         let us = machine.prng.below(READ_US_MAX);
         let at = self.now + machine.disk_fault.stretch(self.now, us);
