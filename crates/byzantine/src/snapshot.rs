@@ -139,6 +139,8 @@ pub(crate) struct SnapshotReceiver {
     from: Vec<u8>,
     /// The copies of the piece that starts at `from`.
     pieces: BTreeMap<MemberId, Piece>,
+    /// This transfer has waited in vain for better copies of a piece, and does not wait again.
+    is_impatient: bool,
     asks_at: Millis,
     gives_up_at: Millis,
 }
@@ -198,7 +200,11 @@ impl SnapshotReceiver {
     /// Whether no better copies of the piece can be expected.
     fn has_waited(&self, now: Millis, charter: &Charter) -> bool {
         let missing = charter.replicas().filter(|voter| !self.pieces.contains_key(voter));
-        missing.count() <= 1 || self.asks_at > 0 && now >= self.gives_up_at
+        missing.count() <= 1 || self.is_overdue(now)
+    }
+
+    fn is_overdue(&self, now: Millis) -> bool {
+        self.is_impatient || self.asks_at > 0 && now >= self.gives_up_at
     }
 
     /// Continues after `piece`, and returns it.
@@ -206,6 +212,7 @@ impl SnapshotReceiver {
         *self = Self {
             checkpoint: Some(piece.mark.applied).filter(|_| !piece.next.is_empty()),
             from: piece.next.clone(),
+            is_impatient: self.is_overdue(now) && !piece.next.is_empty(),
             gives_up_at: now + STALL_TIMEOUTS * charter.timeout_ms,
             ..Self::default()
         };

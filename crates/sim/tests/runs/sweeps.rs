@@ -499,6 +499,20 @@ fn a_clone_that_made_up_for_a_rollback_does_not_displace_the_original() {
     assert_sound(&run_seed(320_719_073_106, &Options { copies: true, far: true, ..options }));
 }
 
+#[test]
+#[ignore = "long"]
+fn a_transfer_from_damaged_replicas_waits_only_once_for_a_silent_one() {
+    let options = Options { load: Some("counters"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(44_858_451_949, &Options { byzantine: true, ..options }));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_far_follower_of_a_busy_shard_catches_up_once_journal_reads_work() {
+    let options = Options { load: Some("outcomes"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(44_993_451_948, &Options { grows: true, far: true, ..options }));
+}
+
 /// Rare paths that only concurrent pipelines reach.
 const OF_PIPELINES: [&str; 1] = ["script waited for a key"];
 
