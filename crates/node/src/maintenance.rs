@@ -61,6 +61,10 @@ pub(crate) const STOP_TIMEOUT: Millis = 5_000;
 /// At the bound: unflushed entries stay in the journal.
 const FLUSH_TIMEOUT: Millis = 10_000;
 
+/// How long shutdown waits for a damaged table to be rewritten from memory, which may be its only copy.
+/// At the bound: the unreadable keys stay unreadable.
+const REWRITE_TIMEOUT: Millis = 120_000;
+
 /// Entries added to a flush per turn, plus one for each command of the turn.
 /// At the bound: the next turn continues.
 const CUT_ENTRIES_MIN: u64 = 500;
@@ -693,6 +697,16 @@ impl FlushView<'_> {
 
     /// Whether all shards are flushed, or the shutdown deadline has passed.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.stops_for(FLUSH_TIMEOUT) || self.shards.ids().all(|shard| self.is_contained(shard))
+        let is_contained = self.shards.ids().all(|shard| self.is_contained(shard));
+        let is_rewriting = self.shards.ids().any(|shard| self.is_rewriting(shard));
+        (is_contained || self.stops_for(FLUSH_TIMEOUT))
+            && (!is_rewriting || self.stops_for(REWRITE_TIMEOUT))
+    }
+
+    /// Whether memory has keys that the table of `shard` has lost, and a flush can save them.
+    fn is_rewriting(&self, shard: ShardId) -> bool {
+        let is_committed =
+            || self.shards[shard].applied_index() <= self.shards.commits[shard as usize];
+        self.shards.can_rewrite(shard) && (!self.is_impatient() || is_committed())
     }
 }

@@ -363,7 +363,7 @@ impl Node {
         };
         node.storing.push(spawn("journal".into(), move || thread.run())?);
         let (untidy_sender, untidy) = channel();
-        store::watch_reads(&found.store, untidy_sender.clone());
+        store::watch_reads(&found.store, inboxes.clone(), untidy_sender.clone());
         let thread = store::scrub::ScrubThread {
             store: Arc::clone(&found.store),
             inboxes: inboxes.clone(),

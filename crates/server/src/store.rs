@@ -203,7 +203,10 @@ impl CompactionThread {
                     if self.unreadable.insert(shard) {
                         tracing::error!(shard, "{error}. The node keeps retrying. Check the disk");
                     }
-                    report_damage(&self.inboxes, shard, &error);
+                    // The first bad block of a file is rarely the only one.
+                    for error in self.store.survey(shard).iter().chain([&error]) {
+                        report_damage(&self.inboxes, shard, error);
+                    }
                     break true;
                 }
                 Err(error) => self.fatal.stop(&format!("the store failed: {error}")),
@@ -230,10 +233,12 @@ impl CompactionThread {
     }
 }
 
-/// Has every failed read logged with its file, and repeated by the compaction thread.
-pub(crate) fn watch_reads(store: &Store, untidy: Sender<Compact>) {
+/// Has every failed read logged with its file, reported to its worker, and repeated by the compaction thread.
+pub(crate) fn watch_reads(store: &Store, inboxes: Inboxes, untidy: Sender<Compact>) {
     store.on_read_error(move |shard, error| {
         tracing::warn!(shard, "{error}");
+        // The worker must know before the reader's client does, which may stop the node.
+        report_damage(&inboxes, shard, error);
         // An error means that the node is stopping.
         let _ = untidy.send(Compact::Shard(shard));
     });

@@ -290,6 +290,11 @@ impl Store {
         self.shard(shard).maintain()
     }
 
+    /// Reads the whole files of `shard` in which a read has newly failed, and returns all that they lack.
+    pub fn survey(&self, shard: ShardId) -> Vec<ReadError> {
+        self.shard(shard).survey()
+    }
+
     /// Verifies all files of `shard`, past the caches. `pace` is told the size of each read, may
     /// sleep, and ends the scrub by returning false. `report` receives each damaged range. [`Store::maintain`] repairs the damage that costs no
     /// keys.

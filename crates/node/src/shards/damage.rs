@@ -10,11 +10,12 @@
 //! ([`Keyspace::take_damage`](quorate_data::Keyspace::take_damage)), and the worker checks after
 //! each use of the shard.
 
+use crate::shards::Shards;
 use crate::shards::repair::Repair;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::keyspace::effects::ReplayError;
-use quorate_data::table::{KeyRanges, Table, TableError};
+use quorate_data::table::{KeyRange, KeyRanges, Table, TableError};
 use quorate_protocol::event::Effect;
 use std::collections::BTreeMap;
 
@@ -23,6 +24,9 @@ pub(crate) const REMEDY: &str = "Restore a backup or, if the shard has no other 
 
 /// The least interval between two log messages about a shard whose damage comes and goes.
 const TELL_MS: Millis = 60_000;
+
+/// How long after a failed read more damage is likely to be found.
+const RECENT_MS: Millis = 60_000;
 
 /// How long a table is kept for a peer that has not fetched from it.
 const OFFER_MS: Millis = 10_000;
@@ -46,6 +50,8 @@ pub(crate) struct Damage {
     lasting_at: Millis,
     /// A record is malformed, and there is no other replica.
     is_corrupt: bool,
+    /// When a read last failed.
+    recorded_at: Option<Millis>,
     /// When damage was last logged, and whether its end has yet to be.
     logged: Option<(Millis, bool)>,
     /// The last repair only read the table again.
@@ -115,6 +121,7 @@ impl Damage {
         let is_news = self.logged.is_none_or(|(at, is_open)| !is_open && now >= at + TELL_MS);
         if error.is_unreadable() {
             let at = now + if error.is_corruption() { CORRUPTION_MS } else { OUTAGE_MS };
+            self.recorded_at = Some(now);
             self.lasting_at = if self.repair.is_some() { self.lasting_at.min(at) } else { at };
             self.repair.get_or_insert_with(|| Box::new(Repair::new(now))).add(error.range(), now);
         } else {
@@ -124,6 +131,16 @@ impl Damage {
             self.logged = Some((now, true));
         }
         is_news
+    }
+
+    /// Whether the table is unreadable in part, or was so a moment ago.
+    pub(crate) fn is_recent(&self, now: Millis) -> bool {
+        self.repair.is_some() || self.recorded_at.is_some_and(|at| now < at + RECENT_MS)
+    }
+
+    /// Treats the whole table as unreadable.
+    pub(crate) fn suspect_all(&mut self, now: Millis) {
+        self.repair.get_or_insert_with(|| Box::new(Repair::new(now))).add(&KeyRange::all(), now);
     }
 
     /// Records that the entry after `index` needs data that is unreadable.
@@ -189,6 +206,20 @@ impl Damage {
     pub(crate) fn tick(&mut self, now: Millis) -> bool {
         self.offers.retain(|_, offer| now < offer.until);
         self.repair.is_some() || !self.offers.is_empty()
+    }
+}
+
+impl Shards {
+    /// Returns the unreadable keys of a shard that memory has.
+    pub(crate) fn rewritable(&self, shard: ShardId) -> KeyRanges {
+        let repair = self.get(shard).and_then(|local| local.damage.repair());
+        let both = repair.filter(|_| self.is_serving(shard)).zip(self.db.get(shard));
+        both.map(|(repair, keyspace)| keyspace.rewritable(repair.unreadable())).unwrap_or_default()
+    }
+
+    /// Whether there are any.
+    pub(crate) fn can_rewrite(&self, shard: ShardId) -> bool {
+        !self.rewritable(shard).is_empty()
     }
 }
 

@@ -18,7 +18,7 @@ use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::eventual::{Holdings, Supply};
 use quorate_data::keyspace::effects::ReplayError;
-use quorate_data::table::{Patch, TableError};
+use quorate_data::table::{KeyRange, KeyRanges, Patch, TableError};
 use quorate_log::Outputs;
 use quorate_protocol::event::{Effect, PatchRead};
 use quorate_protocol::peer::repair::{RepairMessage, Repairing};
@@ -238,6 +238,22 @@ impl Worker {
             if self.topology.in_cluster() {
                 self.shards.mark_ready(shard);
             }
+        }
+    }
+
+    /// Rewrites the recently damaged tables that are wholly in memory. More of them may be lost than is known.
+    pub(crate) fn repair_before_stop(&mut self) {
+        let (now, all) = (self.turn.now.mono, KeyRanges::from_iter([KeyRange::all()]));
+        for shard in self.shards.ids() {
+            let Some(local) = self.shards.get(shard) else { continue };
+            if local.damage.is_recent(now)
+                && self.shards.is_serving(shard)
+                && self.shards.db.shard(shard).rewritable(&all) == all
+            {
+                self.shards[shard].damage.suspect_all(now);
+                self.maintenance.has_repairs = true;
+            }
+            attempts::advance(self, shard);
         }
     }
 

@@ -50,6 +50,7 @@ pub(super) struct TableFile {
     is_distrusted: AtomicBool,
     /// The file is damaged in a way that loses no pair.
     needs_rewrite: AtomicBool,
+    is_surveyed: AtomicBool,
     /// The keys of a failed read that has not been repeated with success.
     damage: Mutex<Option<KeyRange>>,
     /// No manifest names the file, so it is deleted with its last reference.
@@ -108,6 +109,7 @@ impl TableFile {
             has_sought_sums: Mutex::new(false),
             is_distrusted: AtomicBool::new(false),
             needs_rewrite: AtomicBool::new(false),
+            is_surveyed: AtomicBool::new(false),
             damage: Mutex::new(None),
             is_obsolete: AtomicBool::new(false),
         };
@@ -273,6 +275,12 @@ impl TableFile {
 
     pub(super) fn forget_damage(&self) {
         *self.lock_damage() = None;
+        self.is_surveyed.store(false, Relaxed);
+    }
+
+    /// Returns true once for a file that is damaged, until its damage is forgotten.
+    pub(super) fn begin_survey(&self) -> bool {
+        self.is_damaged() && !self.is_surveyed.swap(true, Relaxed)
     }
 
     pub(super) fn needs_rewrite(&self) -> bool {

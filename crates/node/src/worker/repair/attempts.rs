@@ -40,8 +40,9 @@ pub(super) fn post(worker: &mut Worker, shard: ShardId, peer: NodeId, says: Repa
 /// Takes the next step if the current one is complete or overdue.
 pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
     let (now, local) = (worker.turn.now.mono, &worker.shards[shard]);
-    let is_active = !worker.stopping && worker.shards.is_home(shard);
-    let Some(repair) = local.damage.repair().filter(|_| is_active) else { return };
+    let Some(repair) = local.damage.repair().filter(|_| worker.shards.is_home(shard)) else {
+        return;
+    };
     let (memory, is_blocked) = (local.applied_index(), repair.blocked_after().is_some());
     let phase = local.replica.as_ref().map(|replica| &replica.phase);
     let can_replay = matches!(phase, Some(Phase::Serving | Phase::Incomplete));
@@ -50,7 +51,12 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
     let is_at_rest = repair.pauses_commands()
         && !worker.shards.has_changes(shard)
         && local.log.commit() >= memory;
-    if is_blocked && local.log.bytes() > BLOCKED_BYTES_MAX {
+    if worker.stopping {
+        if !is_flushing && !worker.shards.has_changes(shard) && worker.shards.can_rewrite(shard) {
+            rewrite(worker, shard);
+        }
+        return;
+    } else if is_blocked && local.log.bytes() > BLOCKED_BYTES_MAX {
         return worker.abandon_table(shard, "its table stays unreadable");
     }
     match *repair.step() {
@@ -131,8 +137,7 @@ fn begin(worker: &mut Worker, shard: ShardId) {
     peers.retain(|node| may_ask && *node != worker.links.node && worker.links.is_up(*node));
     // The leader is furthest ahead, so reaching its index skips the most.
     peers.sort_by_key(|node| worker.shards[shard].log.leader() == Some(*node));
-    let mut sources =
-        Vec::from_iter((!rewritable(worker, shard).is_empty()).then_some(Source::Memory));
+    let mut sources = Vec::from_iter(worker.shards.can_rewrite(shard).then_some(Source::Memory));
     sources.extend(peers.into_iter().map(Source::Peer));
     // A range that fails again after it was readable is better replaced.
     let at = if worker.shards[shard].damage.was_reread() { sources.len() } else { 0 };
@@ -189,15 +194,8 @@ fn begin(worker: &mut Worker, shard: ShardId) {
     }
 }
 
-/// Returns the unreadable keys that memory has.
-fn rewritable(worker: &Worker, shard: ShardId) -> KeyRanges {
-    let keyspace = worker.shards.db.get(shard).filter(|_| worker.shards.is_serving(shard));
-    let both = keyspace.zip(worker.shards[shard].damage.repair());
-    both.map(|(keyspace, repair)| keyspace.rewritable(repair.unreadable())).unwrap_or_default()
-}
-
 fn rewrite(worker: &mut Worker, shard: ShardId) {
-    let ranges = rewritable(worker, shard);
+    let ranges = worker.shards.rewritable(shard);
     if ranges.is_empty() {
         return fail(worker, shard);
     }

@@ -50,6 +50,14 @@ impl Shard {
         found
     }
 
+    /// See [`crate::store::Store::survey`].
+    pub(in crate::store) fn survey(&self) -> Vec<ReadError> {
+        let Some(view) = self.view() else { return Vec::new() };
+        let due = view.files().parts().filter(|part| part.file.begin_survey());
+        let errors = due.flat_map(|part| errors_in(part).into_iter().map(move |it| (part, it)));
+        errors.flat_map(|(part, error)| losses(&view, part, &error)).collect()
+    }
+
     /// See [`crate::store::Store::scrub`].
     pub(in crate::store) fn scrub(&self, pace: &mut Pace<'_>, report: &mut dyn FnMut(ReadError)) {
         if let Some(view) = self.view().filter(|view| !view.generation().verify_manifest())

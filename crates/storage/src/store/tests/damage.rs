@@ -256,6 +256,20 @@ fn one_failed_read_leads_to_the_repair_of_a_whole_truncated_file() {
 }
 
 #[test]
+fn a_survey_finds_the_scattered_damage_of_a_file_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let model = fill(&store, 1);
+    change(&file(dir.path(), 0), |bytes| (1..6).for_each(|nth| bytes[nth * 15_000] ^= 1));
+    assert!(store.survey(0).is_empty(), "no read has failed yet");
+    assert!(store.table(0).scan(&[], None, &mut |_, _| true).is_err());
+    let ranges = Vec::from_iter(store.survey(0).iter().filter_map(ReadError::keys));
+    assert_eq!((ranges.len(), store.survey(0).len()), (5, 0));
+    ranges.iter().for_each(|range| repair(&store, &model, range));
+    check_whole(store, dir.path(), &model);
+}
+
+#[test]
 fn a_bad_chunk_costs_only_the_key_that_owns_it() {
     for way in ["range", "overwrite", "delete"] {
         let dir = tempfile::tempdir().unwrap();
