@@ -57,10 +57,10 @@ const EXPIRED_MAX: usize = 1024;
 /// slows the space only for its share of the time.
 const TERM_TIMEOUTS: u64 = 10;
 
-/// Whether a table is known to be that of another space than `charter`'s.
-pub fn is_of_another_space(table: &dyn Table, charter: &Charter) -> bool {
+/// Returns the charter that a table has recorded, if that is readable.
+pub fn stored_charter(table: &dyn Table) -> Option<Charter> {
     let head = table.get(HEAD_KEY).ok().flatten().unwrap_or_default();
-    Head::decode(&head).is_some_and(|head| head.charter.space != charter.space)
+    Head::decode(&head).map(|head| head.charter)
 }
 
 /// A table's last record.

@@ -10,12 +10,12 @@ mod salvage;
 use crate::byzantine;
 use crate::datadir::{RESTORING, read_identity};
 use crate::error::ServeError;
-use crate::inspect::{Finding, inspect};
+use crate::inspect::{Finding, inspect, outage, salvaging};
 use quorate_base::ShardId;
 use quorate_base::text::printable_lines;
 use quorate_data::keyspace::salvage::{Loss, copy_intact};
 use quorate_drivers::salvage::Continuation;
-use quorate_storage::journal::{Contents, FileDisk};
+use quorate_storage::journal::Contents;
 use quorate_storage::store::{Store, StoreError, StoreOptions};
 use report::{Report, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,9 +98,8 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let inspection = inspect(dir)?;
     let (is_member, mut journal) = (inspection.is_member, inspection.journal);
     let files = inspection.findings.iter().map(Finding::to_string).collect();
-    let has_unreadable_segment =
-        inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
-    let mut report = Report { is_member, files, has_unreadable_segment, ..Report::default() };
+    let has_outage = inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
+    let mut report = Report { is_member, files, has_outage, ..Report::default() };
     let identity = read_identity(dir).ok().flatten().map(|(identity, _)| identity);
     let is_standalone = is_member == Some(false);
     if args.salvage.is_some() && identity.is_none() {
@@ -233,14 +232,13 @@ fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
     let spaces =
         BTreeSet::from_iter(byzantine::directory::list(&dir.join(byzantine::directory::ROOT))?);
     for space in spaces.iter().filter(|space| space.is_dir()) {
-        let disk = &mut FileDisk::salvaging(&crate::damage::find(
-            space.join(byzantine::directory::JOURNAL),
-        ));
+        let disk = &mut salvaging(space.join(byzantine::directory::JOURNAL));
         let journal = quorate_drivers::byzantine::read_journal(disk)?;
         let path = space.join(byzantine::directory::STORE);
         let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| true)?;
         let mut faults = byzantine::check::faults(space, journal, store.table(0).mark().applied);
-        faults.extend(byzantine::check::check_owner(space, &store).err());
+        faults.extend(byzantine::check::check_owner(space, &store).err().map(|it| it.to_string()));
+        faults.extend(outage(disk).map(|finding| finding.to_string()));
         faults.extend(scrub(&store, 0, &unopened, &mut report.bytes));
         report.has_byzantine_damage |= !faults.is_empty();
         report.files.extend(faults);

@@ -3,7 +3,8 @@
 use crate::datadir::read_identity;
 use crate::error::{Error, ServeError};
 use crate::identity_files::{self, NODE};
-use quorate_storage::journal::{Contents, Expected, FileDisk, Rot};
+use crate::read_errors::BAD_BLOCKS_MAX;
+use quorate_storage::journal::{Contents, Disk as _, Expected, FileDisk, Rot};
 use std::path::{Path, PathBuf};
 
 /// What [`inspect`] found.
@@ -34,8 +35,8 @@ pub enum Finding {
     /// Synced frames are corrupt or missing. The tables may contain all that they held.
     #[error("{0}")]
     Journal(Rot),
-    /// The device can read nothing of a journal segment.
-    #[error("the device can read nothing of {}", .0.display())]
+    /// The device cannot read so much of a journal that a start takes it for an outage.
+    #[error("the device cannot read large parts of the journal, from {} on", .0.display())]
     Unreadable(PathBuf),
 }
 
@@ -68,10 +69,22 @@ pub fn inspect(dir: &Path) -> Result<Inspection, Error> {
             (Expected::Segments, None)
         }
     };
-    let mut disk = FileDisk::salvaging(&crate::damage::find(dir.join("journal")));
+    let mut disk = salvaging(dir.join("journal"));
     let journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
-    findings.extend(journal.unreadable().iter().cloned().map(Finding::Unreadable));
+    findings.extend(outage(&disk));
     findings.extend(journal.invalid_roots().iter().cloned().map(Finding::Repairable));
     findings.extend(journal.damage().cloned().map(Finding::Journal));
     Ok(Inspection { findings, journal, is_member })
+}
+
+/// Returns a handle that reads around all bad sectors of a journal.
+pub(crate) fn salvaging(journal: PathBuf) -> FileDisk {
+    FileDisk::salvaging(&crate::damage::find(journal), usize::MAX)
+}
+
+/// Returns a finding if `disk` has met more bad sectors than a start accepts.
+pub(crate) fn outage(disk: &FileDisk) -> Option<Finding> {
+    let blocks = disk.bad_blocks();
+    let first = blocks.first().filter(|_| blocks.len() > BAD_BLOCKS_MAX);
+    first.map(|(segment, _)| Finding::Unreadable(disk.path(*segment)))
 }

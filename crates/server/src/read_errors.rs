@@ -1,12 +1,18 @@
 //! Waits for read errors at startup to pass, before they count as bad sectors.
 
-use quorate_storage::journal::{Contents, FileDisk, JournalError};
+use quorate_storage::journal::{
+    BLOCK_BYTES, BadBlocks, Contents, Disk as _, FileDisk, JournalError,
+};
 use std::fmt::Display;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long a failed read is repeated.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The unreadable blocks of a journal that a start treats as bad sectors.
+/// At the bound: they count as an outage of the device, and the start fails.
+pub(crate) const BAD_BLOCKS_MAX: usize = 256;
 
 /// The time between two attempts.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
@@ -33,17 +39,33 @@ pub(crate) fn retry<T, E: Display>(
     }
 }
 
-/// Reads the journal in `directory`. Blocks that stay unreadable count as corrupt, unless they are a
-/// whole segment: replicas must not give up their journals in an outage of the device.
+/// Reads the journal in `directory`. A few blocks that stay unreadable count as corrupt. Anything else may
+/// be an outage of the device, in which replicas must not give up their journals.
 pub(crate) fn read_journal(
     directory: &Path,
     read: impl Fn(&mut FileDisk) -> Result<Contents, JournalError>,
 ) -> Result<Contents, JournalError> {
-    match retry(JournalError::is_device_error, || read(&mut FileDisk::reading(directory))) {
+    retry(JournalError::is_device_error, || match read(&mut FileDisk::reading(directory)) {
         Err(error) if error.is_device_error() => {
-            let contents = read(&mut FileDisk::salvaging(directory))?;
-            if contents.unreadable().is_empty() { Ok(contents) } else { Err(error) }
+            let mut disk = FileDisk::salvaging(directory, BAD_BLOCKS_MAX);
+            let contents = read(&mut disk)?;
+            if stay_unreadable(directory, &disk.bad_blocks()) { Ok(contents) } else { Err(error) }
         }
         result => result,
+    })
+}
+
+/// Whether every read of each block fails for a while.
+fn stay_unreadable(directory: &Path, blocks: &BadBlocks) -> bool {
+    let (disk, deadline) = (FileDisk::reading(directory), Instant::now() + PATIENCE);
+    let is_readable = |&(number, offset): &(u64, usize)| {
+        disk.read(number, offset as u64, &mut [0; BLOCK_BYTES]).is_ok()
+    };
+    while !blocks.is_empty() && Instant::now() < deadline {
+        std::thread::sleep(PAUSE);
+        if blocks.iter().any(is_readable) {
+            return false;
+        }
     }
+    true
 }

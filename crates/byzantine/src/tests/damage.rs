@@ -2,7 +2,7 @@
 
 use super::world::World;
 use super::{WRITER, charter, command, knob, repeated};
-use crate::{Lie, Notice, ReplicaState, is_of_another_space};
+use crate::{Lie, Notice, ReplicaState, stored_charter};
 use quorate_data::table::{KeyRange, Table as _};
 
 /// Returns an idle space with a checkpoint of many keys, and with later blocks.
@@ -70,10 +70,8 @@ fn a_replica_needs_peers_only_for_the_ranges_that_it_cannot_read() {
 
 #[test]
 fn a_table_names_its_space() {
-    let (world, mut charter) = (filled(), charter(4, 2));
-    assert!(!is_of_another_space(&world.nodes[0].disk.table, &charter));
-    charter.space[0] ^= 1;
-    assert!(is_of_another_space(&world.nodes[0].disk.table, &charter));
+    let stored = stored_charter(&filled().nodes[0].disk.table);
+    assert_eq!(stored.unwrap().space, charter(4, 2).space);
 }
 
 #[test]

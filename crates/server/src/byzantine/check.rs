@@ -2,20 +2,17 @@
 
 use super::charter_file;
 use super::directory::{CHARTER, LocalMember, STORE};
-use crate::inspect::Finding;
 use quorate_base::Index;
-use quorate_byzantine::{is_of_another_space, last_entry_of};
+use quorate_byzantine::{last_entry_of, stored_charter};
 use quorate_drivers::byzantine::{BLOCKS, can_vote_with};
 use quorate_drivers::salvage::Continuation;
 use quorate_storage::journal::{Contents, Shortfall};
 use quorate_storage::store::Store;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Returns the faults of a space, except those inside its table, which has block `checkpoint`.
 pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index) -> Vec<String> {
     let mut faults = Vec::from_iter(journal.damage().map(ToString::to_string));
-    let unreadable = journal.unreadable().iter().cloned().map(Finding::Unreadable);
-    faults.extend(unreadable.map(|finding| finding.to_string()));
     let mut note = |what: String| faults.push(format!("{}: {what}", directory.display()));
     let shards = journal.shards();
     if shards.is_empty() {
@@ -42,14 +39,29 @@ pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index)
     faults
 }
 
-/// Fails if `store` has the table of another space than the one in `directory`.
-pub(crate) fn check_owner(directory: &Path, store: &Store) -> Result<(), String> {
-    match charter_file::read(&directory.join(CHARTER)) {
-        Ok(charter) if is_of_another_space(&*store.table(0), &charter) => {
-            Err(format!("{} is the table of another space", directory.join(STORE).display()))
-        }
-        _ => Ok(()),
-    }
+/// Which file is wrong if a space's charter and its table name different spaces.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Mismatch {
+    #[error("{} is the table of another space", .0.display())]
+    Table(PathBuf),
+    #[error("{} does not match the space's table; copy it from another member", .0.display())]
+    Charter(PathBuf),
+}
+
+/// Fails if the charter in `directory` and the table in `store` name different spaces.
+pub(crate) fn check_owner(directory: &Path, store: &Store) -> Result<(), Mismatch> {
+    let accepted = charter_file::read(&directory.join(CHARTER)).ok();
+    let stored = stored_charter(&*store.table(0));
+    let Some((stored, _)) = stored.zip(accepted).filter(|(a, b)| a.space != b.space) else {
+        return Ok(());
+    };
+    // The charter has no checksum, so the member's key decides: each space has its own.
+    let key =
+        LocalMember::read(directory).ok().and_then(|it| charter_file::parse_key(&it.key).ok());
+    Err(match key {
+        Some(key) if stored.member_with(&key).is_none() => Mismatch::Table(directory.join(STORE)),
+        _ => Mismatch::Charter(directory.join(CHARTER)),
+    })
 }
 
 #[cfg(test)]

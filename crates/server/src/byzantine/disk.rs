@@ -2,7 +2,7 @@
 //! node's replica, but not its gateway.
 
 use super::THREAD_PREFIX;
-use super::check::check_owner;
+use super::check::{Mismatch, check_owner};
 use super::directory::{self, DAMAGED_STORE, JOURNAL, STORE};
 use super::thread::{Input, Sender as Inputs};
 use crate::error::ServeError;
@@ -53,6 +53,8 @@ pub(super) enum DiskError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Files(#[from] ServeError),
+    #[error(transparent)]
+    Mismatch(#[from] Mismatch),
 }
 
 impl DiskError {
@@ -61,7 +63,7 @@ impl DiskError {
         match self {
             Self::Journal(OpenError::Journal(error)) => error.is_device_error(),
             Self::Store(error) => error.is_device_error(),
-            Self::Journal(_) | Self::Files(_) => false,
+            Self::Journal(_) | Self::Files(_) | Self::Mismatch(_) => false,
         }
     }
 }
@@ -146,8 +148,12 @@ fn repair(journal: &Path, checkpoint: Index) -> Result<(), DiskError> {
 fn open_store(path: &Path, damaged: &Path) -> Result<Store, DiskError> {
     // The only table is never dropped, so it is needed even if its pointer is gone.
     let (store, unreadable) = Store::open_intact(path, STORE_OPTIONS, &|_| true)?;
-    let fault = unreadable.values().next().map(damage::describe);
-    if let Some(what) = fault.or_else(|| check_owner(&path.with_file_name(""), &store).err()) {
+    let fault = match check_owner(&path.with_file_name(""), &store) {
+        Ok(()) => unreadable.values().next().map(damage::describe),
+        Err(mismatch @ Mismatch::Table(_)) => Some(mismatch.to_string()),
+        Err(mismatch @ Mismatch::Charter(_)) => return Err(mismatch.into()),
+    };
+    if let Some(what) = fault {
         drop(store);
         tracing::error!(path = %path.display(), "setting a corrupt table aside: {what}");
         // While an earlier one exists, its successor has no data.

@@ -45,7 +45,7 @@ pub fn from_files(
     let store = Store::open_intact(&copy.0, STORE_OPTIONS, &|_| true)
         .and_then(|(store, damaged)| damaged.into_values().next().map_or(Ok(store), Err));
     let store = store.map_err(|error| format!("cannot read the replica's table: {error}"))?;
-    super::check::check_owner(&directory, &store)?;
+    super::check::check_owner(&directory, &store).map_err(|error| error.to_string())?;
     let restored = read_journal(&directory.join(JOURNAL), Arc::new(store), block)?;
     let state = ExportedState::recover(&restored, block).map_err(explain)?;
     let journal = &mut FileDisk::reading(&directory.join(JOURNAL));

@@ -23,8 +23,8 @@ pub(super) struct Report {
     pub(super) is_member: Option<bool>,
     /// A standalone node does not start without a journal.
     pub(super) lacks_journal: bool,
-    /// The device can read nothing of a journal segment, so the node does not start.
-    pub(super) has_unreadable_segment: bool,
+    /// The device cannot read large parts of the journal, so the node does not start.
+    pub(super) has_outage: bool,
     pub(super) is_rolled_back: bool,
     pub(super) has_byzantine_damage: bool,
     /// The size of the table files.
@@ -117,7 +117,7 @@ impl Report {
             _ if self.is_intact() => return None,
             _ if self.is_rolled_back => "Start the node with its newest directory.".into(),
             None => "Restore a backup or, in a cluster, replace the node.".into(),
-            Some(_) if self.has_unreadable_segment => format!(
+            Some(_) if self.has_outage => format!(
                 "The node does not start while these reads fail. Keep everything else:\n\n  quorate check {} --salvage NEW_DIR",
                 quoted(dir)
             ),

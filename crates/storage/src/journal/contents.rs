@@ -4,7 +4,7 @@ use super::error::{JournalError, Rot};
 use super::recover::{self, Intact};
 use super::root::{ROOT_COPIES, Root};
 use super::salvage::{self, Salvage};
-use super::{BLOCK_BYTES, Disk, Journal, Options, Recovered, RecoveredShard, SEGMENT_BYTES_MIN};
+use super::{Disk, Journal, Options, Recovered, RecoveredShard, SEGMENT_BYTES_MIN};
 use quorate_base::{Index, ShardId};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,7 +31,6 @@ pub struct Contents {
     condition: Condition,
     root: Option<Root>,
     invalid_roots: Vec<PathBuf>,
-    unreadable: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -93,18 +92,7 @@ impl Contents {
             }
             Err(error) => return Err(error),
         };
-        let bad_blocks = disk.bad_blocks();
-        let unreadable = segments.into_iter().filter(|&(number, len)| {
-            let count = bad_blocks.range((number, 0)..=(number, usize::MAX)).count();
-            count > 0 && (count * BLOCK_BYTES) as u64 >= len
-        });
-        let unreadable = unreadable.map(|(number, _)| disk.path(number)).collect();
-        Ok(Self { recovered, condition, root, invalid_roots, unreadable })
-    }
-
-    /// Returns the segments of which the device can read nothing. That is an outage, not a bad sector.
-    pub fn unreadable(&self) -> &[PathBuf] {
-        &self.unreadable
+        Ok(Self { recovered, condition, root, invalid_roots })
     }
 
     /// Returns the first damage to synced data, whether or not any shard needs that data.

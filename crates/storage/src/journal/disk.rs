@@ -132,8 +132,9 @@ pub struct FileDisk {
     direct: bool,
     /// The segment being written.
     open: Option<OpenSegment>,
-    /// `None` if a bad block fails the read.
-    bad_blocks: Option<RefCell<BadBlocks>>,
+    bad_blocks: RefCell<BadBlocks>,
+    /// With more of them, a read fails.
+    bad_blocks_max: usize,
 }
 
 #[derive(Debug)]
@@ -171,12 +172,13 @@ impl FileDisk {
 
     /// Returns a handle for reading `directory`, which need not exist.
     pub fn reading(directory: &Path) -> Self {
-        Self { directory: directory.to_owned(), direct: false, open: None, bad_blocks: None }
+        Self::salvaging(directory, 0)
     }
 
-    /// Like [`FileDisk::reading`], but a block that the device cannot read appears corrupt.
-    pub fn salvaging(directory: &Path) -> Self {
-        Self { bad_blocks: Some(RefCell::default()), ..Self::reading(directory) }
+    /// Like [`FileDisk::reading`], but up to this many blocks that the device cannot read appear corrupt.
+    pub fn salvaging(directory: &Path, bad_blocks_max: usize) -> Self {
+        let (directory, bad_blocks) = (directory.to_owned(), RefCell::default());
+        Self { directory, direct: false, open: None, bad_blocks, bad_blocks_max }
     }
 
     /// Returns another handle to the directory, for a thread that only reads.
@@ -273,14 +275,19 @@ impl Disk for FileDisk {
     fn read(&self, number: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let file = File::open(self.path(number))?;
         let read = |offset, bytes: &mut [u8]| file.read_exact_at(bytes, offset);
-        let Some(bad_blocks) = &self.bad_blocks else { return read(offset, bytes) };
-        let offsets = read_around(read, offset, bytes)?;
-        bad_blocks.borrow_mut().extend(offsets.into_iter().map(|offset| (number, offset)));
+        if self.bad_blocks_max == 0 {
+            return read(offset, bytes);
+        }
+        let mut bad_blocks = self.bad_blocks.borrow_mut();
+        bad_blocks.extend(read_around(read, offset, bytes)?.into_iter().map(|at| (number, at)));
+        if bad_blocks.len() > self.bad_blocks_max {
+            return Err(rustix::io::Errno::IO.into());
+        }
         Ok(())
     }
 
     fn bad_blocks(&self) -> BadBlocks {
-        self.bad_blocks.as_ref().map(|it| it.borrow().clone()).unwrap_or_default()
+        self.bad_blocks.borrow().clone()
     }
 
     fn drop_cached(&self, number: u64) -> io::Result<()> {

@@ -276,6 +276,17 @@ fn check_and_export_name_what_a_replica_has_lost() {
     let id = charter.lines().find(|line| line.starts_with("id")).expect("an id");
     let other = charter.replace(id, &format!("id = \"{}\"", "7".repeat(64)));
     fs::write(space(1).join("charter.toml"), other).expect("a file of ours");
+    assert!(report(&it, 1).contains("charter.toml does not match"));
+    it.nodes[1].start_again();
+    wait_for_log(&it.nodes[1], "charter.toml does not match");
+    it.nodes[1].terminate();
+    assert!(!space(1).join("store.damaged").exists());
+    // A table that lists no key of this member belongs elsewhere.
+    let mut stranger = it.place.start("stranger", &[]);
+    it.ok(&format!("space key ledger --member m1 --gateway --at {}", stranger.address));
+    stranger.terminate();
+    let member = it.place.data("stranger/byzantine/ledger/member.json");
+    fs::copy(member, space(1).join("member.json")).expect("a file of ours");
     assert!(report(&it, 1).contains("is the table of another space"));
     it.fails("space export ledger 1.rdb --data m1", "is the table of another space");
 

@@ -45,6 +45,17 @@ fn a_standalone_node_starts_unless_a_bad_sector_may_hide_a_write() {
     let (code, report) = check(data.path(), &sectors);
     assert!(code == Some(3) && !report.contains("No key is lost"), "{report}");
 
+    // These blocks become readable while the node probes them.
+    break_block(&sectors, last_write, 0);
+    let node = std::thread::scope(|scope| {
+        let starting = scope.spawn(|| start(data.path(), &sectors));
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        sectors.heal();
+        starting.join().expect("no panic").expect("the error has passed")
+    });
+    assert!(!node.stderr().contains("corrupt"));
+    drop(node);
+
     break_block(&sectors, last_write, 100);
     let (code, report) = check(data.path(), &sectors);
     assert!(code == Some(3) && report.contains("No key is lost"), "{report}");

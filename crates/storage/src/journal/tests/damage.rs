@@ -138,7 +138,6 @@ fn a_bad_block_puts_the_end_in_doubt_only_if_the_next_frame_may_be_there() {
         disk.break_block(number, offset);
         let mut contents = read(&mut disk);
         assert_eq!(contents.damage().unwrap().what, "the device cannot read this block");
-        assert!(contents.unreadable().is_empty());
         assert_eq!(contents.take(1, 2).1, shortfall, "segment {number}, offset {offset}");
     }
 }
