@@ -4,6 +4,7 @@
 //! elements have [`SHARED`] in its place.
 
 use super::places::between;
+use super::supply::readable;
 use crate::keyspace::flush::{
     ELEMENT, RECORD, decode_record, element_key, place_of, record_key, split_key,
 };
@@ -60,18 +61,19 @@ fn places_hit_in_part(unreadable: &KeyRanges) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Returns the elements of deleted collections, at the places that `unreadable` hits in part. No read
-/// needs them.
-pub(super) fn dead_elements(table: &dyn Table, unreadable: &KeyRanges) -> KeyRanges {
-    let mut dead = KeyRanges::default();
+/// Returns the table keys that no read needs, at the places that `unreadable` hits in part: the elements
+/// of deleted collections, and the room around a readable record.
+pub(super) fn unneeded_keys(table: &dyn Table, unreadable: &KeyRanges) -> KeyRanges {
+    let mut unneeded = KeyRanges::default();
     for place in places_hit_in_part(unreadable) {
-        let Ok(record) = read_record(table, place) else { continue };
-        dead.add(KeyRange { from: records_at(place).to, ..between(place, place + 1) });
-        if let Some(coll) = record.as_ref().and_then(Entry::coll) {
-            dead.remove(&elements_of(place, coll.generation));
+        let Ok(record) = recover_record(table, place) else { continue };
+        unneeded.add(between(place, place + 1));
+        if let Some(record) = record {
+            unneeded.remove(&KeyRange::of(&record_key(place, record.key())));
+            record.coll().iter().for_each(|it| unneeded.remove(&elements_of(place, it.generation)));
         }
     }
-    dead
+    unneeded
 }
 
 /// What the elements at a place tell of a collection without a readable record.
@@ -129,18 +131,45 @@ pub(super) fn first_places(ranges: &[KeyRange]) -> BTreeSet<u64> {
 
 /// Reads the record at a place, without a string's value. Several keys at one place are malformed.
 pub(super) fn read_record(table: &dyn Table, place: u64) -> Result<Option<Entry>, TableError> {
-    let (range, mut found) = (records_at(place), Vec::new());
+    single_record(records_in(table, &records_at(place))?)
+}
+
+/// Like [`read_record`], but a readable record or tombstone suffices. The range of a bad block begins right
+/// after the key before it, whose place has no other.
+pub(super) fn recover_record(table: &dyn Table, place: u64) -> Result<Option<Entry>, TableError> {
+    let error = match read_record(table, place) {
+        Err(error) if error.is_unreadable() => error,
+        result => return result,
+    };
+    let mut found = Vec::new();
+    for range in readable(table, records_at(place)).iter() {
+        found.append(&mut records_in(table, &range)?);
+    }
+    if found.is_empty() { Err(error) } else { single_record(found) }
+}
+
+/// Reads the records in a range; `None` stands for a tombstone.
+fn records_in(table: &dyn Table, range: &KeyRange) -> Result<Vec<Option<Entry>>, TableError> {
+    let mut found = Vec::new();
     table.scan_heads(&range.from, Some(&range.to), &mut |key, head| {
-        if let (Some((_, RECORD, name)), Some((head, _))) = (split_key(key), head) {
-            found.push(decode_record(name, head));
+        if let Some((_, RECORD, name)) = split_key(key) {
+            found.push(head.map(|(head, _)| decode_record(name, head).ok_or_else(invalid_place)));
         }
         true
     })?;
-    match (found.pop(), found.is_empty()) {
-        (None, _) => Ok(None),
-        (Some(Some(entry)), true) => Ok(Some(entry)),
-        _ => Err(TableError::malformed("the place has no single valid record")),
+    found.into_iter().map(Option::transpose).collect()
+}
+
+fn single_record(found: Vec<Option<Entry>>) -> Result<Option<Entry>, TableError> {
+    let mut records = found.into_iter().flatten();
+    match (records.next(), records.next()) {
+        (record, None) => Ok(record),
+        _ => Err(invalid_place()),
     }
+}
+
+fn invalid_place() -> TableError {
+    TableError::malformed("the place has no single valid record")
 }
 
 /// Returns the table keys of the records at a place.

@@ -6,8 +6,8 @@ use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
 use super::places::{between, prefixed, section, whole_places};
 use super::stored_collection::{
-    Generation, SHARED, dead_elements, element_name, find_generation, first_places, moved,
-    read_record, records_at,
+    Generation, SHARED, element_name, find_generation, first_places, moved, records_at,
+    recover_record, unneeded_keys,
 };
 use crate::keyspace::flush::{
     BACKLOG_PREFIX, EVENTUAL_KEY, HISTORY_PREFIX, OWNERSHIP_KEY, element_key, encode_collection,
@@ -179,7 +179,7 @@ impl Elements {
             found.pairs.clear();
         }
         found.ranges = KeyRanges::default();
-        let generation = match read_record(table, place) {
+        let generation = match recover_record(table, place) {
             Ok(record) => {
                 found.ranges.extend(Some(records_at(place)).filter(|it| wanted.covers(it)));
                 let record = record.filter(|it| it.coll().is_some());
@@ -238,7 +238,7 @@ fn excerpt(
     };
     let (mut data, has_data) = read(wanted.to_vec());
     let all = KeyRanges::from_iter(wanted.iter().cloned());
-    data.ranges.extend(dead_elements(table, &all.without(&data.ranges)).within(&all).iter());
+    data.ranges.extend(unneeded_keys(table, &all.without(&data.ranges)).within(&all).iter());
     let mut places = whole_places(&[], &data.ranges);
     let (histories, has_histories) = read(prefixed(HISTORY_PREFIX, &places).iter().collect());
     let complete = whole_places(HISTORY_PREFIX, &histories.ranges);

@@ -95,6 +95,27 @@ fn replicas_that_are_all_damaged_in_different_places_repair_each_other() {
 }
 
 #[test]
+fn a_key_is_supplied_although_a_bad_block_begins_right_after_its_record() {
+    for key in ["e:n0", "e:h0"] {
+        let mut cluster = cold();
+        let place = cluster.nodes[0].config.map.place(key.as_bytes()).hash;
+        let [from, to] = [place, place + 1].map(|it| it.to_be_bytes().to_vec());
+        let boundary = [&from[..], &[0], key.as_bytes(), &[0]].concat();
+        for at in NODES {
+            let range = match at {
+                2 => KeyRange { from: boundary.clone(), to: to.clone() },
+                _ => KeyRange { from: from.clone(), to: boundary.clone() },
+            };
+            damage_range(&cluster, at, range.clone());
+            scrub(&mut cluster, at, range);
+        }
+        assert_repaired(&mut cluster, 0);
+        everywhere(&mut cluster, "GET e:n0", "$3|100|");
+        everywhere(&mut cluster, "HGET e:h0 b", "$1|2|");
+    }
+}
+
+#[test]
 fn replicas_that_cannot_replay_their_unsent_writes_apply_each_once() {
     let mut cluster = cold();
     isolate_all(&mut cluster, true);
