@@ -363,8 +363,8 @@ impl Node {
         };
         node.storing.push(spawn("journal".into(), move || thread.run())?);
         let (untidy_sender, untidy) = channel();
-        store::watch_reads(&found.store, inboxes.clone(), untidy_sender.clone());
         let thread = store::scrub::ScrubThread {
+            read_errors: store::watch_reads(&found.store, inboxes.clone(), untidy_sender.clone()),
             store: Arc::clone(&found.store),
             inboxes: inboxes.clone(),
             untidy: untidy_sender.clone(),

@@ -234,14 +234,23 @@ impl CompactionThread {
 }
 
 /// Has every failed read logged with its file, reported to its worker, and repeated by the compaction thread.
-pub(crate) fn watch_reads(store: &Store, inboxes: Inboxes, untidy: Sender<Compact>) {
+/// Returns a signal for the scrub.
+pub(crate) fn watch_reads(
+    store: &Store,
+    inboxes: Inboxes,
+    untidy: Sender<Compact>,
+) -> Receiver<()> {
+    let (scrub, read_errors) = std::sync::mpsc::sync_channel(1);
     store.on_read_error(move |shard, error| {
         tracing::warn!(shard, "{error}");
         // The worker must know before the reader's client does, which may stop the node.
         report_damage(&inboxes, shard, error);
         // An error means that the node is stopping.
         let _ = untidy.send(Compact::Shard(shard));
+        // An error means that a pass is already due.
+        let _ = scrub.try_send(());
     });
+    read_errors
 }
 
 /// Tells the shard's worker which keys are unreadable, if any.

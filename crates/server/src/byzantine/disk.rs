@@ -100,10 +100,10 @@ impl Disk {
             }),
             start("compact", inputs, move |inputs| compact(&compacted, &woken, inputs)),
             start("scrub", inputs, move |_| {
-                let mut sleep = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+                let sleep = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
                 // The compaction repeats the read, and tells the replica.
                 let report = |_, _: &_| _ = recheck.try_send(());
-                scrub::repeat(&store, &mut sleep, &report, &|pass| on_scrubbed(Some(pass)));
+                scrub::repeat(&store, (&sleep, &sleep), &report, &|pass| on_scrubbed(Some(pass)));
                 on_scrubbed(None);
                 Ok::<_, StoreError>(())
             }),
