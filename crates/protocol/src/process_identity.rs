@@ -91,6 +91,18 @@ pub struct Rollback {
     pub last_start: u64,
 }
 
+impl Rollback {
+    /// Returns `start`, raised above this rollback and the directory's `previous` start if the clock is behind
+    /// them. Otherwise an older copy of the directory would take it for one that it has made up for.
+    pub fn raise(&self, start: u64, previous: u64) -> u64 {
+        let floor = if is_later(previous, self.last_start) { previous } else { self.last_start };
+        if self.last_start == 0 || start > floor {
+            return start;
+        }
+        floor + 1 + start % (1 << START_RANDOM_BITS)
+    }
+}
+
 /// A process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
@@ -346,9 +358,7 @@ impl Starts {
     /// Whether `start` is one of this directory's, or precedes a rollback that it has made up for. A peer on
     /// an older volume may name such a start at any time.
     fn accounts_for(&self, start: u64) -> bool {
-        // A bound in the future, left by a wrong clock, would excuse every start.
-        let is_past = self.own.last().is_some_and(|own| is_later(*own, self.last_forgotten));
-        self.own.contains(&start) || is_past && is_later(self.last_forgotten, start)
+        self.own.contains(&start) || is_later(self.last_forgotten, start)
     }
 
     /// Returns a node that is linked with another process of `node` from the same directory as

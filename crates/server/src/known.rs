@@ -107,6 +107,7 @@ impl Known {
         let met = file.met.into_iter().map(met).collect();
         let start = new_start(milliseconds_since_1970(), random().map_err(ServeError::Thread)?);
         let mut made_up = Rollback { unmet: file.unmet, last_start: file.last_forgotten };
+        let start = made_up.raise(start, file.own[file.own.len() - 1]);
         let rollback = file.rolled_back.then(|| std::mem::take(&mut made_up));
         let with_peers = |it: Starts| {
             it.with_made_up(made_up.clone())

@@ -25,7 +25,8 @@ impl Directory {
     }
 
     fn start_at(&mut self, now: Millis) -> &mut Self {
-        *self.start(&mut Prng::new(0)).starts.own.last_mut().unwrap() = new_start(now, 7);
+        let start = self.starts.made_up().raise(new_start(now, 7), self.process().start);
+        *self.start(&mut Prng::new(0)).starts.own.last_mut().unwrap() = start;
         self
     }
 
@@ -253,6 +254,19 @@ fn an_older_copy_of_a_peer_may_name_a_start_from_before_the_rollback() {
     old.make_up(3_000);
     assert_eq!(link(&mut peer, old.start_at(4_000)), Ok(()));
     assert_eq!(link(&mut peer_copy, &mut old), Ok(()));
+}
+
+#[test]
+fn a_clock_that_is_behind_hides_no_second_rollback() {
+    let [mut peer, _, mut node] = cluster(&mut Prng::new(1));
+    node.make_up(5_000);
+    for now in [6_000, 1_000, 1_000] {
+        let mut copy = node.clone();
+        peer.starts.on_down(3);
+        assert_eq!(link(&mut peer, node.start_at(now)), Ok(()));
+        peer.starts.on_down(3);
+        assert!(link(&mut peer, copy.start_at(7_000)).is_err());
+    }
 }
 
 #[test]
