@@ -513,6 +513,14 @@ fn a_far_follower_of_a_busy_shard_catches_up_once_journal_reads_work() {
     assert_sound(&run_seed(44_993_451_948, &Options { grows: true, far: true, ..options }));
 }
 
+#[test]
+#[ignore = "long"]
+fn a_new_eventual_replica_does_not_serve_a_snapshot_that_it_cannot_read() {
+    let kinds = vec![Kind::Rot, Kind::Crash];
+    let options = Options { kinds, faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(731_202_183, &Options { eventual: true, ..options }));
+}
+
 /// Rare paths that only concurrent pipelines reach.
 const OF_PIPELINES: [&str; 1] = ["script waited for a key"];
 

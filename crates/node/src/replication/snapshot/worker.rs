@@ -263,8 +263,9 @@ impl Worker {
         self.shards.db.insert(keyspace);
         if is_for_another {
             // An earlier replica on this node requested the snapshot, so the others may not be
-            // keeping a backlog for this one.
-            return self.shards.replica(shard).phase = Phase::Serving;
+            // keeping a backlog for this one. Or the roster is unreadable. The installation stalls,
+            // and then requests another snapshot.
+            return;
         }
         let local = &mut self.shards[shard];
         local.damage = Damage::default();
