@@ -60,19 +60,23 @@ fn copy_from(node: &mut Node, key: &str) -> String {
 
 #[test]
 fn a_stop_rewrites_a_damaged_table_from_memory() {
-    let mut node = Node::with_config(Node::config(1, 1, Durability::Sync));
-    let client = node.client();
-    node.check(client, FILL, "+OK|");
-    flush(&mut node);
-    node.tables[0].damage_range(KeyRange { from: Vec::new(), to: vec![0x80] });
-    // Only a part of the damage is known.
-    let error = TableError::corruption("a bad block", KeyRange::of(&[0]));
-    node.turn(0, vec![Event::TableDamaged { shard: 0, error }, Event::Shutdown]);
-    node.settle();
-    assert!(node.workers[0].is_stopped());
-    node.restart();
-    let client = node.client();
-    node.check(client, "MGET a h", "*2|$1|1|$1|8|");
+    for is_found_during_stop in [false, true] {
+        let mut node = Node::with_config(Node::config(1, 1, Durability::Sync));
+        let client = node.client();
+        node.check(client, FILL, "+OK|");
+        flush(&mut node);
+        node.tables[0].damage_range(KeyRange { from: Vec::new(), to: vec![0x80] });
+        // Only a part of the damage is known.
+        let error = TableError::corruption("a bad block", KeyRange::of(&[0]));
+        let mut events = vec![Event::TableDamaged { shard: 0, error }, Event::Shutdown];
+        events.rotate_left(usize::from(is_found_during_stop));
+        node.turn(0, events);
+        advance(&mut node, 200);
+        assert!(node.workers[0].is_stopped());
+        node.restart();
+        let client = node.client();
+        node.check(client, "MGET a h", "*2|$1|1|$1|8|");
+    }
 }
 
 #[test]

@@ -110,6 +110,9 @@ impl Worker {
             let text = format!("a part of shard {shard} is damaged: {error}. {then}");
             self.turn.effects.push(Effect::Damage(text));
         }
+        if self.stopping {
+            self.suspect_table(shard);
+        }
         self.maintenance.hurry();
     }
 
@@ -241,19 +244,22 @@ impl Worker {
         }
     }
 
-    /// Rewrites the recently damaged tables that are wholly in memory. More of them may be lost than is known.
+    /// Begins to rewrite the recently damaged tables from memory.
     pub(crate) fn repair_before_stop(&mut self) {
-        let (now, all) = (self.turn.now.mono, KeyRanges::from_iter([KeyRange::all()]));
         for shard in self.shards.ids() {
-            let Some(local) = self.shards.get(shard) else { continue };
-            if local.damage.is_recent(now)
-                && self.shards.is_serving(shard)
-                && self.shards.db.shard(shard).rewritable(&all) == all
-            {
-                self.shards[shard].damage.suspect_all(now);
-                self.maintenance.has_repairs = true;
+            if self.shards.get(shard).is_some_and(|it| it.damage.is_recent(self.turn.now.mono)) {
+                self.suspect_table(shard);
+                attempts::advance(self, shard);
             }
-            attempts::advance(self, shard);
+        }
+    }
+
+    /// Has all of a table repaired if memory can do that. A stop has no time to find the extent of the damage.
+    fn suspect_table(&mut self, shard: ShardId) {
+        let all = KeyRanges::from_iter([KeyRange::all()]);
+        if self.shards.is_serving(shard) && self.shards.db.shard(shard).rewritable(&all) == all {
+            self.shards[shard].damage.suspect_all(self.turn.now.mono);
+            self.maintenance.has_repairs = true;
         }
     }
 
