@@ -10,7 +10,7 @@ mod salvage;
 use crate::byzantine;
 use crate::datadir::{RESTORING, read_identity};
 use crate::error::ServeError;
-use crate::inspect::{Finding, inspect, outage, salvaging};
+use crate::inspect::{Finding, inspect, read_journal};
 use quorate_base::ShardId;
 use quorate_base::text::printable_lines;
 use quorate_data::keyspace::salvage::{Loss, copy_intact};
@@ -232,13 +232,13 @@ fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
     let spaces =
         BTreeSet::from_iter(byzantine::directory::list(&dir.join(byzantine::directory::ROOT))?);
     for space in spaces.iter().filter(|space| space.is_dir()) {
-        let disk = &mut salvaging(space.join(byzantine::directory::JOURNAL));
-        let journal = quorate_drivers::byzantine::read_journal(disk)?;
+        let directory = space.join(byzantine::directory::JOURNAL);
+        let (journal, outage) = read_journal(directory, quorate_drivers::byzantine::read_journal)?;
         let path = space.join(byzantine::directory::STORE);
         let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| true)?;
         let mut faults = byzantine::check::faults(space, journal, store.table(0).mark().applied);
         faults.extend(byzantine::check::check_owner(space, &store).err().map(|it| it.to_string()));
-        faults.extend(outage(disk).map(|finding| finding.to_string()));
+        faults.extend(outage.map(|finding| finding.to_string()));
         faults.extend(scrub(&store, 0, &unopened, &mut report.bytes));
         report.has_byzantine_damage |= !faults.is_empty();
         report.files.extend(faults);

@@ -3,8 +3,8 @@
 use crate::datadir::read_identity;
 use crate::error::{Error, ServeError};
 use crate::identity_files::{self, NODE};
-use crate::read_errors::BAD_BLOCKS_MAX;
-use quorate_storage::journal::{Contents, Disk as _, Expected, FileDisk, Rot};
+use crate::read_errors::{self, BAD_BLOCKS_MAX};
+use quorate_storage::journal::{Contents, Expected, FileDisk, JournalError, Rot};
 use std::path::{Path, PathBuf};
 
 /// What [`inspect`] found.
@@ -36,7 +36,7 @@ pub enum Finding {
     #[error("{0}")]
     Journal(Rot),
     /// The device cannot read so much of a journal that a start takes it for an outage.
-    #[error("the device cannot read large parts of the journal, from {} on", .0.display())]
+    #[error("the device cannot read large parts of {}", .0.display())]
     Unreadable(PathBuf),
 }
 
@@ -69,22 +69,20 @@ pub fn inspect(dir: &Path) -> Result<Inspection, Error> {
             (Expected::Segments, None)
         }
     };
-    let mut disk = salvaging(dir.join("journal"));
-    let journal = Contents::read(&mut disk, expected).map_err(ServeError::Journal)?;
-    findings.extend(outage(&disk));
+    let read = read_journal(dir.join("journal"), |disk| Contents::read(disk, expected));
+    let (journal, outage) = read.map_err(ServeError::Journal)?;
+    findings.extend(outage);
     findings.extend(journal.invalid_roots().iter().cloned().map(Finding::Repairable));
     findings.extend(journal.damage().cloned().map(Finding::Journal));
     Ok(Inspection { findings, journal, is_member })
 }
 
-/// Returns a handle that reads around all bad sectors of a journal.
-pub(crate) fn salvaging(journal: PathBuf) -> FileDisk {
-    FileDisk::salvaging(&crate::damage::find(journal), usize::MAX)
-}
-
-/// Returns a finding if `disk` has met more bad sectors than a start accepts.
-pub(crate) fn outage(disk: &FileDisk) -> Option<Finding> {
-    let blocks = disk.bad_blocks();
-    let first = blocks.first().filter(|_| blocks.len() > BAD_BLOCKS_MAX);
-    first.map(|(segment, _)| Finding::Unreadable(disk.path(*segment)))
+/// Reads a journal around all its bad sectors. Also returns a finding if a start would not accept that many.
+pub(crate) fn read_journal(
+    journal: PathBuf,
+    read: impl Fn(&mut FileDisk) -> Result<Contents, JournalError>,
+) -> Result<(Contents, Option<Finding>), JournalError> {
+    let journal = crate::damage::find(journal);
+    let (contents, bad_blocks) = read_errors::read_journal(&journal, usize::MAX, read)?;
+    Ok((contents, (bad_blocks.len() > BAD_BLOCKS_MAX).then_some(Finding::Unreadable(journal))))
 }

@@ -1,4 +1,4 @@
-//! Waits for read errors at startup to pass, before they count as bad sectors.
+//! Waits for read errors at a start or a check to pass, before they count as bad sectors.
 
 use quorate_storage::journal::{
     BLOCK_BYTES, BadBlocks, Contents, Disk as _, FileDisk, JournalError,
@@ -39,19 +39,20 @@ pub(crate) fn retry<T, E: Display>(
     }
 }
 
-/// Reads the journal in `directory`. A few blocks that stay unreadable count as corrupt. Anything else may
-/// be an outage of the device, in which replicas must not give up their journals.
+/// Reads the journal in `directory`, and also returns its bad blocks. Up to `bad_blocks_max` blocks that stay
+/// unreadable count as corrupt. Anything else may be an outage of the device, which must cost no data.
 pub(crate) fn read_journal(
     directory: &Path,
+    bad_blocks_max: usize,
     read: impl Fn(&mut FileDisk) -> Result<Contents, JournalError>,
-) -> Result<Contents, JournalError> {
+) -> Result<(Contents, BadBlocks), JournalError> {
     retry(JournalError::is_device_error, || match read(&mut FileDisk::reading(directory)) {
         Err(error) if error.is_device_error() => {
-            let mut disk = FileDisk::salvaging(directory, BAD_BLOCKS_MAX);
-            let contents = read(&mut disk)?;
-            if stay_unreadable(directory, &disk.bad_blocks()) { Ok(contents) } else { Err(error) }
+            let mut disk = FileDisk::salvaging(directory, bad_blocks_max);
+            let (contents, blocks) = (read(&mut disk)?, disk.bad_blocks());
+            if stay_unreadable(directory, &blocks) { Ok((contents, blocks)) } else { Err(error) }
         }
-        result => result,
+        result => Ok((result?, BadBlocks::new())),
     })
 }
 

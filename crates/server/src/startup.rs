@@ -147,7 +147,8 @@ fn read_journal(dir: &DataDir, has_peers: bool) -> Result<Contents, ServeError> 
         (false, true) => Expected::Segments,
         (false, false) => Expected::Nothing,
     };
-    Ok(read_errors::read_journal(&dir.journal(), |disk| Contents::read(disk, expected))?)
+    let read = |disk: &mut FileDisk| Contents::read(disk, expected);
+    Ok(read_errors::read_journal(&dir.journal(), read_errors::BAD_BLOCKS_MAX, read)?.0)
 }
 
 /// Names the file that keeps the node from starting.

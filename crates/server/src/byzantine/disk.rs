@@ -130,7 +130,8 @@ impl Drop for Joined {
 /// Replaces a damaged journal whose key and latest votes are intact.
 fn repair(journal: &Path, checkpoint: Index) -> Result<(), DiskError> {
     damage::finish(journal)?;
-    let contents = read_errors::read_journal(journal, read_journal).map_err(OpenError::from)?;
+    let read = read_errors::read_journal(journal, read_errors::BAD_BLOCKS_MAX, read_journal);
+    let (contents, _) = read.map_err(OpenError::from)?;
     let Some(rot) = contents.damage().cloned().filter(|_| journal.exists()) else { return Ok(()) };
     let new = journal_disk(&journal.with_file_name(damage::UNFINISHED))?;
     if repair_journal(contents, checkpoint, new, SEGMENT_BYTES).map_err(OpenError::from)? {
