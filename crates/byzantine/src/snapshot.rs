@@ -139,8 +139,8 @@ pub(crate) struct SnapshotReceiver {
     from: Vec<u8>,
     /// The copies of the piece that starts at `from`.
     pieces: BTreeMap<MemberId, Piece>,
-    /// This transfer has waited in vain for better copies of a piece, and does not wait again.
-    is_impatient: bool,
+    /// A wait for better copies of a piece has timed out, so this transfer does not wait again.
+    has_timed_out: bool,
     asks_at: Millis,
     gives_up_at: Millis,
 }
@@ -204,7 +204,7 @@ impl SnapshotReceiver {
     }
 
     fn is_overdue(&self, now: Millis) -> bool {
-        self.is_impatient || self.asks_at > 0 && now >= self.gives_up_at
+        self.has_timed_out || self.asks_at > 0 && now >= self.gives_up_at
     }
 
     /// Continues after `piece`, and returns it.
@@ -212,7 +212,7 @@ impl SnapshotReceiver {
         *self = Self {
             checkpoint: Some(piece.mark.applied).filter(|_| !piece.next.is_empty()),
             from: piece.next.clone(),
-            is_impatient: self.is_overdue(now) && !piece.next.is_empty(),
+            has_timed_out: self.is_overdue(now) && !piece.next.is_empty(),
             gives_up_at: now + STALL_TIMEOUTS * charter.timeout_ms,
             ..Self::default()
         };
