@@ -239,6 +239,9 @@ impl Worker {
             let remote = read_set.remote.get_mut(key).expect("it was just seen");
             let known = remote.reply_to(encode(args, call.proto), spec.is(flag::WRITE)).cloned();
             read_set.lacks_reply |= remote.is_guess();
+            if spec.flags & flag::WRITES != 0 {
+                read_set.counts.on_remote_write(key);
+            }
             match read_set.predict(key, &self.settings).map(Ok).or(known) {
                 Some(reply) => out.extend(reply?),
                 None => return self.run_data_call(call, out),

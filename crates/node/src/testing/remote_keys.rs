@@ -130,3 +130,12 @@ fn a_long_chain_of_commands_on_a_big_key_ends_by_fetching_it() {
     let rounds = reached(&pair.cluster, RarePath::KeyTried);
     assert!((1..=16).contains(&rounds), "{rounds}");
 }
+
+#[test]
+fn dbsize_follows_big_keys_that_come_and_go() {
+    let mut pair = Pair::new();
+    pair.check(0, "SETRANGE A 99999 x; SETRANGE B 99999 x");
+    let lines = "MULTI; DBSIZE; STRLEN A; DEL B; DBSIZE; APPEND A y; DBSIZE; SET B 1; SET C 1; DBSIZE; \
+        GETDEL B; DEL A; DBSIZE; EXEC";
+    assert!(pair.check(0, lines).ends_with(":2|:100000|:1|:1|:100001|:1|+OK|+OK|:3|$1|1|:1|:1|"));
+}

@@ -336,14 +336,9 @@ fn count_before(worker: &mut Worker, command: &[u8], database: u8) -> Result<i64
 
 /// Returns how many more keys a database has than before the transaction.
 fn added_keys(worker: &mut Worker, call: &Call<'_>, database: u8) -> i64 {
-    let active = read_set(worker);
-    let unchecked =
-        active.remote.iter().filter(|(key, it)| !active.counts.is_checked(key, it.done.len()));
-    let unchecked = unchecked.map(|(key, _)| key.clone()).collect();
+    let unchecked = read_set(worker).counts.take_unchecked();
     for (key, kind) in with_kinds(worker, call, unchecked) {
-        let active = read_set(worker);
-        let commands = active.remote[&key].done.len();
-        active.counts.on_checked(key, commands, kind.is_some());
+        read_set(worker).counts.on_checked(key, kind.is_some());
     }
     let active = worker.cluster.transactions.read_set.as_ref().expect("a read set is active");
     active.counts.added(&worker.shards.db, database)

@@ -5,7 +5,7 @@
 //! of those are expired and not yet removed.
 
 use quorate_data::{Db, database};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(crate) struct KeyCounts {
@@ -16,8 +16,12 @@ pub(crate) struct KeyCounts {
     /// For each database that was counted or flushed, what the added keys add to; `None` until listed.
     bases: BTreeMap<u8, Option<i64>>,
     bases_before_script: BTreeMap<u8, Option<i64>>,
-    /// Whether a remote key existed after that many of its commands.
-    checked: BTreeMap<Vec<u8>, (usize, bool)>,
+    /// The remote keys that were written since it was last seen whether they exist.
+    unchecked: BTreeSet<Vec<u8>>,
+    /// The remote keys of each database that were seen to be deleted.
+    deleted: BTreeMap<u8, BTreeSet<Vec<u8>>>,
+    /// The remote keys that the current script has written.
+    written_by_script: BTreeSet<Vec<u8>>,
 }
 
 impl KeyCounts {
@@ -44,31 +48,35 @@ impl KeyCounts {
         self.bases.insert(database, base);
     }
 
-    /// Whether it is known if a remote key exists after this many of its commands.
-    pub(crate) fn is_checked(&self, key: &[u8], commands: usize) -> bool {
-        self.checked.get(key).map_or(0, |(checked, _)| *checked) == commands
+    pub(crate) fn on_remote_write(&mut self, key: &[u8]) {
+        self.unchecked.insert(key.to_vec());
+        self.written_by_script.insert(key.to_vec());
     }
 
-    pub(crate) fn on_checked(&mut self, key: Vec<u8>, commands: usize, exists: bool) {
-        self.checked.insert(key, (commands, exists));
+    /// Returns the remote keys that may have been deleted or created since the last call.
+    pub(crate) fn take_unchecked(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.unchecked).into_iter().collect()
+    }
+
+    pub(crate) fn on_checked(&mut self, key: Vec<u8>, exists: bool) {
+        let deleted = self.deleted.entry(database::split(&key).0).or_default();
+        _ = if exists { deleted.remove(&key) } else { deleted.insert(key) };
     }
 
     /// Returns how many more keys a database has than at the start. No remote key may be unchecked.
     pub(crate) fn added(&self, db: &Db, database: u8) -> i64 {
-        let deleted = self
-            .checked
-            .iter()
-            .filter(|(key, (_, exists))| !exists && database::split(key).0 == database);
+        let deleted = self.deleted.get(&database).map_or(0, BTreeSet::len);
         let before = self.fetched.get(&database).copied().unwrap_or(0);
-        db.keys(database) as i64 - before as i64 - deleted.count() as i64
+        db.keys(database) as i64 - before as i64 - deleted as i64
     }
 
     pub(super) fn begin_script(&mut self) {
         self.bases_before_script.clone_from(&self.bases);
+        self.written_by_script.clear();
     }
 
     pub(super) fn roll_back_script(&mut self) {
         self.bases.clone_from(&self.bases_before_script);
-        self.checked.clear();
+        self.unchecked.append(&mut self.written_by_script);
     }
 }
