@@ -42,6 +42,8 @@ pub struct Config {
     pub unread_bytes_total: usize,
     /// A millisecond clock for the script time limit; without it, only instructions are limited.
     pub script_watch: Option<fn() -> u64>,
+    /// Tells the peers at once that this worker is alive, but may be silent for a while.
+    pub sign_of_life: Option<fn()>,
     /// Measures the workers' time; without it, they never count as busy.
     pub worker_clock: Option<WorkerClock>,
     /// Gives local connections full access without authentication, to recover from a lost password.

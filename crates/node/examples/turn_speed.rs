@@ -40,6 +40,7 @@ fn main() {
         unread_bytes_max: 1 << 30,
         unread_bytes_total: 4 << 30,
         script_watch: None,
+        sign_of_life: None,
         worker_clock: None,
         trust_local: false,
         level: quorate_cluster::LEVEL,

@@ -11,6 +11,7 @@
 //! multi_pop.rs          commands that pop from the first non-empty key
 //! waiting.rs            blocking commands
 //! participant.rs        at the leaders: read, prepare, decide, settle
+//! definitions.rs        changes of users, functions and settings in a transaction
 //! locks.rs              at the leaders: wait queues for locked keys
 //! recovery.rs           at the leaders: resolving in-doubt transactions
 //! driver.rs             at the client's node: transactions without a coordinator, with
@@ -73,6 +74,7 @@
 //! Beside batches, which wait by rank, it starts over after a few seconds, which ends a cycle between the two.
 
 pub(crate) mod coordinator;
+pub(crate) mod definitions;
 pub(crate) mod driver;
 pub(crate) mod holds;
 pub(crate) mod hot_keys;

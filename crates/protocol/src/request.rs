@@ -63,6 +63,11 @@ impl Args {
         size_of::<ArgsBuffer>() + self.0.bytes.len() + self.0.ends.len() * size_of::<usize>()
     }
 
+    /// The number of arguments.
+    pub fn count(&self) -> usize {
+        self.0.ends.len()
+    }
+
     /// Returns the total length of the arguments.
     pub fn len_bytes(&self) -> usize {
         self.0.bytes.len()

@@ -1,7 +1,8 @@
 //! The clock that scripts read as they run. It also tells the peers that their worker is alive.
 //!
 //! A worker sends no heartbeats during a turn. A script that makes progress keeps reading this clock,
-//! and a hung worker does not, so only the latter causes a failover.
+//! and a hung worker does not, so only the latter causes a failover. A worker also announces each step
+//! on very many keys.
 
 use crate::clock::Clock;
 use crate::peers::{self, Outboxes};
@@ -24,6 +25,8 @@ thread_local! {
     static PULSE: OnceCell<Pulse> = const { OnceCell::new() };
     /// When the next sign of life is due, if a script has run in this turn.
     static DUE: Cell<Option<Millis>> = const { Cell::new(None) };
+    /// This turn has called [`pulse`].
+    static HAS_PULSED: Cell<bool> = const { Cell::new(false) };
     static HAS_SENT: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -45,6 +48,14 @@ pub(crate) fn read() -> u64 {
     now
 }
 
+/// Sends a sign of life, unless this turn has just sent one.
+pub(crate) fn pulse() {
+    if !HAS_PULSED.replace(true) {
+        DUE.set(Some(0));
+    }
+    read();
+}
+
 /// Returns whether a sign of life was sent since the last call.
 pub(crate) fn take_sent() -> bool {
     HAS_SENT.take()
@@ -52,6 +63,7 @@ pub(crate) fn take_sent() -> bool {
 
 pub(crate) fn end_turn() {
     DUE.set(None);
+    HAS_PULSED.set(false);
 }
 
 impl Pulse {

@@ -645,6 +645,7 @@ pub(crate) fn node_config(
         unread_bytes_max: UNREAD_BYTES_MAX.min(memory.unread_bytes()),
         unread_bytes_total: memory.unread_bytes(),
         script_watch: Some(crate::script_clock::read),
+        sign_of_life: Some(crate::script_clock::pulse),
         worker_clock: Some(crate::config::cpu::worker_clock(config.worker_count())),
         trust_local: config.trust_local,
         level: config.level,

@@ -7,9 +7,10 @@
 use crate::byzantine;
 use crate::clients::conn::{Conn, Watched};
 use crate::clients::job::Work;
-use crate::clients::{key_names, memory};
+use crate::clients::{definition_changes, key_names, memory};
 use crate::executor::{Call, Mode};
 use crate::notify::tracking::worker::changes_tracking;
+use crate::script::functions;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
 use crate::shards::lending::Release;
 use crate::users::rights::Access;
@@ -125,6 +126,8 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
     let alone = !worker.topology.in_cluster();
     let multi = conn.multi.as_ref().expect("EXEC follows MULTI");
+    let changes_definitions =
+        multi.queued.iter().any(|it| definition_changes::is_change(worker, it));
     let mut slot = None;
     let mut queued = multi.queued.iter();
     let refused = if conn.one_slot
@@ -143,6 +146,8 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     } else {
         // In a cluster the shard's leader checks this.
         let commands = multi.queued.iter().map(|(command, args)| (*command, args.memory_bytes()));
+        let change = changes_definitions.then_some((Command::Data(&functions::INTERNAL), 0));
+        let commands = commands.chain(change);
         let refused = if alone { worker.check_all_writable(commands).err() } else { None };
         // ACL rules may have changed since the command was queued.
         let denied = |(command, args): &(Command, Args)| {
@@ -178,10 +183,13 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         }
     }
     shards.extend(conn.watched.iter().map(|w| worker.shards.db.map().place(&w.key).shard));
+    if alone && changes_definitions {
+        shards.push(worker.shards.db.map().place(functions::KEY).shard);
+    }
     shards.sort_unstable();
     shards.dedup();
     if worker.topology.in_cluster() {
-        return worker.exec_replicated(conn, &shards);
+        return worker.exec_replicated(conn, &shards, changes_definitions);
     }
     if !worker.may_use(conn, &shards) {
         worker.park(conn, Work::Exec, &shards);
@@ -223,9 +231,18 @@ impl Worker {
             conn.reply().null_array();
             return;
         }
+        if !self.topology.in_cluster()
+            && multi.queued.iter().any(|it| definition_changes::is_change(self, it))
+        {
+            definition_changes::begin(self, conn);
+        }
         let (start, proto) = (conn.output.mark(), conn.proto);
         conn.in_exec = true;
-        if let Err(failure) = self.run_queued(conn, &multi.queued, shards) {
+        let result = self.run_queued(conn, &multi.queued, shards);
+        if self.functions.is_staging() {
+            definition_changes::end(self, result.is_ok());
+        }
+        if let Err(failure) = result {
             self.unit.roll_back(&mut self.shards.db);
             (conn.selected, conn.proto) = (multi.began_in, proto);
             conn.output.buffer().truncate(start);

@@ -1,10 +1,12 @@
 //! The participant and coordinator roles of two-phase commit, at the shards' leaders.
 
 use crate::distributed_txn::coordinator::time::append_expiry;
+use crate::distributed_txn::definitions;
 use crate::distributed_txn::driver::{tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::read_set::ADOPT;
 use crate::executor::Done;
+use crate::long_work;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
@@ -162,6 +164,7 @@ impl Worker {
     ) -> Done {
         let shard = request.shard;
         self.shards.touch(&mut self.turn, shard);
+        long_work::expect(&self.config, part.watched.len());
         let refused = |reply| Done { reply, changed: true, observed: 0 };
         // Older nodes cannot replay effects that have a time.
         let has_times = self.topology.all_have(&self.links, Feature::RangeRepair);
@@ -175,6 +178,8 @@ impl Worker {
         }
         if let Err(text) = self.check_part(shard, part) {
             return refused(replies::error(&text));
+        } else if let Err(text) = definitions::check(self, shard, part) {
+            return refused(replies::error(&abort_text(true, &Error::Failure(text.into()))));
         }
         if let Err(problem) =
             self.at_time(shard, read_at, |it| it.participant().drop_expired(shard, part))
@@ -318,9 +323,13 @@ impl Worker {
     pub(crate) fn settle(&mut self, request: PendingRequest, id: TransactionId, committed: bool) {
         let shard = request.shard;
         self.shards.touch(&mut self.turn, shard);
+        long_work::expect(&self.config, self.shards.db.shard(shard).locked_by(id).len());
         self.end_waiting_parts(shard, id);
         let was_held = self.shards.replica(shard).holds.release(id);
         let author = self.shards.replica(shard).duties.authors.remove(&id);
+        if committed {
+            definitions::commit(self, shard, id);
+        }
         let before = self.shards.db.change_for(author);
         let settled = self.shards.db.shard(shard).settle_transaction(id, committed);
         self.shards.db.change_for(before);

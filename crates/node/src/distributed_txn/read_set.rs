@@ -43,6 +43,7 @@ use crate::distributed_txn::script_batches::Stopwatch;
 use crate::distributed_txn::waiting::Again;
 use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
+use crate::long_work;
 use crate::residency::admission::RuleCheck;
 use crate::script::instances::ExecutionId;
 use crate::worker::Worker;
@@ -461,6 +462,7 @@ impl Driver<'_> {
         }
         let keys = self.keys_of_whole(&whole);
         whole.key_count = keys.len();
+        long_work::expect(self.config, keys.len());
         let mut copies: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
         let (picks, may_try) =
             (self.picks(&whole), self.topology.all_know(self.links, Feature::UndeclaredScriptKeys));
@@ -635,6 +637,7 @@ impl Driver<'_> {
             }
         }
         read_set.calls += 1;
+        long_work::note_progress(self.config, read_set.calls);
         read_set.guesses += usize::from(read_set.is_guess());
         read_set.guesses <= GUESSES_MAX
     }

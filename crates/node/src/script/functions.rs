@@ -21,7 +21,9 @@
 use super::SINCE;
 use super::commands::name_since;
 use super::instances::{ExecutionId, Instances};
+use super::staging::{Staging, UNREADABLE};
 use crate::clients::conn::{Conn, Parked};
+use crate::distributed_txn::definitions::store;
 use crate::membership::rollout::{Answer, worker as rollout};
 use crate::users::rights::Rights;
 use crate::worker::Worker;
@@ -65,6 +67,7 @@ pub(crate) struct Functions {
     wide: BTreeSet<Vec<u8>>,
     /// Cached permissions, by username.
     pub(crate) rights: HashMap<Vec<u8>, Arc<Rights>>,
+    pub(super) staging: Option<Staging>,
 }
 
 #[derive(Debug)]
@@ -80,16 +83,14 @@ pub(crate) const INTERNAL: Spec =
 
 /// `function|change KEY change`, at the shard that keeps the libraries.
 fn change_definitions(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let newer = Error::text("ERR The libraries and users were written by a newer release");
+    let newer = Error::text(UNREADABLE);
     let shard = ctx.db.map().place(args[1]).shard;
     let keyspace = ctx.db.shard(shard);
     let mut definitions = Definitions::decode(keyspace.metadata().1).ok_or(newer.clone())?;
     let change = Change::decode(args[2]).ok_or(newer)?;
-    let (before, reply) = (definitions.clone(), change.reply());
+    let reply = change.reply();
     change.apply(&mut definitions)?;
-    if definitions != before {
-        keyspace.set_metadata(&definitions.encode());
-    }
+    store(keyspace, &definitions);
     let (index, bytes) = keyspace.metadata();
     ctx.reply
         .raw(&NewDefinitions { version: (0, index), reply: &reply, definitions: bytes }.encode());
@@ -150,6 +151,20 @@ pub(crate) fn user_of_call(args: &Args) -> Option<Vec<u8>> {
 }
 
 impl Functions {
+    /// Replaces the definitions, and drops what was compiled from the old ones. Returns those.
+    pub(super) fn replace_definitions(&mut self, new: Definitions) -> Definitions {
+        let old = std::mem::replace(&mut self.known.definitions, new);
+        let new = &self.known.definitions;
+        self.loaded.retain(|name, _| {
+            let (new, old) = (new.libraries.0.get(name), old.libraries.0.get(name));
+            new.is_some_and(|new| old.is_some_and(|old| new.code == old.code))
+        });
+        if new.users != old.users {
+            self.rights.clear();
+        }
+        old
+    }
+
     /// Resets the top-level variables of all libraries, which cannot be rolled back.
     pub(crate) fn reset_variables(&mut self) {
         self.loaded.values_mut().for_each(|loaded| loaded.instances = Instances::default());
@@ -203,6 +218,7 @@ impl Worker {
         if known.version <= self.functions.known.version {
             return;
         }
+        assert!(!self.functions.is_staging(), "staging ends within its step");
         if known.definitions.users != self.functions.known.definitions.users {
             crate::worker::users::on_changed(self, known.version);
         }
@@ -211,14 +227,9 @@ impl Worker {
         self.follow_numbers(known.definitions.numbers());
         self.follow_swaps(known.definitions.swaps());
         self.follow_authority(known.definitions.authority());
-        let functions = &mut self.functions;
-        let old = std::mem::replace(&mut functions.known, known.clone());
-        functions.loaded.retain(|name, _| {
-            let (new, old) =
-                (known.definitions.libraries.0.get(name), old.definitions.libraries.0.get(name));
-            new.is_some_and(|new| old.is_some_and(|old| new.code == old.code))
-        });
-        functions.wide.clear();
+        self.functions.replace_definitions(known.definitions.clone());
+        self.functions.known.version = known.version;
+        self.functions.wide.clear();
         rollout::confirm_known(self);
     }
 
@@ -423,18 +434,32 @@ impl Worker {
         self.change_definitions(conn, &Change::Libraries(change));
     }
 
-    /// Proposes a change and parks the client until it commits.
+    /// Proposes a change and parks the client until it commits. A transaction stages it instead.
     pub(crate) fn change_definitions(&mut self, conn: &mut Conn, change: &Change) {
-        if conn.in_exec {
+        let may_stage = self.functions.is_staging()
+            && matches!(change, Change::Libraries(_) | Change::Users(_) | Change::Setting(..));
+        if conn.in_exec && !may_stage {
             return conn.error("ERR Functions and users cannot be changed in a transaction");
         }
-        let bytes = change.encode();
-        if self.topology.in_cluster()
-            && !self.topology.is_dynamic()
-            && matches!(change, Change::Users(_))
+        let (bytes, is_standalone) = (change.encode(), !self.topology.in_cluster());
+        if !is_standalone && !self.topology.is_dynamic() && matches!(change, Change::Users(_)) {
+            conn.error("ERR A static cluster (--peers) does not support users");
+        } else if conn.in_exec {
+            match self.functions.stage(quorate_cluster::Change::Functions(bytes)) {
+                Ok(()) => conn.reply().raw(&change.reply()),
+                Err(text) => conn.error(&text),
+            }
+        } else if is_standalone
+            && let Err(text) = self.check_writable(Command::Data(&INTERNAL), bytes.len())
         {
-            return conn.error("ERR A static cluster (--peers) does not support users");
+            conn.error(&text);
+        } else {
+            self.send_change(conn, bytes);
         }
+    }
+
+    /// Sends an encoded change to the shard that stores the definitions, and parks the client.
+    pub(crate) fn send_change(&mut self, conn: &mut Conn, bytes: Vec<u8>) {
         if self.shards.db.map().meta().is_some() {
             return self.ask_meta(conn, quorate_cluster::Change::Functions(bytes), true);
         }
@@ -442,9 +467,6 @@ impl Worker {
         let args = Args::new(&[INTERNAL.name.as_bytes(), KEY, &bytes]);
         if self.topology.in_cluster() {
             return self.ask_shard(conn, shard, Body::Command(args), true);
-        }
-        if let Err(text) = self.check_writable(Command::Data(&INTERNAL), bytes.len()) {
-            return conn.error(&text);
         }
         let reply_id = conn.output.reserve(args.memory_bytes());
         conn.parked = Some(Parked::Reply(reply_id));
@@ -474,7 +496,9 @@ impl Worker {
 pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, reply_id: ReplyId, answer: &[u8]) {
     let Some(mut client) = worker.clients.connected.remove(&id) else { return };
     let conn = &mut client.conn;
-    conn.output.fill(reply_id, Vec::new());
+    if conn.held_reply.is_none() {
+        conn.output.fill(reply_id, Vec::new());
+    }
     conn.parked = None;
     match read_answer(answer) {
         Some((known, reply)) if reply == SWAP_BEGUN => {
@@ -483,7 +507,7 @@ pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, reply_id: ReplyId
             worker.swapping.wait(id, reply_id, swap, worker.turn.now.mono);
         }
         Some((known, reply)) => worker.ask(conn, &Question::Functions { known, reply }),
-        None => conn.error("ERR invalid answer from another node"),
+        None => conn.end_change(b"-ERR invalid answer from another node\r\n"),
     }
     if conn.parked.is_none() {
         worker.clients.resumed.push(id);

@@ -236,7 +236,7 @@ impl Worker {
             }
             Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
             Question::Functions { reply, .. } => {
-                conn.reply().raw(reply);
+                conn.end_change(reply);
                 let (before, now) = (conn.selected, self.databases.database(conn.selected.number));
                 if before != now {
                     // The client swapped its own database.

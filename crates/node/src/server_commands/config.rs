@@ -7,6 +7,7 @@ use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::clients::shared_settings::{self, CHOICES, ClientSettings, PipelineOrder};
 use crate::script::limits;
+use crate::topology::Topology;
 use crate::worker::Worker;
 use accepted::{ACCEPTED, Accepted};
 use quorate_base::limits::VALUE_BYTES_MAX;
@@ -178,12 +179,9 @@ impl Worker {
     /// Applies the cluster-wide settings.
     pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
         self.clients.settings = ClientSettings::new(settings);
-        let letters = settings.get(NOTIFY.as_bytes()).map_or(&b""[..], Vec::as_slice);
         let tags = self.topology.cluster_map().is_some_and(|map| map.has(Feature::EventTags));
-        // A value that only a newer release can parse disables events here.
-        self.notifier().set_events(Classes::parse(letters).unwrap_or_default(), tags);
-        self.notifications.listeners.by_address =
-            settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes");
+        self.notifier().set_events(event_classes(settings), tags);
+        self.notifications.listeners.by_address = dedupes_by_address(settings);
     }
 
     /// Returns the size limit of the default space.
@@ -280,6 +278,7 @@ fn why_fixed(name: &str) -> &'static str {
 
 /// Returns the settings that are in neither table, with their current values.
 fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
+    let shared = &*worker.functions.known.definitions.settings;
     let config = &worker.config;
     let sync = match worker.default_durability() {
         Durability::Sync => "always",
@@ -304,7 +303,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         (MAXMEMORY_POLICY, text(worker.default_size().eviction.name())),
         ("min-replicas-to-write", text("0")),
         ("min-slaves-to-write", text("0")),
-        (NOTIFY, worker.notifications.events.classes.letters()),
+        (NOTIFY, event_classes(shared).letters()),
         ("port", config.about.port.to_string()),
         ("protected-mode", text("no")),
         (
@@ -313,7 +312,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ),
         ("requirepass", String::new()),
         ("unixsocket", config.about.unix_socket.clone()),
-        (BY_ADDRESS, text(if worker.notifications.listeners.by_address { "yes" } else { "no" })),
+        (BY_ADDRESS, text(if dedupes_by_address(shared) { "yes" } else { "no" })),
     ];
     let settings = &worker.functions.known.definitions.settings;
     all.extend(
@@ -327,6 +326,15 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
     }
     all.extend(shared);
     all
+}
+
+/// A value that only a newer release can parse disables events here.
+fn event_classes(settings: &SharedSettings) -> Classes {
+    settings.get(NOTIFY.as_bytes()).and_then(|letters| Classes::parse(letters)).unwrap_or_default()
+}
+
+fn dedupes_by_address(settings: &SharedSettings) -> bool {
+    settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes")
 }
 
 /// Formats `client-output-buffer-limit`.
@@ -384,13 +392,30 @@ fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if !args.len().is_multiple_of(2) {
         return conn.error("ERR syntax error");
     }
+    let is_refused = conn.in_exec && !worker.functions.is_staging();
     match valid(worker, &pairs_of(args)) {
         Ok(values) if values.is_empty() => conn.reply().ok(),
-        Ok(values) => match values.iter().find(|(name, _)| conn.in_exec && is_shared(name)) {
+        Ok(values) => match values.iter().find(|(name, _)| is_refused && is_shared(name)) {
             Some((name, _)) => conn.error(&format!("ERR {name} cannot change in a transaction")),
             None => change(worker, conn, values),
         },
         Err(text) => conn.error(&text),
+    }
+}
+
+/// Whether a `CONFIG SET` names a setting that is stored with the data or in the cluster map.
+pub(crate) fn is_persistent(topology: &Topology, args: &[&[u8]]) -> bool {
+    pairs_of(args).iter().any(|(name, _)| match &**name {
+        MAXMEMORY | MAXMEMORY_POLICY => topology.is_dynamic(),
+        name => name == "requirepass" || is_shared(name),
+    })
+}
+
+/// Changes settings at all workers of this node, without waiting for the others.
+pub(crate) fn set_on_node(worker: &mut Worker, values: Vec<(String, String)>) {
+    if !values.is_empty() {
+        worker.apply_settings(&values);
+        worker.turn.broadcast_question(&worker.topology, &Question::ConfigSet(values));
     }
 }
 
@@ -423,7 +448,12 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
                  whole cluster: set them in a separate command",
             );
         }
-        return worker.ask_meta(conn, Change::SizeDefault(new_size(&values)), true);
+        let change = Change::SizeDefault(new_size(&values));
+        if !worker.functions.is_staging() {
+            return worker.ask_meta(conn, change, true);
+        }
+        worker.functions.staged().changes.push(change);
+        return conn.reply().ok();
     }
     let is_shared = |(name, _): &(String, String)| is_shared(name);
     if let [(one, _), (other, _), ..] = Vec::from_iter(values.iter().filter(|it| is_shared(it)))[..]
@@ -434,8 +464,11 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         None => worker.ask(conn, &Question::ConfigSet(values)),
         Some(at) => {
             let shared = values.remove(at);
-            worker.apply_settings(&values);
-            worker.turn.broadcast_question(&worker.topology, &Question::ConfigSet(values));
+            if worker.functions.is_staging() {
+                worker.functions.staged().node_settings.extend(values);
+            } else {
+                set_on_node(worker, values);
+            }
             worker.set_shared(conn, shared);
         }
     }

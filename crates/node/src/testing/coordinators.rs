@@ -524,3 +524,24 @@ fn a_script_may_compute_with_the_replies_of_many_large_keys() {
     let sum = "local n = 0 for _, key in ipairs(KEYS) do n = n + redis.call('HGET', key, 'n') end return n";
     assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{sum}\" 40 {}", keys.join(" "))), ":40|");
 }
+
+#[test]
+fn only_a_transaction_on_very_many_keys_announces_long_work() {
+    thread_local!(static SIGNS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
+    let sign_of_life: fn() = || SIGNS.set(SIGNS.get() + 1);
+    let mut config =
+        Config { sign_of_life: Some(sign_of_life), ..Node::config(1, 2, Durability::Sync) };
+    config.limits.listed_keys = 10_000;
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    for (keys, is_long) in [(1_000, false), (10_000, true)] {
+        for from in (0..keys).step_by(1_000) {
+            let pairs = String::from_iter((from..from + 1_000).map(|n| format!(" k{n} 1")));
+            assert_eq!(call(&mut cluster, 0, &format!("MSET{pairs}")), "+OK|");
+        }
+        assert_eq!(SIGNS.get(), 0);
+        let replies = call(&mut cluster, 0, "MULTI; FLUSHDB; DBSIZE; EXEC");
+        assert!(replies.ends_with("*2|+OK|:0|"), "{replies}");
+        assert_eq!(SIGNS.get() > 0, is_long);
+    }
+}

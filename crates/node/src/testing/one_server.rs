@@ -118,30 +118,6 @@ fn a_swap_does_not_close_a_subscriber_that_has_become_another_user() {
 }
 
 #[test]
-fn a_change_that_cannot_commit_with_a_transaction_fails_in_its_place() {
-    let mut cluster = cluster_of(3, 1);
-    let client = cluster.nodes[0].client();
-    assert_eq!(cluster.wait(0, client, "ACL SETUSER shop", 6_000), "+OK|");
-    for change in [
-        "ACL SETUSER shop on",
-        "ACL DELUSER shop",
-        "FUNCTION FLUSH",
-        "CONFIG SET maxmemory 0",
-        "CONFIG SET requirepass secret",
-        "CONFIG SET slowlog-max-len 5 notify-keyspace-events KEA",
-    ] {
-        cluster.run(0, client, &format!("MULTI\r\nSET k v\r\n{change}\r\nECHO last"));
-        let said = cluster.wait(0, client, "EXEC", 6_000);
-        let is_refused =
-            said.starts_with("*3|+OK|-ERR") && said.ends_with("a transaction|$4|last|");
-        assert!(is_refused, "{change}: {said}");
-    }
-    assert!(cluster.wait(0, client, "CONFIG GET slowlog-max-len", 6_000).ends_with("|128|"));
-    cluster.run(0, client, "MULTI\r\nCONFIG SET slowlog-max-len 5\r\nGET k");
-    assert_eq!(cluster.wait(0, client, "EXEC", 6_000), "*2|+OK|$1|v|");
-}
-
-#[test]
 fn a_user_that_deletes_itself_is_answered_and_then_closed() {
     for (nodes, at) in [(1, 0), (3, 0), (3, 2)] {
         let mut cluster = cluster_of(nodes, 2);

@@ -300,3 +300,11 @@ fn a_rule_on_a_pattern_from_an_older_release_can_be_inherited_and_lifted() {
     let reply = ask(&mut cluster, INSIDE, "QUORATE SPACE ALTER a STRICT no RELEASE yes");
     assert!(!reply.starts_with("-ERR"), "{reply}");
 }
+
+#[test]
+fn a_transaction_on_strict_keys_can_change_users() {
+    let mut cluster = with_rule("");
+    let lines = "MULTI; ACL SETUSER shop; MSET user:1 c user:2 d; EXEC; ACL USERS";
+    let replies = super::coordinators::call(&mut cluster, INSIDE, lines);
+    assert!(replies.ends_with("*2|+OK|+OK|*2|$7|default|$4|shop|"), "{replies}");
+}

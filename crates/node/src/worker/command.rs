@@ -1,5 +1,6 @@
 //! The command table, and uniform access to the [`Spec`] of data and server commands.
 
+use crate::distributed_txn::definitions;
 use crate::executor::keys_of;
 use crate::server_commands::{self, ServerSpec, other_half};
 use quorate_base::Millis;
@@ -230,9 +231,11 @@ impl Commands {
             quorate_data::commands::INTERNAL,
             quorate_data::read_set::COMMANDS,
             crate::script::INTERNAL,
+            &[definitions::LOCK],
         ] {
             it.add(&Family::new("", "", commands), Command::Data);
         }
+        it.add(&Family::new("", "", &[definitions::STAGE]), Command::Server);
         it
     }
 

@@ -22,7 +22,9 @@ use crate::distributed_txn::coordinator::batch::{
     Access, Batch, Class, Cohort, Member, Needs, Stage,
 };
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
+use crate::distributed_txn::definitions;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
+use crate::long_work;
 use failure::{Disposition, Failure};
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
@@ -115,7 +117,11 @@ pub(crate) fn enqueue(
         exec,
         class: Class { access, uses_read_set, cohort: Cohort::Any, proto, author: request.author },
         sender: request.sender().map(hash_of),
-        is_plain: request.sequence.is_some() && shards.len() <= 1 && names_all && more.is_empty(),
+        is_plain: request.sequence.is_some()
+            && shards.len() <= 1
+            && names_all
+            && more.is_empty()
+            && !part.commands.iter().any(definitions::is_stage),
         bytes: part.commands.iter().map(Args::len_bytes).sum(),
         keys,
         shards,
@@ -190,6 +196,7 @@ pub(crate) fn start_batches(worker: &mut Worker, shard: ShardId) {
 fn run(worker: &mut Worker, mut batch: Batch, mut step: Step) {
     let shard = batch.id.coordinator;
     loop {
+        long_work::expect(&worker.config, batch.key_count());
         let is_scouting = matches!(step, Step::Scout);
         step = match step {
             Step::Execute | Step::Scout if !batch.may_work(worker.turn.number, is_scouting) => {
@@ -260,6 +267,7 @@ pub(crate) fn on_answer(worker: &mut Worker, name: BatchId, shard: ShardId, answ
 /// Handles the reply to a command over all keys.
 pub(crate) fn on_listed(worker: &mut Worker, name: BatchId, reply: Vec<u8>) {
     if let Some(mut batch) = take(worker, name) {
+        long_work::expect(&worker.config, reply.len() / long_work::KEY_BYTES);
         let step = rounds::on_listed(worker, &mut batch, reply);
         run(worker, batch, step);
     }

@@ -8,10 +8,12 @@ use crate::clients::conn::Conn;
 use crate::clients::job::{Job, Work};
 use crate::clients::key_names::RESERVED;
 use crate::clients::wait::COPIES;
+use crate::distributed_txn::definitions;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::gateway;
+use crate::long_work;
 use crate::residency::admission::RuleCheck;
 use crate::scheduler::{meter, origins};
 use crate::script::functions;
@@ -28,7 +30,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_cluster::SpaceKind;
 use quorate_data::Error;
-use quorate_data::command::{Channels, flag};
+use quorate_data::command::{Channels, Split, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::NO_CONN;
@@ -44,6 +46,9 @@ use std::collections::BTreeSet;
 
 /// Nodes of different versions know different commands.
 const UNKNOWN_COMMAND: &str = "ERR the leader of this shard does not know this command";
+
+/// The keys that `KEYS` examines in the time that a transaction takes for one.
+const LISTED_PER_KEY: usize = 16;
 
 impl Worker {
     /// Handles a request from another node's gateway.
@@ -132,6 +137,7 @@ impl Worker {
             return Err(Refusal::NotLeader);
         }
         self.bound_turn();
+        long_work::expect(&self.config, long_work::keys_in(&body));
         if let Some((id, _)) = request.name {
             // An earlier attempt may still be waiting here, and must not execute too.
             self.forget_waiting(shard, id);
@@ -230,7 +236,9 @@ impl Worker {
 
     /// Whether a shard has every key that a command may use beyond those that it names.
     fn has_all_keys_for(&mut self, shard: ShardId, args: &Args) -> bool {
-        let Some(Command::Data(spec)) = self.commands.get(args.first()) else { return true };
+        let Some(Command::Data(spec)) = self.commands.get(args.first()) else {
+            return !definitions::is_stage(args);
+        };
         if !has_key_patterns(&self.commands, args) {
             return true;
         }
@@ -467,6 +475,12 @@ impl Worker {
         {
             return self.hold_answer(request, 0, 0, replies::error(&text));
         }
+        if spec.split == Split::Join {
+            long_work::expect(
+                &self.config,
+                self.shards.db.shard(request.shard).keys() as usize / LISTED_PER_KEY,
+            );
+        }
         let caller = self.caller_of(&request);
         if spec.flags & flag::SCRIPT != 0 {
             self.expect_wanted(&request, std::iter::once(args[0]));
@@ -626,6 +640,7 @@ impl Worker {
         let start = self.turn.changed_bytes;
         let mut conn = None;
         for args in commands {
+            long_work::note_progress(&self.config, replies.len());
             let args = args.slices();
             match self.commands.get(args[0]).ok_or(Error::failure(UNKNOWN_COMMAND))? {
                 Command::Data(spec) => {
@@ -668,6 +683,7 @@ impl Worker {
 
     pub(crate) fn read_tokens(&mut self, shard: ShardId, keys: &Args) -> Done {
         self.shards.touch(&mut self.turn, shard);
+        long_work::expect(&self.config, keys.count());
         let mut reply = ShardAnswer::Tokens(&[]).encode();
         for key in keys.slices() {
             match self.shards.db.shard(shard).token(key) {
@@ -884,12 +900,15 @@ fn is_about_keys(commands: &Commands, body: &Body) -> bool {
         Body::Command(args) | Body::Part { args, .. } => {
             matches!(commands.get(args.first()), Some(Command::Data(_)))
         }
+        Body::Prepare { part, .. } => {
+            !matches!(&part.commands[..], [only] if definitions::is_lock(only))
+                || !part.watched.is_empty()
+        }
         Body::Exec { .. }
         | Body::Watch(_)
         | Body::Stale(_)
         | Body::Probe
         | Body::Look { .. }
-        | Body::Prepare { .. }
         | Body::Transact { .. }
         | Body::Fetch { .. }
         | Body::Decide { .. } => true,

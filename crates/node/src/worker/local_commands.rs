@@ -3,9 +3,11 @@
 //! The transaction executes at the leaders of its keys, which know neither the caller's connection nor
 //! its node. So `CLIENT`, `HELLO`, `CONFIG` and the like stay behind, and a `PING` takes the place of
 //! each. If the transaction is executed, they run at the caller's worker before its next command, and
-//! their replies replace the `PONG`s.
+//! their replies replace the `PONG`s. Changes of users, functions and persistent settings commit with the
+//! transaction instead (`clients/definition_changes.rs`).
 
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::definition_changes::{Rehearsal, reply_when_known};
 use crate::notify::tracking::worker::{changes_tracking, invalidate_after_reply};
 use crate::server_commands::connection::{PING, SELECT};
 use crate::worker::Worker;
@@ -21,21 +23,35 @@ use quorate_resp::{Reply, take_value};
 #[derive(Debug)]
 pub(crate) struct LocalCommands {
     queued: Vec<(Command, Args)>,
+    rehearsal: Option<Rehearsal>,
 }
 
 impl LocalCommands {
-    /// Replaces the local commands among `queued`; none if it has none.
-    pub(crate) fn take_from(queued: &mut [(Command, Args)]) -> Option<Box<Self>> {
+    /// Replaces the local commands of the client's transaction; none if it has none. With `stages`, its
+    /// changes of definitions go with it.
+    pub(crate) fn take_from(
+        worker: &mut Worker,
+        conn: &mut Conn,
+        stages: bool,
+    ) -> Option<Box<Self>> {
+        let queued = &conn.multi.as_ref()?.queued;
         if !queued.iter().any(|(command, _)| is_local(*command))
             || mutation::active(Mutation::ForwardServerCommands)
         {
             return None;
         }
-        let local = Box::new(Self { queued: queued.to_vec() });
-        for entry in queued.iter_mut().filter(|(command, _)| is_local(*command)) {
+        let queued = queued.clone();
+        let rehearsal = stages.then(|| Rehearsal::new(worker, conn, &queued));
+        let sent = &mut conn.multi.as_mut()?.queued;
+        for entry in sent.iter_mut().filter(|(command, _)| is_local(*command)) {
             *entry = (Command::Server(&PING), Args::new(&[PING.name.as_bytes()]));
         }
-        Some(local)
+        rehearsal.iter().for_each(|rehearsal| rehearsal.substitute(sent));
+        Some(Box::new(Self { queued, rehearsal }))
+    }
+
+    pub(crate) fn changes_definitions(&self) -> bool {
+        self.rehearsal.is_some()
     }
 }
 
@@ -66,10 +82,17 @@ impl Worker {
     ) -> Vec<u8> {
         let conn = self.clients.connected.get_mut(&id).map(|client| &mut client.conn);
         let waiting = conn.filter(|conn| conn.parked == Some(Parked::Soon(reply_id)));
-        let Some(local) = waiting.and_then(|conn| conn.local_commands.take()) else { return reply };
+        let Some(mut local) = waiting.and_then(|conn| conn.local_commands.take()) else {
+            return reply;
+        };
         let Some(replies) = elements(&reply, local.queued.len()) else { return reply };
         let mut client = self.clients.connected.remove(&id).expect("it was just here");
-        let merged = run(self, &mut client.conn, &local, &replies);
+        let conn = &mut client.conn;
+        let mut merged = run(self, conn, &mut local, &replies);
+        if local.changes_definitions() {
+            conn.selected = conn.selecting.take().unwrap_or(conn.selected);
+            reply_when_known(self, conn, std::mem::take(&mut merged));
+        }
         self.put_back(client);
         merged
     }
@@ -81,12 +104,22 @@ fn elements(reply: &[u8], count: usize) -> Option<Vec<&[u8]>> {
     (0..count).map(|_| take_value(&mut rest).ok().flatten()).collect()
 }
 
-fn run(worker: &mut Worker, conn: &mut Conn, local: &LocalCommands, replies: &[&[u8]]) -> Vec<u8> {
+fn run(
+    worker: &mut Worker,
+    conn: &mut Conn,
+    local: &mut LocalCommands,
+    replies: &[&[u8]],
+) -> Vec<u8> {
     let mut out = Vec::new();
     Reply::new(&mut out, conn.proto).array(replies.len());
     conn.in_exec = true;
     let mut may_track_now = false;
-    for ((command, args), reply) in local.queued.iter().zip(replies) {
+    local.rehearsal.iter().for_each(|rehearsal| rehearsal.begin_replay(worker));
+    for (at, ((command, args), reply)) in local.queued.iter().zip(replies).enumerate() {
+        if let Some(reply) = local.rehearsal.as_mut().and_then(|it| it.replay(worker, at)) {
+            out.extend(reply);
+            continue;
+        }
         may_track_now |= changes_tracking(*command);
         match command {
             Command::Server(spec) if is_local(*command) => {
@@ -107,6 +140,9 @@ fn run(worker: &mut Worker, conn: &mut Conn, local: &LocalCommands, replies: &[&
                 }
             }
         }
+    }
+    if local.changes_definitions() {
+        worker.functions.end_staging();
     }
     conn.in_exec = false;
     conn.end_caching_mark();

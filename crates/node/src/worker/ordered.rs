@@ -22,6 +22,7 @@ use crate::clients::conn::Conn;
 use crate::clients::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::clients::shared_settings::PipelineOrder;
 use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
+use crate::distributed_txn::definitions;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
 use crate::residency::admission::RuleCheck;
 use crate::server_commands::ServerSpec;
@@ -631,6 +632,9 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
 fn execute_unordered(worker: &mut Worker, origin: Origin, Unsent { proto, body, route }: Unsent) {
     if let Some(client) = origin.client().and_then(|id| worker.clients.connected.get_mut(&id)) {
         client.conn.wait_for_all();
+    }
+    if body.commands().iter().any(definitions::is_stage) {
+        return worker.turn.replies.push((origin, replies::error(definitions::UNCOORDINATED)));
     }
     let body = match route {
         Route::Shard(shard) if (shard as usize) < worker.shards.len() => {

@@ -2,6 +2,7 @@
 //! those behind it, whose data is read meanwhile.
 
 use super::Worker;
+use crate::long_work;
 use crate::replication::replica::Phase;
 use crate::replication::unapplied::Unapplied;
 use quorate_base::ShardId;
@@ -55,6 +56,8 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
             return;
         }
         let keyspace = worker.shards.db.shard(shard);
+        // The entry may settle the transaction that has these keys.
+        long_work::expect(&worker.config, keyspace.locked_keys());
         let replay = if skips { Keyspace::replay_skipping } else { Keyspace::replay };
         if let Err(error) = replay(keyspace, *index, payload) {
             return worker.on_failed_replay(shard, &format!("entry {index}"), &error);

@@ -221,6 +221,12 @@ impl Batch {
         (self.stage, self.requested_at) = (stage, now);
     }
 
+    /// Returns about how many keys it is known to use or list.
+    pub(crate) fn key_count(&self) -> usize {
+        let whole = self.division.whole.as_ref();
+        whole.map_or(self.claims.len(), |whole| whole.key_count.max(whole.listed.len()))
+    }
+
     pub(crate) fn fetched_bytes(&self) -> usize {
         self.fetched.values().map(Vec::len).sum()
     }

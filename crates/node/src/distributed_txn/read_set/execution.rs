@@ -4,10 +4,12 @@ use super::answered::FetchedKeys;
 use super::key_counts::KeyCounts;
 use super::trials::Trials;
 use super::{ActiveReadSet, Executed, MissingInputs};
+use crate::distributed_txn::definitions;
 use crate::distributed_txn::remote_key::RemoteKey;
 use crate::distributed_txn::scouting::{Scouting, Step};
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::executor::{self, Call, Mode, owned};
+use crate::long_work;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
@@ -44,6 +46,7 @@ impl Execution {
         copied: FetchedKeys,
         scouting: Option<Scouting>,
     ) -> Option<Self> {
+        long_work::expect(&worker.config, whole.key_count.max(whole.listed.len()));
         let turn = &mut worker.turn;
         let chance = *whole.chance.get_or_insert_with(|| ScriptInputs {
             time_us: turn.next_time_us(),
@@ -124,8 +127,14 @@ impl Execution {
         // A full disk here does not limit effects that the shards' leaders record; they check theirs.
         let local_bytes_max =
             std::mem::replace(&mut worker.settings.command_bytes_max, COMMAND_BYTES_MAX);
-        for (at, args) in whole.commands.iter().enumerate().skip(self.replies.len()) {
-            if stopwatch.is_over() {
+        for (at, args) in whole.commands.iter().enumerate() {
+            long_work::note_progress(&worker.config, at);
+            if definitions::is_stage(args) {
+                definitions::stage(worker, args);
+            }
+            if at < self.replies.len() {
+                continue;
+            } else if stopwatch.is_over() {
                 break;
             }
             if let Some(reply) = whole.ended.get(&at) {
@@ -151,6 +160,9 @@ impl Execution {
             if read_set.failure.is_some() {
                 break;
             }
+        }
+        if worker.functions.is_staging() {
+            worker.functions.end_staging();
         }
         worker.settings.command_bytes_max = local_bytes_max;
         worker.turn.restore_chance(real);

@@ -11,6 +11,7 @@ use super::{Step, state};
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::distributed_txn::coordinator::time::split_expiry;
+use crate::distributed_txn::definitions;
 use crate::distributed_txn::driver::{begins_with, replies_of, tokens_of, versions};
 use crate::distributed_txn::known_commits::split_commit;
 use crate::distributed_txn::read_set::answered::FetchedKeys;
@@ -300,6 +301,7 @@ fn divide(worker: &mut Worker, batch: &Batch) -> Option<Division> {
             Some(Command::Data(spec)) => worker.divide(&mut division, spec, &args.slices()).ok()?,
             _ => plan::Step::Whole(division.add(AT_DECISION, args.clone())),
         };
+        division.writes |= definitions::is_stage(args);
         division.plan.steps.push(step);
     }
     Some(division)
@@ -612,7 +614,12 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
 // --- locks and validation --------------------------------------------------------------------
 
 /// Locks the keys of `parts` in their logs. The division keeps the parts that are only read.
-fn prepare(worker: &mut Worker, batch: &mut Batch, parts: BTreeMap<ShardId, Part>) -> Step {
+fn prepare(worker: &mut Worker, batch: &mut Batch, mut parts: BTreeMap<ShardId, Part>) -> Step {
+    if let Some((shard, lock)) =
+        definitions::extract(worker.shards.db.map(), &mut batch.at_decision)
+    {
+        parts.entry(shard).or_default().commands.push(lock);
+    }
     batch.begin_stage(Stage::Preparing, worker.turn.now.mono);
     // A single valid command has a shortcut, and its failure aborts no `EXEC`.
     let is_one_command = matches!(&batch.members[..], [only] if !only.exec && !only.is_plain);

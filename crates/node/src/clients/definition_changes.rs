@@ -1,0 +1,117 @@
+//! Changes of users, functions and persistent settings inside `MULTI`, at the client's worker.
+//!
+//! They commit together with the transaction's keys. A standalone node holds the shard that stores the
+//! definitions, and writes them in the same frame. In a cluster, the worker first *rehearses* the
+//! commands that change them, and sends their changes in their place. The shard of the definitions then
+//! takes part in the commit (`distributed_txn/definitions.rs`).
+//!
+//! As for a single change, the reply waits until the other workers and nodes know the result. An empty
+//! change after the transaction does that.
+
+use crate::clients::conn::Conn;
+use crate::distributed_txn::definitions;
+use crate::script::functions::KEY;
+use crate::script::staging::Staged;
+use crate::server_commands::config;
+use crate::worker::Worker;
+use crate::worker::command::Command;
+use quorate_cluster::definitions::{Change, Definitions};
+use quorate_protocol::request::Args;
+use std::collections::BTreeMap;
+
+/// The result of the commands that change definitions, by their positions in the transaction.
+#[derive(Debug)]
+pub(crate) struct Rehearsal {
+    base: Definitions,
+    steps: BTreeMap<usize, (Vec<u8>, Staged)>,
+}
+
+/// Whether a queued command may change definitions.
+pub(crate) fn is_change(worker: &Worker, (command, args): &(Command, Args)) -> bool {
+    let Command::Server(spec) = command else { return false };
+    let args = args.slices();
+    match (spec.name, command.with_args(&args).name()) {
+        ("acl", "setuser" | "deluser") | ("function", "load" | "delete" | "flush" | "restore") => {
+            true
+        }
+        ("config", "set") => config::is_persistent(&worker.topology, &args),
+        _ => false,
+    }
+}
+
+/// Makes the client wait until all workers and nodes know the definitions as they are after this step.
+/// Then it gets `reply`, followed by whatever is written meanwhile.
+pub(crate) fn reply_when_known(worker: &mut Worker, conn: &mut Conn, reply: Vec<u8>) {
+    worker.send_change(conn, Change::Setting(Vec::new(), Vec::new()).encode());
+    conn.held_reply = conn.output.awaits().map(|reply_id| (reply_id, reply));
+}
+
+// --- a standalone node -----------------------------------------------------------------------
+
+/// Begins a transaction that holds the shard of the definitions.
+pub(crate) fn begin(worker: &mut Worker, conn: &mut Conn) {
+    let shard = worker.shards.db.map().place(KEY).shard;
+    if let Some(stored) = Definitions::decode(worker.shards.db.shard(shard).metadata().1) {
+        reply_when_known(worker, conn, Vec::new());
+        worker.functions.begin_staging(stored);
+    }
+}
+
+/// Stores what the transaction has staged, unless it was aborted.
+pub(crate) fn end(worker: &mut Worker, is_committed: bool) {
+    let staged = std::mem::take(worker.functions.staged());
+    let definitions = worker.functions.end_staging();
+    if is_committed {
+        let shard = worker.shards.db.map().place(KEY).shard;
+        definitions::store(worker.shards.db.shard(shard), &definitions);
+        config::set_on_node(worker, staged.node_settings);
+    }
+}
+
+// --- a cluster -------------------------------------------------------------------------------
+
+impl Rehearsal {
+    /// Executes the commands of `queued` that change definitions, without lasting effect.
+    pub(crate) fn new(worker: &mut Worker, conn: &mut Conn, queued: &[(Command, Args)]) -> Self {
+        let (base, mut steps) = (worker.functions.known.definitions.clone(), BTreeMap::new());
+        worker.functions.begin_staging(base.clone());
+        conn.in_exec = true;
+        for (at, entry) in queued.iter().enumerate() {
+            if let (Command::Server(spec), args) = entry
+                && is_change(worker, entry)
+            {
+                let start = conn.output.mark();
+                worker.run_server_command(conn, spec, &args.slices());
+                let reply = conn.output.buffer().split_off(start);
+                steps.insert(at, (reply, std::mem::take(worker.functions.staged())));
+            }
+        }
+        conn.in_exec = false;
+        worker.functions.end_staging();
+        Self { base, steps }
+    }
+
+    /// Puts each change in the place of its command.
+    pub(crate) fn substitute(&self, queued: &mut [(Command, Args)]) {
+        for (at, (_, staged)) in &self.steps {
+            if let Some(change) = staged.changes.first() {
+                queued[*at] = definitions::command_for(change);
+            }
+        }
+    }
+
+    /// Starts to show the committed transaction's other commands the definitions of their time.
+    pub(crate) fn begin_replay(&self, worker: &mut Worker) {
+        worker.functions.begin_staging(self.base.clone());
+    }
+
+    /// Returns the reply of the command at this position, if it was rehearsed.
+    pub(crate) fn replay(&mut self, worker: &mut Worker, at: usize) -> Option<Vec<u8>> {
+        let (reply, staged) = self.steps.remove(&at)?;
+        for change in staged.changes {
+            worker.functions.stage(change).expect("it was staged on the same definitions");
+        }
+        config::set_on_node(worker, staged.node_settings);
+        Some(reply)
+    }
+}

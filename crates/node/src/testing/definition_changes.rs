@@ -1,0 +1,188 @@
+//! Changes of users, functions and settings commit together with their transaction.
+
+use super::Node;
+use super::cluster::Cluster;
+use super::coordinators::{call, send};
+use super::distributed_txn::{self, GATEWAY_LEVEL, is_at_rest};
+use super::layout::{check, cluster_of};
+use quorate_cluster::config::Durability;
+
+const WAIT_MS: u64 = 20_000;
+
+/// A command that loads the library `lib`, whose function `f` stores and returns `value`.
+fn load(option: &str, value: &str) -> String {
+    let body = format!("redis.call('SET', k[1], '{value}') return '{value}'");
+    let code = format!("#!lua name=lib\\nredis.register_function('f', function(k) {body} end)");
+    format!("FUNCTION LOAD {option} \"{code}\"")
+}
+
+/// Returns the last reply of a pipeline that ends with a transaction, and those after it.
+fn executed(replies: &str) -> &str {
+    replies.rsplit("+QUEUED|").next().unwrap()
+}
+
+/// Pipelines for a new client each, with what follows their last `QUEUED`.
+fn function_cases() -> Vec<(String, &'static str)> {
+    let (one, two) = (load("", "one"), load("REPLACE", "two"));
+    vec![
+        (
+            format!(
+                "MULTI; FCALL f 1 a; {one}; FCALL f 1 b; {two}; FCALL f 1 c; EXEC; FCALL f 1 d"
+            ),
+            "*5|-ERR Function not found|$3|lib|$3|one|$3|lib|$3|two|$3|two|",
+        ),
+        ("MGET a b c d".into(), "*4|$-1|$3|one|$3|two|$3|two|"),
+        (format!("MULTI; {one}; SET a 1; EXEC"), "*2|-ERR Library 'lib' already exists|+OK|"),
+        (
+            "WATCH a; SET a 2; MULTI; FUNCTION FLUSH; SET b 2; EXEC; FCALL f 1 a".into(),
+            "*-1|$3|two|",
+        ),
+        (
+            "MULTI; FUNCTION DELETE lib; FUNCTION LIST; SELECT 0; EXEC; FCALL f 1 a".into(),
+            "*3|+OK|*0|+OK|-ERR Function not found|",
+        ),
+        (
+            "MULTI; CONFIG SET hash-max-listpack-entries 5 notify-keyspace-events g; GET b; \
+             CONFIG GET notify-keyspace-events; EXEC; CONFIG GET hash-max-listpack-entries"
+                .into(),
+            "*3|+OK|$3|one|*2|$22|notify-keyspace-events|$1|g|*2|$25|hash-max-listpack-entries|$1|5|",
+        ),
+    ]
+}
+
+fn user_cases() -> Vec<(String, &'static str)> {
+    let cases = [
+        (
+            "MULTI; ACL USERS; ACL SETUSER shop on >pw +get +echo ~*; SET k v; ACL USERS; EXEC; \
+             AUTH shop pw; GET k",
+            "*4|*1|$7|default|+OK|+OK|*2|$7|default|$4|shop|+OK|$1|v|",
+        ),
+        (
+            "MULTI; ACL DELUSER shop nobody; ACL DELUSER shop; ACL SETUSER shop bad; EXEC; ACL USERS",
+            "*3|:1|:0|-ERR Error in ACL SETUSER modifier 'bad': Syntax error|*1|$7|default|",
+        ),
+        (
+            "MULTI; CONFIG SET maxmemory 1gb; MSET a 1 b 2 c 3; EXEC; CONFIG GET maxmemory",
+            "*2|+OK|+OK|*2|$9|maxmemory|$10|1073741824|",
+        ),
+        ("MULTI; CONFIG SET requirepass pw; INCR a; EXEC; GET a", "*2|+OK|:2|$1|2|"),
+    ];
+    cases.map(|(lines, replies)| (lines.to_owned(), replies)).into()
+}
+
+#[test]
+fn a_standalone_node_executes_them_in_their_place() {
+    for workers in [1, 3] {
+        let mut node = Node::with_durability(workers, 4, Durability::Sync);
+        for (lines, expected) in [function_cases(), user_cases()].concat() {
+            let client = node.client();
+            assert_eq!(
+                executed(&node.run(client, &lines.replace("; ", "\r\n"))),
+                expected,
+                "{lines}"
+            );
+        }
+        node.restart();
+        let client = node.client();
+        node.check(client, "GET a", "-NOAUTH Authentication required.|");
+        assert_eq!(node.run(client, "AUTH pw\r\nGET a"), "+OK|$1|2|");
+    }
+}
+
+#[test]
+fn a_cluster_executes_them_in_their_place() {
+    for (nodes, workers) in [(1, 1), (3, 1), (3, 2)] {
+        let mut cluster = cluster_of(nodes, workers);
+        for (n, (lines, expected)) in [function_cases(), user_cases()].concat().iter().enumerate() {
+            assert_eq!(executed(&call(&mut cluster, n % nodes, lines)), *expected, "{lines}");
+        }
+        check(&mut cluster, nodes - 1, "GET a", "-NOAUTH Authentication required.|");
+        cluster.advance(3_000);
+        assert!(is_at_rest(&cluster));
+    }
+}
+
+#[test]
+fn a_static_cluster_changes_functions_and_settings_in_a_transaction() {
+    let (mut cluster, _) = distributed_txn::cluster(2);
+    for (n, (lines, expected)) in function_cases().iter().enumerate() {
+        assert_eq!(executed(&call(&mut cluster, n % 3, lines)), *expected, "{lines}");
+    }
+}
+
+#[test]
+fn an_aborted_transaction_changes_nothing() {
+    let lines =
+        "MULTI; ACL SETUSER shop; SET a 1; EVAL \"while true do end\" 1 b; EXEC; ACL USERS; GET a";
+    let mut node = Node::new(2);
+    let client = node.client();
+    let replies =
+        [node.run(client, &lines.replace("; ", "\r\n")), call(&mut cluster_of(3, 1), 1, lines)];
+    for replies in replies.iter().map(|it| executed(it)) {
+        assert!(
+            replies.starts_with("-EXECABORT") && replies.ends_with("|*1|$7|default|$-1|"),
+            "{replies}"
+        );
+    }
+}
+
+#[test]
+fn of_two_conflicting_changes_only_one_takes_effect() {
+    for hops in 0..12 {
+        let mut cluster = cluster_of(3, 1);
+        let first = send(&mut cluster, 1, &format!("MULTI; {}; SET k v; EXEC", load("", "one")));
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        let second = send(&mut cluster, 2, &load("", "two"));
+        cluster.advance(3_000);
+        let (first, second) = (cluster.nodes[1].text(first), cluster.nodes[2].text(second));
+        let state = call(&mut cluster, 0, "FCALL f 1 x; GET k");
+        if second == "$3|lib|" {
+            assert!(executed(&first).starts_with("-EXECABORT"), "{hops}: {first} {state}");
+            assert_eq!(state, "$3|two|$-1|");
+        } else {
+            assert_eq!((executed(&first), &*state), ("*2|$3|lib|+OK|", "$3|one|$1|v|"));
+        }
+    }
+}
+
+#[test]
+fn a_crash_keeps_both_the_keys_and_the_change_or_neither() {
+    let mut outcomes = [0; 2];
+    for (hops, victim) in (0..16).flat_map(|hops| (0..4).map(move |victim| (hops, victim))) {
+        let mut cluster = cluster_of(3, 1);
+        call(&mut cluster, 1, "DEL a b c d; MULTI; FUNCTION FLUSH; EXEC");
+        send(&mut cluster, 1, "MULTI; ACL SETUSER shop; MSET a 1 b 1 c 1 d 1; EXEC");
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        let victims = if victim == 3 { 0..3 } else { victim..victim + 1 };
+        victims.clone().for_each(|at| cluster.up[at] = false);
+        cluster.advance(3_000);
+        victims.for_each(|at| cluster.restart(at));
+        cluster.advance(WAIT_MS);
+        let state = call(&mut cluster, 0, "EXISTS a b c d; ACL USERS");
+        let states = [":0|*1|$7|default|", ":4|*2|$7|default|$4|shop|"];
+        outcomes[states.iter().position(|it| *it == state).expect(&state)] += 1;
+        assert!(is_at_rest(&cluster));
+    }
+    assert!(outcomes[0] > 0 && outcomes[1] > 0, "{outcomes:?}");
+}
+
+#[test]
+fn a_user_that_deletes_itself_gets_the_reply_of_its_transaction() {
+    let mut cluster = cluster_of(3, 2);
+    call(&mut cluster, 0, "ACL SETUSER leaver on >pw +@all ~*");
+    let client =
+        send(&mut cluster, 2, "AUTH leaver pw; MULTI; ACL DELUSER leaver; INCR k; EXEC; INCR k");
+    cluster.advance(3_000);
+    assert_eq!(executed(&cluster.nodes[2].text(client)), "*2|:1|:1|");
+    assert!(cluster.nodes[2].is_closed(client));
+}
+
+#[test]
+fn without_a_coordinator_each_fails_in_its_place() {
+    let (mut old, _): (Cluster, _) = distributed_txn::cluster_at(GATEWAY_LEVEL, 1);
+    let replies = call(&mut old, 0, "MULTI; SET k v; FUNCTION FLUSH; EXEC");
+    assert_eq!(
+        executed(&replies),
+        "*2|+OK|-ERR Functions and users cannot be changed in a transaction|"
+    );
+}
