@@ -19,6 +19,7 @@
 //! |---|---|---|
 //! | `streams.rs` | `streams.rs` | batch streams between replicas |
 //! | `progress.rs` | `streams.rs` | whether another replica has stalled |
+//! | `stranded.rs` | `streams.rs` | whether it lacks batches that no backlog has |
 //! | | `hosting.rs` | the lifecycle of the local replica |
 //! | `nearest.rs` | `nearest.rs` | choosing a replica for this node's requests, with monotonic reads |
 //! | | `sessions.rs` | which shards a connection has used |
@@ -38,6 +39,7 @@ pub(crate) mod loss;
 pub(crate) mod nearest;
 pub(crate) mod progress;
 pub(crate) mod scrub;
+pub(crate) mod stranded;
 pub(crate) mod streams;
 pub(crate) mod tokens;
 
@@ -52,6 +54,7 @@ use quorate_data::eventual::{ReplicaId, VersionVector};
 use quorate_protocol::peer::eventual::Batch;
 use scrub::Scrub;
 use std::collections::{BTreeMap, VecDeque};
+use stranded::Stranded;
 use streams::Streams;
 
 /// A node's state for an eventual shard, whether or not it hosts a replica.
@@ -83,6 +86,7 @@ pub(crate) struct LocalReplica {
     /// Version vectors that become durable when the log commits their index.
     unsynced: VecDeque<(Index, VersionVector)>,
     pub(crate) streams: Streams,
+    pub(crate) stranded: Stranded,
     pub(crate) scrub: Scrub,
     pub(crate) cache: CacheRole,
     /// The last observed epoch of its roster.

@@ -5,7 +5,7 @@
 //! each in memory.
 
 use super::IS_EVENTUAL;
-use super::batch::Batch;
+use super::batch::{Batch, Operation};
 use super::dot::{Dot, ReplicaId, VersionVector};
 use crate::keyspace::Keyspace;
 use crate::keyspace::checked_table::CheckedTable;
@@ -97,7 +97,21 @@ impl Backlog {
         // A replica that has a batch also has its causal past.
         let mut decisive = last.filter(|entry| entry.dot.replica == me || entry.changes > 0);
         let first = decisive.find(|entry| entry.dot.replica == me || !seen.has(entry.dot));
-        first.is_none_or(|entry| seen.has(entry.dot))
+        first.is_none_or(|entry| seen.has(entry.dot)) && seen.covers(&self.trimmed)
+    }
+
+    /// If `seen` lacks a batch that the backlog no longer has, returns what it has of those.
+    pub fn dropped_part(&self, seen: &VersionVector) -> Option<VersionVector> {
+        (!seen.covers(&self.trimmed)).then(|| {
+            let mut part = self.trimmed.clone();
+            part.intersect(seen);
+            part
+        })
+    }
+
+    /// Whether a repair has opened it without some unreadable batches.
+    pub fn has_gaps(&self) -> bool {
+        !self.lost.is_empty()
     }
 
     /// Returns the table key of the first batch after `index` that is `wanted`, unless it is in memory.
@@ -312,14 +326,18 @@ impl Keyspace {
                     is_sound = false;
                     return false;
                 };
-                let changes =
-                    batch.operations().filter(super::batch::Operation::changes_keys).count() as u32;
+                let changes = batch.operations().filter(Operation::changes_keys).count() as u32;
                 let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
                 backlog.add(BacklogEntry { index, dot, now, changes, bytes, payload: None });
                 backlog.stored = index;
                 backlog.trimmed.join(&batch.context().beyond(&known));
                 known.join(batch.context());
                 known.add(dot);
+                for operation in batch.operations() {
+                    if let Operation::Adopted(adopted) = operation {
+                        known.add(adopted);
+                    }
+                }
                 true
             })?;
         }

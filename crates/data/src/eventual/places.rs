@@ -18,6 +18,11 @@ pub(super) fn whole_places(prefix: &[u8], ranges: &KeyRanges) -> KeyRanges {
     parts.map(|it| between(ceiling(&it.from), place_of(&it.to))).collect()
 }
 
+/// Returns the places whose first keys, which are their records, are in these `ranges` of data.
+pub(super) fn places_beginning_in(ranges: &KeyRanges) -> KeyRanges {
+    ranges.iter().map(|it| between(ceiling(&it.from), ceiling(&it.to))).collect()
+}
+
 /// Returns the keys of `places` with this prefix.
 pub(super) fn prefixed(prefix: &[u8], places: &KeyRanges) -> KeyRanges {
     let with = |key: Vec<u8>| [prefix, &key].concat();

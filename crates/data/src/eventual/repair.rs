@@ -12,12 +12,15 @@
 //! Step 2 does what the source will do when it receives those batches, so nothing that it has compacted
 //! matters. Whether a skipped key existed before is unknown, so the keys are counted again (`keyspace/recount.rs`).
 //!
+//! If a batch that only the damaged replica had stays unreadable, step 2 leaves it out. Its writes to those
+//! places are then lost, and all its others are kept.
+//!
 //! If no replica can send a collection whole, `element_repair.rs` repairs just its unreadable range.
 
 use super::backlog::Backlog;
 use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
-use super::places::{places_in, prefixed, section, table_keys};
+use super::places::{between, places_beginning_in, places_in, prefixed, section, table_keys};
 use super::supply::{Excerpt, readable, reduced};
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::flush::{
@@ -74,8 +77,13 @@ impl Keyspace {
     }
 
     /// Returns the places of an excerpt as this replica must have them at log index `index`, or `None`
-    /// if either side lacks a batch for that.
-    pub fn merge_excerpt(&self, excerpt: &Excerpt, index: Index) -> Option<Patch> {
+    /// if either side lacks a batch for that. With `skips_gaps`, it does without unreadable unsent batches.
+    pub fn merge_excerpt(
+        &self,
+        excerpt: &Excerpt,
+        index: Index,
+        skips_gaps: bool,
+    ) -> Option<Patch> {
         let (seed, own) = (self.index.seed(), self.eventual().expect(IS_EVENTUAL));
         let table = PairTable::new(&excerpt.pairs);
         let mut scratch = Self::new(self.shard, seed, Box::new(table));
@@ -86,12 +94,18 @@ impl Keyspace {
         }
         let seen = scratch.eventual.get_or_insert_default().seen.clone();
         let lacks = |dot, _| !seen.has(dot);
+        let skips_gaps = skips_gaps && seen.covers(&own.stable());
+        let skip_to = |scratch: &mut Self, past: &VersionVector| {
+            scratch.eventual.iter_mut().filter(|_| skips_gaps).for_each(|it| it.seen.join(past));
+        };
         for batch in self.backlog_between((0, Index::MAX), usize::MAX, lacks).ok()?.batches {
             // A later batch would make the version vector cover one that this replica cannot read.
             let batch = Batch::own(&batch);
+            skip_to(&mut scratch, batch.context());
             scratch.eventual()?.seen.covers(batch.context()).then_some(())?;
             scratch.merge_batch(index, &reduced(&batch, seed, &excerpt.places)).ok()?;
         }
+        skip_to(&mut scratch, &own.backlog.trimmed);
         let seen = &scratch.eventual()?.seen;
         (seen.covers(&own.seen) && own.seen.covers(seen))
             .then(|| scratch.into_patch(table_keys(&excerpt.places), index))
@@ -130,6 +144,27 @@ impl Keyspace {
         }
         pairs.retain(|(key, _)| ranges.contains(key));
         Patch { ranges, pairs, mark: flush.mark, is_cut: false }
+    }
+
+    /// Stops skipping the places outside `supplied` that lack only their history, if their keys are
+    /// unreadable too and `log` does not touch them. A later repair of such a key brings its history.
+    pub fn forgo_histories<'a>(
+        &mut self,
+        supplied: &KeyRanges,
+        log: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let (table, seed) = (self.table.snapshot(), self.index.seed());
+        let wanted = places_in(self.skipped()).without(supplied);
+        let unreadable =
+            wanted.iter().fold(wanted.clone(), |rest, it| rest.without(&readable(&*table, it)));
+        let mut unneeded = places_beginning_in(&unreadable);
+        for batch in log.filter_map(|payload| Batch::parse(payload).ok()) {
+            for operation in batch.operations().filter(Operation::changes_keys) {
+                let Some(key) = operation.key() else { return };
+                unneeded.remove(&between(place_hash(seed, key), place_hash(seed, key) + 1));
+            }
+        }
+        self.stop_skipping(&unneeded);
     }
 
     /// Begins the flush that installs `patches`, which must cover what was skipped and not overlap.

@@ -86,6 +86,11 @@ impl Keyspace {
         self.skipping.causes.extend(causes.iter());
     }
 
+    /// Ends the skipping of `places`, on which no operation was skipped.
+    pub(crate) fn stop_skipping(&mut self, places: &KeyRanges) {
+        self.skipping.ranges = self.skipping.ranges.without(places);
+    }
+
     /// Runs `merge`, which changes only `place`. Returns false if the place is skipped instead.
     #[inline]
     pub(crate) fn merge_or_skip(

@@ -32,12 +32,12 @@ impl Shards {
         self.eventual(shard)?.own.as_ref()
     }
 
-    pub(super) fn local_replica_mut(&mut self, shard: ShardId) -> Option<&mut LocalReplica> {
+    pub(crate) fn local_replica_mut(&mut self, shard: ShardId) -> Option<&mut LocalReplica> {
         self.get_mut(shard)?.replica.as_mut()?.eventual.as_mut()?.own.as_mut()
     }
 
     /// Returns the CRDT state of the local replica.
-    pub(super) fn merged(&self, shard: ShardId) -> &Eventual {
+    pub(crate) fn merged(&self, shard: ShardId) -> &Eventual {
         let keyspace = self.db.get(shard).expect("log and data stay together");
         keyspace.eventual().expect("an eventual replica has CRDT state")
     }

@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, settle, until};
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
+use quorate_data::eventual::Backlog;
 use quorate_data::table::{Flush, KeyRange, KeyRanges, Table, TableError, TableOp};
 use quorate_log::{Entry, Gap};
 use quorate_protocol::event::Event;
@@ -512,6 +513,99 @@ fn a_replica_refuses_writes_while_it_cannot_read_an_unsent_one() {
     cluster.isolate(0, false);
     assert_repaired(&mut cluster, 0);
     everywhere(&mut cluster, "GET e:n0", "$3|102|");
+}
+
+/// Damages the batch with changes that is at `position` in the table of node 0.
+fn damage_unsent(cluster: &Cluster, position: usize) -> KeyRange {
+    let backlog = cluster.nodes[0].workers[0].shards.merged(SHARD).backlog();
+    let next = |index| backlog.first_stored(index, |_, changes| changes);
+    let mut keys = std::iter::successors(next(0), |key| next(Backlog::index_before(key)? + 1));
+    let from = keys.nth(position).unwrap();
+    damage_range(cluster, 0, KeyRange { to: [&from[..], &[0]].concat(), from })
+}
+
+/// Cuts node 0 off, and makes writes on both sides. The table of node 0 has its own.
+fn with_stored_writes() -> Cluster {
+    let mut cluster = cold();
+    cluster.isolate(0, true);
+    for line in [
+        "INCR e:n1",
+        "MULTI\r\nINCR e:n0\r\nDEL e:h0\r\nHDEL e:h1 a\r\nEXEC",
+        "INCR e:n1",
+        "SET e:new 1",
+    ] {
+        super::eventual::ask(&mut cluster, 0, line);
+    }
+    flush(&mut cluster, 0);
+    at_once(&mut cluster, 1, "INCRBY e:n0 10", ":110|");
+    cluster
+}
+
+#[test]
+fn the_peers_take_the_table_of_a_replica_that_has_lost_only_an_unsent_batch() {
+    for restarts in [false, true] {
+        let mut cluster = with_stored_writes();
+        let range = damage_unsent(&cluster, 1);
+        scrub(&mut cluster, 0, range);
+        if restarts {
+            cluster.crash(0);
+            cluster.restart(0);
+        }
+        cluster.isolate(0, false);
+        assert_repaired(&mut cluster, 2);
+        everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$3|111|$3|102|$1|1|");
+        everywhere(&mut cluster, "EXISTS e:h0", ":0|");
+        everywhere(&mut cluster, "HKEYS e:h1", "*1|$1|b|");
+    }
+}
+
+#[test]
+fn only_a_write_whose_key_and_batch_are_both_unreadable_is_lost() {
+    let mut cluster = with_stored_writes();
+    damage_unsent(&cluster, 1);
+    cluster.crash(0);
+    let ranges = ["e:n0", "e:n1"].map(|key| damage(&cluster, 0, key));
+    cluster.restart(0);
+    ranges.into_iter().for_each(|range| scrub(&mut cluster, 0, range));
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 2);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$3|110|$3|102|$1|1|");
+    everywhere(&mut cluster, "EXISTS e:h0", ":0|");
+}
+
+#[test]
+fn no_peer_is_replaced_if_a_third_replica_can_relay_the_unreadable_batch() {
+    let mut cluster = cold();
+    cluster.isolate(2, true);
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    flush(&mut cluster, 0);
+    let range = damage_unsent(&cluster, 0);
+    scrub(&mut cluster, 0, range);
+    cluster.advance(15_000);
+    cluster.isolate(2, false);
+    cluster.advance(15_000);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:n0", "$3|101|");
+}
+
+#[test]
+fn a_key_that_is_unreadable_everywhere_needs_no_history() {
+    let mut cluster = cold();
+    isolate_all(&mut cluster, true);
+    for at in NODES {
+        at_once(&mut cluster, at, &format!("INCR e:n{at}"), ":101|");
+        flush(&mut cluster, at);
+        cluster.crash(at);
+        damage(&cluster, at, "e:h0");
+        damage_below(&cluster, at, &[0x85], "e:h0");
+    }
+    NODES.into_iter().for_each(|at| cluster.restart(at));
+    isolate_all(&mut cluster, false);
+    cluster.advance(30_000);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:n2", "*3|$3|101|$3|101|$3|101|");
+    assert!(
+        super::eventual::ask(&mut cluster, 0, "HLEN e:h0").starts_with("-ERR the store failed")
+    );
 }
 
 /// Restarts all nodes. Only node 0 can read `key`, and it can read no history.

@@ -305,8 +305,12 @@ impl Worker {
     }
 
     pub(crate) fn on_holdings_read(&mut self, read: PatchRead, holdings: Holdings) {
-        let PatchRead { shard, peer: Some(peer), attempt } = read else { return };
-        source::answer(self, (shard, peer), attempt, Repairing::Holdings(Box::new(holdings)));
+        let PatchRead { shard, peer, attempt } = read;
+        if let Some(peer) = peer {
+            source::answer(self, (shard, peer), attempt, Repairing::Holdings(Box::new(holdings)));
+        } else if let Some(own) = self.shards.local_replica_mut(shard) {
+            own.stranded.on_table_read(self.turn.now.mono, holdings.is_intact);
+        }
     }
 
     /// Replaces a shard's keyspace by an empty one on the same table, and returns its checkpoint.

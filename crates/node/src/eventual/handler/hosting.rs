@@ -364,7 +364,7 @@ impl Worker {
         let changes = self.shards.merged(shard).backlog().lack(seen).changes;
         self.turn.effects.push(Effect::Damage(format!(
             "shard {shard} has lost writes that no other replica had: some are unreadable, and \
-             {changes} later changes of keys are dropped to keep causal order. Check the disk"
+             {changes} readable changes of keys after them are dropped to keep causal order. Check the disk"
         )));
         self.drop_local_replica(shard);
     }

@@ -1,15 +1,17 @@
 //! Sends and merges batches, and compacts stable changes.
 
 use crate::eventual::handler::{EventualView, Replicator};
+use crate::eventual::stranded::Remedy;
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::maintenance::read_ahead::Reader;
 use crate::shards::repair::{Repair, Step};
 use crate::worker::Worker;
+use crate::worker::repair::lost;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, Dot, Duty, ReplicaId};
+use quorate_data::eventual::{Arrival, Dot, Duty, ReplicaId, VersionVector};
 use quorate_protocol::peer::eventual::Batch;
 use quorate_protocol::shard_event::ShardEventKind;
 
@@ -197,6 +199,7 @@ impl Worker {
     pub(super) fn watch_peers(&mut self, shard: ShardId) {
         self.replicator().share_memory(shard);
         self.retire_laggard(shard);
+        self.retire_stranded(shard);
         let peers = self.shards.local_replica(shard).into_iter().flat_map(|own| own.streams.iter());
         let clocks: Vec<_> = peers
             .map(|(id, it)| (id, it.node, self.eventual_view().clock_ahead_ms(shard, id) > 0))
@@ -248,6 +251,26 @@ impl Worker {
         }
         if let Some((_, id)) = last {
             self.retire(shard, id);
+        }
+    }
+
+    /// Retires a replica that lacks batches which this one has only the results of.
+    fn retire_stranded(&mut self, shard: ShardId) {
+        let (view, is_damaged) = (self.eventual_view(), self.shards[shard].damage.is_known());
+        let Some(own) = self.shards.local_replica(shard) else { return };
+        let lacks = |(id, _)| {
+            let has =
+                self.shards.merged(shard).backlog().dropped_part(&view.known_to_have(shard, id));
+            Some((id, has?))
+        };
+        let may_retire = !is_damaged && view.may_make_batches(shard);
+        let peers = own.streams.iter().filter(|(_, peer)| may_retire && peer.is_in_touch());
+        let (peers, now) = (peers.filter_map(lacks).collect(), self.turn.now.mono);
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
+        match own.stranded.observe(now, peers) {
+            Remedy::Wait => {}
+            Remedy::ReadTable => lost::read_holdings(self, (shard, None), VersionVector::default()),
+            Remedy::Retire(id) => self.retire(shard, id),
         }
     }
 

@@ -111,10 +111,19 @@ pub(super) fn on_probe(
         return;
     }
     state(worker, shard).on_probe(peer);
+    read_holdings(worker, (shard, Some(peer)), known);
+}
+
+/// Has the whole table read, for a peer that has `known` or for this replica itself.
+pub(crate) fn read_holdings(
+    worker: &mut Worker,
+    (shard, peer): (ShardId, Option<NodeId>),
+    known: VersionVector,
+) {
     let may_be_intact = worker.shards.is_open(shard) && !worker.shards[shard].damage.is_known();
     let (table, entries) =
         (worker.shards.db.shard(shard).table_snapshot(), journalled(worker, shard));
-    let read = PatchRead { shard, peer: Some(peer), attempt: 0 };
+    let read = PatchRead { shard, peer, attempt: 0 };
     let task = ReadTask::Holdings { read, table, entries, known, may_be_intact };
     worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
 }

@@ -9,6 +9,9 @@
 //!
 //! The excerpts of several peers add up until they cover every place that the log needs. A collection that
 //! a peer cannot send whole is repaired by ranges, each in a flush of its own (`element_repair.rs`).
+//!
+//! Once the damage has lasted, the replica does without what no source has. It drops the unreadable batches
+//! of its backlog (`eventual/stranded.rs`), and the histories of keys that are unreadable themselves.
 
 use super::Worker;
 use super::attempts::{advance, enter, fail, post, repair};
@@ -32,8 +35,8 @@ use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::eventual::Batch;
 use quorate_protocol::peer::repair::Repairing;
 
-/// How long a replica that an intact peer cannot repair retries its own disk, before it is replaced.
-const REPLACE_AFTER_MS: Millis = 10_000;
+/// How long a replica that its peers cannot repair retries its own disk, before it gives anything up.
+const LASTING_MS: Millis = 10_000;
 
 /// The excerpts that one flush installs.
 /// At the bound: the attempt fails, and the replica is replaced once a peer is intact.
@@ -150,7 +153,15 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     let Supply { excerpt, elements, is_intact, .. } = *supply;
     let is_cut = excerpt.is_none();
     let last = worker.shards[shard].log.last_index() + replayed.batches.len() as Index;
-    let patches = merge_excerpts(worker, shard, excerpt, last);
+    let is_lasting = has_lasted(worker, shard);
+    let has_gaps = worker.shards.merged(shard).backlog().has_gaps();
+    // A replica that is away may have the batches of the gaps.
+    let are_all_linked = worker
+        .shards
+        .keepers(shard)
+        .iter()
+        .all(|it| *it == worker.links.node || worker.links.is_up(*it));
+    let patches = merge_excerpts(worker, shard, excerpt, last, is_lasting && are_all_linked);
     let may_get_more = is_cut
         || elements.as_ref().is_some_and(|it| !it.ranges.is_empty())
         || worker.shards.keepers(shard).len() > 2;
@@ -160,7 +171,12 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
         return give_up(worker, shard, is_intact);
     }
     log_batches(worker, shard, replayed.batches);
-    if flush(worker, shard, patches) {
+    let has_only_gaps = has_gaps && places_in(repair(worker, shard).unreadable()).is_empty();
+    if is_lasting {
+        forgo_histories(worker, shard);
+    }
+    let may_be_empty = is_lasting && (!has_gaps || has_only_gaps);
+    if (may_be_empty || !patches.is_empty()) && flush(worker, shard, patches) {
         return;
     }
     let after = progress(worker, shard);
@@ -172,7 +188,7 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     } else if elements.is_some_and(|elements| flush_elements(worker, shard, &elements)) {
         return;
     } else if after.0 == before.0 && (after.1 == before.1 || !is_cut) {
-        return give_up(worker, shard, is_intact);
+        return give_up(worker, shard, is_intact && (are_all_linked || !has_gaps));
     }
     let now = worker.turn.now.mono;
     repair(worker, shard).start_over(now);
@@ -280,21 +296,48 @@ fn merge_excerpts(
     shard: ShardId,
     excerpt: Option<Excerpt>,
     last: Index,
+    skips_gaps: bool,
 ) -> Vec<Patch> {
     let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
     let repair = local.damage.repair_mut().expect("the table is being repaired");
     let (mut patches, mut covered, mut bytes) = (Vec::new(), KeyRanges::default(), 0);
+    let mut has_skipped = false;
+    let mut merge = |excerpt: &Excerpt| {
+        keyspace.merge_excerpt(excerpt, last, false).or_else(|| {
+            let patch = skips_gaps.then(|| keyspace.merge_excerpt(excerpt, last, true))??;
+            has_skipped |= !excerpt.places.is_empty();
+            Some(patch)
+        })
+    };
     repair.keep_excerpts(excerpt, |excerpt| {
         bytes += excerpt.bytes();
         let is_new = excerpt.places.without(&covered) == excerpt.places;
         let is_usable = is_new && bytes <= EXCERPTS_BYTES_MAX;
-        let patch = is_usable.then(|| keyspace.merge_excerpt(excerpt, last)).flatten();
+        let patch = is_usable.then(|| merge(excerpt)).flatten();
         let Some(patch) = patch else { return false };
         covered.extend(excerpt.places.iter());
         patches.push(patch);
         true
     });
+    if has_skipped {
+        worker.turn.effects.push(Effect::Damage(format!(
+            "shard {shard} may have lost writes that no other replica had: some of its keys are \
+             unreadable, and so are some of its unsent writes. All other writes are kept. Check the disk"
+        )));
+    }
     patches
+}
+
+/// Whether the damage has lasted too long to be a passing error.
+fn has_lasted(worker: &mut Worker, shard: ShardId) -> bool {
+    worker.turn.now.mono >= repair(worker, shard).since() + LASTING_MS
+}
+
+fn forgo_histories(worker: &mut Worker, shard: ShardId) {
+    let supplied = repair(worker, shard).supplied();
+    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let entries = local.entries_after(keyspace.durable().applied);
+    keyspace.forgo_histories(&supplied, entries.iter().map(|entry| &entry.payload[..]));
 }
 
 /// Whether the kept excerpts have all places that the replay has skipped.
@@ -305,7 +348,7 @@ fn is_replay_covered(worker: &mut Worker, shard: ShardId) -> bool {
 
 /// Installs the patches of the kept excerpts, if they cover what was skipped.
 fn flush(worker: &mut Worker, shard: ShardId, patches: Vec<Patch>) -> bool {
-    if patches.is_empty() || !is_replay_covered(worker, shard) {
+    if !is_replay_covered(worker, shard) {
         return false;
     }
     let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
@@ -323,8 +366,7 @@ fn flush(worker: &mut Worker, shard: ShardId, patches: Vec<Patch>) -> bool {
 
 /// Ends an attempt that has achieved nothing. If even an intact peer cannot help, it replaces the replica.
 pub(super) fn give_up(worker: &mut Worker, shard: ShardId, is_peer_intact: bool) {
-    let now = worker.turn.now.mono;
-    if is_peer_intact && now >= repair(worker, shard).since() + REPLACE_AFTER_MS {
+    if is_peer_intact && has_lasted(worker, shard) {
         worker.abandon_table(shard, "its table stays unreadable");
     } else {
         fail(worker, shard);

@@ -1,0 +1,75 @@
+//! Finds the replicas that lack batches which no backlog has any more.
+//!
+//! A replica drops the batches of its backlog that stay unreadable, since its table has their results
+//! (`worker/repair/merging.rs`). A peer that lacks one is *stranded* unless a third replica relays it.
+//! It is retired, so its own writes are adopted and its successor starts from this replica's table.
+//! That table may then be the only copy for a while, so it is read once before.
+
+use quorate_base::Millis;
+use quorate_data::eventual::{ReplicaId, VersionVector};
+use std::collections::BTreeMap;
+
+/// How long a linked replica may get none of the batches that it lacks and this backlog has dropped.
+/// At the bound: it is replaced by a copy of this replica.
+const STRANDED_MS_MAX: Millis = 5_000;
+
+/// The pause before a table that was not readable is read again.
+const CHECK_AGAIN_MS: Millis = 10_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Stranded {
+    /// What each such replica has of the dropped batches, and since when.
+    peers: BTreeMap<ReplicaId, (VersionVector, Millis)>,
+    table: TableCheck,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum TableCheck {
+    #[default]
+    Due,
+    Running,
+    FailedAt(Millis),
+    Passed,
+}
+
+/// What the replica does about its stranded peers.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    Wait,
+    ReadTable,
+    Retire(ReplicaId),
+}
+
+impl Stranded {
+    /// Takes the peers that lack dropped batches, each with what it has of those.
+    pub(crate) fn observe(
+        &mut self,
+        now: Millis,
+        peers: Vec<(ReplicaId, VersionVector)>,
+    ) -> Remedy {
+        let mut before = std::mem::take(&mut self.peers);
+        for (id, has) in peers {
+            let known = before.remove(&id).filter(|(had, _)| had.covers(&has));
+            self.peers.insert(id, known.unwrap_or((has, now)));
+        }
+        if self.peers.is_empty() && self.table != TableCheck::Running {
+            self.table = TableCheck::Due;
+        }
+        let overdue = self.peers.iter().find(|(_, (_, since))| now >= since + STRANDED_MS_MAX);
+        match (overdue, self.table) {
+            (None, _) | (_, TableCheck::Running) => Remedy::Wait,
+            (_, TableCheck::FailedAt(at)) if now < at + CHECK_AGAIN_MS => Remedy::Wait,
+            (Some((id, _)), TableCheck::Passed) => Remedy::Retire(*id),
+            _ => {
+                self.table = TableCheck::Running;
+                Remedy::ReadTable
+            }
+        }
+    }
+
+    pub(crate) fn on_table_read(&mut self, now: Millis, is_intact: bool) {
+        if self.table == TableCheck::Running {
+            self.table = if is_intact { TableCheck::Passed } else { TableCheck::FailedAt(now) };
+        }
+    }
+}
