@@ -2,6 +2,7 @@
 //! nothing with the cluster.
 //!
 //! ```text
+//! accepted.rs      stores the accepted charter
 //! admin.rs         creates keys, accepts charters, exports and forgets spaces
 //! charter_file.rs  the text form of a charter
 //! directory.rs     a space's files
@@ -11,6 +12,7 @@
 //! links.rs         connections to the other members (tls.rs)
 //! ```
 
+mod accepted;
 mod admin;
 pub mod charter_file;
 pub(crate) mod check;

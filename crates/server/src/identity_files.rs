@@ -10,10 +10,11 @@
 
 use crate::datadir::write_file;
 use crate::error::ServeError;
+use crate::read_errors;
 use quorate_base::codec::Reader;
 use quorate_base::hash::hash64;
 use quorate_storage::durable;
-use quorate_storage::journal::{ROOT_COPIES, ROOT_DIRECTORY};
+use quorate_storage::journal::{ROOT_COPIES, ROOT_DIRECTORY, is_device_error};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
@@ -31,11 +32,8 @@ static REPAIRING: RwLock<()> = RwLock::new(());
 
 /// Returns a file's content; `None` if it was never written.
 pub(crate) fn read(dir: &Path, name: &str) -> Result<Option<Vec<u8>>, ServeError> {
-    read_newest(dir, name).map_err(|source| ServeError::DataDir {
-        doing: "read",
-        path: dir.join(name),
-        source,
-    })
+    read_errors::retry(is_device_error, || read_newest(dir, name))
+        .map_err(|source| ServeError::DataDir { doing: "read", path: dir.join(name), source })
 }
 
 /// Replaces a file's content atomically and durably. After an error it may be the old or the new.

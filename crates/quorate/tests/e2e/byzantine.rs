@@ -105,7 +105,9 @@ fn lost_files_do_not_pass_for_an_empty_space() {
         assert!(text.contains("has lost the blocks after 0"), "{text}");
         assert!(text.contains("Resume a stopped space"), "{text}");
     }
-    std::fs::remove_file(it.place.data("m4/byzantine/ledger/charter.toml")).expect("it exists");
+    for name in ["charter.toml", "charter.copy"] {
+        std::fs::remove_file(it.place.data("m4/byzantine/ledger").join(name)).expect("it exists");
+    }
     let exit = run_to_end(free_address(), &it.place.data("m4"), &[]);
     assert!(exit.stderr.contains("copy it from another member"), "{}", exit.stderr);
 }

@@ -2,9 +2,8 @@
 
 use super::directory::{self, ACCEPT, CHARTER, EXPORT, FORGET, LocalMember};
 use super::thread::{self, Input};
-use super::{Spaces, charter_file, export, links};
+use super::{Spaces, accepted, charter_file, export, links};
 use crate::clock::Clock;
-use crate::datadir::write_file;
 use crate::membership::Client;
 use crate::rdb_file;
 use quorate_base::hex::hex;
@@ -37,11 +36,8 @@ impl Admin {
         let root = data.join(directory::ROOT);
         let mut admin = Self { spaces, root, client_port, threads: BTreeMap::new() };
         for directory in directory::list(&admin.root).map_err(|it| admin.failed(&it))? {
-            // Only an accepted space has a store, so its charter must exist too.
-            if directory.join(CHARTER).exists() || directory.join(directory::STORE).exists() {
-                let charter = charter_file::read(&directory.join(CHARTER));
-                let charter =
-                    charter.map_err(|why| format!("{why}; copy it from another member"))?;
+            if accepted::exists(&directory) {
+                let charter = accepted::repair(&directory).map_err(|why| why.to_string())?;
                 if directory.ends_with(&charter.name) {
                     admin.start(charter)?;
                 }
@@ -101,7 +97,7 @@ impl Admin {
     /// Returns the charter's fingerprint.
     fn accept(&mut self, name: &str) -> Result<String, String> {
         let member = self.member(name)?;
-        let (offered, stored) = (member.directory.join(ACCEPT), member.directory.join(CHARTER));
+        let offered = member.directory.join(ACCEPT);
         let charter = charter_file::read(&offered);
         take_permit(&offered, "accept")?;
         let (charter, key) = (charter?, charter_file::parse_key(&member.key)?);
@@ -109,11 +105,10 @@ impl Admin {
         let address = charter.members[&me.ok_or("the charter does not list this node's key")?]
             .address
             .clone();
-        let store = || write_file(&stored, charter_file::format(&charter).as_bytes());
         let mut present_port = None;
         if member.has_charter() {
             if self.call(name, |_| ()).is_err() {
-                self.start(charter_file::read(&stored)?)?;
+                self.start(accepted::repair(&member.directory).map_err(|why| why.to_string())?)?;
             }
             let next = charter.clone();
             self.call(name, move |it| it.check_charter(&next))??;
@@ -124,7 +119,7 @@ impl Admin {
             links::bind(&address)?;
         }
         let is_running = member.has_charter();
-        store().map_err(|error| self.failed(&error))?;
+        accepted::write(&member.directory, &charter).map_err(|error| self.failed(&error))?;
         if !is_running {
             self.start(charter.clone())?;
         }

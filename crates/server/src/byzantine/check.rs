@@ -1,7 +1,7 @@
 //! Checks that a byzantine space's directory has all its files, for `quorate check`.
 
-use super::charter_file;
 use super::directory::{CHARTER, LocalMember, STORE};
+use super::{accepted, charter_file};
 use quorate_base::Index;
 use quorate_byzantine::{last_entry_of, stored_charter};
 use quorate_drivers::byzantine::{BLOCKS, can_vote_with};
@@ -31,10 +31,14 @@ pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index)
     if let Err(error) = LocalMember::read(directory) {
         note(format!("the member file is unreadable: {error}"));
     }
-    let is_accepted =
-        shards.contains(&BLOCKS) || [CHARTER, STORE].iter().any(|it| directory.join(it).exists());
-    if is_accepted && let Err(why) = charter_file::read(&directory.join(CHARTER)) {
-        note(format!("{why}; copy it from another member"));
+    if shards.contains(&BLOCKS) || accepted::exists(directory) {
+        match accepted::read(directory).map(|it| it.faulty) {
+            Ok(None) => {}
+            Ok(Some(path)) => {
+                note(format!("{} is damaged or outdated; a start rewrites it", path.display()))
+            }
+            Err(why) => note(why.to_string()),
+        }
     }
     faults
 }
@@ -50,12 +54,12 @@ pub(crate) enum Mismatch {
 
 /// Fails if the charter in `directory` and the table in `store` name different spaces.
 pub(crate) fn check_owner(directory: &Path, store: &Store) -> Result<(), Mismatch> {
-    let accepted = charter_file::read(&directory.join(CHARTER)).ok();
+    let accepted = accepted::read(directory).ok().map(|it| it.charter);
     let stored = stored_charter(&*store.table(0));
     let Some((stored, _)) = stored.zip(accepted).filter(|(a, b)| a.space != b.space) else {
         return Ok(());
     };
-    // The charter has no checksum, so the member's key decides: each space has its own.
+    // A charter from an older release has no checksum, so the member's key decides: each space has its own.
     let key =
         LocalMember::read(directory).ok().and_then(|it| charter_file::parse_key(&it.key).ok());
     Err(match key {

@@ -4,6 +4,7 @@
 //! byzantine/NAME/
 //!   member.json   this node's public key, and the port that it suggests
 //!   charter.toml  the accepted charter
+//!   charter.copy  the same
 //!   journal/      the private key, votes and blocks
 //!   journal.damaged-N/  a journal that was repaired
 //!   root/         how far the journal reaches
@@ -31,6 +32,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const ROOT: &str = "byzantine";
 pub(super) const CHARTER: &str = "charter.toml";
+pub(super) const CHARTER_COPY: &str = "charter.copy";
 pub(crate) const JOURNAL: &str = "journal";
 pub(crate) const STORE: &str = "store";
 pub(super) const DAMAGED_STORE: &str = "store.damaged";

@@ -11,7 +11,7 @@ pub(super) const FILLER: u8 = 0xa5;
 pub type BadBlocks = BTreeSet<(u64, usize)>;
 
 /// Whether the device has failed, and not the request.
-pub(crate) fn is_device_error(error: &io::Error) -> bool {
+pub fn is_device_error(error: &io::Error) -> bool {
     rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }
 

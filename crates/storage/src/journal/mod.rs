@@ -86,7 +86,7 @@ mod salvage;
 mod tests;
 mod wipe;
 
-pub use bad_blocks::BadBlocks;
+pub use bad_blocks::{BadBlocks, is_device_error};
 pub use contents::{Contents, Expected, Shortfall};
 pub use disk::{Disk, FileDisk, ROOT_DIRECTORY};
 pub use error::{JournalError, Lost, Rot};

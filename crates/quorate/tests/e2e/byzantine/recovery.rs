@@ -275,7 +275,17 @@ fn check_and_export_name_what_a_replica_has_lost() {
     let charter = fs::read_to_string(space(1).join("charter.toml")).expect("a charter");
     let id = charter.lines().find(|line| line.starts_with("id")).expect("an id");
     let other = charter.replace(id, &format!("id = \"{}\"", "7".repeat(64)));
-    fs::write(space(1).join("charter.toml"), other).expect("a file of ours");
+    for (name, damaged) in [("charter.toml", &*other), ("charter.copy", ""), ("charter.toml", "")] {
+        fs::write(space(1).join(name), damaged).expect("a file of ours");
+        assert!(report(&it, 1).contains(&format!("{name} is damaged")));
+        it.nodes[1].start_again();
+        it.nodes[1].terminate();
+        assert_eq!(fs::read_to_string(space(1).join(name)).expect("a charter"), charter);
+    }
+    // Older releases keep no checksum and no copy.
+    let (_, unchecked) = other.split_once('\n').expect("a line with the checksum");
+    fs::write(space(1).join("charter.toml"), unchecked).expect("a file of ours");
+    fs::remove_file(space(1).join("charter.copy")).expect("a copy");
     assert!(report(&it, 1).contains("charter.toml does not match"));
     it.nodes[1].start_again();
     wait_for_log(&it.nodes[1], "charter.toml does not match");

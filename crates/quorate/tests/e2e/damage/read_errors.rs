@@ -49,7 +49,7 @@ fn a_standalone_node_starts_unless_a_bad_sector_may_hide_a_write() {
     break_block(&sectors, last_write, 0);
     let node = std::thread::scope(|scope| {
         let starting = scope.spawn(|| start(data.path(), &sectors));
-        std::thread::sleep(std::time::Duration::from_secs(2));
+        eventually("the node has probed the block", || (sectors.failures() >= 8).then_some(()));
         sectors.heal();
         starting.join().expect("no panic").expect("the error has passed")
     });

@@ -31,6 +31,12 @@ impl BadSectors {
             .expect("a file of ours");
     }
 
+    /// Counts the reads that have failed since [`Self::set`].
+    pub(crate) fn failures(&self) -> usize {
+        let list = fs::read_to_string(self.list()).expect("some bytes are unreadable");
+        list.len() - list.trim_end().len()
+    }
+
     pub(crate) fn heal(&self) {
         fs::remove_file(self.list()).expect("some bytes are unreadable");
     }
