@@ -545,3 +545,20 @@ fn only_a_transaction_on_very_many_keys_announces_long_work() {
         assert_eq!(SIGNS.get() > 0, is_long);
     }
 }
+
+#[test]
+fn pages_are_read_ahead_up_to_the_limit_of_listed_keys() {
+    let mut config = Node::config(1, SHARDS, Durability::Sync);
+    (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    call(
+        &mut cluster,
+        0,
+        &format!("MSET{}", String::from_iter((0..400).map(|n| format!(" k{n} 1")))),
+    );
+    let script = "local c,n='0',0 repeat local r=redis.call('SCAN',c,'COUNT',2) c=r[1] n=n+#r[2] \
+        until n>=tonumber(ARGV[1]) return 1";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0 290")), ":1|");
+    assert!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0 350")).contains("at most"));
+}

@@ -173,21 +173,27 @@ pub(crate) fn record(
 ) -> Result<(), Vec<u8>> {
     let words = division.missing_listing().expect("it waits for one").clone();
     let whole = division.whole.as_mut().expect("it has a read set");
-    whole
-        .listed
-        .extend(keys_in(database::split(&words[0]).0, &reply).into_iter().take(keys_max + 1));
-    if reply.starts_with(b"-") {
+    let mut new = keys_in(database::split(&words[0]).0, &reply);
+    new.retain(|key| !whole.listed.contains(key));
+    let fits = whole.listed.len() + new.len() <= keys_max;
+    if whole.page_ahead.take_if(|page| *page == words).is_some() && !fits {
+        whole.listings.remove(&words);
+        return Ok(());
+    } else if reply.starts_with(b"-") {
         return Err(reply);
-    } else if whole.listed.len() > keys_max {
+    } else if !fits {
         return Err(replies::error(TOO_MANY));
     }
+    whole.listed.extend(new);
     if let Some((cursor @ 1.., _)) = page_of(&reply)
         && whole.pages_ahead > 0
-        && whole.listed.len() < keys_max / 2
     {
         let mut next = words.clone();
         next[1] = cursor.to_string().into_bytes();
-        whole.listings.entry(next).or_default();
+        if !whole.listings.contains_key(&next) {
+            whole.listings.insert(next.clone(), None);
+            whole.page_ahead = Some(next);
+        }
         whole.pages_ahead -= 1;
     }
     whole.listings.insert(words, Some(reply.into()));
