@@ -12,6 +12,8 @@
 //!          8 │ number u8 │ number u8                 a swap begins, see `clients/swap.rs`: one more setting
 //!          9 │ id varint │ commit u8                 the swaps up to this one end
 //!          10 │ number u8 │ database u8 │ 6 or 8 …   a swap, if the number still names that database
+//!          11 │ change of the users                  the same as 4, and a new user gets a serial number: more settings
+//!          12 │ change with a varint length …        a transaction's changes, all or none
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
@@ -35,6 +37,8 @@ const FOLLOW: u8 = 7;
 const BEGIN_SWAP: u8 = 8;
 const END_SWAPS: u8 = 9;
 const CHECKED_SWAP: u8 = 10;
+const OF_NUMBERED_USERS: u8 = 11;
+const ALL: u8 = 12;
 
 const RENUMBERED: &str = "TRYAGAIN another SWAPDB has renumbered this database during the search \
     for keys with a byzantine prefix; nothing was swapped";
@@ -54,6 +58,9 @@ const SWAPS: &[u8] = b"swaps";
 
 /// The setting that holds the encoded [`Authority`].
 const SOURCE: &[u8] = b"source";
+
+/// The setting that counts the numbered users. With a user's name appended, it holds that user's number.
+const USER_NUMBER: &[u8] = b"user-number ";
 
 /// The source of a cluster's writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -142,6 +149,10 @@ pub struct Definitions {
 pub enum Change {
     Libraries(libraries::Change),
     Users(users::Change),
+    /// The same, and a new user gets a [number](Definitions::user_number).
+    NumberedUsers(users::Change),
+    /// The changes of a transaction, in order.
+    All(Vec<Self>),
     /// Sets a setting's value.
     Setting(Vec<u8>, Vec<u8>),
     /// Swaps the numbers of two databases immediately.
@@ -168,6 +179,31 @@ impl Definitions {
     pub fn numbers(&self) -> Numbers {
         let set = self.settings.get(NUMBERS).and_then(|set| set.as_slice().try_into().ok());
         set.and_then(Numbers::of).unwrap_or_default()
+    }
+
+    /// Returns what tells a user from a deleted one of the same name. Those of older releases have none.
+    pub fn user_number(&self, name: &[u8]) -> Option<u64> {
+        Reader::new(self.settings.get(&[USER_NUMBER, name].concat())?).varint()
+    }
+
+    fn change_users(&mut self, change: users::Change, numbers: bool) -> Result<(), ErrorReply> {
+        let (created, removed) = match &change {
+            users::Change::Set(name, _) if self.users.get(name).is_none() => {
+                (Some(name.clone()), Vec::new())
+            }
+            users::Change::Set(..) => (None, Vec::new()),
+            users::Change::Remove(names) => (None, names.clone()),
+        };
+        change.apply(Arc::make_mut(&mut self.users))?;
+        let mut number = Vec::new();
+        put_varint(&mut number, self.user_number(b"").unwrap_or(0) + 1);
+        let settings = Arc::make_mut(&mut self.settings);
+        removed.iter().for_each(|name| _ = settings.remove(&[USER_NUMBER, name].concat()));
+        if let Some(name) = created.filter(|_| numbers) {
+            settings.insert([USER_NUMBER, &name].concat(), number.clone());
+            settings.insert(USER_NUMBER.to_vec(), number);
+        }
+        Ok(())
     }
 
     pub fn swaps(&self) -> Swaps {
@@ -238,6 +274,12 @@ impl Change {
         match self {
             Self::Libraries(change) => change.encode(),
             Self::Users(change) => [vec![OF_USERS], change.encode()].concat(),
+            Self::NumberedUsers(change) => [vec![OF_NUMBERED_USERS], change.encode()].concat(),
+            Self::All(changes) => {
+                let mut out = vec![ALL];
+                changes.iter().for_each(|change| put_bytes(&mut out, &change.encode()));
+                out
+            }
             Self::Setting(name, value) => {
                 let mut out = vec![OF_SETTINGS];
                 put_bytes(&mut out, name);
@@ -280,6 +322,15 @@ impl Change {
             [FOLLOW] => Some(Self::Follow(None)),
             [FOLLOW, rest @ ..] => Server::decode(rest).map(|server| Self::Follow(Some(server))),
             [OF_USERS, rest @ ..] => users::Change::decode(rest).map(Self::Users),
+            [OF_NUMBERED_USERS, rest @ ..] => users::Change::decode(rest).map(Self::NumberedUsers),
+            [ALL, rest @ ..] => {
+                let mut reader = Reader::new(rest);
+                let each =
+                    |bytes: &[u8]| (bytes.first() != Some(&ALL)).then(|| Self::decode(bytes))?;
+                let changes =
+                    std::iter::from_fn(|| reader.bytes()).map(each).collect::<Option<_>>()?;
+                reader.is_empty().then_some(Self::All(changes))
+            }
             [OF_SETTINGS, rest @ ..] => {
                 let mut reader = Reader::new(rest);
                 let setting = Self::Setting(reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
@@ -296,6 +347,7 @@ impl Change {
             Some(&SWAP) => Feature::Databases.level(),
             Some(&(BEGIN_SWAP | END_SWAPS)) => Feature::PausedSwap.level(),
             Some(&CHECKED_SWAP) => Feature::CheckedSwap.level(),
+            Some(&(OF_NUMBERED_USERS | ALL)) => Feature::Coordinators.level(),
             Some(&FOLLOW) => Feature::RedisSource.level(),
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
                 Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
@@ -310,7 +362,14 @@ impl Change {
     pub fn apply(self, definitions: &mut Definitions) -> Result<(), ErrorReply> {
         match self {
             Self::Libraries(change) => change.apply(Arc::make_mut(&mut definitions.libraries)),
-            Self::Users(change) => change.apply(Arc::make_mut(&mut definitions.users)),
+            Self::Users(change) => definitions.change_users(change, false),
+            Self::NumberedUsers(change) => definitions.change_users(change, true),
+            Self::All(changes) => {
+                let mut next = definitions.clone();
+                changes.into_iter().try_for_each(|change| change.apply(&mut next))?;
+                *definitions = next;
+                Ok(())
+            }
             Self::Setting(name, value) => {
                 let settings = Arc::make_mut(&mut definitions.settings);
                 if value.is_empty() {
@@ -368,13 +427,16 @@ impl Change {
         match self {
             Self::Libraries(change) => change.reply(&mut reply),
             Self::Users(users::Change::Set(..))
+            | Self::NumberedUsers(users::Change::Set(..))
+            | Self::All(_)
             | Self::Setting(..)
             | Self::SwapDatabases(..)
             | Self::EndSwaps { .. }
             | Self::Follow(_) => reply.ok(),
             Self::BeginSwap(..) => reply.raw(SWAP_BEGUN),
             Self::CheckedSwap { swap, .. } => reply.raw(&swap.reply()),
-            Self::Users(users::Change::Remove(names)) => reply.int(names.len() as i64),
+            Self::Users(users::Change::Remove(names))
+            | Self::NumberedUsers(users::Change::Remove(names)) => reply.int(names.len() as i64),
         }
         out
     }

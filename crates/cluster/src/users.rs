@@ -35,7 +35,11 @@ const STALE: &[u8] = b"stale=";
 
 /// All users by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Users(BTreeMap<Vec<u8>, Arc<User>>);
+pub struct Users {
+    by_name: BTreeMap<Vec<u8>, Arc<User>>,
+    /// The size of their encodings.
+    bytes: usize,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
@@ -150,48 +154,52 @@ impl Default for Users {
         for rule in ["on", "nopass", "~*", "&*", "+@all"] {
             user.apply(rule.as_bytes()).expect("these rules are valid");
         }
-        Self([(DEFAULT.to_vec(), Arc::new(user))].into())
+        Self::of([user])
     }
 }
 
 impl Users {
     /// Returns users that admit no login, for when the stored ones cannot be decoded.
     pub fn unknown() -> Self {
-        Self([(DEFAULT.to_vec(), Arc::new(User::new(DEFAULT)))].into())
+        Self::of([User::new(DEFAULT)])
+    }
+
+    fn of(users: impl IntoIterator<Item = User>) -> Self {
+        let mut all = Self { by_name: BTreeMap::new(), bytes: 0 };
+        users.into_iter().for_each(|user| all.insert(user));
+        all
+    }
+
+    fn insert(&mut self, user: User) {
+        self.remove(&user.name);
+        self.bytes += user.encode().len();
+        self.by_name.insert(user.name.clone(), Arc::new(user));
+    }
+
+    fn remove(&mut self, name: &[u8]) {
+        self.bytes -= self.by_name.remove(name).map_or(0, |user| user.encode().len());
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
-        self.0.get(name)
+        self.by_name.get(name)
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
-        self.0.values()
+        self.by_name.values()
     }
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        put_varint(&mut out, self.0.len() as u64);
-        for user in self.0.values() {
-            put_bytes(&mut out, &user.name);
-            user.rules().iter().for_each(|rule| put_bytes(&mut out, rule));
-            put_bytes(&mut out, b"");
-        }
+        put_varint(&mut out, self.by_name.len() as u64);
+        self.iter().for_each(|user| out.extend(user.encode()));
         out
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut reader, mut users) = (Reader::new(bytes), BTreeMap::new());
-        for _ in 0..reader.varint()? {
-            let mut user = User::new(reader.bytes()?);
-            loop {
-                match reader.bytes()? {
-                    b"" => break,
-                    rule => user.apply(rule).ok()?,
-                }
-            }
-            users.insert(user.name.clone(), Arc::new(user));
-        }
-        (reader.is_empty() && users.contains_key(DEFAULT)).then_some(Self(users))
+        let mut reader = Reader::new(bytes);
+        let users = (0..reader.varint()?).map(|_| User::decode(&mut reader));
+        let users = Self::of(users.collect::<Option<Vec<_>>>()?);
+        (reader.is_empty() && users.get(DEFAULT).is_some()).then_some(users)
     }
 }
 
@@ -232,21 +240,20 @@ impl Change {
     /// Applies the change; on an error nothing has changed.
     pub fn apply(self, users: &mut Users) -> Result<(), ErrorReply> {
         match self {
-            Self::Remove(names) => names.iter().for_each(|name| drop(users.0.remove(name))),
+            Self::Remove(names) => names.iter().for_each(|name| users.remove(name)),
             Self::Set(name, rules) => {
                 let user = users.changed(&name, &rules)?;
-                let mut next = users.clone();
-                next.0.insert(name, Arc::new(user));
-                let bytes = next.encode();
-                if Users::decode(&bytes).as_ref() != Some(&next) {
+                let (bytes, old) = (user.encode(), users.get(&name).map(|old| old.encode()));
+                let mut reader = Reader::new(&bytes);
+                if User::decode(&mut reader).as_ref() != Some(&user) || !reader.is_empty() {
                     return Err("ERR These ACL rules cannot be stored".into());
                 }
-                if bytes.len() > USERS_BYTES_MAX {
+                if users.bytes + bytes.len() - old.unwrap_or_default().len() > USERS_BYTES_MAX {
                     return Err(error_reply!(
                         "ERR The users would exceed the total limit of {USERS_BYTES_MAX} bytes"
                     ));
                 }
-                *users = next;
+                users.insert(user);
             }
         }
         Ok(())
@@ -270,6 +277,24 @@ impl Users {
 const SYNTAX: &str = "Syntax error";
 
 impl User {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_bytes(&mut out, &self.name);
+        self.rules().iter().for_each(|rule| put_bytes(&mut out, rule));
+        put_bytes(&mut out, b"");
+        out
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let mut user = Self::new(reader.bytes()?);
+        loop {
+            match reader.bytes()? {
+                b"" => return Some(user),
+                rule => user.apply(rule).ok()?,
+            }
+        }
+    }
+
     /// Creates a disabled user without permissions.
     fn new(name: &[u8]) -> Self {
         Self { name: name.to_vec(), selectors: vec![Selector::default()], ..Self::default() }

@@ -2,4 +2,5 @@
 
 pub(crate) mod confirmations;
 pub(crate) mod fetch;
+pub(crate) mod pending_reads;
 pub(crate) mod rights;

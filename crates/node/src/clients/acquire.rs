@@ -8,6 +8,7 @@ use crate::archive::ARCHIVE;
 use crate::clients::conn::{Client, Conn, Parked};
 use crate::clients::job::{Job, State, Work};
 use crate::executor::{Mode, keys_of, owned};
+use crate::server_commands::acl::refusal;
 use crate::shards::lending::Claim;
 use crate::worker::Worker;
 use crate::worker::command::Command;
@@ -200,6 +201,14 @@ impl Worker {
         };
         let mut blocked = None;
         match (&job.work, taken.as_deref_mut()) {
+            // The rules may have changed while the command waited for its shards.
+            (Work::Command { command, args }, Some(client))
+                if let Err(denied) =
+                    self.check_access_inside(&client.conn.access, *command, args) =>
+            {
+                let text = refusal(&client.conn.user, &denied);
+                client.conn.error(&text);
+            }
             (Work::Command { command: Command::Data(spec), args }, client) => {
                 let (spec, args) = (*spec, args.slices());
                 let mode = Mode { in_transaction: false, retried: job.retried, may_miss: true };

@@ -2,20 +2,21 @@
 //!
 //! They commit together with the transaction's keys. A standalone node holds the shard that stores the
 //! definitions, and writes them in the same frame. In a cluster, the worker first *rehearses* the
-//! commands that change them, and sends their changes in their place. The shard of the definitions then
-//! takes part in the commit (`distributed_txn/definitions.rs`).
+//! commands that change them, and sends their changes in their place. The meta group then takes
+//! part in the commit (`distributed_txn/definitions.rs`).
 //!
 //! As for a single change, the reply waits until the other workers and nodes know the result. An empty
 //! change after the transaction does that.
 
 use crate::clients::conn::Conn;
 use crate::distributed_txn::definitions;
-use crate::script::functions::KEY;
+use crate::long_work;
+use crate::script::functions::{KEY, store};
 use crate::script::staging::Staged;
 use crate::server_commands::config;
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use quorate_cluster::definitions::{Change, Definitions};
+use quorate_cluster::definitions::{Change, Definitions, Known};
 use quorate_protocol::request::Args;
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ pub(crate) fn is_change(worker: &Worker, (command, args): &(Command, Args)) -> b
 /// Makes the client wait until all workers and nodes know the definitions as they are after this step.
 /// Then it gets `reply`, followed by whatever is written meanwhile.
 pub(crate) fn reply_when_known(worker: &mut Worker, conn: &mut Conn, reply: Vec<u8>) {
-    worker.send_change(conn, Change::Setting(Vec::new(), Vec::new()).encode());
+    worker.send_change(conn, Change::All(Vec::new()).encode());
     conn.held_reply = conn.output.awaits().map(|reply_id| (reply_id, reply));
 }
 
@@ -57,14 +58,17 @@ pub(crate) fn begin(worker: &mut Worker, conn: &mut Conn) {
     }
 }
 
-/// Stores what the transaction has staged, unless it was aborted.
+/// Stores what the transaction has staged, unless it was aborted. Others can read its keys before they are
+/// durable, so the workers use its definitions at once too.
 pub(crate) fn end(worker: &mut Worker, is_committed: bool) {
-    let staged = std::mem::take(worker.functions.staged());
     let definitions = worker.functions.end_staging();
     if is_committed {
         let shard = worker.shards.db.map().place(KEY).shard;
-        definitions::store(worker.shards.db.shard(shard), &definitions);
-        config::set_on_node(worker, staged.node_settings);
+        store(worker.shards.db.shard(shard), &definitions);
+        let version = (0, worker.shards.db.shard(shard).metadata().0);
+        worker.broadcast_definitions(&Known { version, definitions });
+        // The next change needs a higher version.
+        worker.begin_next_turn();
     }
 }
 
@@ -80,6 +84,7 @@ impl Rehearsal {
             if let (Command::Server(spec), args) = entry
                 && is_change(worker, entry)
             {
+                long_work::note_progress(&worker.config, steps.len());
                 let start = conn.output.mark();
                 worker.run_server_command(conn, spec, &args.slices());
                 let reply = conn.output.buffer().split_off(start);
@@ -94,7 +99,7 @@ impl Rehearsal {
     /// Puts each change in the place of its command.
     pub(crate) fn substitute(&self, queued: &mut [(Command, Args)]) {
         for (at, (_, staged)) in &self.steps {
-            if let Some(change) = staged.changes.first() {
+            if let Some(change) = &staged.change {
                 queued[*at] = definitions::command_for(change);
             }
         }
@@ -108,7 +113,8 @@ impl Rehearsal {
     /// Returns the reply of the command at this position, if it was rehearsed.
     pub(crate) fn replay(&mut self, worker: &mut Worker, at: usize) -> Option<Vec<u8>> {
         let (reply, staged) = self.steps.remove(&at)?;
-        for change in staged.changes {
+        long_work::note_progress(&worker.config, self.steps.len());
+        if let Some(change) = staged.change {
             worker.functions.stage(change).expect("it was staged on the same definitions");
         }
         config::set_on_node(worker, staged.node_settings);

@@ -806,7 +806,7 @@ impl Worker {
                 self.on_awaited(transaction, round, shard, reply);
             }
             InternalRequest::Settled { coordinator, request, shard } => {
-                self.participant().on_settled(coordinator, request, shard, &reply);
+                self.on_settled(TransactionId { coordinator, request }, shard, &reply);
             }
             InternalRequest::RequestState { shard, id } => self.on_outcome(shard, id, &reply),
             InternalRequest::Deliver { from, attempt } => self.on_delivered(from, attempt, &reply),

@@ -178,7 +178,7 @@ impl Worker {
         }
         if let Err(text) = self.check_part(shard, part) {
             return refused(replies::error(&text));
-        } else if let Err(text) = definitions::check(self, shard, part) {
+        } else if let Err(text) = definitions::check(self, part) {
             return refused(replies::error(&abort_text(true, &Error::Failure(text.into()))));
         }
         if let Err(problem) =
@@ -327,15 +327,18 @@ impl Worker {
         self.end_waiting_parts(shard, id);
         let was_held = self.shards.replica(shard).holds.release(id);
         let author = self.shards.replica(shard).duties.authors.remove(&id);
-        if committed {
-            definitions::commit(self, shard, id);
-        }
+        let is_meta = self.shards.db.map().meta() == Some(shard);
+        let reply = if committed && is_meta {
+            definitions::commit(self, shard, id)
+        } else {
+            b"+OK\r\n".to_vec()
+        };
         let before = self.shards.db.change_for(author);
         let settled = self.shards.db.shard(shard).settle_transaction(id, committed);
         self.shards.db.change_for(before);
         // If applying fails, another replica takes over.
         let Ok(settled) = settled else { return };
-        let done = Done { reply: b"+OK\r\n".to_vec(), changed: true, observed: 0 };
+        let done = Done { reply, changed: true, observed: 0 };
         self.finish(request, done);
         if settled || was_held {
             self.admit_waiters(shard);

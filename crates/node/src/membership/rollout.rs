@@ -10,6 +10,7 @@ pub(crate) mod worker;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::Version;
+use quorate_data::prepared::TransactionId;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::Asker;
@@ -27,20 +28,20 @@ pub(crate) struct Rollouts {
     askers: Vec<(Asker, Millis)>,
 }
 
-/// What a client is answered with.
+/// What waits for the other nodes.
 #[derive(Debug)]
-pub(crate) enum Answer {
-    /// The meta group's answer to a change.
-    Change(Vec<u8>),
+pub(crate) enum Sequel {
+    /// A client's reply, from the meta group's answer to its change.
+    Change(ConnId, ReplyId, Vec<u8>),
     /// `OK` to `SWAPDB`. A node that lags would publish later events under the old database number.
-    Swapped,
+    Swapped(ConnId, ReplyId),
+    /// Unlocking the keys of the transaction that has made the change.
+    Settle(TransactionId),
 }
 
 #[derive(Debug)]
 struct HeldReply {
-    conn: ConnId,
-    reply_id: ReplyId,
-    answer: Answer,
+    sequel: Sequel,
     version: Version,
     /// The nodes that have not confirmed, each with those of its workers that have.
     missing: BTreeMap<NodeId, BTreeSet<WorkerId>>,

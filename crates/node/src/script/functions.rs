@@ -23,8 +23,7 @@ use super::commands::name_since;
 use super::instances::{ExecutionId, Instances};
 use super::staging::{Staging, UNREADABLE};
 use crate::clients::conn::{Conn, Parked};
-use crate::distributed_txn::definitions::store;
-use crate::membership::rollout::{Answer, worker as rollout};
+use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::users::rights::Rights;
 use crate::worker::Worker;
 use crate::worker::command::Command;
@@ -36,7 +35,7 @@ use quorate_cluster::libraries;
 use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
 use quorate_cluster::swaps::SwapOutcome;
 use quorate_data::command::{Keys, flag};
-use quorate_data::{Ctx, Error, Spec, database};
+use quorate_data::{Ctx, Error, Keyspace, Spec, database};
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, Message, Question};
@@ -95,6 +94,13 @@ fn change_definitions(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     ctx.reply
         .raw(&NewDefinitions { version: (0, index), reply: &reply, definitions: bytes }.encode());
     Ok(())
+}
+
+/// Stores the definitions of a standalone node or a static cluster, if they differ.
+pub(crate) fn store(keyspace: &mut Keyspace, definitions: &Definitions) {
+    if Definitions::decode(keyspace.metadata().1).as_ref() != Some(definitions) {
+        keyspace.set_metadata(&definitions.encode());
+    }
 }
 
 /// The reply to `QUORATE OUTCOME` for a change with these recorded [`NewDefinitions`].
@@ -165,6 +171,18 @@ impl Functions {
         old
     }
 
+    /// Like [`Self::replace_definitions`], without work for each user.
+    pub(super) fn change_in_place(&mut self, change: Change) -> Result<(), ErrorReply> {
+        if matches!(change, Change::Libraries(_)) {
+            let mut next = self.known.definitions.clone();
+            change.apply(&mut next)?;
+            self.replace_definitions(next);
+            return Ok(());
+        }
+        self.rights.clear();
+        change.apply(&mut self.known.definitions)
+    }
+
     /// Resets the top-level variables of all libraries, which cannot be rolled back.
     pub(crate) fn reset_variables(&mut self) {
         self.loaded.values_mut().for_each(|loaded| loaded.instances = Instances::default());
@@ -222,7 +240,7 @@ impl Worker {
         if known.definitions.users != self.functions.known.definitions.users {
             crate::worker::users::on_changed(self, known.version);
         }
-        self.follow_users(&known.definitions.users);
+        self.follow_users(&known.definitions);
         self.follow_settings(&known.definitions.settings);
         self.follow_numbers(known.definitions.numbers());
         self.follow_swaps(known.definitions.swaps());
@@ -437,12 +455,21 @@ impl Worker {
     /// Proposes a change and parks the client until it commits. A transaction stages it instead.
     pub(crate) fn change_definitions(&mut self, conn: &mut Conn, change: &Change) {
         let may_stage = self.functions.is_staging()
-            && matches!(change, Change::Libraries(_) | Change::Users(_) | Change::Setting(..));
+            && matches!(
+                change,
+                Change::Libraries(_)
+                    | Change::Users(_)
+                    | Change::NumberedUsers(_)
+                    | Change::Setting(..)
+            );
         if conn.in_exec && !may_stage {
             return conn.error("ERR Functions and users cannot be changed in a transaction");
         }
         let (bytes, is_standalone) = (change.encode(), !self.topology.in_cluster());
-        if !is_standalone && !self.topology.is_dynamic() && matches!(change, Change::Users(_)) {
+        if !is_standalone
+            && !self.topology.is_dynamic()
+            && matches!(change, Change::Users(_) | Change::NumberedUsers(_))
+        {
             conn.error("ERR A static cluster (--peers) does not support users");
         } else if conn.in_exec {
             match self.functions.stage(quorate_cluster::Change::Functions(bytes)) {
@@ -485,7 +512,7 @@ impl Worker {
             Some((known, reply))
                 if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
             {
-                rollout::begin(self, id, reply_id, Answer::Change(answer.to_vec()), known.version);
+                rollout::begin(self, Sequel::Change(id, reply_id, answer.to_vec()), known.version);
             }
             _ => reply_to_change(self, id, reply_id, answer),
         }

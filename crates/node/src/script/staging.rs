@@ -6,14 +6,15 @@
 use super::functions::Functions;
 use quorate_cluster::Change;
 use quorate_cluster::definitions::{self, Definitions};
+use quorate_cluster::layout::NewSize;
 use quorate_resp::ErrorReply;
 
 pub(crate) const UNREADABLE: &str = "ERR The libraries and users were written by a newer release";
 
-/// What commands have staged.
+/// What a command has staged.
 #[derive(Debug, Default)]
 pub(crate) struct Staged {
-    pub(crate) changes: Vec<Change>,
+    pub(crate) change: Option<Change>,
     /// The node's own settings, from a `CONFIG SET` that also changes a persistent one.
     pub(crate) node_settings: Vec<(String, String)>,
 }
@@ -21,24 +22,17 @@ pub(crate) struct Staged {
 #[derive(Debug)]
 pub(super) struct Staging {
     committed: Definitions,
-    staged: Staged,
-}
-
-/// Applies a change, if it is one of the definitions.
-pub(crate) fn apply(change: &Change, definitions: &mut Definitions) -> Result<(), ErrorReply> {
-    match change {
-        Change::Functions(bytes) => {
-            definitions::Change::decode(bytes).ok_or(UNREADABLE)?.apply(definitions)
-        }
-        _ => Ok(()),
-    }
+    /// The changes to the size limit of a cluster's default space.
+    size: NewSize,
+    last: Staged,
 }
 
 impl Functions {
     pub(crate) fn begin_staging(&mut self, base: Definitions) {
         assert!(!self.is_staging(), "one transaction executes at a time");
         let committed = self.replace_definitions(base);
-        self.staging = Some(Staging { committed, staged: Staged::default() });
+        self.staging =
+            Some(Staging { committed, size: NewSize::default(), last: Staged::default() });
     }
 
     pub(crate) fn is_staging(&self) -> bool {
@@ -47,15 +41,27 @@ impl Functions {
 
     /// Shows a change to the transaction's later commands. An error changes nothing.
     pub(crate) fn stage(&mut self, change: Change) -> Result<(), ErrorReply> {
-        let mut definitions = self.known.definitions.clone();
-        apply(&change, &mut definitions)?;
-        self.replace_definitions(definitions);
-        self.staged().changes.push(change);
+        if let Change::Functions(bytes) = &change {
+            self.change_in_place(definitions::Change::decode(bytes).ok_or(UNREADABLE)?)?;
+        }
+        let Staging { size, last, .. } = self.staging.as_mut().expect("staging has begun");
+        if let Change::SizeDefault(new) = change {
+            *size = NewSize {
+                bytes: new.bytes.or(size.bytes),
+                eviction: new.eviction.or(size.eviction),
+            };
+        }
+        last.change = Some(change);
         Ok(())
     }
 
+    /// Returns what the current command has staged.
     pub(crate) fn staged(&mut self) -> &mut Staged {
-        &mut self.staging.as_mut().expect("staging has begun").staged
+        &mut self.staging.as_mut().expect("staging has begun").last
+    }
+
+    pub(crate) fn staged_size(&self) -> NewSize {
+        self.staging.as_ref().map_or_else(NewSize::default, |staging| staging.size)
     }
 
     /// Returns to the committed definitions, and returns the staged ones.

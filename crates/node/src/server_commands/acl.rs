@@ -214,10 +214,12 @@ impl Worker {
                 self.log_request(conn, &[b"ACL SETUSER", name]);
                 // The client that sets a password stays authenticated.
                 conn.logged_in = true;
-                self.change_definitions(
-                    conn,
-                    &definitions::Change::Users(Change::Set(name.to_vec(), rules)),
-                );
+                let change = Change::Set(name.to_vec(), rules);
+                let change = match self.topology.all_have(&self.links, Feature::Coordinators) {
+                    true => definitions::Change::NumberedUsers(change),
+                    false => definitions::Change::Users(change),
+                };
+                self.change_definitions(conn, &change);
             }
             Err(text) => conn.error(&text),
         }

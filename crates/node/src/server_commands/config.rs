@@ -186,7 +186,12 @@ impl Worker {
 
     /// Returns the size limit of the default space.
     pub(super) fn default_size(&self) -> SizeLimit {
-        self.config.spaces[usize::from(self.shards.default_space().id)].size
+        let size = self.config.spaces[usize::from(self.shards.default_space().id)].size;
+        let NewSize { bytes, eviction } = self.functions.staged_size();
+        SizeLimit {
+            bytes: bytes.unwrap_or(size.bytes),
+            eviction: eviction.unwrap_or(size.eviction),
+        }
     }
 
     /// Returns the default space's size limit, or else the memory budget.
@@ -452,8 +457,10 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         if !worker.functions.is_staging() {
             return worker.ask_meta(conn, change, true);
         }
-        worker.functions.staged().changes.push(change);
-        return conn.reply().ok();
+        return match worker.functions.stage(change) {
+            Ok(()) => conn.reply().ok(),
+            Err(text) => conn.error(&text),
+        };
     }
     let is_shared = |(name, _): &(String, String)| is_shared(name);
     if let [(one, _), (other, _), ..] = Vec::from_iter(values.iter().filter(|it| is_shared(it)))[..]
@@ -464,8 +471,8 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         None => worker.ask(conn, &Question::ConfigSet(values)),
         Some(at) => {
             let shared = values.remove(at);
-            if worker.functions.is_staging() {
-                worker.functions.staged().node_settings.extend(values);
+            if worker.functions.is_staging() && worker.topology.in_cluster() {
+                worker.functions.staged().node_settings = values;
             } else {
                 set_on_node(worker, values);
             }

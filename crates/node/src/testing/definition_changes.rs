@@ -1,11 +1,12 @@
 //! Changes of users, functions and settings commit together with their transaction.
 
 use super::Node;
-use super::cluster::Cluster;
 use super::coordinators::{call, send};
 use super::distributed_txn::{self, GATEWAY_LEVEL, is_at_rest};
 use super::layout::{check, cluster_of};
+use quorate_cluster::LEVEL;
 use quorate_cluster::config::Durability;
+use quorate_protocol::event::Event;
 
 const WAIT_MS: u64 = 20_000;
 
@@ -65,6 +66,16 @@ fn user_cases() -> Vec<(String, &'static str)> {
             "MULTI; CONFIG SET maxmemory 1gb; MSET a 1 b 2 c 3; EXEC; CONFIG GET maxmemory",
             "*2|+OK|+OK|*2|$9|maxmemory|$10|1073741824|",
         ),
+        (
+            "CONFIG SET maxmemory 0; MULTI; CONFIG SET maxmemory 9gb; CONFIG SET maxmemory-policy allkeys-lru; \
+             CONFIG GET maxmemory; EXEC; CONFIG GET maxmemory",
+            "*3|+OK|+OK|*2|$9|maxmemory|$10|9663676416|*2|$9|maxmemory|$10|9663676416|",
+        ),
+        (
+            "MULTI; CONFIG SET slowlog-max-len 5 notify-keyspace-events K; CONFIG SET slowlog-max-len 7; EXEC; \
+             CONFIG GET slowlog-max-len",
+            "*2|+OK|+OK|*2|$15|slowlog-max-len|$1|7|",
+        ),
         ("MULTI; CONFIG SET requirepass pw; INCR a; EXEC; GET a", "*2|+OK|:2|$1|2|"),
     ];
     cases.map(|(lines, replies)| (lines.to_owned(), replies)).into()
@@ -90,6 +101,19 @@ fn a_standalone_node_executes_them_in_their_place() {
 }
 
 #[test]
+fn transactions_of_one_turn_all_take_effect() {
+    let mut node = Node::with_durability(1, 1, Durability::Sync);
+    let clients =
+        ["a", "b"].map(|name| (node.client(), format!("MULTI\r\nACL SETUSER {name}\r\nEXEC\r\n")));
+    let events = clients
+        .iter()
+        .map(|(conn, lines)| Event::Received { conn: *conn, bytes: lines.as_bytes() });
+    node.turn(0, events.collect());
+    let client = node.client();
+    node.check(client, "ACL USERS", "*3|$1|a|$1|b|$7|default|");
+}
+
+#[test]
 fn a_cluster_executes_them_in_their_place() {
     for (nodes, workers) in [(1, 1), (3, 1), (3, 2)] {
         let mut cluster = cluster_of(nodes, workers);
@@ -99,14 +123,6 @@ fn a_cluster_executes_them_in_their_place() {
         check(&mut cluster, nodes - 1, "GET a", "-NOAUTH Authentication required.|");
         cluster.advance(3_000);
         assert!(is_at_rest(&cluster));
-    }
-}
-
-#[test]
-fn a_static_cluster_changes_functions_and_settings_in_a_transaction() {
-    let (mut cluster, _) = distributed_txn::cluster(2);
-    for (n, (lines, expected)) in function_cases().iter().enumerate() {
-        assert_eq!(executed(&call(&mut cluster, n % 3, lines)), *expected, "{lines}");
     }
 }
 
@@ -178,11 +194,61 @@ fn a_user_that_deletes_itself_gets_the_reply_of_its_transaction() {
 }
 
 #[test]
-fn without_a_coordinator_each_fails_in_its_place() {
-    let (mut old, _): (Cluster, _) = distributed_txn::cluster_at(GATEWAY_LEVEL, 1);
-    let replies = call(&mut old, 0, "MULTI; SET k v; FUNCTION FLUSH; EXEC");
-    assert_eq!(
-        executed(&replies),
-        "*2|+OK|-ERR Functions and users cannot be changed in a transaction|"
+fn nobody_sees_the_new_keys_with_the_old_functions_or_rights() {
+    let change = format!(
+        "MULTI; {}; ACL SETUSER u resetkeys; MSET k secret n 1; EXEC",
+        load("REPLACE", "two")
     );
+    for (hops, at) in (0..14).flat_map(|hops| (0..3).map(move |at| (hops, at))) {
+        let mut cluster = cluster_of(3, 1);
+        call(
+            &mut cluster,
+            0,
+            &format!("{}; ACL SETUSER u on nopass +@all ~k; DEL k n", load("", "one")),
+        );
+        send(&mut cluster, 1, &change);
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        let reader = send(&mut cluster, at, "AUTH u any; GET k");
+        let caller = send(&mut cluster, at, "MULTI; GET n; FCALL f 1 x; EXEC");
+        (0..20).for_each(|_| cluster.advance_one_hop());
+        cluster.advance(2_000);
+        let (read, called) = (cluster.nodes[at].text(reader), cluster.nodes[at].text(caller));
+        assert!(read == "+OK|$-1|" || read.starts_with("+OK|-NOPERM"), "{hops}: {read}");
+        assert!(
+            ["*2|$-1|$3|one|", "*2|$1|1|$3|two|"].contains(&executed(&called)),
+            "{hops}: {called}"
+        );
+    }
+}
+
+#[test]
+fn a_user_that_is_deleted_and_created_again_loses_its_connections() {
+    let mut cluster = cluster_of(3, 1);
+    let create = "ACL SETUSER u on nopass +@all ~*";
+    for lines in
+        [format!("MULTI; ACL DELUSER u; {create}; EXEC"), format!("ACL DELUSER u; {create}")]
+    {
+        call(&mut cluster, 0, create);
+        let client = send(&mut cluster, 2, "AUTH u any");
+        call(&mut cluster, 0, "ACL SETUSER u -keys; ACL SETUSER other");
+        assert!(!cluster.nodes[2].is_closed(client));
+        cluster.isolate(2, true);
+        cluster.advance(3_000);
+        call(&mut cluster, 0, &lines);
+        cluster.isolate(2, false);
+        cluster.advance(3_000);
+        assert!(cluster.nodes[2].is_closed(client), "{lines}");
+    }
+}
+
+#[test]
+fn in_a_static_cluster_each_fails_in_its_place() {
+    for level in [GATEWAY_LEVEL, LEVEL] {
+        let (mut cluster, _) = distributed_txn::cluster_at(level, 1);
+        let replies = call(&mut cluster, 0, "MULTI; SET k v; FUNCTION FLUSH; EXEC");
+        assert_eq!(
+            executed(&replies),
+            "*2|+OK|-ERR Functions and users cannot be changed in a transaction|"
+        );
+    }
 }

@@ -139,9 +139,13 @@ impl Worker {
     /// time is out of date.
     #[inline]
     pub(crate) fn bound_turn(&mut self) {
-        if !self.turn.catch_up() && self.turn.changed_bytes < self.config.limits.turn_bytes {
-            return;
+        if self.turn.catch_up() || self.turn.changed_bytes >= self.config.limits.turn_bytes {
+            self.begin_next_turn();
         }
+    }
+
+    /// Proposes the changes so far, so that later ones get new log entries.
+    pub(crate) fn begin_next_turn(&mut self) {
         if self.topology.in_cluster() {
             self.divide_turn();
         } else {

@@ -2,7 +2,7 @@
 
 use super::{Admission, CHECK_MS, END_MS, READY_MS, REPEAT_MS, Swapping, is_due};
 use crate::clients::conn::{Conn, Parked};
-use crate::membership::rollout::{Answer, worker as rollout};
+use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::Millis;
@@ -51,7 +51,7 @@ impl Worker {
                 (caller.conn, caller.reply_id, self.functions.known.version);
             match error {
                 Some(text) => self.on_reply(conn, reply_id, replies::error(text)),
-                None => rollout::begin(self, conn, reply_id, Answer::Swapped, version),
+                None => rollout::begin(self, Sequel::Swapped(conn, reply_id), version),
             }
         }
         drain(self);

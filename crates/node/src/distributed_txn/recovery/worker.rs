@@ -4,7 +4,9 @@ use crate::distributed_txn::participant::Participant;
 use crate::distributed_txn::recovery::{AGAIN_MS, FORGET_MS, Grace, RecoveryTasks, TIMEOUT_MS};
 use crate::executor::Done;
 use crate::gateway::REQUEST_ROUND_TRIPS;
+use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::replication::proposer::Proposer;
+use crate::script::functions::read_answer;
 use crate::worker::{Worker, coordinator};
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
@@ -94,7 +96,30 @@ impl Worker {
             return self.participant().note_settled(shard, id);
         }
         self.shards.replica(shard).duties.missing.insert(id, missing.clone());
-        missing.into_iter().for_each(|to| self.send_decision_to(shard, id, to));
+        match self.shards.db.map().meta().filter(|meta| missing.contains(meta)) {
+            Some(meta) => self.send_decision_to(shard, id, meta),
+            None => missing.into_iter().for_each(|to| self.send_decision_to(shard, id, to)),
+        }
+    }
+
+    /// Handles a participant's reply to a decision. That of the meta group has the new definitions.
+    pub(crate) fn on_settled(&mut self, id: TransactionId, shard: ShardId, reply: &[u8]) {
+        self.participant().on_settled(id.coordinator, id.request, shard, reply);
+        if self.shards.db.map().meta() != Some(shard) || reply.starts_with(b"-") {
+            return;
+        }
+        let known = read_answer(reply).map(|(known, _)| known).unwrap_or_default();
+        self.broadcast_definitions(&known);
+        rollout::begin(self, Sequel::Settle(id), known.version);
+    }
+
+    /// Sends a decision to the other participants, now that all nodes use its definitions.
+    pub(crate) fn settle_after_definitions(&mut self, id: TransactionId) {
+        let replica = self.shards.get(id.coordinator).and_then(|it| it.replica.as_ref());
+        let missing = replica.and_then(|it| it.duties.missing.get(&id.request)).cloned();
+        for to in missing.into_iter().flatten() {
+            self.send_decision_to(id.coordinator, id.request, to);
+        }
     }
 
     fn send_decision_to(&mut self, shard: ShardId, request: RequestId, to: ShardId) {
@@ -165,13 +190,7 @@ impl Participant<'_> {
     }
 
     /// Handles a participant's reply to a decision.
-    pub(crate) fn on_settled(
-        &mut self,
-        coordinator: ShardId,
-        id: RequestId,
-        shard: ShardId,
-        reply: &[u8],
-    ) {
+    fn on_settled(&mut self, coordinator: ShardId, id: RequestId, shard: ShardId, reply: &[u8]) {
         let again_at = self.turn.now.mono + AGAIN_MS;
         // A shard does not end before it has settled what it had prepared.
         let is_over = self.topology.cluster_map().is_some_and(|map| map.is_over(shard));
@@ -203,12 +222,16 @@ impl Participant<'_> {
         self.shards.touch(self.turn, shard);
         let coordinator = &self.shards.replica(shard).coordinator;
         let (is_running, is_own) = (coordinator.is_running(id), coordinator.id_of(id.number) == id);
+        let meta = self.shards.db.map().meta();
         let keyspace = self.shards.db.shard(shard);
-        if let Some(decided) = keyspace.decision(id) {
+        let decided = keyspace.decision(id);
+        // The participants of such a transaction are settled in order.
+        let has_definitions = decided.zip(meta).is_some_and(|(it, meta)| it.shards.contains(&meta));
+        if let Some(decided) = decided.filter(|_| !has_definitions) {
             let observed = decided.index;
             return Done { reply: b":1\r\n".to_vec(), changed: false, observed };
         }
-        if is_running {
+        if is_running || has_definitions {
             // The participant asks again.
             return Done { reply: b":-1\r\n".to_vec(), changed: false, observed: 0 };
         }

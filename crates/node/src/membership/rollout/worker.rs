@@ -1,26 +1,19 @@
 //! The worker's entry points for rollouts.
 
-use super::{Answer, CONFIRM_MS, HeldReply};
+use super::{CONFIRM_MS, HeldReply, Sequel};
 use crate::script::functions::reply_to_change;
 use crate::worker::Worker;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::{Asker, Message};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Answers a client when all linked nodes know `version`.
-pub(crate) fn begin(
-    worker: &mut Worker,
-    conn: ConnId,
-    reply_id: ReplyId,
-    answer: Answer,
-    version: Version,
-) {
+/// Goes on with `sequel` when all linked nodes know `version`.
+pub(crate) fn begin(worker: &mut Worker, sequel: Sequel, version: Version) {
     let confirms = |node: &NodeId| {
         worker.links.supports(*node, Feature::Rollouts, worker.topology.cluster_map()) == Some(true)
     };
@@ -31,14 +24,7 @@ pub(crate) fn begin(
         worker.links.post_in_order(*node, Address::Worker(0), message);
     }
     let until = worker.turn.now.mono + CONFIRM_MS;
-    worker.cluster.rollouts.replies.push(HeldReply {
-        conn,
-        reply_id,
-        answer,
-        version,
-        missing,
-        until,
-    });
+    worker.cluster.rollouts.replies.push(HeldReply { sequel, version, missing, until });
     release_replies(worker);
 }
 
@@ -88,10 +74,19 @@ pub(crate) fn release_replies(worker: &mut Worker) {
         now >= reply.until || reply.missing.keys().all(|node| links.session(*node).is_none())
     };
     let due: Vec<_> = worker.cluster.rollouts.replies.extract_if(.., is_due).collect();
-    for HeldReply { conn, reply_id, answer, .. } in due {
-        match answer {
-            Answer::Change(answer) => reply_to_change(worker, conn, reply_id, &answer),
-            Answer::Swapped => worker.on_reply(conn, reply_id, b"+OK\r\n".to_vec()),
+    for held in due {
+        match held.sequel {
+            Sequel::Change(conn, reply_id, answer) => {
+                reply_to_change(worker, conn, reply_id, &answer)
+            }
+            Sequel::Swapped(conn, reply_id) => worker.on_reply(
+                conn,
+                reply_id,
+                b"+OK
+"
+                .to_vec(),
+            ),
+            Sequel::Settle(id) => worker.settle_after_definitions(id),
         }
     }
 }

@@ -615,10 +615,10 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
 
 /// Locks the keys of `parts` in their logs. The division keeps the parts that are only read.
 fn prepare(worker: &mut Worker, batch: &mut Batch, mut parts: BTreeMap<ShardId, Part>) -> Step {
-    if let Some((shard, lock)) =
-        definitions::extract(worker.shards.db.map(), &mut batch.at_decision)
+    if let Some(meta) = worker.shards.db.map().meta()
+        && let Some(lock) = definitions::extract(&mut batch.at_decision)
     {
-        parts.entry(shard).or_default().commands.push(lock);
+        parts.insert(meta, Part { watched: Vec::new(), commands: vec![lock] });
     }
     batch.begin_stage(Stage::Preparing, worker.turn.now.mono);
     // A single valid command has a shortcut, and its failure aborts no `EXEC`.
