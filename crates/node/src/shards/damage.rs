@@ -221,6 +221,14 @@ impl Shards {
     pub(crate) fn can_rewrite(&self, shard: ShardId) -> bool {
         !self.rewritable(shard).is_empty()
     }
+
+    /// Whether a damaged eventual replica has all its keys in memory, and must write them again before it
+    /// pauses for a peer. More of its table may be damaged, and no peer has its unsent writes.
+    pub(crate) fn must_save_memory(&self, shard: ShardId) -> bool {
+        self[shard].damage.repair().is_some_and(|repair| !repair.has_saved_memory())
+            && self.is_serving(shard)
+            && self.db.get(shard).is_some_and(|it| it.resident() && it.eventual().is_some())
+    }
 }
 
 /// Builds the log message for a shard that fails to replay at startup.

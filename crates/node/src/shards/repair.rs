@@ -127,6 +127,8 @@ pub(crate) struct Repair {
     pauses_commands: bool,
     /// What eventual replicas have supplied so far.
     excerpts: Vec<Excerpt>,
+    /// Everything that memory has was, or is being, written again.
+    has_saved_memory: bool,
 }
 
 impl Repair {
@@ -146,6 +148,7 @@ impl Repair {
             needs_snapshot: false,
             pauses_commands: false,
             excerpts: Vec::new(),
+            has_saved_memory: false,
         }
     }
 
@@ -232,6 +235,16 @@ impl Repair {
             self.unreadable.extend(span);
         }
         (self.pause_ms, self.peers_at) = (PAUSE_MS, now);
+    }
+
+    pub(crate) fn has_saved_memory(&self) -> bool {
+        self.has_saved_memory
+    }
+
+    /// Treats all that memory has as unreadable.
+    pub(crate) fn save_memory(&mut self, in_memory: &KeyRanges, now: Millis) {
+        self.has_saved_memory = true;
+        in_memory.iter().for_each(|range| self.add(&range, now));
     }
 
     pub(crate) fn block_after(&mut self, index: Option<Index>) {

@@ -574,6 +574,19 @@ fn only_a_write_whose_key_and_batch_are_both_unreadable_is_lost() {
 }
 
 #[test]
+fn keys_in_memory_are_saved_before_a_replica_pauses_for_its_backlog() {
+    let mut cluster = with_counter();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    flush(&mut cluster, 0);
+    damage_unsent(&cluster, 0);
+    damage(&cluster, 0, "e:n0");
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 2);
+    everywhere(&mut cluster, "GET e:n0", "$3|101|");
+}
+
+#[test]
 fn no_peer_is_replaced_if_a_third_replica_can_relay_the_unreadable_batch() {
     let mut cluster = cold();
     cluster.isolate(2, true);

@@ -75,7 +75,9 @@ impl Worker {
             SpaceKind::Strong if !local.log.is_leader() => return true,
             _ if !self.has_peer(shard) => return false,
             SpaceKind::Strong if !has_hope && !is_doubtful => return false,
-            SpaceKind::Eventual if !has_hope => return false,
+            SpaceKind::Eventual if !has_hope || self.shards.must_save_memory(shard) => {
+                return false;
+            }
             SpaceKind::Strong => {
                 self.suspend(shard, Phase::Resigning { until: now + RESIGN_MS });
                 hand_over(self, shard);

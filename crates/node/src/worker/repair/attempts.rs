@@ -9,7 +9,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
-use quorate_data::table::{KeyRanges, Patch};
+use quorate_data::table::{KeyRange, KeyRanges, Patch};
 use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
@@ -153,6 +153,13 @@ fn begin(worker: &mut Worker, shard: ShardId) {
             worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
         }
         Some(Source::Memory) => {
+            enter(worker, shard, Step::Rewriting);
+            advance(worker, shard);
+        }
+        Some(Source::Peer(_)) if worker.shards.must_save_memory(shard) => {
+            let all = KeyRanges::from_iter([KeyRange::all()]);
+            let in_memory = worker.shards.db.shard(shard).rewritable(&all);
+            repair(worker, shard).save_memory(&in_memory, now);
             enter(worker, shard, Step::Rewriting);
             advance(worker, shard);
         }
