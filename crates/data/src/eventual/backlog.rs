@@ -7,6 +7,7 @@
 use super::IS_EVENTUAL;
 use super::batch::{Batch, Operation};
 use super::dot::{Dot, ReplicaId, VersionVector};
+use super::places::section;
 use crate::keyspace::Keyspace;
 use crate::keyspace::checked_table::CheckedTable;
 use crate::keyspace::flush::BACKLOG_PREFIX;
@@ -124,6 +125,11 @@ impl Backlog {
         let first =
             rest.take_while(|it| it.payload.is_none()).find(|it| wanted(it.dot, it.changes > 0))?;
         Some(key_of(first.index))
+    }
+
+    /// Whether a table has any of its batches in `ranges`.
+    pub fn is_in(ranges: &KeyRanges) -> bool {
+        !ranges.within(&KeyRanges::from_iter([section(BACKLOG_PREFIX)])).is_empty()
     }
 
     /// Returns the last index before a batch's table key, or `None` for any other key.

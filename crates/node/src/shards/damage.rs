@@ -225,9 +225,10 @@ impl Shards {
     /// Whether a damaged eventual replica has all its keys in memory, and must write them again before it
     /// pauses for a peer. More of its table may be damaged, and no peer has its unsent writes.
     pub(crate) fn must_save_memory(&self, shard: ShardId) -> bool {
-        self[shard].damage.repair().is_some_and(|repair| !repair.has_saved_memory())
-            && self.is_serving(shard)
+        let is_due = |repair: &Repair| !repair.has_saved_memory() || self.can_rewrite(shard);
+        self.is_serving(shard)
             && self.db.get(shard).is_some_and(|it| it.resident() && it.eventual().is_some())
+            && self[shard].damage.repair().is_some_and(is_due)
     }
 }
 

@@ -241,10 +241,11 @@ impl Repair {
         self.has_saved_memory
     }
 
-    /// Treats all that memory has as unreadable.
+    /// Treats all that memory has as unreadable, the first time.
     pub(crate) fn save_memory(&mut self, in_memory: &KeyRanges, now: Millis) {
-        self.has_saved_memory = true;
-        in_memory.iter().for_each(|range| self.add(&range, now));
+        if !std::mem::replace(&mut self.has_saved_memory, true) {
+            in_memory.iter().for_each(|range| self.add(&range, now));
+        }
     }
 
     pub(crate) fn block_after(&mut self, index: Option<Index>) {

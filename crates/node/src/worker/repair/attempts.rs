@@ -9,6 +9,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
+use quorate_data::eventual::Backlog;
 use quorate_data::table::{KeyRange, KeyRanges, Patch};
 use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::Address;
@@ -139,8 +140,10 @@ fn begin(worker: &mut Worker, shard: ShardId) {
     peers.sort_by_key(|node| worker.shards[shard].log.leader() == Some(*node));
     let mut sources = Vec::from_iter(worker.shards.can_rewrite(shard).then_some(Source::Memory));
     sources.extend(peers.into_iter().map(Source::Peer));
-    // A range that fails again after it was readable is better replaced.
-    let at = if worker.shards[shard].damage.was_reread() { sources.len() } else { 0 };
+    // A range that fails again after it was readable is better replaced, unless that could lose unsent writes.
+    let is_replaceable = !Backlog::is_in(repair(worker, shard).unreadable());
+    let at =
+        if is_replaceable && worker.shards[shard].damage.was_reread() { sources.len() } else { 0 };
     sources.insert(at, Source::OwnDisk);
     let (attempt, now) = (worker.turn.prng.next_u64(), worker.turn.now.mono);
     match repair(worker, shard).begin(&sources, attempt, now) {
