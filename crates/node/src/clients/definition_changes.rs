@@ -16,7 +16,7 @@ use crate::script::staging::Staged;
 use crate::server_commands::config;
 use crate::worker::Worker;
 use crate::worker::command::Command;
-use quorate_cluster::definitions::{Change, Definitions, Known};
+use quorate_cluster::definitions::{Definitions, Known};
 use quorate_protocol::request::Args;
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ pub(crate) fn is_change(worker: &Worker, (command, args): &(Command, Args)) -> b
 /// Makes the client wait until all workers and nodes know the definitions as they are after this step.
 /// Then it gets `reply`, followed by whatever is written meanwhile.
 pub(crate) fn reply_when_known(worker: &mut Worker, conn: &mut Conn, reply: Vec<u8>) {
-    worker.send_change(conn, Change::All(Vec::new()).encode());
+    worker.send_change(conn, definitions::barrier());
     conn.held_reply = conn.output.awaits().map(|reply_id| (reply_id, reply));
 }
 

@@ -3,9 +3,9 @@
 //! The transaction has a `definitions|stage` in the place of each. Its coordinator makes the meta group a
 //! participant. That sees no user data, so residency rules do not matter.
 //!
-//! - *Prepare*: the meta group checks that the changes apply, and locks two keys. Every other change of
-//!   the definitions waits for the first, so the check stays true. The name of the second holds the
-//!   changes, which thus survive a failover like any lock.
+//! - *Prepare*: the meta group checks that the changes apply, and locks two keys. A change that would
+//!   make that untrue waits for the first. The name of the second holds the changes, which thus survive a
+//!   failover like any lock.
 //! - *Settle*: it applies the changes in the entry that releases the locks. The other participants keep
 //!   theirs until all linked nodes use the new definitions, so nobody sees new keys with the old ones.
 
@@ -106,10 +106,31 @@ fn changes_in<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Vec<Change> {
 pub(crate) fn check(worker: &mut Worker, part: &Part) -> Result<(), ErrorReply> {
     let Some(args) = part.commands.first().filter(|args| is_lock(args)) else { return Ok(()) };
     long_work::expect(&worker.config, args.len_bytes() / long_work::KEY_BYTES);
+    try_changes(worker, changes_in(args.slices().into_iter()).iter())
+}
+
+/// Returns the change that only waits for the prepared ones, and is answered with the definitions.
+pub(crate) fn barrier() -> Vec<u8> {
+    definitions::Change::All(Vec::new()).encode()
+}
+
+/// Whether a change may go ahead of the prepared ones. A coordinator that is down must not keep an operator
+/// from revoking a password.
+pub(crate) fn may_overtake(worker: &mut Worker, meta: ShardId, change: &Change) -> bool {
+    let keyspace = worker.shards.db.shard(meta);
+    let (Change::Functions(bytes), Some(holder)) = (change, keyspace.holder(MAP_KEY)) else {
+        return true;
+    };
+    let prepared = changes_in(keyspace.locked_by(holder).iter().map(Vec::as_slice));
+    *bytes != barrier() && try_changes(worker, [change].into_iter().chain(&prepared)).is_ok()
+}
+
+fn try_changes<'a>(
+    worker: &mut Worker,
+    mut changes: impl Iterator<Item = &'a Change>,
+) -> Result<(), ErrorReply> {
     let (mut map, now) = (worker.membership().read_map()?, worker.turn.now.wall);
-    changes_in(args.slices().into_iter())
-        .iter()
-        .try_for_each(|it| it.apply(&mut map, now).map(drop))
+    changes.try_for_each(|change| change.apply(&mut map, now).map(drop))
 }
 
 /// Applies the changes of a committed transaction, unless it is settled already. Returns the definitions.
@@ -120,9 +141,7 @@ pub(crate) fn commit(worker: &mut Worker, meta: ShardId, id: TransactionId) -> V
         keys.iter().map(Vec::len).sum::<usize>() / long_work::KEY_BYTES,
     );
     let mut changes = changes_in(keys.iter().map(Vec::as_slice));
-    let last = changes
-        .pop()
-        .unwrap_or_else(|| Change::Functions(definitions::Change::All(Vec::new()).encode()));
+    let last = changes.pop().unwrap_or_else(|| Change::Functions(barrier()));
     changes.iter().for_each(|change| _ = worker.membership().change_map(meta, change));
     worker.membership().change_map(meta, &last).reply
 }

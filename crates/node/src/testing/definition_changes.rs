@@ -183,6 +183,35 @@ fn a_crash_keeps_both_the_keys_and_the_change_or_neither() {
 }
 
 #[test]
+fn a_transaction_in_doubt_does_not_keep_a_user_from_being_deleted() {
+    let is_in_doubt = |hops| {
+        let mut cluster = cluster_of(3, 1);
+        call(
+            &mut cluster,
+            0,
+            "ACL SETUSER leaked; QUORATE SPACE CREATE solo PREFIX solo: SHARDS 1 REPLICAS 1",
+        );
+        cluster.advance(5_000);
+        let map = cluster.nodes[0].map().unwrap().clone();
+        let home = cluster.leader(map.places().place(b"solo:k").shard).unwrap();
+        let other = (home + 1) % 3;
+        send(&mut cluster, home, "MULTI; ACL SETUSER shop; INCR solo:k; EXEC");
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        cluster.up[home] = false;
+        cluster.advance(3_000);
+        let is_in_doubt =
+            cluster.nodes[other].workers[0].shards.db.get(map.meta).unwrap().has_locks();
+        assert_eq!(call(&mut cluster, other, "ACL DELUSER leaked"), ":1|");
+        cluster.restart(home);
+        cluster.advance(5_000);
+        let state = call(&mut cluster, other, "EXISTS solo:k; ACL USERS");
+        assert!([":0|*1|$7|default|", ":1|*2|$7|default|$4|shop|"].contains(&&*state), "{state}");
+        is_in_doubt
+    };
+    assert!((0..12).any(is_in_doubt));
+}
+
+#[test]
 fn a_user_that_deletes_itself_gets_the_reply_of_its_transaction() {
     let mut cluster = cluster_of(3, 2);
     call(&mut cluster, 0, "ACL SETUSER leaver on >pw +@all ~*");

@@ -202,7 +202,9 @@ impl Worker {
                 return Ok(());
             }
         }
-        if let Some(body) = self.pass_locks(request, proto, body) {
+        if matches!(&body, Body::Change(change) if definitions::may_overtake(self, shard, change)) {
+            self.carry_out_request(request, proto, body);
+        } else if let Some(body) = self.pass_locks(request, proto, body) {
             self.carry_out_request(request, proto, body);
         }
         Ok(())
