@@ -17,6 +17,9 @@ const SOME_KEYS: usize = 256;
 /// The assumed size of a key in a list.
 pub(crate) const KEY_BYTES: usize = 16;
 
+/// The bytes of values that take as long as a key.
+pub(crate) const VALUE_BYTES: usize = 4 << 10;
+
 /// Announces a step on this many keys, if it may make the turn long.
 #[inline]
 pub(crate) fn expect(config: &Config, keys: usize) {

@@ -31,7 +31,7 @@ pub(super) const INTERNAL: &[Spec] =
 const SAME_OBJECT: Error = Error::text("ERR source and destination objects are the same");
 const NO_SUCH_DB: Error = Error::text("ERR DB index is out of range");
 
-const DEL: Spec = Spec::write("del", -2, Keys::EVERY, del)
+pub(crate) const DEL: Spec = Spec::write("del", -2, Keys::EVERY, del)
     .merges()
     .uses(KeyUse::REMOVE)
     .frees_space()

@@ -72,6 +72,7 @@ use quorate_protocol::replies;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Proto, error_reply};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use trials::Trials;
 
 /// The internal command that applies effects to a shard.
@@ -112,8 +113,11 @@ pub(crate) struct ActiveReadSet {
     /// See [`ReadSetCommands::client_node`].
     pub(crate) client_node: Option<NodeId>,
     /// The keys that existed at the start, if there are listings, with the types of those that are here.
-    pub(crate) existed: std::sync::Arc<BTreeMap<Vec<u8>, Option<Kind>>>,
+    pub(crate) existed: Arc<BTreeMap<Vec<u8>, Option<Kind>>>,
     pub(crate) counts: KeyCounts,
+    /// The keys outside the read set that a flush has deleted; `None` unless the listed shards are held.
+    pub(crate) dropped: Option<Arc<BTreeSet<Vec<u8>>>>,
+    dropped_before_script: Option<Arc<BTreeSet<Vec<u8>>>>,
     /// Commands that scripts have executed.
     calls: usize,
     scouting: Option<Scouting>,
@@ -163,6 +167,8 @@ pub(crate) struct Executed {
     /// Each command's reply, or the index of its deferred command in `later`.
     pub(crate) replies: Vec<Result<Vec<u8>, usize>>,
     pub(crate) effects: BTreeMap<ShardId, Vec<u8>>,
+    /// See [`ActiveReadSet::dropped`].
+    pub(crate) dropped: Arc<BTreeSet<Vec<u8>>>,
     pub(crate) later: Vec<Args>,
     /// If set, the execution was speculative and must be repeated.
     pub(crate) lacks: Option<MissingInputs>,
@@ -189,6 +195,10 @@ pub(crate) struct MissingInputs {
 impl ActiveReadSet {
     pub(crate) fn uses(&self, key: &[u8]) -> bool {
         self.keys.contains(key) || self.wanted.contains(key)
+    }
+
+    pub(crate) fn has_dropped(&self, key: &[u8]) -> bool {
+        self.dropped.as_ref().is_some_and(|dropped| dropped.contains(key))
     }
 
     pub(crate) fn scouting(&mut self) -> Option<&mut Scouting> {
@@ -234,6 +244,7 @@ impl ActiveReadSet {
     fn begin_script(&mut self) {
         self.later_before_script = self.later.len();
         self.counts.begin_script();
+        self.dropped_before_script.clone_from(&self.dropped);
         self.remote.values_mut().for_each(|remote| remote.before_script = remote.done.len());
     }
 
@@ -241,6 +252,7 @@ impl ActiveReadSet {
     /// them: they show what the retry needs, and the retry may complete.
     fn roll_back_deferred(&mut self) {
         self.counts.roll_back_script();
+        self.dropped.clone_from(&self.dropped_before_script);
         if self.is_guess() {
             return;
         }

@@ -3,7 +3,8 @@
 //! A database with one shard executes them there. Otherwise they execute on a read set
 //! (`distributed_txn/read_set.rs`). The first run finds that it lacks a *listing*, which is the reply of
 //! the same command on its own. The transaction fetches that, and runs again. The listing is then
-//! corrected for what the transaction has changed. `FLUSHDB` deletes the listed keys.
+//! corrected for what the transaction has changed. `FLUSHDB` deletes the listed keys, and with a
+//! coordinator fetches only those that other commands use.
 //!
 //! A coordinator holds the listed shards from before the listing until the commit, which isolates it.
 //! It may do so from outside a strict space's regions, since it may use no key of that space anyway.
@@ -30,6 +31,7 @@ use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::Reply;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 const TOO_MANY: &str = "ERR A script or transaction can list or flush at most 250,000 keys in a \
     database with several shards; nothing was changed. Run SCAN or FLUSHDB outside it";
@@ -63,6 +65,7 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
             let page = listing(worker, args)?;
             let (cursor, _) = page_of(&page).ok_or(UNLISTED)?;
             let mut keys = keys_in(database, &page);
+            keys.retain(|key| !read_set(worker).has_dropped(key));
             // New keys go on the last page. The others cost only what they hold.
             let existed = read_set(worker).existed.clone();
             let was_listed = |key: &Vec<u8>| {
@@ -237,6 +240,13 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
             continue;
         }
         for key in matching(worker, call, database, b"*")? {
+            let shard = worker.shards.db.map().place(&key).shard;
+            let may_drop =
+                worker.topology.are_strong([shard].into_iter()) && !read_set(worker).uses(&key);
+            if let Some(dropped) = read_set(worker).dropped.as_mut().filter(|_| may_drop) {
+                Arc::make_mut(dropped).insert(key);
+                continue;
+            }
             worker.driver().extend_read_set(del, &[b"del", &key]);
             if !read_set(worker).remote.contains_key(&key) {
                 worker.shards.db.delete(&key)?;
@@ -291,7 +301,8 @@ fn random_key(
 }
 
 fn is_deleted(worker: &mut Worker, call: &Call<'_>, key: &[u8]) -> bool {
-    read_set(worker).uses(key) && with_kinds(worker, call, vec![key.to_vec()])[0].1.is_none()
+    read_set(worker).has_dropped(key)
+        || read_set(worker).uses(key) && with_kinds(worker, call, vec![key.to_vec()])[0].1.is_none()
 }
 
 fn matching(
@@ -302,6 +313,7 @@ fn matching(
 ) -> Result<BTreeSet<Vec<u8>>, Error> {
     let mut keys =
         keys_in(database, &listing(worker, &[&database::key(database, b"KEYS"), pattern])?);
+    keys.retain(|key| !read_set(worker).has_dropped(key));
     for (key, kind) in own_keys(worker, call, &keys, Some((database, pattern))) {
         _ = if kind.is_some() { keys.insert(key) } else { keys.remove(&key) };
     }
@@ -368,11 +380,11 @@ fn with_kinds(
     keys.into_iter().map(with_kind).collect()
 }
 
-fn listing(worker: &mut Worker, args: &[&[u8]]) -> Result<std::sync::Arc<[u8]>, Error> {
+fn listing(worker: &mut Worker, args: &[&[u8]]) -> Result<Arc<[u8]>, Error> {
     listing_of(worker, args.iter().map(|arg| arg.to_vec()).collect())
 }
 
-fn listing_of(worker: &mut Worker, words: Vec<Vec<u8>>) -> Result<std::sync::Arc<[u8]>, Error> {
+fn listing_of(worker: &mut Worker, words: Vec<Vec<u8>>) -> Result<Arc<[u8]>, Error> {
     let read_set = read_set(worker);
     let reply = read_set.listings.entry(words).or_default().clone();
     read_set.lacks_listing |= reply.is_none();

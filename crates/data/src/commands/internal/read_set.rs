@@ -4,6 +4,7 @@
 //! keys|copy   at each shard: returns its keys with their values and metadata
 //! Db::of_read_set, the command, Db::into_effects     yields the effects that a leader would record
 //! keys|adopt  at each shard: applies its effects
+//! keys|drop   at each shard: deletes the keys that a flush has only listed
 //! keys|try    at each shard: like `keys|copy` for a key that may be big, see `commands/internal/remote_key.rs`
 //! keys|await  at each shard: blocks until a key changes
 //!
@@ -15,7 +16,7 @@
 
 use crate::command::demand::Demand;
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
-use crate::commands::generic::type_name;
+use crate::commands::generic::{DEL, type_name};
 use crate::db::Db;
 use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use crate::error::Error;
@@ -35,7 +36,7 @@ pub(crate) const MALFORMED: Error = Error::failure("ERR invalid effects from ano
 /// The commands that a coordinator sends to shards. They trust their caller, so scripts must not
 /// call them.
 pub const COMMANDS: &[Spec] =
-    &[COPY, PROBE, ADOPT, AWAIT, crate::commands::internal::remote_key::TRY];
+    &[COPY, PROBE, ADOPT, DROP, AWAIT, crate::commands::internal::remote_key::TRY];
 
 pub(crate) const OF_NODES: u32 = flag::NOSCRIPT | flag::INTERNAL;
 
@@ -75,6 +76,18 @@ fn adopt(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let shard = only(ctx);
     let effects = adopted(args[1], ctx.now).ok_or(MALFORMED)?;
     ctx.db.shard(shard).adopt(effects)?;
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `keys|drop key …`: like `DEL`, without keyspace events.
+pub const DROP: Spec = Spec::write("keys|drop", -2, Keys::EVERY, drop_keys)
+    .with(OF_NODES)
+    .frees_space()
+    .demands(DEL.demand);
+
+fn drop_keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    args[1..].iter().try_for_each(|key| ctx.db.delete(key).map(drop))?;
     ctx.reply.ok();
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::time::BatchTime;
 use crate::distributed_txn::known_commits::KnownCommits;
+use crate::long_work::VALUE_BYTES;
 use crate::script::instances::ExecutionId;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
@@ -221,10 +222,11 @@ impl Batch {
         (self.stage, self.requested_at) = (stage, now);
     }
 
-    /// Returns about how many keys it is known to use or list.
+    /// Returns about how many keys it is known to use or list, with large values counting as several.
     pub(crate) fn key_count(&self) -> usize {
         let whole = self.division.whole.as_ref();
         whole.map_or(self.claims.len(), |whole| whole.key_count.max(whole.listed.len()))
+            + self.fetched_bytes() / VALUE_BYTES
     }
 
     pub(crate) fn fetched_bytes(&self) -> usize {

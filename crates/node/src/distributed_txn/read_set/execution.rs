@@ -82,6 +82,8 @@ impl Execution {
             client_node: whole.client_node,
             existed,
             counts,
+            dropped: None,
+            dropped_before_script: None,
             calls: 0,
             scouting,
             guesses: 0,
@@ -106,6 +108,12 @@ impl Execution {
             replies: Vec::with_capacity(whole.commands.len()),
             ended: BTreeMap::new(),
         })
+    }
+
+    /// Lets a flush delete keys without fetching them, since nobody else can change the listed shards.
+    pub(crate) fn with_held_shards(mut self) -> Self {
+        self.read_set.dropped = Some(Default::default());
+        self
     }
 
     /// Lets the execution try commands on the remote keys of a shard that this worker leads.
@@ -183,7 +191,16 @@ impl Execution {
         let lacks = read_set.lacks(limits, whole.remote_rounds, fetched_bytes);
         whole.remote_rounds += u32::from(read_set.lacks_reply);
         let ActiveReadSet {
-            execution: id, db, remote, listings, later, failure, again, calls, ..
+            execution: id,
+            db,
+            remote,
+            listings,
+            later,
+            failure,
+            again,
+            calls,
+            dropped,
+            ..
         } = read_set;
         whole.listings = listings;
         let remote = remote.into_iter().filter(|(_, remote)| !remote.effects.is_empty());
@@ -192,7 +209,17 @@ impl Execution {
         for (shard, remote) in remote {
             effects.entry(shard).or_default().extend(remote.effects);
         }
-        Executed { id, replies, effects, later, lacks, failure, calls, again }
+        Executed {
+            id,
+            replies,
+            effects,
+            dropped: dropped.unwrap_or_default(),
+            later,
+            lacks,
+            failure,
+            calls,
+            again,
+        }
     }
 
     // --- scouting ----------------------------------------------------------------------------

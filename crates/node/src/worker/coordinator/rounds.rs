@@ -31,6 +31,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
+use quorate_data::read_set::DROP;
 use quorate_protocol::blocking::CONTENTION_MS;
 use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer, contended_places};
@@ -428,6 +429,7 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return refuse(INVALID);
     };
     let mut executed = execution
+        .with_held_shards()
         .with_trials_in(tried_in)
         .run(worker, whole, &stopwatch)
         .finish(&worker.config.limits, whole);
@@ -496,7 +498,11 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         && let Some(whole) = &mut batch.division.whole
         && let Some(execution) = Execution::new(worker, whole, mode, copied, scouting)
     {
-        worker.cluster.scouts.begin(batch.id, execution.with_trials_in(tried_in), lacked);
+        worker.cluster.scouts.begin(
+            batch.id,
+            execution.with_held_shards().with_trials_in(tried_in),
+            lacked,
+        );
         return Step::Scout;
     }
     widen(worker, batch, lacked)
@@ -607,6 +613,18 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
         let watched = keys.zip(versions(tokens_of(&batch.fetched[&shard])));
         let watched = watched.map(|(key, (live, token))| (key, live, token)).collect();
         parts.insert(shard, Part { watched, commands: vec![Args::new(&[ADOPT, &effects])] });
+    }
+    let mut dropped = BTreeMap::<ShardId, Vec<&[u8]>>::new();
+    for key in executed.dropped.iter() {
+        let shard = worker.shards.db.map().place(key).shard;
+        dropped.entry(shard).or_insert_with(|| vec![DROP.name.as_bytes()]).push(key);
+    }
+    for (shard, args) in dropped {
+        // Validation shows that the hold has lasted since the listing.
+        if batch.held.get(&shard) != Some(&Hold::Shard) {
+            return Step::Abort(Failure::Moved(None));
+        }
+        parts.entry(shard).or_default().commands.push(Args::new(&args));
     }
     prepare(worker, batch, parts)
 }
