@@ -14,7 +14,7 @@
 //! | `merge.rs`, `demand.rs` | applying a remote operation to the keyspace, and what that reads |
 //! | `roster.rs` | membership and causal stability |
 //! | `backlog.rs` | batches that some replica may lack |
-//! | `adopt.rs`, `rebase.rs`, `timestamps.rs`, `read_ahead.rs` | how the writes of a retired replica are adopted |
+//! | `adopt.rs`, `rebase.rs`, `timestamps.rs`, `read_ahead.rs`, `rebuild.rs` | how the writes of a retired replica are adopted |
 //! | `conflicts.rs` | values that lost a last-writer-wins conflict |
 //! | `digest.rs`, `element_digest.rs` | detecting divergence between replicas |
 //! | `repair.rs`, `supply.rs`, `places.rs`, `bare_places.rs` | repairing unreadable keys from other replicas |
@@ -109,6 +109,7 @@ mod places;
 pub(crate) mod read_ahead;
 pub mod reads;
 mod rebase;
+mod rebuild;
 mod repair;
 mod roster;
 mod salvage;

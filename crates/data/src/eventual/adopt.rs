@@ -8,7 +8,8 @@
 //! The new batch names the old one, which every replica then counts as seen. So each batch is adopted
 //! once, whichever replica is the primary and however often it is offered.
 //!
-//! A damaged replica may have lost a batch. Adoption ends before the first one that had seen it.
+//! A damaged replica may have lost a batch. Unless it can rebuild that (`rebuild.rs`), adoption ends before
+//! the first one that had seen it.
 
 use super::batch::{Batch, Format, Operation};
 use super::dot::{ReplicaId, VersionVector};

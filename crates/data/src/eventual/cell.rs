@@ -139,6 +139,13 @@ pub(super) enum Shows<'a> {
     Other,
 }
 
+/// A change that a cell still knows of.
+pub(super) enum Written<'a> {
+    /// `None` if the keyspace has it.
+    Value(Option<&'a [u8]>),
+    Increment(&'a Amount),
+}
+
 impl Cell {
     pub(super) fn is_plain(&self) -> bool {
         matches!(self, Self::Plain)
@@ -301,6 +308,19 @@ impl Cell {
             Self::Held(held) => (None, Some(held)),
         };
         shown.into_iter().chain(held.into_iter().flat_map(|held| held.dots()))
+    }
+
+    /// Returns the changes of one batch, in an order in which they have the same result.
+    pub(super) fn written_by(&self, dot: Dot) -> impl Iterator<Item = Written<'_>> {
+        let held = if let Self::Held(held) = self { Some(held) } else { None };
+        let writes = held.into_iter().flat_map(|held| &held.writes).filter(move |it| it.dot == dot);
+        let added =
+            held.into_iter().flat_map(|held| &held.increments).filter(move |it| it.dot == dot);
+        let shown = (*self == Self::Shown(dot)).then_some(Written::Value(None));
+        shown
+            .into_iter()
+            .chain(writes.map(|write| Written::Value(Some(&write.value))))
+            .chain(added.map(|increment| Written::Increment(&increment.by)))
     }
 
     /// Compacts stable writes and increments. The keyspace must hold this cell's value.

@@ -76,6 +76,11 @@ impl VersionVector {
         dot.time <= self.time_of(dot.replica)
     }
 
+    /// Returns the last dot of each author.
+    pub(super) fn dots(&self) -> impl Iterator<Item = Dot> {
+        self.0.iter().copied()
+    }
+
     /// Whether this is a superset of `other`.
     pub fn covers(&self, other: &Self) -> bool {
         other.0.iter().all(|last| self.has(*last))

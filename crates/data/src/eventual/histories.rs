@@ -114,6 +114,10 @@ impl Histories {
         self.keys.iter().map(|known| &*known.key)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &History)> {
+        self.keys.iter().map(|known| (&*known.key, &known.history))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.keys.len()
     }

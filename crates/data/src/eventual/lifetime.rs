@@ -97,6 +97,11 @@ impl Lifetime {
         Some((at != NEVER).then_some(at))
     }
 
+    /// Whether an `EXPIRE` or `PERSIST` of this batch still counts.
+    pub(super) fn is_set_by(&self, dot: Dot) -> bool {
+        self.claims.iter().any(|claim| claim.dot == dot && claim.source == Source::Explicit)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }

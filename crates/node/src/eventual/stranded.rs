@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// At the bound: it is replaced by a copy of this replica.
 const STRANDED_MS_MAX: Millis = 5_000;
 
-/// The pause before a table that was not readable is read again.
+/// How long the result of reading the table counts.
 const CHECK_AGAIN_MS: Millis = 10_000;
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ enum TableCheck {
     Due,
     Running,
     FailedAt(Millis),
-    Passed,
+    PassedAt(Millis),
 }
 
 /// What the replica does about its stranded peers.
@@ -52,14 +52,15 @@ impl Stranded {
             let known = before.remove(&id).filter(|(had, _)| had.covers(&has));
             self.peers.insert(id, known.unwrap_or((has, now)));
         }
-        if self.peers.is_empty() && self.table != TableCheck::Running {
-            self.table = TableCheck::Due;
-        }
-        let overdue = self.peers.iter().find(|(_, (_, since))| now >= since + STRANDED_MS_MAX);
-        match (overdue, self.table) {
-            (None, _) | (_, TableCheck::Running) => Remedy::Wait,
-            (_, TableCheck::FailedAt(at)) if now < at + CHECK_AGAIN_MS => Remedy::Wait,
-            (Some((id, _)), TableCheck::Passed) => Remedy::Retire(*id),
+        let is_overdue = self.peers.values().any(|(_, since)| now >= since + STRANDED_MS_MAX);
+        match self.table {
+            // A successor may have copied another stranded replica, and must not pass that on.
+            TableCheck::PassedAt(at) if now < at + CHECK_AGAIN_MS => {
+                self.peers.keys().next().map_or(Remedy::Wait, |id| Remedy::Retire(*id))
+            }
+            TableCheck::FailedAt(at) if now < at + CHECK_AGAIN_MS => Remedy::Wait,
+            TableCheck::Running => Remedy::Wait,
+            _ if !is_overdue => Remedy::Wait,
             _ => {
                 self.table = TableCheck::Running;
                 Remedy::ReadTable
@@ -69,7 +70,8 @@ impl Stranded {
 
     pub(crate) fn on_table_read(&mut self, now: Millis, is_intact: bool) {
         if self.table == TableCheck::Running {
-            self.table = if is_intact { TableCheck::Passed } else { TableCheck::FailedAt(now) };
+            self.table =
+                if is_intact { TableCheck::PassedAt(now) } else { TableCheck::FailedAt(now) };
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, settle, until};
+use quorate_cluster::Change;
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_data::eventual::Backlog;
@@ -515,13 +516,13 @@ fn a_replica_refuses_writes_while_it_cannot_read_an_unsent_one() {
     everywhere(&mut cluster, "GET e:n0", "$3|102|");
 }
 
-/// Damages the batch with changes that is at `position` in the table of node 0.
-fn damage_unsent(cluster: &Cluster, position: usize) -> KeyRange {
-    let backlog = cluster.nodes[0].workers[0].shards.merged(SHARD).backlog();
+/// Damages the batch with changes that is at `position` in the table of a node.
+fn damage_unsent(cluster: &Cluster, at: usize, position: usize) -> KeyRange {
+    let backlog = cluster.nodes[at].workers[0].shards.merged(SHARD).backlog();
     let next = |index| backlog.first_stored(index, |_, changes| changes);
     let mut keys = std::iter::successors(next(0), |key| next(Backlog::index_before(key)? + 1));
     let from = keys.nth(position).unwrap();
-    damage_range(cluster, 0, KeyRange { to: [&from[..], &[0]].concat(), from })
+    damage_range(cluster, at, KeyRange { to: [&from[..], &[0]].concat(), from })
 }
 
 /// Cuts node 0 off, and makes writes on both sides. The table of node 0 has its own.
@@ -545,7 +546,7 @@ fn with_stored_writes() -> Cluster {
 fn the_peers_take_the_table_of_a_replica_that_has_lost_only_an_unsent_batch() {
     for restarts in [false, true] {
         let mut cluster = with_stored_writes();
-        let range = damage_unsent(&cluster, 1);
+        let range = damage_unsent(&cluster, 0, 1);
         scrub(&mut cluster, 0, range);
         if restarts {
             cluster.crash(0);
@@ -562,7 +563,7 @@ fn the_peers_take_the_table_of_a_replica_that_has_lost_only_an_unsent_batch() {
 #[test]
 fn only_a_write_whose_key_and_batch_are_both_unreadable_is_lost() {
     let mut cluster = with_stored_writes();
-    damage_unsent(&cluster, 1);
+    damage_unsent(&cluster, 0, 1);
     cluster.crash(0);
     let ranges = ["e:n0", "e:n1"].map(|key| damage(&cluster, 0, key));
     cluster.restart(0);
@@ -574,12 +575,55 @@ fn only_a_write_whose_key_and_batch_are_both_unreadable_is_lost() {
 }
 
 #[test]
+fn two_replicas_with_unreadable_batches_both_keep_their_writes() {
+    let mut cluster = cold();
+    isolate_all(&mut cluster, true);
+    for at in [0, 1] {
+        let lost = format!(
+            "MULTI\r\nINCR e:n2\r\nSET e:s{at} 1\r\nHINCRBY e:h2 a 1\r\nHSET e:h2 f{at} v\r\nZADD e:z {at} m{at}\r\n\
+             RPUSH e:l{at} a b\r\nPEXPIREAT e:n{at} 9000000000000\r\nEXEC"
+        );
+        for line in [lost, format!("INCR e:s{at}")] {
+            super::eventual::ask(&mut cluster, at, &line);
+        }
+        flush(&mut cluster, at);
+        let range = damage_unsent(&cluster, at, 0);
+        scrub(&mut cluster, at, range);
+    }
+    isolate_all(&mut cluster, false);
+    cluster.advance(40_000);
+    settle(&mut cluster);
+    everywhere(&mut cluster, "MGET e:n2 e:s0 e:s1", "*3|$3|102|$1|2|$1|2|");
+    everywhere(&mut cluster, "HMGET e:h2 a f0 f1", "*3|$1|3|$1|v|$1|v|");
+    everywhere(&mut cluster, "ZRANGE e:z 0 -1", "*2|$2|m0|$2|m1|");
+    for at in [0, 1] {
+        everywhere(&mut cluster, &format!("LRANGE e:l{at} 0 -1"), "*2|$1|a|$1|b|");
+        everywhere(&mut cluster, &format!("PEXPIRETIME e:n{at}"), ":9000000000000|");
+    }
+}
+
+#[test]
+fn a_replica_with_an_unreadable_batch_hands_on_its_keys_before_it_is_drained() {
+    let mut cluster = with_stored_writes();
+    let range = damage_unsent(&cluster, 0, 1);
+    scrub(&mut cluster, 0, range);
+    cluster.isolate(0, false);
+    cluster.join(1, 1);
+    assert_eq!(cluster.change(1, Change::Drain { node: "1".into(), on: true }), ":0\r\n");
+    cluster.advance(60_000);
+    assert!(map(&cluster).copies[&SHARD].at(1).is_none());
+    for at in 1..4 {
+        assert_eq!(super::eventual::ask(&mut cluster, at, "MGET e:n0 e:n1"), "*2|$3|111|$3|102|");
+    }
+}
+
+#[test]
 fn keys_in_memory_are_saved_before_a_replica_pauses_for_its_backlog() {
     let mut cluster = with_counter();
     cluster.isolate(0, true);
     at_once(&mut cluster, 0, "INCR e:n0", ":101|");
     flush(&mut cluster, 0);
-    damage_unsent(&cluster, 0);
+    damage_unsent(&cluster, 0, 0);
     damage(&cluster, 0, "e:n0");
     cluster.isolate(0, false);
     assert_repaired(&mut cluster, 2);
@@ -592,7 +636,7 @@ fn no_peer_is_replaced_if_a_third_replica_can_relay_the_unreadable_batch() {
     cluster.isolate(2, true);
     at_once(&mut cluster, 0, "INCR e:n0", ":101|");
     flush(&mut cluster, 0);
-    let range = damage_unsent(&cluster, 0);
+    let range = damage_unsent(&cluster, 0, 0);
     scrub(&mut cluster, 0, range);
     cluster.advance(15_000);
     cluster.isolate(2, false);

@@ -179,7 +179,7 @@ impl Worker {
         let has_caught_up = own.streams.iter().any(|(_, peer)| peer.inflow.has_caught_up());
         if let Some(name) = self.shards[shard].log.copy().filter(|_| has_caught_up) {
             self.ask_meta_for(shard, ReplicaSetChange::Ready(name));
-        } else if self.eventual_view().is_stranded(shard) {
+        } else if self.eventual_view().knows_no_source(shard) {
             // It is still listed, so it starts again with a current table.
             self.drop_local_replica(shard);
         }
@@ -339,7 +339,26 @@ impl Worker {
             // The answer to an empty offer leads back here.
             return self.replicator().post_offer(from, shard, Vec::new());
         };
-        match self.shards.db.shard(shard).backlog_between((0, upto), BATCHES_BYTES, lacks) {
+        let (may_rebuild, keyspace) =
+            (offers_all && self.shards.is_serving(shard), self.shards.db.shard(shard));
+        let mut has_rebuilt = false;
+        let stretch =
+            keyspace.backlog_between((0, upto), BATCHES_BYTES, lacks).and_then(|mut stretch| {
+                if may_rebuild {
+                    let next = stretch.batches.first().map(|batch| &batch[..]);
+                    let rebuilt = keyspace.rebuild_lost(next, seen, is_adoptable)?;
+                    has_rebuilt = !rebuilt.is_empty();
+                    stretch.batches = if has_rebuilt { rebuilt } else { stretch.batches };
+                }
+                Ok(stretch)
+            });
+        if has_rebuilt {
+            self.turn.effects.push(Effect::Damage(format!(
+                "shard {shard} cannot read some writes that no other replica had. It hands on their \
+                 results, but their deletions are lost. Check the disk"
+            )));
+        }
+        match stretch {
             Ok(stretch) if stretch.batches.is_empty() => self.drop_local_replica(shard),
             Ok(mut stretch) if offers_all => {
                 stretch.batches.truncate(causal_prefix(&stretch.batches, seen, is_adoptable));
@@ -511,7 +530,7 @@ impl EventualView<'_> {
 
     /// Whether a joining replica can reach only members that its table does not know. It accepts no
     /// batches from those, so it would never learn of them.
-    fn is_stranded(&self, shard: ShardId) -> bool {
+    fn knows_no_source(&self, shard: ShardId) -> bool {
         let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
         let roster = self.shards.merged(shard).roster();
         let sources =

@@ -11,7 +11,7 @@ use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, Dot, Duty, ReplicaId, VersionVector};
+use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId, VersionVector};
 use quorate_protocol::peer::eventual::Batch;
 use quorate_protocol::shard_event::ShardEventKind;
 
@@ -50,8 +50,15 @@ impl Worker {
             let wants = |peer: &Peer, dot: Dot| dot.replica != id && peer.wants(dot);
             let stored =
                 self.shards.merged(shard).backlog().first_stored(after, |dot, _| wants(peer, dot));
-            let Some(upto) = self.maintainer().backlog_until(shard, Reader::Backlog(node), stored)
-            else {
+            // The repair reads such a backlog again, with pauses.
+            let is_unreadable = stored.is_some()
+                && self.shards[shard]
+                    .damage
+                    .repair()
+                    .is_some_and(|it| Backlog::is_in(it.unreadable()));
+            let upto = (!is_unreadable)
+                .then(|| self.maintainer().backlog_until(shard, Reader::Backlog(node), stored));
+            let Some(upto) = upto.flatten() else {
                 waiting.push(id);
                 continue;
             };
@@ -263,7 +270,8 @@ impl Worker {
                 self.shards.merged(shard).backlog().dropped_part(&view.known_to_have(shard, id));
             Some((id, has?))
         };
-        let may_retire = !is_damaged && view.may_make_batches(shard);
+        let may_retire =
+            !is_damaged && self.shards.listed(shard).is_some_and(|it| it.state.writes());
         let peers = own.streams.iter().filter(|(_, peer)| may_retire && peer.is_in_touch());
         let (peers, now) = (peers.filter_map(lacks).collect(), self.turn.now.mono);
         let Some(own) = self.shards.local_replica_mut(shard) else { return };

@@ -1,0 +1,102 @@
+//! Rebuilds the unreadable batches of a retired replica, so that they and the later ones can be adopted.
+//!
+//! No other replica has them, so their writes are not stable, and the histories still name each one that
+//! nothing has replaced. Deletions leave no history, and stay lost.
+
+use super::IS_EVENTUAL;
+use super::batch::{Batch, Header};
+use super::cell::Written;
+use super::dot::{Dot, ReplicaId, VersionVector};
+use super::history::History;
+use crate::keyspace::Keyspace;
+use crate::keyspace::effects::Recorder;
+use crate::place::place_hash;
+use crate::table::TableError;
+use crate::value::entry::{Coll, Entry, Kind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The batches that are rebuilt at a time.
+/// At the bound: the next offer has the others.
+const REBUILT_MAX: usize = 256;
+
+impl Keyspace {
+    /// Returns the first batches of former replicas that `seen` lacks, if the backlog lacks them too. `next`
+    /// is its first batch that `seen` lacks.
+    pub fn rebuild_lost(
+        &mut self,
+        next: Option<&[u8]>,
+        seen: &VersionVector,
+        is_former: impl Fn(ReplicaId) -> bool,
+    ) -> Result<Vec<Arc<Vec<u8>>>, TableError> {
+        let eventual = self.eventual().expect(IS_EVENTUAL);
+        let past =
+            next.map_or_else(|| eventual.seen.clone(), |it| Batch::own(it).context().clone());
+        let Some(last) = past.dots().find(|dot| is_former(dot.replica) && !seen.has(*dot)) else {
+            return Ok(Vec::new());
+        };
+        let is_lost = |dot: &Dot| dot.replica == last.replica && *dot <= last && !seen.has(*dot);
+        let mut keys = BTreeMap::from([(last, BTreeSet::new())]);
+        for (key, history) in eventual.histories.iter() {
+            for dot in history.dots().filter(is_lost) {
+                keys.entry(dot).or_default().insert(key.to_vec());
+            }
+        }
+        let (format, epoch, mut context) = (eventual.format, eventual.roster.epoch(), past);
+        context.intersect(seen);
+        let mut batches = Vec::new();
+        for (dot, keys) in keys.into_iter().take(REBUILT_MAX) {
+            let mut out = Recorder::default();
+            let header = Header { format, dot, now: dot.ms(), depth: 0, epoch };
+            out.set_eventual_header(dot.replica, |bytes| header.encode(&context, bytes));
+            out.begin_eventual_batch();
+            for key in keys {
+                let place = place_hash(self.index.seed(), &key);
+                self.fetch(place, &key)?;
+                let history = self.eventual().expect(IS_EVENTUAL).histories.get(place, &key);
+                if let Some((entry, history)) = self.peek(place, &key).zip(history) {
+                    record(&mut out, dot, entry, history);
+                }
+            }
+            batches.push(Arc::new(out.take()));
+            context.add(dot);
+        }
+        Ok(batches)
+    }
+}
+
+/// Records what is left of the writes that the batch `dot` has made to a key.
+fn record(out: &mut Recorder, dot: Dot, entry: &Entry, history: &History) {
+    let (key, expiry, coll) = (entry.key(), entry.expiry(), entry.coll());
+    let cells = history.values().filter(|(kind, ..)| *kind == entry.kind());
+    let writes = cells.flat_map(|(_, sub, cell)| cell.written_by(dot).map(move |it| (sub, it)));
+    let mut is_open = false;
+    for (sub, written) in writes {
+        let shown = coll.map_or_else(|| entry.value(), |coll| coll.get(sub)).unwrap_or_default();
+        if entry.kind() != Kind::String && !std::mem::replace(&mut is_open, true) {
+            out.inherits(expiry);
+            out.open(key, entry.kind(), false);
+        }
+        let value = match written {
+            Written::Value(value) => value.unwrap_or(shown),
+            Written::Increment(by) => {
+                out.added(by, None);
+                if !is_open {
+                    out.keeps_expiry();
+                }
+                shown
+            }
+        };
+        if is_open {
+            out.put(sub, value)
+        } else {
+            out.set(key, value, expiry, entry.is_raw(), false, 0)
+        }
+    }
+    if is_open {
+        out.close(false, coll.map_or(0, Coll::encoding), &[]);
+    }
+    if history.lifetime.is_set_by(dot) {
+        out.expire(key, expiry);
+    }
+}
