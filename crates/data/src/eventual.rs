@@ -128,6 +128,7 @@ pub use dot::{CLOCK_AHEAD_MS_MAX, Dot, REPLICA_ID_MAX, ReplicaId, VersionVector}
 pub use element_digest::{ElementDigest, Window};
 pub use holdings::{Gathered, Holdings, Journalled};
 pub use places::places_in;
+pub use repair::state_in;
 pub use roster::Roster;
 pub use stored_collection::wanted_elements;
 pub use supply::{Elements, Excerpt, Request, Supply, SupplyLimits};

@@ -100,6 +100,8 @@ pub(crate) struct LocalReplica {
     pub(crate) leaving: Option<Leaving>,
     /// When it last offered its writes, after it ceased to be a member.
     pub(crate) offered_at: Option<Millis>,
+    /// When this retired replica last saw a reason to keep the shard's second copy.
+    awaited_successor_at: Option<Millis>,
     /// Former members whose offers are answered once the log commits this index.
     pub(crate) offers: BTreeMap<NodeId, Index>,
     /// The sender, epoch and batches of an offer that waits for the disk.

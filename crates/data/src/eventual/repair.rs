@@ -12,8 +12,8 @@
 //! Step 2 does what the source will do when it receives those batches, so nothing that it has compacted
 //! matters. Whether a skipped key existed before is unknown, so the keys are counted again (`keyspace/recount.rs`).
 //!
-//! If a batch that only the damaged replica had stays unreadable, step 2 leaves it out. Its writes to those
-//! places are then lost, and all its others are kept.
+//! If a batch that only the damaged replica had stays unreadable, step 2 leaves it out. Its writes to
+//! unreadable keys are then lost, and all its others are kept.
 //!
 //! If no replica can send a collection whole, `element_repair.rs` repairs just its unreadable range.
 
@@ -38,6 +38,12 @@ use quorate_base::{Index, Term};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
+
+/// Returns the part of `ranges` that holds the backlog, the histories, the conflicts and the timestamps.
+pub fn state_in(ranges: &KeyRanges) -> KeyRanges {
+    let state = KeyRange { from: BACKLOG_PREFIX.to_vec(), ..section(TIMESTAMPS_PREFIX) };
+    ranges.within(&KeyRanges::from_iter([state]))
+}
 
 impl Keyspace {
     /// Returns the batches in the keyspace and in `log`, whether or not those could be replayed.
@@ -167,6 +173,11 @@ impl Keyspace {
         self.stop_skipping(&unneeded);
     }
 
+    /// Has the keys counted again after the next merged flush, whose patches may add or remove some.
+    pub fn forget_key_count(&mut self) {
+        self.eventual.as_mut().expect(IS_EVENTUAL).has_skipped = true;
+    }
+
     /// Begins the flush that installs `patches`, which must cover what was skipped and not overlap.
     /// Returns the keys that it makes readable, or `None` instead if none of them is `unreadable`. The
     /// keyspace must be reopened afterwards.
@@ -202,7 +213,7 @@ impl Keyspace {
     }
 
     /// Begins the flush that deletes the `unreadable` parts of the CRDT state, which a replica without
-    /// peers does not need. Returns their keys, unless there are none. The keyspace must be new.
+    /// peers does not need, or no peer can supply. Returns their keys, unless there are none. The keyspace must be new.
     ///
     /// Histories are kept if `log` has a batch that is concurrent with the table, whose merge needs them.
     pub fn begin_flush_without_state<'a>(
@@ -210,8 +221,7 @@ impl Keyspace {
         unreadable: &KeyRanges,
         log: impl Iterator<Item = &'a [u8]>,
     ) -> Option<KeyRanges> {
-        let state = KeyRange { from: BACKLOG_PREFIX.to_vec(), ..section(TIMESTAMPS_PREFIX) };
-        let mut ranges = unreadable.within(&KeyRanges::from_iter([state]));
+        let mut ranges = state_in(unreadable);
         // A history is valid only with all its deltas.
         ranges.extend(prefixed(HISTORY_PREFIX, &places_in(&ranges)).iter());
         let stored = self.stored_eventual().ok()?.map(|it| it.seen).unwrap_or_default();

@@ -59,7 +59,7 @@ impl Shards {
     }
 
     /// Returns the local replica's entry in the cluster map.
-    pub(super) fn listed(&self, shard: ShardId) -> Option<Listed> {
+    pub(crate) fn listed(&self, shard: ShardId) -> Option<Listed> {
         let name = self[shard].log.copy()?;
         let listed = *self.eventual(shard)?.copies.get(name.id)?;
         (listed.name == name || listed.state == EventualState::Joining).then_some(listed)

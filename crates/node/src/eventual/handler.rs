@@ -9,6 +9,7 @@ mod refusals;
 mod report;
 mod scrub;
 mod sessions;
+mod stranded;
 mod streams;
 mod tokens;
 

@@ -3,7 +3,7 @@
 //! A replica drops the batches of its backlog that stay unreadable, since its table has their results
 //! (`worker/repair/merging.rs`). A peer that lacks one is *stranded* unless a third replica relays it.
 //! It is retired, so its own writes are adopted and its successor starts from this replica's table.
-//! That table may then be the only copy for a while, so it is read once before.
+//! That table is read once before, and the last retired peer keeps its own until a successor is complete.
 
 use quorate_base::Millis;
 use quorate_data::eventual::{ReplicaId, VersionVector};

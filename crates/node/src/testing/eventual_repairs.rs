@@ -575,6 +575,41 @@ fn only_a_write_whose_key_and_batch_are_both_unreadable_is_lost() {
 }
 
 #[test]
+fn readable_keys_are_kept_if_their_batch_and_their_histories_are_unreadable() {
+    let mut cluster = with_stored_writes();
+    damage_unsent(&cluster, 0, 1);
+    cluster.crash(0);
+    damage_range(&cluster, 0, KeyRange { from: vec![0x85], to: vec![0x86] });
+    cluster.restart(0);
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 2);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$3|111|$3|102|$1|1|");
+    everywhere(&mut cluster, "EXISTS e:h0", ":0|");
+}
+
+#[test]
+fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
+    for damaged in 0..3 {
+        let mut cluster = cold();
+        cluster.isolate(damaged, true);
+        at_once(&mut cluster, damaged, "INCR e:n0", ":101|");
+        flush(&mut cluster, damaged);
+        let range = damage_unsent(&cluster, damaged, 0);
+        scrub(&mut cluster, damaged, range);
+        cluster.isolate(damaged, false);
+        for _ in 0..6_000 {
+            cluster.advance(10);
+            let has_copy = |at: usize| {
+                at != damaged && cluster.nodes[at].workers[0].shards.local_replica(SHARD).is_some()
+            };
+            assert!(NODES.into_iter().any(has_copy), "only the damaged disk has the shard");
+        }
+        assert_repaired(&mut cluster, 2);
+        everywhere(&mut cluster, "GET e:n0", "$3|101|");
+    }
+}
+
+#[test]
 fn two_replicas_with_unreadable_batches_both_keep_their_writes() {
     let mut cluster = cold();
     isolate_all(&mut cluster, true);

@@ -57,14 +57,14 @@ pub(super) fn read(directory: &Path) -> Result<Accepted, Unreadable> {
     read_errors::retry(|_| paths(directory).iter().any(fails), || choose(directory))
 }
 
-/// Like [`read`], and rewrites the files if one lacks the charter.
+/// Like [`read`], and rewrites the files if one lacks the charter or its checksum.
 pub(super) fn repair(directory: &Path) -> Result<Charter, Unreadable> {
     let Accepted { charter, faulty } = read(directory)?;
     if let Some(path) = &faulty {
         tracing::warn!("{} is damaged or outdated, and is rewritten", path.display());
     }
-    let lacks_copy = !directory.join(CHARTER_COPY).exists();
-    if (lacks_copy || faulty.is_some())
+    let is_checked = |path: &PathBuf| read_file(path).is_ok_and(|it| it.has_checksum);
+    if (faulty.is_some() || !paths(directory).iter().all(is_checked))
         && let Err(error) = write(directory, &charter)
     {
         tracing::warn!("cannot store the charter in {}: {error}", directory.display());
@@ -102,13 +102,12 @@ fn is_outdated(plain: &Stored, copy: &Stored) -> bool {
 
 fn read_file(path: &Path) -> Result<Stored, Unreadable> {
     let text = charter_file::read_text(path).map_err(Unreadable)?;
-    let checked = text.strip_prefix(CHECKSUM).map(|rest| rest.split_once('\n').unwrap_or_default());
-    if checked.is_some_and(|(expected, rest)| expected != checksum(rest)) {
+    // Either the words or the digits show that the file has a checksum, so damage to one is noticed.
+    let has_checksum = text.starts_with(CHECKSUM);
+    let checked = text.get(CHECKSUM.len()..).and_then(|rest| rest.split_once('\n'));
+    if has_checksum != checked.is_some_and(|(expected, rest)| expected == checksum(rest)) {
         return Err(Unreadable(format!("{} does not match its checksum", path.display())));
     }
     let invalid = |why| Unreadable(format!("{} is not a valid charter: {why}", path.display()));
-    Ok(Stored {
-        charter: charter_file::parse(&text).map_err(invalid)?,
-        has_checksum: checked.is_some(),
-    })
+    Ok(Stored { charter: charter_file::parse(&text).map_err(invalid)?, has_checksum })
 }

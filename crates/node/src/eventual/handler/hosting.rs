@@ -43,6 +43,9 @@ const GRACE_MS: Millis = 2_000;
 /// The retry interval for requests to the meta group or the primary.
 const AGAIN_MS: Millis = 2_000;
 
+/// How long a retired replica keeps a shard's second copy for a successor that is not listed yet.
+const SUCCESSOR_MS: Millis = 5_000;
+
 impl Worker {
     /// Takes one step towards the state that the cluster map lists for this node.
     pub(super) fn tick_local_replica(&mut self, shard: ShardId) {
@@ -216,8 +219,11 @@ impl Worker {
             self.shards.db.shard(shard).upgrade_batch_format();
         }
         self.follow_roster(shard);
+        // Stranded peers are replaced from this table, which only an open replica sends.
+        let stays = listed.state == EventualState::Serving
+            || !self.eventual_view().stranded_peers(shard).is_empty();
         let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        if listed.state == EventualState::Serving {
+        if stays {
             own.leaving = None;
             return self.set_open(shard, true);
         }
@@ -359,7 +365,11 @@ impl Worker {
             )));
         }
         match stretch {
-            Ok(stretch) if stretch.batches.is_empty() => self.drop_local_replica(shard),
+            Ok(stretch) if stretch.batches.is_empty() => {
+                if has_successor || !self.keeps_second_copy(shard) {
+                    self.drop_local_replica(shard);
+                }
+            }
             Ok(mut stretch) if offers_all => {
                 stretch.batches.truncate(causal_prefix(&stretch.batches, seen, is_adoptable));
                 if stretch.batches.is_empty() {
@@ -376,6 +386,29 @@ impl Worker {
             Err(_) if !self.shards.is_serving(shard) => self.replicator().end_local_replica(shard),
             Err(error) => _ = self.on_failed_use(shard, &error),
         }
+    }
+
+    /// Whether a retired replica keeps its table, because only one replica serves and another node is
+    /// about to get a copy.
+    fn keeps_second_copy(&mut self, shard: ShardId) -> bool {
+        let Some(me) = self.shards.listed(shard).filter(|_| self.shards.is_serving(shard)) else {
+            return false;
+        };
+        let (now, all) = (self.turn.now.mono, &self.shards.eventual_ref(shard).copies.all);
+        if all.iter().filter(|it| it.state.writes()).count() > 1 {
+            return false;
+        }
+        // Of several retired replicas, the oldest makes room for a successor.
+        let is_awaited =
+            all.iter().filter(|it| self.links.is_up(it.node)).any(|it| match it.state {
+                EventualState::Joining => true,
+                EventualState::Retired => it.name.id < me.name.id,
+                EventualState::Serving | EventualState::Leaving => false,
+            });
+        let Some(own) = self.shards.local_replica_mut(shard) else { return false };
+        let since = own.awaited_successor_at.filter(|_| !is_awaited).unwrap_or(now);
+        own.awaited_successor_at = Some(since);
+        now < since + SUCCESSOR_MS
     }
 
     /// Drops a replica whose remaining batches follow one that no replica has.

@@ -1,17 +1,15 @@
 //! Sends and merges batches, and compacts stable changes.
 
 use crate::eventual::handler::{EventualView, Replicator};
-use crate::eventual::stranded::Remedy;
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::maintenance::read_ahead::Reader;
 use crate::shards::repair::{Repair, Step};
 use crate::worker::Worker;
-use crate::worker::repair::lost;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId, VersionVector};
+use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId};
 use quorate_protocol::peer::eventual::Batch;
 use quorate_protocol::shard_event::ShardEventKind;
 
@@ -261,29 +259,8 @@ impl Worker {
         }
     }
 
-    /// Retires a replica that lacks batches which this one has only the results of.
-    fn retire_stranded(&mut self, shard: ShardId) {
-        let (view, is_damaged) = (self.eventual_view(), self.shards[shard].damage.is_known());
-        let Some(own) = self.shards.local_replica(shard) else { return };
-        let lacks = |(id, _)| {
-            let has =
-                self.shards.merged(shard).backlog().dropped_part(&view.known_to_have(shard, id));
-            Some((id, has?))
-        };
-        let may_retire =
-            !is_damaged && self.shards.listed(shard).is_some_and(|it| it.state.writes());
-        let peers = own.streams.iter().filter(|(_, peer)| may_retire && peer.is_in_touch());
-        let (peers, now) = (peers.filter_map(lacks).collect(), self.turn.now.mono);
-        let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        match own.stranded.observe(now, peers) {
-            Remedy::Wait => {}
-            Remedy::ReadTable => lost::read_holdings(self, (shard, None), VersionVector::default()),
-            Remedy::Retire(id) => self.retire(shard, id),
-        }
-    }
-
     /// Asks the meta group to retire a replica.
-    fn retire(&mut self, shard: ShardId, id: ReplicaId) {
+    pub(super) fn retire(&mut self, shard: ShardId, id: ReplicaId) {
         let Some(own) = self.shards.local_replica(shard) else { return };
         let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
         if node.is_some() && self.ask_meta_for(shard, ReplicaSetChange::Retire(id, me)) {

@@ -11,7 +11,7 @@
 //! a peer cannot send whole is repaired by ranges, each in a flush of its own (`element_repair.rs`).
 //!
 //! Once the damage has lasted, the replica does without what no source has. It drops the unreadable batches
-//! of its backlog (`eventual/stranded.rs`), and the histories of keys that are unreadable themselves.
+//! of its backlog (`eventual/stranded.rs`), and the histories that depend on them or whose keys are unreadable.
 
 use super::Worker;
 use super::attempts::{advance, enter, fail, post, repair};
@@ -26,11 +26,13 @@ use quorate_cluster::SpaceKind;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_data::Keyspace;
 use quorate_data::eventual::{
-    Arrival, Elements, Excerpt, ReplicaId, Request, Supply, places_in, wanted_elements,
+    Arrival, Backlog, Elements, Excerpt, ReplicaId, Request, Supply, places_in, state_in,
+    wanted_elements,
 };
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::keyspace::flush::EVENTUAL_KEY;
 use quorate_data::table::{KeyRanges, Patch};
+use quorate_log::Entry;
 use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::eventual::Batch;
 use quorate_protocol::peer::repair::Repairing;
@@ -110,13 +112,21 @@ pub(super) fn on_supply(worker: &mut Worker, shard: ShardId, from: NodeId, suppl
     let helps = match &supply.excerpt {
         Some(_) if supply.elements.as_ref().is_some_and(has_elements) => true,
         Some(excerpt) => needs_no_place || !excerpt.places.is_empty(),
-        None => !supply.lacking.is_empty(),
+        None => !supply.lacking.is_empty() || has_gaps_to_hand_on(worker, shard),
     };
     if !helps || is_unmergeable(worker, shard) {
         return give_up(worker, shard, supply.is_intact);
     }
     enter(worker, shard, Step::Merging(from, supply));
     advance(worker, shard);
+}
+
+/// Whether a retired replica's backlog stays unreadable. Its former peers supply nothing, but it can
+/// rebuild the batches from its keys once it has dropped them.
+fn has_gaps_to_hand_on(worker: &mut Worker, shard: ShardId) -> bool {
+    worker.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
+        && Backlog::is_in(repair(worker, shard).unreadable())
+        && has_lasted(worker, shard)
 }
 
 /// Merges the supply once the replica has stopped, and all its entries are durable.
@@ -161,7 +171,23 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
         .keepers(shard)
         .iter()
         .all(|it| *it == worker.links.node || worker.links.is_up(*it));
-    let patches = merge_excerpts(worker, shard, excerpt, last, is_lasting && are_all_linked);
+    let (patches, has_skipped) =
+        merge_excerpts(worker, shard, excerpt, last, is_lasting && are_all_linked);
+    // The peer's keys lack the lost batches, so they must not replace keys that lack only their history.
+    if (has_skipped || has_gaps_to_hand_on(worker, shard)) && has_unreadable_state(worker, shard) {
+        repair(worker, shard).drop_excerpts();
+        let durable = worker.reopen(shard);
+        if !flush_without_state(worker, shard, durable, &[]) {
+            give_up(worker, shard, is_intact);
+        }
+        return;
+    } else if has_skipped {
+        worker.shards.db.shard(shard).forget_key_count();
+        worker.turn.effects.push(Effect::Damage(format!(
+            "shard {shard} may have lost writes that no other replica had: some of its keys are \
+             unreadable, and so are some of its unsent writes. All other writes are kept. Check the disk"
+        )));
+    }
     let may_get_more = is_cut
         || elements.as_ref().is_some_and(|it| !it.ranges.is_empty())
         || worker.shards.keepers(shard).len() > 2;
@@ -225,8 +251,22 @@ pub(super) fn is_blocked_alone(shards: &Shards, node: NodeId, shard: ShardId) ->
 /// Deletes the unreadable CRDT state of such a replica. Returns false if there is none.
 pub(super) fn drop_state(worker: &mut Worker, shard: ShardId) -> bool {
     let durable = worker.reopen(shard);
-    let unreadable = repair(worker, shard).unreadable().clone();
     let entries = worker.shards[shard].entries_after(durable);
+    flush_without_state(worker, shard, durable, &entries)
+}
+
+fn has_unreadable_state(worker: &mut Worker, shard: ShardId) -> bool {
+    !state_in(repair(worker, shard).unreadable()).is_empty()
+}
+
+/// Deletes the unreadable CRDT state of a reopened keyspace, unless the merge of `entries` needs it.
+fn flush_without_state(
+    worker: &mut Worker,
+    shard: ShardId,
+    durable: Index,
+    entries: &[Entry],
+) -> bool {
+    let unreadable = repair(worker, shard).unreadable().clone();
     let log = entries.iter().map(|entry| &entry.payload[..]);
     let Some(ranges) = worker.shards.db.shard(shard).begin_flush_without_state(&unreadable, log)
     else {
@@ -290,14 +330,15 @@ fn log_batches(worker: &mut Worker, shard: ShardId, batches: Vec<Batch>) {
     worker.shards.mark_ready(shard);
 }
 
-/// Adds an excerpt to the earlier ones, and returns the places of the usable ones as of log index `last`.
+/// Adds an excerpt to the earlier ones, and returns the places of the usable ones as of log index `last`,
+/// and whether any of them had to do without a lost batch.
 fn merge_excerpts(
     worker: &mut Worker,
     shard: ShardId,
     excerpt: Option<Excerpt>,
     last: Index,
     skips_gaps: bool,
-) -> Vec<Patch> {
+) -> (Vec<Patch>, bool) {
     let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
     let repair = local.damage.repair_mut().expect("the table is being repaired");
     let (mut patches, mut covered, mut bytes) = (Vec::new(), KeyRanges::default(), 0);
@@ -319,13 +360,7 @@ fn merge_excerpts(
         patches.push(patch);
         true
     });
-    if has_skipped {
-        worker.turn.effects.push(Effect::Damage(format!(
-            "shard {shard} may have lost writes that no other replica had: some of its keys are \
-             unreadable, and so are some of its unsent writes. All other writes are kept. Check the disk"
-        )));
-    }
-    patches
+    (patches, has_skipped)
 }
 
 /// Whether the damage has lasted too long to be a passing error.

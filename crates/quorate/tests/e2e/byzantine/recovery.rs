@@ -275,7 +275,13 @@ fn check_and_export_name_what_a_replica_has_lost() {
     let charter = fs::read_to_string(space(1).join("charter.toml")).expect("a charter");
     let id = charter.lines().find(|line| line.starts_with("id")).expect("an id");
     let other = charter.replace(id, &format!("id = \"{}\"", "7".repeat(64)));
-    for (name, damaged) in [("charter.toml", &*other), ("charter.copy", ""), ("charter.toml", "")] {
+    let header = charter.replacen("Do not", "Do nou", 1);
+    for (name, damaged) in [
+        ("charter.toml", &*other),
+        ("charter.copy", ""),
+        ("charter.toml", ""),
+        ("charter.toml", &header),
+    ] {
         fs::write(space(1).join(name), damaged).expect("a file of ours");
         assert!(report(&it, 1).contains(&format!("{name} is damaged")));
         it.nodes[1].start_again();
