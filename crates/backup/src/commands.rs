@@ -101,7 +101,7 @@ fn require_all_nodes(done: Done) -> Result<Done, String> {
         return Ok(done);
     }
     Err(format!(
-        "{} can be restored, but may lack writes to eventual spaces, because these nodes did not answer: {}. \
+        "{} can be restored, but may lack writes to eventual spaces, because these nodes did not answer, or could not supply them: {}. \
          Repeat the backup when they are back or forgotten",
         done.series,
         done.unreached.join(", ")

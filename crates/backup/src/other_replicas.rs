@@ -4,10 +4,9 @@
 use crate::nodes::declare_region;
 use quorate_archive::{About, Cut, Record, UnsharedAnswer};
 use quorate_base::ShardId;
-use quorate_base::ids::NodeId;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
-use quorate_cluster::replica_sets::ReplicaSet;
+use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSet};
 use quorate_cluster::{ClusterMap, Member};
 use quorate_data::eventual::VersionVector;
 use quorate_resp::ErrorCode;
@@ -78,22 +77,40 @@ impl Collector {
         is_last: bool,
         say: impl Fn(&str),
     ) -> Vec<Record> {
-        let Some(map) = archived_map(&cut.about) else { return Vec::new() };
-        let bytes_max = if is_last { usize::MAX } else { CUT_BYTES_MAX };
         if is_last {
             self.kept.clear();
         }
+        let bytes_max = if is_last { usize::MAX } else { CUT_BYTES_MAX };
+        self.ask_all((at, region), &cut.about, bytes_max, say)
+    }
+
+    fn ask_all(
+        &mut self,
+        (at, region): (&At, Option<&str>),
+        about: &About,
+        bytes_max: usize,
+        say: impl Fn(&str),
+    ) -> Vec<Record> {
+        let Some(map) = archived_map(about) else { return Vec::new() };
         let mut nodes = std::mem::take(&mut self.nodes);
         let answers: Vec<_> = std::thread::scope(|scope| {
             let mut threads = Vec::new();
             for (id, member) in &map.nodes {
-                let has_copy = |shard: &&ShardId| is_one_of_several(&map.copies[*shard], *id);
-                let kept =
-                    |shard: &ShardId| (*shard, self.kept.get(shard).cloned().unwrap_or_default());
-                let shards: Vec<_> = map.copies.keys().filter(has_copy).map(kept).collect();
+                let wanted = |(shard, copies): (&ShardId, &ReplicaSet)| {
+                    let listed = *copies.at(*id).filter(|_| copies.all.len() > 1)?;
+                    Some((*shard, listed, self.kept.get(shard).cloned().unwrap_or_default()))
+                };
+                let shards: Vec<_> = map.copies.iter().filter_map(wanted).collect();
                 if !shards.is_empty() {
                     let mut node = nodes.remove(&member.name).unwrap_or_default();
-                    let ask = move || (node.ask((at, region), member, shards, bytes_max), node);
+                    let ask = move || {
+                        let mut records = Vec::new();
+                        (
+                            node.ask((at, region), member, shards, bytes_max, &mut records),
+                            records,
+                            node,
+                        )
+                    };
                     threads.push((&member.name, scope.spawn(ask)));
                 }
             }
@@ -103,9 +120,10 @@ impl Collector {
             threads.into_iter().map(join).collect()
         });
         let mut records = Vec::new();
-        for (name, (answer, mut node)) in answers {
+        for (name, (answer, more, mut node)) in answers {
+            records.extend(more);
             match answer {
-                Ok(more) => records.extend(more),
+                Ok(()) => {}
                 Err(why) if node.failed.replace(Instant::now()).is_none() => {
                     say(&unreached_warning(name, &why));
                 }
@@ -126,22 +144,16 @@ fn unreached_warning(node: &str, error: &str) -> String {
         );
     }
     format!(
-        "node {node} does not answer, so its unreplicated writes to eventual spaces are not in the \
+        "node {node} does not answer in full, so its unreplicated writes to eventual spaces may not be in the \
          backup: {error}"
     )
 }
 
 /// Returns the nodes that a [`Collector`] could not reach now.
-pub(crate) fn unreachable_nodes(at: &At, about: &About) -> Vec<String> {
-    let Some(map) = archived_map(about) else { return Vec::new() };
-    let answers = |member: &Member| {
-        Session::connect(at, &member.client_address, REPLY_TIMEOUT).is_ok_and(|mut session| {
-            session.send(b"PING\r\n").and_then(|()| session.receive_value()).is_ok()
-        })
-    };
-    let is_requested = |id| map.copies.values().any(|copies| is_one_of_several(copies, id));
-    let silent = map.nodes.iter().filter(|(id, member)| is_requested(**id) && !answers(member));
-    silent.map(|(_, member)| member.name.clone()).collect()
+pub(crate) fn unreachable_nodes(caller: (&At, Option<&str>), about: &About) -> Vec<String> {
+    let mut collector = Collector::default();
+    collector.ask_all(caller, about, 1, |_| {});
+    collector.unreached()
 }
 
 /// Returns the cluster map with the replica sets of only the archived shards.
@@ -151,21 +163,19 @@ fn archived_map(about: &About) -> Option<ClusterMap> {
     Some(map)
 }
 
-fn is_one_of_several(copies: &ReplicaSet, node: NodeId) -> bool {
-    copies.all.len() > 1 && copies.at(node).is_some()
-}
-
 impl Node {
-    /// Fetches this node's batches that the given version vectors do not cover.
+    /// Fetches this node's batches that the given version vectors do not cover. A shard that fails does not
+    /// stop the others.
     fn ask(
         &mut self,
         (at, region): (&At, Option<&str>),
         member: &Member,
-        mut shards: Vec<(ShardId, VersionVector)>,
+        mut shards: Vec<(ShardId, Listed, VersionVector)>,
         bytes_max: usize,
-    ) -> Result<Vec<Record>, String> {
-        if self.failed.is_some_and(|failed| failed.elapsed() < REST) {
-            return Ok(Vec::new());
+        records: &mut Vec<Record>,
+    ) -> Result<(), String> {
+        if self.session.is_none() && self.failed.is_some_and(|failed| failed.elapsed() < REST) {
+            return Ok(());
         }
         let mut session = match self.session.take() {
             Some(session) => session,
@@ -175,10 +185,10 @@ impl Node {
                 session
             }
         };
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let (mut result, mut bytes) = (Ok(()), 0);
         while !shards.is_empty() && bytes < bytes_max {
             let mut requests = Vec::new();
-            for (shard, kept) in &shards {
+            for (shard, _, kept) in &shards {
                 let (shard, mut context) = (shard.to_string(), Vec::new());
                 kept.encode(&mut context);
                 let args: [&[u8]; 5] =
@@ -186,24 +196,34 @@ impl Node {
                 write_request(&mut requests, &args);
             }
             session.send(&requests)?;
-            for (shard, mut kept) in std::mem::take(&mut shards) {
+            for (shard, listed, mut kept) in std::mem::take(&mut shards) {
                 let answer = match session.receive_value()? {
                     Value::Bulk(bytes) => UnsharedAnswer::decode(&bytes),
-                    Value::Error(error) => return Err(error),
+                    Value::Error(error) => {
+                        result = Err(error);
+                        continue;
+                    }
                     _ => None,
                 };
                 let UnsharedAnswer { copy, has_more, batches } = answer.ok_or("malformed reply")?;
+                // Another replica answers for one that is closed. A joining one has no writes yet, and
+                // a leaving one closes to deliver its last.
+                if copy != listed.name.id
+                    && matches!(listed.state, EventualState::Serving | EventualState::Retired)
+                {
+                    result = Err(format!("its replica of shard {shard} does not serve"));
+                }
                 bytes += batches.iter().map(Vec::len).sum::<usize>();
                 if has_more {
                     batches.iter().for_each(|batch| kept.add_entry(batch));
-                    shards.push((shard, kept));
+                    shards.push((shard, listed, kept));
                 }
                 if !batches.is_empty() {
                     records.push(Record::Unshared { shard, copy, batches });
                 }
             }
         }
-        (self.session, self.failed) = (Some(session), None);
-        Ok(records)
+        self.session = Some(session);
+        result.map(|()| self.failed = None)
     }
 }

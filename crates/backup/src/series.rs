@@ -62,7 +62,7 @@ fn attempt(
         let cut = series.restorable().map_or(0, |(_, last)| last);
         let about = repository.last_cut(&series)?.about;
         let unreached = match plan.caller {
-            Caller::Command(at, _) => unreachable_nodes(at, &about),
+            Caller::Command(at, region) => unreachable_nodes((at, region), &about),
             Caller::Node(_) => Vec::new(),
         };
         return Ok(Done {

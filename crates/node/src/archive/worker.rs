@@ -272,6 +272,11 @@ impl Worker {
             VersionVector::decode(&mut Bytes::new(context)).ok_or("malformed version vector")?;
         let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
         let copy = log.copy().ok_or("the shard does not belong to an eventual space")?.id;
+        if self.eventual_view().has_unshared_gap(shard) {
+            return Err(format!(
+                "shard {shard} has lost the record of writes that other replicas lack"
+            ));
+        }
         let lacks = |dot, _| !has.has(dot);
         let stored = self
             .shards

@@ -16,11 +16,15 @@ const STRANDED_MS_MAX: Millis = 5_000;
 /// How long the result of reading the table counts.
 const CHECK_AGAIN_MS: Millis = 10_000;
 
+/// The interval between reports that the table cannot be copied.
+const REPORT_AGAIN_MS: Millis = 60_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct Stranded {
     /// What each such replica has of the dropped batches, and since when.
     peers: BTreeMap<ReplicaId, (VersionVector, Millis)>,
     table: TableCheck,
+    reported_at: Option<Millis>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +41,8 @@ enum TableCheck {
 pub(crate) enum Remedy {
     Wait,
     ReadTable,
+    /// The table cannot be copied.
+    AskOperator,
     Retire(ReplicaId),
 }
 
@@ -46,6 +52,7 @@ impl Stranded {
         &mut self,
         now: Millis,
         peers: Vec<(ReplicaId, VersionVector)>,
+        is_damaged: bool,
     ) -> Remedy {
         let mut before = std::mem::take(&mut self.peers);
         for (id, has) in peers {
@@ -53,6 +60,12 @@ impl Stranded {
             self.peers.insert(id, known.unwrap_or((has, now)));
         }
         let is_overdue = self.peers.values().any(|(_, since)| now >= since + STRANDED_MS_MAX);
+        if is_damaged {
+            let is_due =
+                is_overdue && self.reported_at.is_none_or(|at| now >= at + REPORT_AGAIN_MS);
+            self.reported_at = if is_due { Some(now) } else { self.reported_at };
+            return if is_due { Remedy::AskOperator } else { Remedy::Wait };
+        }
         match self.table {
             // A successor may have copied another stranded replica, and must not pass that on.
             TableCheck::PassedAt(at) if now < at + CHECK_AGAIN_MS => {

@@ -610,6 +610,23 @@ fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
 }
 
 #[test]
+fn a_backup_is_refused_the_writes_behind_a_lost_batch_until_the_peers_have_them() {
+    let mut cluster = with_stored_writes();
+    let has_gap = |it: &Cluster| it.nodes[0].workers[0].eventual_view().has_unshared_gap(SHARD);
+    assert!(!has_gap(&cluster));
+    let range = damage_unsent(&cluster, 0, 1);
+    scrub(&mut cluster, 0, range);
+    cluster.isolate(0, false);
+    until(&mut cluster, "dropped", has_gap);
+    let request = format!("QUORATE ARCHIVE UNSHARED {SHARD} \"\\x00\"");
+    assert!(
+        super::eventual::ask(&mut cluster, 0, &request).contains("has lost the record of writes")
+    );
+    assert_repaired(&mut cluster, 2);
+    assert!(!has_gap(&cluster));
+}
+
+#[test]
 fn two_replicas_with_unreadable_batches_both_keep_their_writes() {
     let mut cluster = cold();
     isolate_all(&mut cluster, true);
