@@ -153,7 +153,8 @@ impl Keyspace {
     }
 
     /// Stops skipping the places outside `supplied` that lack only their history, if their keys are
-    /// unreadable too and `log` does not touch them. A later repair of such a key brings its history.
+    /// unreadable too and `log` does not touch them. The log must have the batches of all replicas, since
+    /// such a key counts as stable if it becomes readable again.
     pub fn forgo_histories<'a>(
         &mut self,
         supplied: &KeyRanges,

@@ -129,6 +129,8 @@ pub(crate) struct Repair {
     excerpts: Vec<Excerpt>,
     /// Everything that memory has was, or is being, written again.
     has_saved_memory: bool,
+    /// Since when every attempt has found all other replicas linked.
+    all_linked_since: Option<Millis>,
 }
 
 impl Repair {
@@ -137,6 +139,7 @@ impl Repair {
             unreadable: KeyRanges::default(),
             blocked_after: None,
             since: now,
+            all_linked_since: None,
             step: Step::Pausing,
             attempt: 0,
             until: now,
@@ -158,6 +161,12 @@ impl Repair {
 
     pub(crate) fn since(&self) -> Millis {
         self.since
+    }
+
+    /// Records whether all other replicas are linked, and returns for how long they have been.
+    pub(crate) fn note_links(&mut self, are_all_linked: bool, now: Millis) -> Millis {
+        self.all_linked_since = are_all_linked.then(|| self.all_linked_since.unwrap_or(now));
+        self.all_linked_since.map_or(0, |since| now - since)
     }
 
     pub(crate) fn step(&self) -> &Step {

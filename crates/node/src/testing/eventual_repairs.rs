@@ -717,6 +717,31 @@ fn a_key_that_is_unreadable_everywhere_needs_no_history() {
     );
 }
 
+#[test]
+fn no_history_is_dropped_while_a_replica_with_an_older_write_is_away() {
+    let mut cluster = cold();
+    cluster.isolate(2, true);
+    at_once(&mut cluster, 2, "SET e:k older", "+OK|");
+    cluster.advance(100);
+    at_once(&mut cluster, 0, "SET e:k later", "+OK|");
+    cluster.advance(1_000);
+    for at in [0, 1] {
+        flush(&mut cluster, at);
+        cluster.crash(at);
+        damage(&cluster, at, "e:k");
+        damage_below(&cluster, at, &[0x85], "e:k");
+    }
+    [0, 1].into_iter().for_each(|at| cluster.restart(at));
+    cluster.advance(30_000);
+    for at in [0, 1] {
+        cluster.nodes[at].tables[SHARD as usize].heal();
+    }
+    cluster.advance(10_000);
+    cluster.isolate(2, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "GET e:k", "$5|later|");
+}
+
 /// Restarts all nodes. Only node 0 can read `key`, and it can read no history.
 fn leave_only_a_bare_copy(cluster: &mut Cluster, key: &str) {
     NODES.into_iter().for_each(|at| cluster.crash(at));

@@ -165,14 +165,9 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     let last = worker.shards[shard].log.last_index() + replayed.batches.len() as Index;
     let is_lasting = has_lasted(worker, shard);
     let has_gaps = worker.shards.merged(shard).backlog().has_gaps();
-    // A replica that is away may have the batches of the gaps.
-    let are_all_linked = worker
-        .shards
-        .keepers(shard)
-        .iter()
-        .all(|it| *it == worker.links.node || worker.links.is_up(*it));
+    let has_asked_all = has_asked_all(worker, shard);
     let (patches, has_skipped) =
-        merge_excerpts(worker, shard, excerpt, last, is_lasting && are_all_linked);
+        merge_excerpts(worker, shard, excerpt, last, is_lasting && has_asked_all);
     // The peer's keys lack the lost batches, so they must not replace keys that lack only their history.
     if (has_skipped || has_gaps_to_hand_on(worker, shard)) && has_unreadable_state(worker, shard) {
         repair(worker, shard).drop_excerpts();
@@ -198,7 +193,7 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     }
     log_batches(worker, shard, replayed.batches);
     let has_only_gaps = has_gaps && places_in(repair(worker, shard).unreadable()).is_empty();
-    if is_lasting {
+    if is_lasting && has_asked_all {
         forgo_histories(worker, shard);
     }
     let may_be_empty = is_lasting && (!has_gaps || has_only_gaps);
@@ -214,7 +209,7 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     } else if elements.is_some_and(|elements| flush_elements(worker, shard, &elements)) {
         return;
     } else if after.0 == before.0 && (after.1 == before.1 || !is_cut) {
-        return give_up(worker, shard, is_intact && (are_all_linked || !has_gaps));
+        return give_up(worker, shard, is_intact && (has_asked_all || !has_gaps));
     }
     let now = worker.turn.now.mono;
     repair(worker, shard).start_over(now);
@@ -366,6 +361,16 @@ fn merge_excerpts(
 /// Whether the damage has lasted too long to be a passing error.
 fn has_lasted(worker: &mut Worker, shard: ShardId) -> bool {
     worker.turn.now.mono >= repair(worker, shard).since() + LASTING_MS
+}
+
+/// Whether every replica with data has had its turn to supply. One that is away may have the batches of a
+/// gap, or writes whose merge needs a history.
+fn has_asked_all(worker: &mut Worker, shard: ShardId) -> bool {
+    let (links, now) = (&worker.links, worker.turn.now.mono);
+    let are_all_linked = worker.shards.eventual_ref(shard).copies.all.iter().all(|it| {
+        it.node == links.node || links.is_up(it.node) || it.state == EventualState::Joining
+    });
+    repair(worker, shard).note_links(are_all_linked, now) >= LASTING_MS / 2
 }
 
 fn forgo_histories(worker: &mut Worker, shard: ShardId) {
