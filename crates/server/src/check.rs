@@ -6,6 +6,7 @@
 mod member;
 mod report;
 mod salvage;
+mod scrubber;
 
 use crate::byzantine;
 use crate::datadir::{RESTORING, read_identity};
@@ -16,9 +17,10 @@ use quorate_base::text::printable_lines;
 use quorate_data::keyspace::salvage::{Loss, copy_intact};
 use quorate_drivers::salvage::Continuation;
 use quorate_storage::journal::Contents;
-use quorate_storage::store::{Store, StoreError, StoreOptions};
+use quorate_storage::store::{Store, StoreOptions};
 use report::{Report, ShardReport};
-use std::collections::{BTreeMap, BTreeSet};
+use scrubber::Scrubber;
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -80,6 +82,9 @@ pub fn check(args: &CheckArgs) -> ExitCode {
     }
 }
 
+const UNSTEADY: &str = "the device fails different reads each time, so a salvage would leave out \
+    keys that are intact. Copy the directory to another disk, repeating failed reads, and check that copy";
+
 type Failure = Box<dyn std::error::Error>;
 
 /// A shard's table, and the journal's entries that continue it.
@@ -126,16 +131,14 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let is_hosted =
         |journal: &Contents, shard| is_standalone || journal.has_state(shard) != Some(false);
     let is_needed = |shard| journal.needs_table(shard) && is_hosted(&journal, shard);
-    let (store, unopened) = Store::open_read_only(
-        &dir.join("store"),
-        StoreOptions { owner, ..StoreOptions::default() },
-        &is_needed,
-    )?;
+    let mut scrubber = Scrubber::default();
+    let options = StoreOptions { owner, ..StoreOptions::default() };
+    let (store, unopened) = scrubber.open(&dir.join("store"), options, &is_needed)?;
     let mut shards = BTreeSet::from_iter(store.shards().into_iter().chain(journal.shards()));
     shards.extend(unopened.keys().copied().chain(0..identity.map_or(0, |it| it.map().shards())));
     for shard in shards {
         let mut found = ShardReport { shard, ..ShardReport::default() };
-        found.faults = scrub(&store, shard, &unopened, &mut report.bytes);
+        found.faults = scrubber.faults(&store, shard, &unopened, &mut report.bytes);
         let applied = store.table(shard).mark().applied;
         if is_standalone && journal.is_behind_table(shard, applied) {
             found.faults.insert("the journal is older than its table".into());
@@ -154,12 +157,16 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
             None if !found.faults.is_empty() => found.loss = source.copy(&mut |_, _| {})?,
             None => {}
         }
+        let has_unexplained_loss = found.faults.is_empty() && !found.loss.ranges.is_empty();
+        if target.is_some() && (scrubber.is_unsteady() || has_unexplained_loss) {
+            return Err(UNSTEADY.into());
+        }
         // An older table may lack the newest definitions.
         found.loss.has_metadata |=
             Some(shard) == definitions && (found.is_table_lost || found.shortfall.is_some());
         report.shards.extend(Some(found).filter(|found| !found.is_intact()));
     }
-    let has_byzantine = check_byzantine(dir, &mut report)?;
+    let has_byzantine = check_byzantine(dir, &mut scrubber, &mut report)?;
     if had_byzantine && !has_byzantine {
         report.has_byzantine_damage = true;
         report
@@ -211,35 +218,23 @@ fn lock(dir: &Path) -> Result<Option<File>, ServeError> {
     }
 }
 
-/// Returns the faults in a shard's files, and adds their size to `bytes`.
-fn scrub(
-    store: &Store,
-    shard: ShardId,
-    unopened: &BTreeMap<ShardId, StoreError>,
-    bytes: &mut u64,
-) -> BTreeSet<String> {
-    let mut faults = BTreeSet::from_iter(unopened.get(&shard).map(StoreError::to_string));
-    let mut pace = |read| {
-        *bytes += read;
-        true
-    };
-    store.scrub(shard, &mut pace, &mut |error| _ = faults.insert(error.to_string()));
-    faults
-}
-
 /// Checks the files of the byzantine spaces. Returns whether there are any.
-fn check_byzantine(dir: &Path, report: &mut Report) -> Result<bool, Failure> {
+fn check_byzantine(
+    dir: &Path,
+    scrubber: &mut Scrubber,
+    report: &mut Report,
+) -> Result<bool, Failure> {
     let spaces =
         BTreeSet::from_iter(byzantine::directory::list(&dir.join(byzantine::directory::ROOT))?);
     for space in spaces.iter().filter(|space| space.is_dir()) {
         let directory = space.join(byzantine::directory::JOURNAL);
         let (journal, outage) = read_journal(directory, quorate_drivers::byzantine::read_journal)?;
         let path = space.join(byzantine::directory::STORE);
-        let (store, unopened) = Store::open_read_only(&path, StoreOptions::default(), &|_| true)?;
+        let (store, unopened) = scrubber.open(&path, StoreOptions::default(), &|_| true)?;
         let mut faults = byzantine::check::faults(space, journal, store.table(0).mark().applied);
         faults.extend(byzantine::check::check_owner(space, &store).err().map(|it| it.to_string()));
         faults.extend(outage.map(|finding| finding.to_string()));
-        faults.extend(scrub(&store, 0, &unopened, &mut report.bytes));
+        faults.extend(scrubber.faults(&store, 0, &unopened, &mut report.bytes));
         report.has_byzantine_damage |= !faults.is_empty();
         report.files.extend(faults);
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long a failed read is repeated.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The unreadable blocks of a journal that a start treats as bad sectors.
 /// At the bound: they count as an outage of the device, and the start fails.

@@ -246,10 +246,16 @@ impl Worker {
         }
     }
 
-    /// Begins to rewrite the recently damaged tables from memory.
+    /// Begins to rewrite the tables from memory if one was recently damaged, since they share a disk.
     pub(crate) fn repair_before_stop(&mut self) {
+        let is_recent = |shard| {
+            self.shards.get(shard).is_some_and(|it| it.damage.is_recent(self.turn.now.mono))
+        };
+        if !self.shards.ids().into_iter().any(is_recent) {
+            return;
+        }
         for shard in self.shards.ids() {
-            if self.shards.get(shard).is_some_and(|it| it.damage.is_recent(self.turn.now.mono)) {
+            if self.shards.get(shard).is_some() && self.shards.db.get(shard).is_some() {
                 self.suspect_table(shard);
                 attempts::advance(self, shard);
             }

@@ -77,13 +77,17 @@ fn choose(directory: &Path) -> Result<Accepted, Unreadable> {
         LocalMember::read(directory).ok().and_then(|it| charter_file::parse_key(&it.key).ok());
     let is_own = |it: &Stored| key.is_none_or(|key| it.charter.member_with(&key).is_some());
     let [plain_path, copy_path] = paths(directory);
-    let (plain, copy) = (read_file(&plain_path), read_file(&copy_path).ok().filter(is_own));
+    let plain = read_file(&plain_path);
+    // Two files that agree overrule the key, which has no checksum.
+    let is_same = |copy: &Stored| plain.as_ref().is_ok_and(|it| it.charter == copy.charter);
+    let copy = read_file(&copy_path).ok().filter(|it| is_own(it) || is_same(it));
+    let is_valid = copy.as_ref().is_some_and(is_same) || plain.as_ref().is_ok_and(is_own);
     let (charter, faulty) = match (plain, copy) {
         (Ok(plain), None) => {
             let is_missed = plain.has_checksum || copy_path.exists();
             (plain.charter, is_missed.then_some(copy_path))
         }
-        (Ok(plain), Some(copy)) if is_own(&plain) && !is_outdated(&plain, &copy) => {
+        (Ok(plain), Some(copy)) if is_valid && !is_outdated(&plain, &copy) => {
             let differs = plain.charter != copy.charter;
             (plain.charter, differs.then_some(copy_path))
         }

@@ -81,7 +81,7 @@ impl LocalMember {
 
     /// Whether the node has accepted a charter.
     pub fn has_charter(&self) -> bool {
-        self.directory.join(CHARTER).exists()
+        [CHARTER, CHARTER_COPY].iter().any(|name| self.directory.join(name).exists())
     }
 }
 

@@ -139,6 +139,11 @@ impl ReadError {
         overlap(&self.range, &KeyRange::all())
     }
 
+    /// Whether the device has failed the read, which may succeed later.
+    pub fn is_device_error(&self) -> bool {
+        matches!(self.cause, Cause::System(code) if is_device_error(&std::io::Error::from_raw_os_error(code)))
+    }
+
     /// Returns the file, or the tree's directory if no single file is at fault.
     pub fn path(&self) -> &Path {
         &self.path

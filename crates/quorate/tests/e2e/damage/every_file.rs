@@ -374,7 +374,7 @@ fn locate(data: &Path, kind: Kind) -> (PathBuf, usize) {
 }
 
 /// Returns all files under `dir` by their relative paths.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a directory of ours") {
         let entry = entry.expect("a readable directory");

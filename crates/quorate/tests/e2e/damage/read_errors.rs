@@ -66,6 +66,24 @@ fn a_standalone_node_starts_unless_a_bad_sector_may_hide_a_write() {
 }
 
 #[test]
+fn a_check_waits_for_the_read_errors_of_a_table_to_pass() {
+    let (data, sectors) = (written(), BadSectors::new());
+    start(data.path(), &sectors).expect("it is intact").terminate();
+    let table = super::every_file::files(&data.path().join("store"))
+        .into_keys()
+        .find(|path| path.parent().is_some_and(|it| it.ends_with("tables")))
+        .expect("the stop has written a table");
+    sectors.set(&data.path().join("store").join(table), 0..i64::MAX as u64);
+    let (code, report) = std::thread::scope(|scope| {
+        let checking = scope.spawn(|| check(data.path(), &sectors));
+        eventually("a read has failed", || (sectors.failures() > 0).then_some(()));
+        sectors.heal();
+        checking.join().expect("no panic")
+    });
+    assert_eq!(code, Some(0), "{report}");
+}
+
+#[test]
 #[ignore = "long"]
 fn members_repair_a_bad_sector_in_each_journal() {
     let place = Place::new();
