@@ -186,6 +186,13 @@ impl Definitions {
         Reader::new(self.settings.get(&[USER_NUMBER, name].concat())?).varint()
     }
 
+    /// Returns them without what depends on the order in which users were created.
+    #[must_use]
+    pub fn without_user_numbers(mut self) -> Self {
+        Arc::make_mut(&mut self.settings).retain(|name, _| !name.starts_with(USER_NUMBER));
+        self
+    }
+
     fn change_users(&mut self, change: users::Change, numbers: bool) -> Result<(), ErrorReply> {
         let (created, removed) = match &change {
             users::Change::Set(name, _) if self.users.get(name).is_none() => {

@@ -410,6 +410,8 @@ pub struct Forwarded {
     pub args: Args,
     /// The protocol version of the reply.
     pub proto: Proto,
+    /// The user of a blocking command, whose rights may change while it waits.
+    pub user: Option<Box<[u8]>>,
 }
 
 /// A request for the replicas of a shard.

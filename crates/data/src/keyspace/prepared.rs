@@ -195,19 +195,40 @@ impl Keyspace {
 
     /// DEL and UNLINK.
     pub(crate) fn foresee_deletion(&mut self, args: &[&[u8]]) -> Foresight {
-        let (mut effects, mut count) = (Vec::new(), 0);
-        for key in args[1..].iter().copied().collect::<BTreeSet<_>>() {
+        let mut effects = Vec::new();
+        let count = self.record_deletions(&args[1..], true, &mut effects)?;
+        Ok(Some((Foreseen::Count(count), effects)))
+    }
+
+    /// Like [`Keyspace::foresee_adoption`], and deletes the keys that follow the effects.
+    pub(crate) fn foresee_drop(&mut self, args: &[&[u8]]) -> Foresight {
+        let Some((reply, mut effects)) = self.foresee_adoption(args)? else { return Ok(None) };
+        self.record_deletions(&args[2..], false, &mut effects)?;
+        Ok(Some((reply, effects)))
+    }
+
+    /// Returns how many of the keys exist.
+    fn record_deletions(
+        &mut self,
+        keys: &[&[u8]],
+        has_events: bool,
+        effects: &mut Vec<u8>,
+    ) -> Result<i64, TableError> {
+        let mut count = 0;
+        for key in keys.iter().copied().collect::<BTreeSet<_>>() {
             let is_lost = !self.load_unless_lost(self.place(key), key)?;
             if is_lost {
-                set_effect(&mut effects, key, b"", DISCARDING);
+                set_effect(effects, key, b"", DISCARDING);
             }
             if is_lost || self.is_there(key)? {
-                delete_effect(&mut effects, key);
-                self.foresee_event(Classes::GENERIC, "del", key, &mut effects);
+                delete_effect(effects, key);
+                if has_events {
+                    self.foresee_event(Classes::GENERIC, "del", key, effects);
+                }
                 count += 1;
             }
         }
-        Ok(Some((Foreseen::Count(count), effects)))
+        Ok(count)
     }
 
     /// MSET.

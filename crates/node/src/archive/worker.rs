@@ -103,7 +103,7 @@ impl Worker {
         if !conn.forwarded.contains(&worker) {
             conn.forwarded.push(worker);
         }
-        let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: conn.proto };
+        let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: conn.proto, user: None };
         self.turn.send(worker, Message::Forward(forwarded));
     }
 

@@ -147,7 +147,8 @@ fn scan(
             &args,
         );
     } else {
-        let forwarded = Forwarded { conn, reply_id, args: Args::new(&args), proto: Proto::Resp2 };
+        let forwarded =
+            Forwarded { conn, reply_id, args: Args::new(&args), proto: Proto::Resp2, user: None };
         worker.turn.send(worker.id, Message::Forward(forwarded));
     }
 }

@@ -18,6 +18,7 @@ use crate::worker::{ordered, pipelines};
 use quorate_base::ShardId;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, LentShard, Message};
+use quorate_protocol::replies;
 use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 use std::collections::BTreeMap;
@@ -188,6 +189,12 @@ impl Worker {
             self.release_shards(&job);
             self.jobs.by_id.insert(id, job);
             return self.give_up(id, None);
+        }
+        if let (Some(user), Work::Command { command, args }, true) =
+            (&job.user, &job.work, job.retried)
+            && let Some(text) = self.refusal_for(user, *command, args)
+        {
+            return self.refuse_job(job, &replies::error(&text));
         }
         let mut taken = match job.origin {
             Origin::Local(conn) => match self.clients.connected.remove(&conn) {
@@ -415,14 +422,17 @@ impl Worker {
         if forwarded.args.first() == ARCHIVE {
             return self.on_archive_forward(worker, forwarded);
         }
-        let Forwarded { conn, reply_id, args, proto } = forwarded;
+        let Forwarded { conn, reply_id, args, proto, user } = forwarded;
         let slices = args.slices();
         let Some(command @ Command::Data(spec)) = self.commands.get(slices[0]) else { return };
         let mut shards = ShardList::new();
         self.shards_of(spec, &slices, &mut shards);
         drop(slices);
         let origin = Origin::Remote { worker, conn, reply_id };
-        let job = self.jobs.new_job(origin, proto, Work::Command { command, args }, &shards);
+        let job = Job {
+            user,
+            ..self.jobs.new_job(origin, proto, Work::Command { command, args }, &shards)
+        };
         let is_free = shards.iter().all(|&shard| self.shards.is_free(shard));
         if self.jobs.barriers.first_delayed(conn).is_some() {
             // Its values are loaded meanwhile.

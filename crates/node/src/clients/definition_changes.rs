@@ -17,8 +17,13 @@ use crate::server_commands::config;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_cluster::definitions::{Definitions, Known};
+use quorate_protocol::ids::ReplyId;
+use quorate_protocol::replies;
 use quorate_protocol::request::Args;
 use std::collections::BTreeMap;
+
+const NOT_IN_EFFECT: &str = "UNKNOWN PENDING the transaction has committed, but its changes of users, \
+    functions or settings may take effect later";
 
 /// The result of the commands that change definitions, by their positions in the transaction.
 #[derive(Debug)]
@@ -47,6 +52,22 @@ pub(crate) fn reply_when_known(worker: &mut Worker, conn: &mut Conn, reply: Vec<
     conn.held_reply = conn.output.awaits().map(|reply_id| (reply_id, reply));
 }
 
+/// Returns what the client gets for `reply`. If that ends the wait for a transaction's definitions, the
+/// empty change has failed, and in a cluster they may not be in effect yet.
+#[inline]
+pub(crate) fn on_reply(
+    conn: &mut Conn,
+    reply_id: ReplyId,
+    reply: Vec<u8>,
+    in_cluster: bool,
+) -> Vec<u8> {
+    match conn.held_reply.take_if(|(at, _)| *at == reply_id) {
+        None => reply,
+        Some(_) if in_cluster && reply.starts_with(b"-") => replies::error(NOT_IN_EFFECT),
+        Some((_, held)) => held,
+    }
+}
+
 // --- a standalone node -----------------------------------------------------------------------
 
 /// Begins a transaction that holds the shard of the definitions.
@@ -69,6 +90,7 @@ pub(crate) fn end(worker: &mut Worker, is_committed: bool) {
         worker.broadcast_definitions(&Known { version, definitions });
         // The next change needs a higher version.
         worker.begin_next_turn();
+        worker.publish_deferred();
     }
 }
 

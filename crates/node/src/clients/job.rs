@@ -83,6 +83,7 @@ impl Jobs {
             late: false,
             cutoff: Millis::MAX,
             cancelled: false,
+            user: None,
             output,
         }
     }
@@ -178,6 +179,8 @@ pub(crate) struct Job {
     pub(crate) cutoff: Millis,
     /// The client is gone.
     pub(crate) cancelled: bool,
+    /// The user of another worker's blocking command.
+    pub(crate) user: Option<Box<[u8]>>,
     /// Replies of jobs for other workers.
     pub(crate) output: Option<Output>,
 }

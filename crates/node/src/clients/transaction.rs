@@ -286,7 +286,8 @@ impl Worker {
                     self.execute_in_unit(&mut conn.output, &call, &mut dependencies)?;
                 }
                 Command::Server(spec)
-                    if spec.channels == Channels::Published && self.unit.is_open() =>
+                    if spec.channels == Channels::Published
+                        && (self.unit.is_open() || self.functions.is_staging()) =>
                 {
                     conn.reply().int(self.publish_at_commit(spec, &args));
                 }

@@ -3,11 +3,12 @@
 //! The transaction has a `definitions|stage` in the place of each. Its coordinator makes the meta group a
 //! participant. That sees no user data, so residency rules do not matter.
 //!
-//! - *Prepare*: the meta group checks that the changes apply, and locks two keys. A change that would
-//!   make that untrue waits for the first. The name of the second holds the changes, which thus survive a
+//! - *Prepare*: the meta group checks that the changes apply, and locks two keys. A change that does
+//!   not commute with them waits for the first. The name of the second holds the changes, which thus survive a
 //!   failover like any lock.
 //! - *Settle*: it applies the changes in the entry that releases the locks. The other participants keep
-//!   theirs until all linked nodes use the new definitions, so nobody sees new keys with the old ones.
+//!   their locks and holds, and the coordinator its messages, until all linked nodes use the new
+//!   definitions. So nothing that follows the transaction runs with the old ones.
 
 use crate::long_work;
 use crate::server_commands::connection::PING;
@@ -16,8 +17,8 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
-use quorate_cluster::definitions;
-use quorate_cluster::{Change, MAP_KEY};
+use quorate_cluster::definitions::{self, Definitions};
+use quorate_cluster::{Change, ClusterMap, MAP_KEY};
 use quorate_data::Spec;
 use quorate_data::command::{Keys, flag};
 use quorate_data::prepared::TransactionId;
@@ -106,7 +107,7 @@ fn changes_in<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Vec<Change> {
 pub(crate) fn check(worker: &mut Worker, part: &Part) -> Result<(), ErrorReply> {
     let Some(args) = part.commands.first().filter(|args| is_lock(args)) else { return Ok(()) };
     long_work::expect(&worker.config, args.len_bytes() / long_work::KEY_BYTES);
-    try_changes(worker, changes_in(args.slices().into_iter()).iter())
+    try_changes(worker, changes_in(args.slices().into_iter()).iter()).map(drop)
 }
 
 /// Returns the change that only waits for the prepared ones, and is answered with the definitions.
@@ -114,23 +115,30 @@ pub(crate) fn barrier() -> Vec<u8> {
     definitions::Change::All(Vec::new()).encode()
 }
 
-/// Whether a change may go ahead of the prepared ones. A coordinator that is down must not keep an operator
-/// from revoking a password.
+/// Whether a change may go ahead of the prepared ones, because their order does not matter. A coordinator
+/// that is down must not keep an operator from revoking another password.
 pub(crate) fn may_overtake(worker: &mut Worker, meta: ShardId, change: &Change) -> bool {
     let keyspace = worker.shards.db.shard(meta);
     let (Change::Functions(bytes), Some(holder)) = (change, keyspace.holder(MAP_KEY)) else {
         return true;
     };
     let prepared = changes_in(keyspace.locked_by(holder).iter().map(Vec::as_slice));
-    *bytes != barrier() && try_changes(worker, [change].into_iter().chain(&prepared)).is_ok()
+    let mut result = |changes: Vec<&Change>| {
+        let map = try_changes(worker, changes.into_iter()).ok()??;
+        Some(Definitions::decode(&map.functions.1)?.without_user_numbers())
+    };
+    *bytes != barrier()
+        && result([change].into_iter().chain(&prepared).collect())
+            .is_some_and(|first| result(prepared.iter().chain([change]).collect()) == Some(first))
 }
 
 fn try_changes<'a>(
     worker: &mut Worker,
     mut changes: impl Iterator<Item = &'a Change>,
-) -> Result<(), ErrorReply> {
+) -> Result<Option<ClusterMap>, ErrorReply> {
     let (mut map, now) = (worker.membership().read_map()?, worker.turn.now.wall);
-    changes.try_for_each(|change| change.apply(&mut map, now).map(drop))
+    changes.try_for_each(|change| change.apply(&mut map, now).map(drop))?;
+    Ok(map)
 }
 
 /// Applies the changes of a committed transaction, unless it is settled already. Returns the definitions.

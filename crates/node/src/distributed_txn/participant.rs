@@ -19,6 +19,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_data::command::Split;
 use quorate_data::prepared::{Foreseen, Foresight, TransactionId};
+use quorate_data::read_set::DROP;
 use quorate_data::requests::RequestState;
 use quorate_data::table::TableError;
 use quorate_data::{Error, Keyspace};
@@ -129,8 +130,15 @@ impl Worker {
         done
     }
 
-    /// Ends a hold. If it has lasted until now, returns the versions of `keys`.
-    pub(crate) fn release_hold(
+    pub(crate) fn release_hold(&mut self, shard: ShardId, id: TransactionId) {
+        let replica = self.shards.replica(shard);
+        replica.holds.release(id);
+        replica.waiting.wake();
+        self.shards.mark_ready(shard);
+    }
+
+    /// Returns the versions of `keys` if a hold has lasted until now.
+    pub(crate) fn validate_hold(
         &mut self,
         shard: ShardId,
         id: TransactionId,
@@ -143,10 +151,7 @@ impl Worker {
         let replica = self.shards.replica(shard);
         // Keys that have left the shard are beyond its hold.
         let has_lost_keys = replica.holds.holds_shard(id) && !is_settled;
-        let has_lasted = replica.holds.release(id) && !has_lost_keys;
-        replica.waiting.wake();
-        self.shards.mark_ready(shard);
-        if has_lasted {
+        if replica.holds.has(id) && !has_lost_keys {
             self.at_time(shard, time.filter(|_| is_timed), |it| it.read_tokens(shard, keys))
         } else {
             Done { reply: ShardAnswer::Changed.encode(), changed: false, observed: 0 }
@@ -233,7 +238,7 @@ impl Worker {
                 Foreseen::Count(count) => Reply::new(&mut reply, proto).int(count),
             }
             let mut hides_push = false;
-            if !awaited.is_empty() && only.first() == ADOPT {
+            if !awaited.is_empty() && [ADOPT, DROP.name.as_bytes()].contains(&only.first()) {
                 self.run_commands(shard, proto, &part.commands)?;
                 hides_push = self.participant().has_come_and_gone(shard, &awaited);
                 self.unit.roll_back(&mut self.shards.db);

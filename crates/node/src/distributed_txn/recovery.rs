@@ -9,6 +9,7 @@
 mod worker;
 
 use crate::links::Links;
+use crate::worker::atomic_unit::Messages;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
@@ -35,6 +36,8 @@ pub(crate) struct RecoveryTasks {
     fresh: VecDeque<(Index, RequestId)>,
     /// The shards that have not settled a decision.
     missing: BTreeMap<RequestId, BTreeSet<ShardId>>,
+    /// The messages of decisions whose definitions have not reached all nodes.
+    pub(crate) messages: BTreeMap<RequestId, Messages>,
     /// Decisions to resend: when, which and to which shard.
     again: VecDeque<(Millis, RequestId, ShardId)>,
     /// Decisions that all have settled.

@@ -502,7 +502,8 @@ impl Worker {
             conn.forwarded.push(worker);
         }
         // Send a message even to this worker, so that the result takes the same path.
-        let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: Proto::Resp2 };
+        let forwarded =
+            Forwarded { conn: conn.id, reply_id, args, proto: Proto::Resp2, user: None };
         self.turn.send(worker, Message::Forward(forwarded));
     }
 

@@ -458,6 +458,14 @@ fn a_transaction_flushes_more_small_values_than_fit_in_a_read_set() {
 }
 
 #[test]
+fn a_script_draws_a_key_that_it_has_flushed_and_written_again() {
+    let mut cluster = cluster(1);
+    call(&mut cluster, 0, "MSET a 1 b 1 c 1");
+    let script = "redis.call('FLUSHDB') redis.call('SET', 'a', 2) return redis.call('RANDOMKEY')";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0; DBSIZE")), "$1|a|:1|");
+}
+
+#[test]
 fn a_script_counts_and_flushes_keys_after_each_write() {
     let mut cluster = cluster(1);
     call(&mut cluster, 0, "SET old 1; SET gone 1; SETRANGE large 3000000 x");

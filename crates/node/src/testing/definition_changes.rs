@@ -212,6 +212,77 @@ fn a_transaction_in_doubt_does_not_keep_a_user_from_being_deleted() {
 }
 
 #[test]
+fn a_transaction_in_doubt_does_not_bring_back_a_deleted_user() {
+    let is_delayed = |hops| {
+        let mut cluster = cluster_of(3, 1);
+        call(
+            &mut cluster,
+            0,
+            "ACL SETUSER u; QUORATE SPACE CREATE solo PREFIX solo: SHARDS 1 REPLICAS 1",
+        );
+        cluster.advance(5_000);
+        let shard = cluster.nodes[0].map().unwrap().places().place(b"solo:k").shard;
+        let home = cluster.leader(shard).unwrap();
+        let other = (home + 1) % 3;
+        send(&mut cluster, home, "MULTI; ACL SETUSER u on; INCR solo:k; EXEC");
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        cluster.up[home] = false;
+        cluster.advance(3_000);
+        let deleter = send(&mut cluster, other, "ACL DELUSER u");
+        cluster.advance(1_000);
+        let is_deleted = cluster.nodes[other].text(deleter) == ":1|";
+        cluster.restart(home);
+        cluster.advance(5_000);
+        assert!(
+            !is_deleted || call(&mut cluster, other, "ACL USERS") == "*1|$7|default|",
+            "{hops}"
+        );
+        !is_deleted
+    };
+    assert!((0..12).filter(|hops| is_delayed(*hops)).count() > 0);
+}
+
+#[test]
+fn the_old_function_writes_nothing_after_a_transaction_that_has_flushed() {
+    let library = |value: &str| {
+        format!(
+            "FUNCTION LOAD REPLACE \"#!lua name=l\\nredis.register_function('put', function(keys) \
+             return redis.call('SET', keys[1], '{value}') end)\""
+        )
+    };
+    for (hops, at) in (0..16).flat_map(|hops| (0..3).map(move |at| (hops, at))) {
+        let mut cluster = cluster_of(3, 1);
+        call(&mut cluster, 0, &library("old"));
+        send(&mut cluster, 1, &format!("MULTI; {}; FLUSHDB; EXEC", library("new")));
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        send(&mut cluster, at, "FCALL put 1 k");
+        (0..20).for_each(|_| cluster.advance_one_hop());
+        cluster.advance(2_000);
+        assert_ne!(call(&mut cluster, 0, "GET k"), "$3|old|", "{hops}");
+    }
+}
+
+#[test]
+fn a_revoked_client_receives_nothing_from_the_transaction() {
+    let create = "ACL SETUSER u on nopass +@all ~* &*";
+    let revoke =
+        "MULTI; ACL SETUSER u resetchannels resetkeys; PUBLISH ch secret; RPUSH l secret; EXEC";
+    for (waits, at) in
+        ["SUBSCRIBE ch", "BLPOP l 0"].into_iter().flat_map(|it| (0..3).map(move |at| (it, at)))
+    {
+        let mut cluster = cluster_of(3, 2);
+        call(&mut cluster, 0, create);
+        let revoked = send(&mut cluster, at, &format!("AUTH u any; {waits}"));
+        let other = send(&mut cluster, at, "SUBSCRIBE ch");
+        cluster.advance(500);
+        call(&mut cluster, 1, revoke);
+        cluster.advance(500);
+        assert!(!cluster.nodes[at].text(revoked).contains("secret"), "{waits}");
+        assert!(cluster.nodes[at].text(other).contains("secret"));
+    }
+}
+
+#[test]
 fn a_user_that_deletes_itself_gets_the_reply_of_its_transaction() {
     let mut cluster = cluster_of(3, 2);
     call(&mut cluster, 0, "ACL SETUSER leaver on >pw +@all ~*");

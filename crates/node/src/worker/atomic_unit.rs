@@ -14,6 +14,9 @@ use quorate_data::{Db, Error};
 use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::request::Args;
 
+/// `PUBLISH` and `SPUBLISH` commands.
+pub(crate) type Messages = Vec<(&'static ServerSpec, Args)>;
+
 /// A worker's atomic unit.
 #[derive(Debug, Default)]
 pub(crate) struct AtomicUnit {
@@ -21,7 +24,7 @@ pub(crate) struct AtomicUnit {
     /// The shards with a savepoint.
     shards: Vec<ShardId>,
     /// The `PUBLISH` commands that wait for the end.
-    messages: Vec<(&'static ServerSpec, Args)>,
+    messages: Messages,
     /// The Lua code that has run in it.
     lua: LuaRuns,
     /// That of the units that were rolled back since Lua code last ran.
@@ -74,6 +77,10 @@ impl AtomicUnit {
         self.undone = self.undone.max(runs);
     }
 
+    pub(crate) fn take_messages(&mut self) -> Messages {
+        std::mem::take(&mut self.messages)
+    }
+
     /// Closes the unit without effect.
     pub(crate) fn roll_back(&mut self, db: &mut Db) {
         self.undone = self.undone.max(std::mem::take(&mut self.lua));
@@ -91,14 +98,18 @@ impl Worker {
         self.publish_deferred();
     }
 
-    /// Publishes the unit's messages so far.
+    /// Publishes the unit's messages so far. Staged definitions may revoke a subscriber, so these go first.
     pub(crate) fn publish_deferred(&mut self) {
-        if self.unit.messages.is_empty() {
-            return;
+        if !self.unit.messages.is_empty() && !self.functions.is_staging() {
+            let messages = self.unit.take_messages();
+            self.publish_all(messages);
         }
+    }
+
+    pub(crate) fn publish_all(&mut self, messages: Messages) {
         let mut conn = Conn::new(NO_CONN, String::new(), String::new(), self.turn.now.mono);
         conn.in_exec = true;
-        for (spec, args) in std::mem::take(&mut self.unit.messages) {
+        for (spec, args) in messages {
             self.run_server_command(&mut conn, spec, &args.slices());
             conn.output.take(|_| Index::MAX);
         }

@@ -239,7 +239,7 @@ fn end(worker: &mut Worker, batch: &mut Batch) {
 }
 
 fn release(worker: &mut Worker, id: TransactionId, shard: ShardId) {
-    let body = Body::Release { id, is_timed: false, keys: Args::default() };
+    let body = Body::Release { id, is_timed: false, keeps_hold: false, keys: Args::default() };
     worker.driver().ask_shard_for(InternalRequest::Nothing, shard, body);
 }
 

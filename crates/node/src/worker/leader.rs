@@ -387,8 +387,11 @@ impl Worker {
                     self.finish(request, done);
                 }
             }
-            Body::Release { id, is_timed, keys } => {
-                let done = self.release_hold(shard, id, is_timed, &keys);
+            Body::Release { id, is_timed, keeps_hold, keys } => {
+                let done = self.validate_hold(shard, id, is_timed, &keys);
+                if !keeps_hold {
+                    self.release_hold(shard, id);
+                }
                 self.finish(request, done);
             }
             Body::Transact { .. } => unreachable!("the coordinator has taken it"),

@@ -284,8 +284,9 @@ fn random_key(
         }
     }
     let mut pool = read_set(worker).pools.remove(&database).unwrap_or_default();
+    let mut may_fill = true;
     let drawn = loop {
-        if pool.is_empty() {
+        if pool.is_empty() && std::mem::take(&mut may_fill) {
             pool.extend(matching(worker, call, database, b"*")?);
         }
         let Some(at) = worker.turn.prng.next_u64().checked_rem(pool.len() as u64) else {
@@ -301,8 +302,10 @@ fn random_key(
 }
 
 fn is_deleted(worker: &mut Worker, call: &Call<'_>, key: &[u8]) -> bool {
-    read_set(worker).has_dropped(key)
-        || read_set(worker).uses(key) && with_kinds(worker, call, vec![key.to_vec()])[0].1.is_none()
+    match read_set(worker).uses(key) {
+        true => with_kinds(worker, call, vec![key.to_vec()])[0].1.is_none(),
+        false => read_set(worker).has_dropped(key),
+    }
 }
 
 fn matching(

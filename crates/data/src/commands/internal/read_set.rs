@@ -80,16 +80,17 @@ fn adopt(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `keys|drop key …`: like `DEL`, without keyspace events.
-pub const DROP: Spec = Spec::write("keys|drop", -2, Keys::EVERY, drop_keys)
-    .with(OF_NODES)
-    .frees_space()
-    .demands(DEL.demand);
+/// `keys|drop effects key …`: [`ADOPT`], and a `DEL` of other keys without keyspace events.
+pub const DROP: Spec =
+    Spec::write("keys|drop", -3, Keys::Range { first: 2, last: -1, step: 1 }, drop_keys)
+        .with(OF_NODES)
+        .foreseen(Keyspace::foresee_drop)
+        .frees_space()
+        .demands(DEL.demand);
 
 fn drop_keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    args[1..].iter().try_for_each(|key| ctx.db.delete(key).map(drop))?;
-    ctx.reply.ok();
-    Ok(())
+    args[2..].iter().try_for_each(|key| ctx.db.delete(key).map(drop))?;
+    adopt(ctx, args)
 }
 
 /// `keys|await list|zset|any (key exists token) …`: replies with a number once a key has changed

@@ -6,6 +6,7 @@ use crate::long_work::VALUE_BYTES;
 use crate::script::instances::ExecutionId;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_data::place::SpaceMap;
 use quorate_data::prepared::TransactionId;
 use quorate_data::watchers::Author;
 use quorate_protocol::peer::message::Hold;
@@ -250,6 +251,11 @@ impl Batch {
     pub(crate) fn has_divided_exec(&self) -> bool {
         self.division.whole.is_none()
             && self.members.iter().any(|it| it.exec && it.shards.len() > 1)
+    }
+
+    /// Whether it has prepared changes of users, functions or settings.
+    pub(crate) fn changes_definitions(&self, map: &SpaceMap) -> bool {
+        map.meta().is_some_and(|meta| self.prepared.contains(&meta))
     }
 
     /// Returns the time of its read set, if a key that expires later does not invalidate that. It does break

@@ -115,8 +115,13 @@ impl Worker {
 
     /// Sends a decision to the other participants, now that all nodes use its definitions.
     pub(crate) fn settle_after_definitions(&mut self, id: TransactionId) {
-        let replica = self.shards.get(id.coordinator).and_then(|it| it.replica.as_ref());
-        let missing = replica.and_then(|it| it.duties.missing.get(&id.request)).cloned();
+        if self.shards.get(id.coordinator).is_none_or(|it| it.replica.is_none()) {
+            return;
+        }
+        let duties = &mut self.shards.replica(id.coordinator).duties;
+        let (missing, messages) =
+            (duties.missing.get(&id.request).cloned(), duties.messages.remove(&id.request));
+        self.publish_all(messages.unwrap_or_default());
         for to in missing.into_iter().flatten() {
             self.send_decision_to(id.coordinator, id.request, to);
         }

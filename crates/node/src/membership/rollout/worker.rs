@@ -79,13 +79,7 @@ pub(crate) fn release_replies(worker: &mut Worker) {
             Sequel::Change(conn, reply_id, answer) => {
                 reply_to_change(worker, conn, reply_id, &answer)
             }
-            Sequel::Swapped(conn, reply_id) => worker.on_reply(
-                conn,
-                reply_id,
-                b"+OK
-"
-                .to_vec(),
-            ),
+            Sequel::Swapped(conn, reply_id) => worker.on_reply(conn, reply_id, b"+OK\r\n".to_vec()),
             Sequel::Settle(id) => worker.settle_after_definitions(id),
         }
     }

@@ -135,6 +135,10 @@ fn compose(worker: &mut Worker, batch: &mut Batch) -> Result<Vec<Vec<u8>>, Failu
         replies.push(reply);
     }
     if has_unit {
+        if batch.changes_definitions(worker.shards.db.map()) {
+            let messages = worker.unit.take_messages();
+            worker.shards.replica(shard).duties.messages.insert(batch.id.request, messages);
+        }
         worker.commit_unit();
     }
     Ok(replies)

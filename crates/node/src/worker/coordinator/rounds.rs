@@ -617,14 +617,17 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
     let mut dropped = BTreeMap::<ShardId, Vec<&[u8]>>::new();
     for key in executed.dropped.iter() {
         let shard = worker.shards.db.map().place(key).shard;
-        dropped.entry(shard).or_insert_with(|| vec![DROP.name.as_bytes()]).push(key);
+        dropped.entry(shard).or_default().push(key);
     }
-    for (shard, args) in dropped {
+    for (shard, keys) in dropped {
         // Validation shows that the hold has lasted since the listing.
         if batch.held.get(&shard) != Some(&Hold::Shard) {
             return Step::Abort(Failure::Moved(None));
         }
-        parts.entry(shard).or_default().commands.push(Args::new(&args));
+        // Effects can be prepared only by a part's sole command.
+        let part = parts.entry(shard).or_default();
+        let effects = part.commands.first().map_or(&[][..], |adopt| adopt.slices()[1]);
+        part.commands = vec![Args::new(&[&[DROP.name.as_bytes(), effects], &keys[..]].concat())];
     }
     prepare(worker, batch, parts)
 }
@@ -676,6 +679,7 @@ pub(super) fn validate(worker: &mut Worker, batch: &mut Batch) -> Step {
         return Step::Decide;
     }
     let is_timed = batch.time_of_read_set().is_some();
+    let keeps_hold = batch.changes_definitions(worker.shards.db.map());
     let listed =
         batch.held.iter().filter(|(_, hold)| **hold == Hold::Shard).map(|(shard, _)| shard);
     for shard in BTreeSet::from_iter(batch.division.parts.keys().chain(listed).copied()) {
@@ -684,8 +688,11 @@ pub(super) fn validate(worker: &mut Worker, batch: &mut Batch) -> Step {
         let body = if is_optimistic {
             Body::Watch(keys)
         } else {
-            Body::Release { id: batch.id, is_timed, keys }
+            Body::Release { id: batch.id, is_timed, keeps_hold, keys }
         };
+        if keeps_hold {
+            batch.prepared.insert(shard);
+        }
         ask(worker, batch, shard, body);
     }
     await_answers(batch, Step::Decide)

@@ -107,8 +107,9 @@ pub enum Body {
     /// Reads for a coordinator, and returns the versions of the part's keys.
     Fetch { id: TransactionId, hold: Hold, part: Part },
     /// Ends a hold, and returns the versions of `keys` if it has lasted. A transaction that `is_timed`
-    /// has executed at one time, so only an expiry that another has seen counts as a change.
-    Release { id: TransactionId, is_timed: bool, keys: Args },
+    /// has executed at one time, so only an expiry that another has seen counts as a change. With
+    /// `keeps_hold`, the hold lasts until the transaction is settled.
+    Release { id: TransactionId, is_timed: bool, keeps_hold: bool, keys: Args },
 }
 
 wire_tags! {
@@ -411,8 +412,8 @@ impl Body {
                 put_watched(out, &part.watched);
                 put_commands(out, &part.commands);
             }
-            Self::Release { id, is_timed, keys } => {
-                out.extend([BodyTag::Release as u8, u8::from(*is_timed)]);
+            Self::Release { id, is_timed, keeps_hold, keys } => {
+                out.extend([BodyTag::Release as u8, u8::from(*is_timed), u8::from(*keeps_hold)]);
                 put_transaction(out, *id);
                 put_args(out, keys);
             }
@@ -470,6 +471,7 @@ impl Body {
             }
             BodyTag::Release => Self::Release {
                 is_timed: flag(reader)?,
+                keeps_hold: flag(reader)?,
                 id: transaction(reader)?,
                 keys: args(reader, 0)?,
             },

@@ -211,7 +211,7 @@ fn the_requests_of_coordinators_round_trip() {
         Body::Transact { exec: true, part: part.clone() },
         Body::Prepare { id, patient: true, exec: true, time: Some(7), part: part.clone() },
         Body::Fetch { id, hold: Hold::Shard, part },
-        Body::Release { id, is_timed: true, keys: Args::default() },
+        Body::Release { id, is_timed: true, keeps_hold: false, keys: Args::default() },
     ];
     let requests = bodies.map(|body| {
         let Some(PeerMessage::Request(plain)) =
