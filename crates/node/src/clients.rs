@@ -19,7 +19,6 @@ pub(crate) mod acquire;
 pub(crate) mod blocked;
 pub(crate) mod conn;
 pub(crate) mod databases;
-pub(crate) mod definition_changes;
 pub(crate) mod departures;
 pub(crate) mod fanout;
 pub(crate) mod in_flight;

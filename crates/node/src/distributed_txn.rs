@@ -74,7 +74,6 @@
 //! Beside batches, which wait by rank, it starts over after a few seconds, which ends a cycle between the two.
 
 pub(crate) mod coordinator;
-pub(crate) mod definitions;
 pub(crate) mod driver;
 pub(crate) mod holds;
 pub(crate) mod hot_keys;

@@ -1,10 +1,14 @@
-//! Waits for read errors at a start or a check to pass, before they count as bad sectors.
+//! Decides how long to wait for read errors. A start and a check let them pass before they count as bad
+//! sectors, and a worker does not wait at all.
 
 use quorate_storage::journal::{
     BLOCK_BYTES, BadBlocks, Contents, Disk as _, FileDisk, JournalError,
 };
+use quorate_storage::store::Patience;
+use std::cell::Cell;
 use std::fmt::Display;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// How long a failed read is repeated.
@@ -16,6 +20,20 @@ pub(crate) const BAD_BLOCKS_MAX: usize = 256;
 
 /// The time between two attempts.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
+
+thread_local! {
+    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Keeps this thread from repeating a read of a table that took long to fail.
+pub(crate) fn never_wait() {
+    MAY_WAIT.set(false);
+}
+
+pub(crate) fn patience() -> Patience {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Patience { now: || START.elapsed().as_millis() as u64, may_wait: || MAY_WAIT.get() }
+}
 
 /// Repeats `read` for a while, as long as its error `may_pass`.
 pub(crate) fn retry<T, E: Display>(

@@ -496,6 +496,7 @@ impl Node {
                 if let Some(links) = links {
                     runtime.spawn_local(links.run());
                 }
+                crate::read_errors::never_wait();
                 // Run as a task, so that the end of a turn is scheduled after all ready clients.
                 let run = event_loop::run(id, worker, clock, outlets, (inbox, shortcut), ready);
                 runtime.block_on(runtime.spawn_local(run)).expect("a panic ends the process");

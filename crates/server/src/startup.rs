@@ -69,6 +69,7 @@ impl Found {
         let (store, unreadable) = read_errors::retry(StoreError::is_device_error, || {
             Store::open_intact(dir.store(), options, &is_needed)
         })?;
+        store.set_patience(read_errors::patience());
         let plan = start.plan(&mut contents, &store, &unreadable.keys().copied().collect());
         let plan = plan.map_err(|why| refusal(dir, &contents, &unreadable, why))?;
 

@@ -51,6 +51,7 @@ mod recent;
 mod run_writer;
 mod runs;
 mod shard;
+mod slow_failures;
 mod snapshot;
 mod sums;
 mod table_file;
@@ -59,6 +60,7 @@ mod tests;
 mod waste;
 
 pub use error::{ReadError, StoreError};
+pub use slow_failures::Patience;
 
 use crate::journal::bad_blocks::is_device_error;
 use lsm_tree::{Cache, DescriptorTable};
@@ -121,6 +123,7 @@ struct Shared {
     is_read_only: bool,
     owner: u64,
     on_read_error: OnceLock<Box<OnReadError>>,
+    patience: OnceLock<Patience>,
 }
 
 /// See [`Store::on_read_error`].
@@ -137,6 +140,7 @@ impl Shared {
             is_read_only,
             owner: options.owner,
             on_read_error: OnceLock::new(),
+            patience: OnceLock::new(),
         })
     }
 
@@ -193,7 +197,8 @@ impl Store {
         is_needed: &dyn Fn(ShardId) -> bool,
     ) -> Result<(Self, BTreeMap<ShardId, StoreError>), StoreError> {
         let (mut shards, mut damaged) = (BTreeMap::new(), BTreeMap::new());
-        for (path, name) in if dir.exists() { files::list(&dir)? } else { Vec::new() } {
+        let exists = dir.try_exists().map_err(|error| StoreError::io("read", &dir, error))?;
+        for (path, name) in if exists { files::list(&dir)? } else { Vec::new() } {
             // Ignore unrelated files.
             let Ok(id) = name.parse::<ShardId>() else { continue };
             let open = |number| Shard::open(id, path.clone(), number, Arc::clone(&shared));
@@ -231,6 +236,11 @@ impl Store {
     /// must first make those reject the directory. Existing chunks are read and deleted either way.
     pub fn allow_chunks(&self) {
         self.shared.allows_chunks.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes the store remember reads that fail slowly. Only the first call counts.
+    pub fn set_patience(&self, patience: Patience) {
+        let _ = self.shared.patience.set(patience);
     }
 
     /// Has `report` called, on the reading thread, when a file that was readable fails. It should have

@@ -88,9 +88,9 @@ fn record(out: &mut Recorder, dot: Dot, entry: &Entry, history: &History) {
             }
         };
         if is_open {
-            out.put(sub, value)
+            out.put(sub, value);
         } else {
-            out.set(key, value, expiry, entry.is_raw(), false, 0)
+            out.set(key, value, expiry, entry.is_raw(), false, 0);
         }
     }
     if is_open {

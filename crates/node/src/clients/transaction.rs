@@ -7,7 +7,7 @@
 use crate::byzantine;
 use crate::clients::conn::{Conn, Watched};
 use crate::clients::job::Work;
-use crate::clients::{definition_changes, key_names, memory};
+use crate::clients::{key_names, memory};
 use crate::executor::{Call, Mode};
 use crate::notify::tracking::worker::changes_tracking;
 use crate::script::functions;
@@ -17,6 +17,7 @@ use crate::users::rights::Access;
 use crate::worker::Worker;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
+use crate::worker::definition_changes;
 use crate::worker::dispatch::ShardList;
 use crate::worker::execute::Dependencies;
 use crate::worker::loading::is_exec_loaded;

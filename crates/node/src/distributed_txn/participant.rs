@@ -1,7 +1,6 @@
 //! The participant and coordinator roles of two-phase commit, at the shards' leaders.
 
 use crate::distributed_txn::coordinator::time::append_expiry;
-use crate::distributed_txn::definitions;
 use crate::distributed_txn::driver::{tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::read_set::ADOPT;
@@ -13,6 +12,7 @@ use crate::turn::Turn;
 use crate::worker::Worker;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
+use crate::worker::definition_commit;
 use quorate_base::codec::put_bytes;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
@@ -183,7 +183,7 @@ impl Worker {
         }
         if let Err(text) = self.check_part(shard, part) {
             return refused(replies::error(&text));
-        } else if let Err(text) = definitions::check(self, part) {
+        } else if let Err(text) = definition_commit::check(self, part) {
             return refused(replies::error(&abort_text(true, &Error::Failure(text.into()))));
         }
         if let Err(problem) =
@@ -334,7 +334,7 @@ impl Worker {
         let author = self.shards.replica(shard).duties.authors.remove(&id);
         let is_meta = self.shards.db.map().meta() == Some(shard);
         let reply = if committed && is_meta {
-            definitions::commit(self, shard, id)
+            definition_commit::commit(self, shard, id)
         } else {
             b"+OK\r\n".to_vec()
         };

@@ -9,11 +9,11 @@
 mod worker;
 
 use crate::links::Links;
-use crate::worker::atomic_unit::Messages;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_data::watchers::Author;
+use quorate_protocol::request::Args;
 use quorate_protocol::request::ReplyTo;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -37,7 +37,7 @@ pub(crate) struct RecoveryTasks {
     /// The shards that have not settled a decision.
     missing: BTreeMap<RequestId, BTreeSet<ShardId>>,
     /// The messages of decisions whose definitions have not reached all nodes.
-    pub(crate) messages: BTreeMap<RequestId, Messages>,
+    pub(crate) messages: BTreeMap<RequestId, Vec<Args>>,
     /// Decisions to resend: when, which and to which shard.
     again: VecDeque<(Millis, RequestId, ShardId)>,
     /// Decisions that all have settled.

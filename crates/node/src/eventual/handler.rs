@@ -9,7 +9,6 @@ mod refusals;
 mod report;
 mod scrub;
 mod sessions;
-mod stranded;
 mod streams;
 mod tokens;
 

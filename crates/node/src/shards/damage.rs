@@ -14,6 +14,8 @@ use crate::shards::Shards;
 use crate::shards::repair::Repair;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::SpaceKind;
+use quorate_data::Keyspace;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::{KeyRange, KeyRanges, Table, TableError};
 use quorate_protocol::event::Effect;
@@ -226,8 +228,13 @@ impl Shards {
     /// pauses for a peer. More of its table may be damaged, and no peer has its unsent writes.
     pub(crate) fn must_save_memory(&self, shard: ShardId) -> bool {
         let is_due = |repair: &Repair| !repair.has_saved_memory() || self.can_rewrite(shard);
-        self.is_serving(shard)
-            && self.db.get(shard).is_some_and(|it| it.resident() && it.eventual().is_some())
+        let has_unsent_writes = match self.kind(shard) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => true,
+        };
+        has_unsent_writes
+            && self.is_serving(shard)
+            && self.db.get(shard).is_some_and(Keyspace::resident)
             && self[shard].damage.repair().is_some_and(is_due)
     }
 }

@@ -8,14 +8,12 @@
 use crate::clients::conn::Conn;
 use crate::server_commands::ServerSpec;
 use crate::worker::Worker;
+use crate::worker::command::Command;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::Keys;
 use quorate_data::{Db, Error};
 use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::request::Args;
-
-/// `PUBLISH` and `SPUBLISH` commands.
-pub(crate) type Messages = Vec<(&'static ServerSpec, Args)>;
 
 /// A worker's atomic unit.
 #[derive(Debug, Default)]
@@ -24,7 +22,7 @@ pub(crate) struct AtomicUnit {
     /// The shards with a savepoint.
     shards: Vec<ShardId>,
     /// The `PUBLISH` commands that wait for the end.
-    messages: Messages,
+    messages: Vec<Args>,
     /// The Lua code that has run in it.
     lua: LuaRuns,
     /// That of the units that were rolled back since Lua code last ran.
@@ -77,7 +75,7 @@ impl AtomicUnit {
         self.undone = self.undone.max(runs);
     }
 
-    pub(crate) fn take_messages(&mut self) -> Messages {
+    pub(crate) fn take_messages(&mut self) -> Vec<Args> {
         std::mem::take(&mut self.messages)
     }
 
@@ -106,10 +104,13 @@ impl Worker {
         }
     }
 
-    pub(crate) fn publish_all(&mut self, messages: Messages) {
+    pub(crate) fn publish_all(&mut self, messages: Vec<Args>) {
         let mut conn = Conn::new(NO_CONN, String::new(), String::new(), self.turn.now.mono);
         conn.in_exec = true;
-        for (spec, args) in messages {
+        for args in messages {
+            let Some(Command::Server(spec)) = self.commands.get(args.first()) else {
+                unreachable!("it is PUBLISH or SPUBLISH")
+            };
             self.run_server_command(&mut conn, spec, &args.slices());
             conn.output.take(|_| Index::MAX);
         }
@@ -118,7 +119,7 @@ impl Worker {
     /// Defers a `PUBLISH` or `SPUBLISH` until the unit commits. Returns the number of receivers.
     pub(crate) fn publish_at_commit(&mut self, spec: &'static ServerSpec, args: &[&[u8]]) -> i64 {
         if !self.driver().publish_later(args) {
-            self.unit.messages.push((spec, Args::new(args)));
+            self.unit.messages.push(Args::new(args));
         }
         let sharded = matches!(spec.keys, Keys::Range { .. });
         self.count_receivers(sharded, args)

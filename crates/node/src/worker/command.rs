@@ -1,8 +1,8 @@
 //! The command table, and uniform access to the [`Spec`] of data and server commands.
 
-use crate::distributed_txn::definitions;
 use crate::executor::keys_of;
 use crate::server_commands::{self, ServerSpec, other_half};
+use crate::worker::definition_commit;
 use quorate_base::Millis;
 use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, flag};
 use quorate_data::{Spec, database, timeout};
@@ -231,11 +231,11 @@ impl Commands {
             quorate_data::commands::INTERNAL,
             quorate_data::read_set::COMMANDS,
             crate::script::INTERNAL,
-            &[definitions::LOCK],
+            &[definition_commit::LOCK],
         ] {
             it.add(&Family::new("", "", commands), Command::Data);
         }
-        it.add(&Family::new("", "", &[definitions::STAGE]), Command::Server);
+        it.add(&Family::new("", "", &[definition_commit::STAGE]), Command::Server);
         it
     }
 

@@ -22,9 +22,9 @@ use crate::distributed_txn::coordinator::batch::{
     Access, Batch, Class, Cohort, Member, Needs, Stage,
 };
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
-use crate::distributed_txn::definitions;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
 use crate::long_work;
+use crate::worker::definition_commit;
 use failure::{Disposition, Failure};
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
@@ -121,7 +121,7 @@ pub(crate) fn enqueue(
             && shards.len() <= 1
             && names_all
             && more.is_empty()
-            && !part.commands.iter().any(definitions::is_stage),
+            && !part.commands.iter().any(definition_commit::is_stage),
         bytes: part.commands.iter().map(Args::len_bytes).sum(),
         keys,
         shards,

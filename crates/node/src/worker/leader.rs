@@ -8,7 +8,6 @@ use crate::clients::conn::Conn;
 use crate::clients::job::{Job, Work};
 use crate::clients::key_names::RESERVED;
 use crate::clients::wait::COPIES;
-use crate::distributed_txn::definitions;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::tokens::SEEN;
 use crate::executor::{Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
@@ -20,6 +19,7 @@ use crate::script::functions;
 use crate::turn::Turn;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::{Command, Commands};
+use crate::worker::definition_commit;
 use crate::worker::dispatch::{READ_ONLY, ShardList};
 use crate::worker::routing::has_key_patterns;
 use crate::worker::{Worker, coordinator, script_digests};
@@ -202,7 +202,8 @@ impl Worker {
                 return Ok(());
             }
         }
-        if matches!(&body, Body::Change(change) if definitions::may_overtake(self, shard, change)) {
+        if matches!(&body, Body::Change(change) if definition_commit::may_overtake(self, shard, change))
+        {
             self.carry_out_request(request, proto, body);
         } else if let Some(body) = self.pass_locks(request, proto, body) {
             self.carry_out_request(request, proto, body);
@@ -239,7 +240,7 @@ impl Worker {
     /// Whether a shard has every key that a command may use beyond those that it names.
     fn has_all_keys_for(&mut self, shard: ShardId, args: &Args) -> bool {
         let Some(Command::Data(spec)) = self.commands.get(args.first()) else {
-            return !definitions::is_stage(args);
+            return !definition_commit::is_stage(args);
         };
         if !has_key_patterns(&self.commands, args) {
             return true;
@@ -906,7 +907,7 @@ fn is_about_keys(commands: &Commands, body: &Body) -> bool {
             matches!(commands.get(args.first()), Some(Command::Data(_)))
         }
         Body::Prepare { part, .. } => {
-            !matches!(&part.commands[..], [only] if definitions::is_lock(only))
+            !matches!(&part.commands[..], [only] if definition_commit::is_lock(only))
                 || !part.watched.is_empty()
         }
         Body::Exec { .. }

@@ -4,14 +4,14 @@
 //! its node. So `CLIENT`, `HELLO`, `CONFIG` and the like stay behind, and a `PING` takes the place of
 //! each. If the transaction is executed, they run at the caller's worker before its next command, and
 //! their replies replace the `PONG`s. Changes of users, functions and persistent settings commit with the
-//! transaction instead (`clients/definition_changes.rs`).
+//! transaction instead (`worker/definition_changes.rs`).
 
 use crate::clients::conn::{Conn, Parked};
-use crate::clients::definition_changes::{Rehearsal, reply_when_known};
 use crate::notify::tracking::worker::{changes_tracking, invalidate_after_reply};
 use crate::server_commands::connection::{PING, SELECT};
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::definition_changes::{Rehearsal, reply_when_known};
 use quorate_base::mutation::{self, Mutation};
 use quorate_data::command::Channels;
 use quorate_protocol::ids::ConnId;

@@ -22,10 +22,10 @@ use crate::clients::conn::Conn;
 use crate::clients::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::clients::shared_settings::PipelineOrder;
 use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
-use crate::distributed_txn::definitions;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
 use crate::residency::admission::RuleCheck;
 use crate::server_commands::ServerSpec;
+use crate::worker::definition_commit;
 use quorate_base::mutation::{self, Mutation};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
@@ -633,8 +633,11 @@ fn execute_unordered(worker: &mut Worker, origin: Origin, Unsent { proto, body, 
     if let Some(client) = origin.client().and_then(|id| worker.clients.connected.get_mut(&id)) {
         client.conn.wait_for_all();
     }
-    if body.commands().iter().any(definitions::is_stage) {
-        return worker.turn.replies.push((origin, replies::error(definitions::UNCOORDINATED)));
+    if body.commands().iter().any(definition_commit::is_stage) {
+        return worker
+            .turn
+            .replies
+            .push((origin, replies::error(definition_commit::UNCOORDINATED)));
     }
     let body = match route {
         Route::Shard(shard) if (shard as usize) < worker.shards.len() => {

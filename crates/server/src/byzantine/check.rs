@@ -35,7 +35,7 @@ pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index)
         match accepted::read(directory).map(|it| it.faulty) {
             Ok(None) => {}
             Ok(Some(path)) => {
-                note(format!("{} is damaged or outdated; a start rewrites it", path.display()))
+                note(format!("{} is damaged or outdated; a start rewrites it", path.display()));
             }
             Err(why) => note(why.to_string()),
         }

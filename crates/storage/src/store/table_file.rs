@@ -7,6 +7,7 @@
 
 use super::error::{Cause, ReadError};
 use super::layout::{self, Layout, PinnedBlock};
+use super::slow_failures::SlowFailures;
 use super::sums::{Medium, Pace, Sums};
 use super::{Shared, files, keys};
 use byteview::ByteView;
@@ -53,6 +54,7 @@ pub(super) struct TableFile {
     is_surveyed: AtomicBool,
     /// The keys of a failed read that has not been repeated with success.
     damage: Mutex<Option<KeyRange>>,
+    slow_failures: SlowFailures,
     /// No manifest names the file, so it is deleted with its last reference.
     is_obsolete: AtomicBool,
 }
@@ -111,6 +113,7 @@ impl TableFile {
             needs_rewrite: AtomicBool::new(false),
             is_surveyed: AtomicBool::new(false),
             damage: Mutex::new(None),
+            slow_failures: SlowFailures::default(),
             is_obsolete: AtomicBool::new(false),
         };
         if let Some(filter) = file.layout.filter {
@@ -395,7 +398,11 @@ impl TableFile {
                 file
             }
         };
-        Ok(Block::from_file(&file, handle, CompressionType::None)?)
+        let read = || Ok(Block::from_file(&file, handle, CompressionType::None)?);
+        match self.dir.shared.patience.get() {
+            Some(patience) => self.slow_failures.read(*patience, *handle.offset(), read),
+            None => read(),
+        }
     }
 
     /// The next read opens the file again, which may have been replaced with a good copy.

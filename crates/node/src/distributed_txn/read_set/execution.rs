@@ -4,7 +4,6 @@ use super::answered::FetchedKeys;
 use super::key_counts::KeyCounts;
 use super::trials::Trials;
 use super::{ActiveReadSet, Executed, MissingInputs};
-use crate::distributed_txn::definitions;
 use crate::distributed_txn::remote_key::RemoteKey;
 use crate::distributed_txn::scouting::{Scouting, Step};
 use crate::distributed_txn::script_batches::Stopwatch;
@@ -12,6 +11,7 @@ use crate::executor::{self, Call, Mode, owned};
 use crate::long_work;
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::definition_commit;
 use quorate_base::ShardId;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_cluster::config::Limits;
@@ -137,8 +137,8 @@ impl Execution {
             std::mem::replace(&mut worker.settings.command_bytes_max, COMMAND_BYTES_MAX);
         for (at, args) in whole.commands.iter().enumerate() {
             long_work::note_progress(&worker.config, at);
-            if definitions::is_stage(args) {
-                definitions::stage(worker, args);
+            if definition_commit::is_stage(args) {
+                definition_commit::stage(worker, args);
             }
             if at < self.replies.len() {
                 continue;

@@ -56,6 +56,32 @@ impl EventualView<'_> {
         has
     }
 
+    /// Returns the linked peers that lack batches which the local backlog has dropped, each with what it
+    /// has of those.
+    pub(super) fn stranded_peers(&self, shard: ShardId) -> Vec<(ReplicaId, VersionVector)> {
+        let peers = self.shards.local_replica(shard).into_iter().flat_map(|own| own.streams.iter());
+        let lacks = |(id, _)| {
+            let backlog = self.shards.merged(shard).backlog();
+            Some((id, backlog.dropped_part(&self.known_to_have(shard, id))?))
+        };
+        peers.filter(|(_, peer)| peer.is_in_touch()).filter_map(lacks).collect()
+    }
+
+    /// Whether any replica, linked or not, may lack batches that the local backlog has dropped.
+    pub(crate) fn has_unshared_gap(&self, shard: ShardId) -> bool {
+        let Some(own) = self.shards.local_replica(shard) else { return false };
+        let merged = self.shards.merged(shard);
+        let known = merged
+            .roster()
+            .replicas()
+            .filter(|id| *id != own.id)
+            .map(|id| self.known_to_have(shard, id));
+        // Nothing is known of a replica that has just joined.
+        known
+            .filter(|has| *has != VersionVector::default())
+            .any(|has| merged.backlog().dropped_part(&has).is_some())
+    }
+
     /// Whether another replica has all changes that were logged here up to `index`.
     pub(super) fn has_changes_upto(&self, shard: ShardId, id: ReplicaId, index: Index) -> bool {
         let Some(own) =

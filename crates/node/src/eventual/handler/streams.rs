@@ -1,15 +1,18 @@
 //! Sends and merges batches, and compacts stable changes.
 
 use crate::eventual::handler::{EventualView, Replicator};
+use crate::eventual::stranded::Remedy;
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::maintenance::read_ahead::Reader;
 use crate::shards::repair::{Repair, Step};
 use crate::worker::Worker;
+use crate::worker::repair::lost;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_data::Keyspace;
-use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId};
+use quorate_data::eventual::{Arrival, Backlog, Dot, Duty, ReplicaId, VersionVector};
+use quorate_protocol::event::Effect;
 use quorate_protocol::peer::eventual::Batch;
 use quorate_protocol::shard_event::ShardEventKind;
 
@@ -259,8 +262,26 @@ impl Worker {
         }
     }
 
+    /// Takes one step towards retiring a stranded peer.
+    fn retire_stranded(&mut self, shard: ShardId) {
+        let may_retire = self.shards.listed(shard).is_some_and(|it| it.state.writes());
+        let peers =
+            if may_retire { self.eventual_view().stranded_peers(shard) } else { Vec::new() };
+        let is_damaged = self.shards[shard].damage.is_known();
+        let Some(own) = self.shards.local_replica_mut(shard) else { return };
+        match own.stranded.observe(self.turn.now.mono, peers, is_damaged) {
+            Remedy::Wait => {}
+            Remedy::ReadTable => lost::read_holdings(self, (shard, None), VersionVector::default()),
+            Remedy::AskOperator => self.turn.effects.push(Effect::Damage(format!(
+                "shard {shard} has writes that its other replicas can get only with a copy of this table, \
+                 which is damaged. If no replica can repair it, stop the others and run: quorate recover"
+            ))),
+            Remedy::Retire(id) => self.retire(shard, id),
+        }
+    }
+
     /// Asks the meta group to retire a replica.
-    pub(super) fn retire(&mut self, shard: ShardId, id: ReplicaId) {
+    fn retire(&mut self, shard: ShardId, id: ReplicaId) {
         let Some(own) = self.shards.local_replica(shard) else { return };
         let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
         if node.is_some() && self.ask_meta_for(shard, ReplicaSetChange::Retire(id, me)) {

@@ -77,7 +77,7 @@ pub(crate) fn release_replies(worker: &mut Worker) {
     for held in due {
         match held.sequel {
             Sequel::Change(conn, reply_id, answer) => {
-                reply_to_change(worker, conn, reply_id, &answer)
+                reply_to_change(worker, conn, reply_id, &answer);
             }
             Sequel::Swapped(conn, reply_id) => worker.on_reply(conn, reply_id, b"+OK\r\n".to_vec()),
             Sequel::Settle(id) => worker.settle_after_definitions(id),

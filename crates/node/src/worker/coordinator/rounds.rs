@@ -11,7 +11,6 @@ use super::{Step, state};
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::distributed_txn::coordinator::time::split_expiry;
-use crate::distributed_txn::definitions;
 use crate::distributed_txn::driver::{begins_with, replies_of, tokens_of, versions};
 use crate::distributed_txn::known_commits::split_commit;
 use crate::distributed_txn::read_set::answered::FetchedKeys;
@@ -24,6 +23,7 @@ use crate::distributed_txn::script_batches::Stopwatch;
 use crate::residency::admission::RuleCheck;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
+use crate::worker::definition_commit;
 use crate::worker::routing::has_key_patterns;
 use crate::worker::{Worker, listings};
 use quorate_base::rare::RarePath;
@@ -302,7 +302,7 @@ fn divide(worker: &mut Worker, batch: &Batch) -> Option<Division> {
             Some(Command::Data(spec)) => worker.divide(&mut division, spec, &args.slices()).ok()?,
             _ => plan::Step::Whole(division.add(AT_DECISION, args.clone())),
         };
-        division.writes |= definitions::is_stage(args);
+        division.writes |= definition_commit::is_stage(args);
         division.plan.steps.push(step);
     }
     Some(division)
@@ -637,7 +637,7 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
 /// Locks the keys of `parts` in their logs. The division keeps the parts that are only read.
 fn prepare(worker: &mut Worker, batch: &mut Batch, mut parts: BTreeMap<ShardId, Part>) -> Step {
     if let Some(meta) = worker.shards.db.map().meta()
-        && let Some(lock) = definitions::extract(&mut batch.at_decision)
+        && let Some(lock) = definition_commit::extract(&mut batch.at_decision)
     {
         parts.insert(meta, Part { watched: Vec::new(), commands: vec![lock] });
     }

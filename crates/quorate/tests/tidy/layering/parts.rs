@@ -96,6 +96,8 @@ const SHARE_TYPES: &[&str] = &[
     "scheduler::eventual",
     "scheduler::input",
     "script::cache",
+    "script::staging",
+    "users::pending_reads",
 ];
 
 /// The modules of its own crate that each module imports.

@@ -3,19 +3,19 @@
 //! They commit together with the transaction's keys. A standalone node holds the shard that stores the
 //! definitions, and writes them in the same frame. In a cluster, the worker first *rehearses* the
 //! commands that change them, and sends their changes in their place. The meta group then takes
-//! part in the commit (`distributed_txn/definitions.rs`).
+//! part in the commit (`worker/definition_commit.rs`).
 //!
 //! As for a single change, the reply waits until the other workers and nodes know the result. An empty
 //! change after the transaction does that.
 
 use crate::clients::conn::Conn;
-use crate::distributed_txn::definitions;
 use crate::long_work;
 use crate::script::functions::{KEY, store};
 use crate::script::staging::Staged;
 use crate::server_commands::config;
 use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::definition_commit;
 use quorate_cluster::definitions::{Definitions, Known};
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::replies;
@@ -48,7 +48,7 @@ pub(crate) fn is_change(worker: &Worker, (command, args): &(Command, Args)) -> b
 /// Makes the client wait until all workers and nodes know the definitions as they are after this step.
 /// Then it gets `reply`, followed by whatever is written meanwhile.
 pub(crate) fn reply_when_known(worker: &mut Worker, conn: &mut Conn, reply: Vec<u8>) {
-    worker.send_change(conn, definitions::barrier());
+    worker.send_change(conn, definition_commit::barrier());
     conn.held_reply = conn.output.awaits().map(|reply_id| (reply_id, reply));
 }
 
@@ -122,7 +122,7 @@ impl Rehearsal {
     pub(crate) fn substitute(&self, queued: &mut [(Command, Args)]) {
         for (at, (_, staged)) in &self.steps {
             if let Some(change) = &staged.change {
-                queued[*at] = definitions::command_for(change);
+                queued[*at] = definition_commit::command_for(change);
             }
         }
     }
