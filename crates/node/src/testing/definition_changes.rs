@@ -342,6 +342,18 @@ fn a_user_that_is_deleted_and_created_again_loses_its_connections() {
 }
 
 #[test]
+fn each_fails_in_its_place_if_a_script_turns_out_to_use_an_eventual_key() {
+    let mut cluster = super::eventual::three();
+    let script = "EVAL \"return redis.call('GET', 'e:k')\" 0";
+    call(&mut cluster, 0, "SET e:k old");
+    let lines = format!("MULTI; ACL SETUSER new; {script}; EXEC; ACL USERS");
+    assert_eq!(
+        executed(&call(&mut cluster, 0, &lines)),
+        "*2|-ERR Functions and users cannot be changed in a transaction|$3|old|*1|$7|default|"
+    );
+}
+
+#[test]
 fn in_a_static_cluster_each_fails_in_its_place() {
     for level in [GATEWAY_LEVEL, LEVEL] {
         let (mut cluster, _) = distributed_txn::cluster_at(level, 1);

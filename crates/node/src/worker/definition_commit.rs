@@ -26,17 +26,13 @@ use quorate_protocol::plan::Part;
 use quorate_protocol::request::Args;
 use quorate_resp::ErrorReply;
 
-/// The reply if no coordinator can execute a transaction that has changes.
-pub(crate) const UNCOORDINATED: &str = "EXECABORT Transaction discarded because of: users, \
-    functions and settings cannot change together with the keys that its script uses";
-
 /// The prefix of the locked key that holds the changes.
 const CHANGES_PREFIX: &[u8] = b"\0quorate:changes ";
 
 /// `definitions|stage change`, which the coordinator removes.
 pub(crate) const STAGE: ServerSpec =
     command("definitions|stage", 2, flag::WRITE | flag::INTERNAL, |_, conn, _| {
-        conn.error(UNCOORDINATED);
+        conn.error("ERR only the coordinator of a transaction can change definitions");
     });
 
 /// `definitions|lock key changes`, the part of the meta group.
@@ -61,6 +57,12 @@ pub(crate) fn is_lock(args: &Args) -> bool {
     args.first() == LOCK.name.as_bytes()
 }
 
+/// Removes the changes from a transaction that no coordinator can execute. Returns whether it had any.
+pub(crate) fn withdraw(commands: &mut [Args]) -> bool {
+    let stages = commands.iter_mut().filter(|args| is_stage(args));
+    stages.map(|args| *args = Args::new(&[PING.name.as_bytes()])).count() > 0
+}
+
 fn decode(bytes: &[u8]) -> Vec<Change> {
     let mut reader = Reader::new(bytes);
     std::iter::from_fn(|| Change::decode(&mut reader)).collect()
@@ -82,16 +84,15 @@ pub(crate) fn stage(worker: &mut Worker, args: &Args) {
 /// Takes the changes out of a batch's server commands, and returns the command that prepares them.
 pub(crate) fn extract(commands: &mut [Args]) -> Option<Args> {
     let (mut changes, mut all) = (CHANGES_PREFIX.to_vec(), Vec::new());
-    commands.iter().any(is_stage).then_some(())?;
-    for args in commands.iter_mut().filter(|args| is_stage(args)) {
+    for args in commands.iter().filter(|args| is_stage(args)) {
         for change in decode(&args.slices()[1..].concat()) {
             match change {
                 Change::Functions(bytes) => all.extend(definitions::Change::decode(&bytes)),
                 other => other.encode(&mut changes),
             }
         }
-        *args = Args::new(&[PING.name.as_bytes()]);
     }
+    withdraw(commands).then_some(())?;
     // The cluster map is rewritten only once for these.
     Change::Functions(definitions::Change::All(all).encode()).encode(&mut changes);
     Some(Args::new(&[LOCK.name.as_bytes(), MAP_KEY, &changes]))

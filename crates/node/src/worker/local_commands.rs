@@ -53,6 +53,11 @@ impl LocalCommands {
     pub(crate) fn changes_definitions(&self) -> bool {
         self.rehearsal.is_some()
     }
+
+    /// Makes each change of definitions fail in its place, and leaves the other commands alone.
+    pub(crate) fn refuse_changes(&mut self) {
+        self.rehearsal = None;
+    }
 }
 
 /// Runs the `SCRIPT LOAD`s of a transaction ahead of it, because its `EVALSHA`s travel with their scripts.

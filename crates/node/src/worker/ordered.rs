@@ -629,15 +629,21 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
 }
 
 /// Executes a request as a node below level 17 would. The connection's later ones wait for its reply.
-fn execute_unordered(worker: &mut Worker, origin: Origin, Unsent { proto, body, route }: Unsent) {
+fn execute_unordered(worker: &mut Worker, origin: Origin, request: Unsent) {
+    let Unsent { proto, mut body, mut route } = request;
+    let had_changes = definition_commit::withdraw(body.client_commands_mut());
     if let Some(client) = origin.client().and_then(|id| worker.clients.connected.get_mut(&id)) {
         client.conn.wait_for_all();
+        if let Some(local) = client.conn.local_commands.as_mut().filter(|_| had_changes) {
+            local.refuse_changes();
+        }
     }
-    if body.commands().iter().any(definition_commit::is_stage) {
-        return worker
-            .turn
-            .replies
-            .push((origin, replies::error(definition_commit::UNCOORDINATED)));
+    if let Route::Here(more) = &route
+        && let Some(key) = more.first().filter(|_| had_changes)
+        && shards_of(worker, &body).is_empty()
+    {
+        // Without its changes, it would have gone to the shard of its script's first key.
+        route = Route::Shard(worker.shards.db.map().place(key).shard);
     }
     let body = match route {
         Route::Shard(shard) if (shard as usize) < worker.shards.len() => {
