@@ -203,8 +203,8 @@ pub struct ReadSetCommands {
     pub listed: BTreeSet<Vec<u8>>,
     /// How many further pages of a `SCAN` are fetched before the next execution.
     pub pages_ahead: usize,
-    /// The listing that was added for that, which the script may never request.
-    pub page_ahead: Option<Vec<Vec<u8>>>,
+    /// The missing listings that the script may never request, such as those pages.
+    pub listings_ahead: BTreeSet<Vec<Vec<u8>>>,
     /// The small keys have been too much together, so each gets an equal share of the read set.
     pub is_rationed: bool,
     /// The number of keys that are being fetched.

@@ -90,7 +90,8 @@ pub(crate) const INVALID: &str = "ERR invalid answer from another node";
 /// The internal command that fetches keys.
 pub(crate) const COPY: &[u8] = quorate_data::read_set::COPY.name.as_bytes();
 
-/// Commands that a script executes speculatively after using a key outside its read set.
+/// Commands that a script executes speculatively after using a key outside its read set, unless it has
+/// executed more before.
 /// At the bound: it restarts with the keys found so far.
 pub(crate) const GUESSES_MAX: usize = 20_000;
 
@@ -106,6 +107,8 @@ pub(crate) struct ActiveReadSet {
     /// See `worker/listings.rs`.
     pub(crate) listings: Listings,
     pub(crate) lacks_listing: bool,
+    /// The missing listings that it has taken for empty, in order.
+    pub(crate) guessed_listings: Vec<Vec<Vec<u8>>>,
     /// The random keys that it has drawn.
     pub(crate) draws: usize,
     /// For each database, the keys from which further ones are drawn.
@@ -115,9 +118,12 @@ pub(crate) struct ActiveReadSet {
     /// The keys that existed at the start, if there are listings, with the types of those that are here.
     pub(crate) existed: Arc<BTreeMap<Vec<u8>, Option<Kind>>>,
     pub(crate) counts: KeyCounts,
-    /// The keys outside the read set that a flush has deleted; `None` unless the listed shards are held.
-    pub(crate) dropped: Option<Arc<BTreeSet<Vec<u8>>>>,
-    dropped_before_script: Option<Arc<BTreeSet<Vec<u8>>>>,
+    /// The keys that its listings have shown in held shards; `None` unless it holds those.
+    listed: Option<BTreeSet<Vec<u8>>>,
+    /// Those among them that it has deleted without fetching them.
+    dropped: Arc<BTreeSet<Vec<u8>>>,
+    dropped_before_script: Arc<BTreeSet<Vec<u8>>>,
+    has_deletion_events: bool,
     /// Commands that scripts have executed.
     calls: usize,
     scouting: Option<Scouting>,
@@ -198,7 +204,32 @@ impl ActiveReadSet {
     }
 
     pub(crate) fn has_dropped(&self, key: &[u8]) -> bool {
-        self.dropped.as_ref().is_some_and(|dropped| dropped.contains(key))
+        self.dropped.contains(key)
+    }
+
+    pub(crate) fn note_listed<'a>(&mut self, keys: impl Iterator<Item = &'a Vec<u8>>) {
+        if let Some(listed) = &mut self.listed {
+            listed.extend(keys.cloned());
+        }
+    }
+
+    /// Whether a key outside the read set is known to have existed at the start.
+    pub(crate) fn is_unfetched(&self, key: &[u8]) -> bool {
+        self.listed.as_ref().is_some_and(|listed| listed.contains(key)) && !self.uses(key)
+    }
+
+    /// Whether a command only deletes such a key. Dropping it causes no keyspace event.
+    pub(crate) fn may_drop(&self, spec: &Spec, key: &[u8]) -> bool {
+        matches!(spec.name, "del" | "unlink") && self.is_unfetched(key) && !self.has_deletion_events
+    }
+
+    /// Deletes an [unfetched](Self::is_unfetched) key, and returns whether it still existed.
+    pub(crate) fn drop_key(&mut self, key: &[u8]) -> bool {
+        let is_new = Arc::make_mut(&mut self.dropped).insert(key.to_vec());
+        if is_new {
+            self.counts.on_dropped(key);
+        }
+        is_new
     }
 
     pub(crate) fn scouting(&mut self) -> Option<&mut Scouting> {
@@ -207,21 +238,21 @@ impl ActiveReadSet {
 
     /// Returns whether a script's command waits for a step of a scouting execution.
     pub(crate) fn waits_for(&mut self, spec: &Spec, args: &[&[u8]], proto: Proto) -> bool {
-        let Self { scouting: Some(scouting), keys, wanted, remote, trials, db, .. } = self else {
-            return false;
-        };
-        scouting.wait_for(|| {
+        let Some(mut scouting) = self.scouting.take() else { return false };
+        let waits = scouting.wait_for(|| {
             let used = keys_of(spec, args);
             if let Some(key) = used.first().filter(|_| is_on_one_key(spec, args))
-                && let Some(remote) = remote.get(key)
+                && let Some(remote) = self.remote.get(key)
             {
-                let is_here = trials.as_ref().is_some_and(|trials| trials.covers(db, key));
+                let is_here = self.trials.as_ref().is_some_and(|it| it.covers(&self.db, key));
                 let step = (!is_here).then(|| remote.step_to(encode(args, proto))).flatten();
                 return Vec::from_iter(step.map(|it| (key.clone(), it)));
             }
-            let lacking = used.into_iter().filter(|it| !keys.contains(it) && !wanted.contains(it));
+            let lacking = used.into_iter().filter(|it| !self.uses(it) && !self.may_drop(spec, it));
             BTreeSet::from_iter(lacking).into_iter().map(|key| (key, Vec::new())).collect()
-        })
+        });
+        self.scouting = Some(scouting);
+        waits
     }
 
     /// Predicts the reply to the last command on a remote key, if its shard has not tried that yet.
@@ -237,7 +268,11 @@ impl ActiveReadSet {
 
     /// Whether execution has become speculative.
     fn is_guess(&self) -> bool {
-        self.lacks_listing || self.lacks_reply || !self.wanted.is_empty() || !self.bulky.is_empty()
+        self.lacks_listing
+            || !self.guessed_listings.is_empty()
+            || self.lacks_reply
+            || !self.wanted.is_empty()
+            || !self.bulky.is_empty()
     }
 
     /// Sets the rollback point for a script.
@@ -645,13 +680,15 @@ impl Driver<'_> {
             if !read_set.keys.contains(&key) {
                 let shard = self.shards.db.map().place(&key).shard;
                 self.shards.db.add_read_set_shard(shard, read_set.now);
-                read_set.wanted.insert(key);
+                if !read_set.may_drop(spec, &key) {
+                    read_set.wanted.insert(key);
+                }
             }
         }
         read_set.calls += 1;
         long_work::note_progress(self.config, read_set.calls);
         read_set.guesses += usize::from(read_set.is_guess());
-        read_set.guesses <= GUESSES_MAX
+        read_set.guesses <= GUESSES_MAX.max(read_set.calls - read_set.guesses)
     }
 
     /// Sets a script's rollback point if a read set is active.

@@ -228,7 +228,10 @@ impl Worker {
             return listings::run(self, call, out).map(|()| None);
         }
         let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
-        if read_set.remote.is_empty() {
+        if call.args[1..].iter().any(|key| read_set.may_drop(call.spec, key)) {
+            listings::delete(self, call, out);
+            return Ok(None);
+        } else if read_set.remote.is_empty() {
             return self.run_data_call(call, out);
         }
         let (spec, args) = (call.spec, call.args);

@@ -458,6 +458,57 @@ fn a_transaction_flushes_more_small_values_than_fit_in_a_read_set() {
 }
 
 #[test]
+fn a_script_deletes_more_listed_values_than_fit_in_a_read_set() {
+    let config = Config { limits: Limits::default(), ..Node::config(1, SHARDS, Durability::Sync) };
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    for first in (0..1_200).step_by(100) {
+        let lines = (first..first + 100).map(|n| format!("SETRANGE k{n} 30000 x"));
+        call(&mut cluster, 0, &Vec::from_iter(lines).join("; "));
+    }
+    let script = "local n = 0 for _, key in ipairs(redis.call('KEYS', 'k*')) do \
+        n = n + redis.call('DEL', key, key, 'missing') end return {n, redis.call('DBSIZE')}";
+    let reply = call(&mut cluster, 0, &format!("SET other 1; EVAL \"{script}\" 0; KEYS *"));
+    assert_eq!(reply, "+OK|*2|:1200|:1|*1|$5|other|");
+    assert_eq!(reached(&cluster, RarePath::KeyTried), 0);
+}
+
+#[test]
+fn a_script_sees_the_listed_keys_that_it_has_deleted() {
+    let mut cluster = cluster(1);
+    let scan = "local at, all = '0', {} repeat local page = redis.call('SCAN', at) at = page[1] \
+        for _, key in ipairs(page[2]) do all[#all + 1] = key end until at == '0' return all";
+    let start = "redis.call('KEYS', '*') local n = redis.call('UNLINK', 'a', 'b', 'x')";
+    for (rest, expected) in [
+        ("return n + redis.call('DEL', 'a')", ":2|:1|"),
+        ("return redis.call('KEYS', '*')", "*1|$1|c|:1|"),
+        (scan, "*1|$1|c|:1|"),
+        ("return redis.call('RANDOMKEY')", "$1|c|:1|"),
+        ("return redis.call('INCR', 'a') + redis.call('DBSIZE')", ":3|:2|"),
+        ("redis.call('FLUSHDB') return redis.call('DBSIZE') + redis.call('DEL', 'c')", ":0|:0|"),
+    ] {
+        call(&mut cluster, 0, "FLUSHDB; MSET a 5 b 5 c 5");
+        let reply = call(&mut cluster, 0, &format!("EVAL \"{start} {rest}\" 0; DBSIZE"));
+        assert_eq!(reply, expected, "{rest}");
+    }
+}
+
+#[test]
+fn a_loop_over_patterns_takes_few_executions() {
+    let mut config = Node::config(1, SHARDS, Durability::Sync);
+    (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    let pairs = String::from_iter((0..400).map(|n| format!(" k{n}:a 1")));
+    call(&mut cluster, 0, &format!("MSET{pairs}"));
+    // Only a speculative execution lists all keys, which are too many.
+    let script = "local n = 0 for at = 1, 200 do local keys = redis.call('KEYS', 'k' .. at .. ':*') \
+        if #keys == 0 and at == 100 then redis.call('KEYS', '*') end \
+        if #keys > 0 then n = n + redis.call('DEL', unpack(keys)) end end return n";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0; DBSIZE")), ":200|:200|");
+}
+
+#[test]
 fn a_script_draws_a_key_that_it_has_flushed_and_written_again() {
     let mut cluster = cluster(1);
     call(&mut cluster, 0, "MSET a 1 b 1 c 1");

@@ -3,8 +3,8 @@
 //! A database with one shard executes them there. Otherwise they execute on a read set
 //! (`distributed_txn/read_set.rs`). The first run finds that it lacks a *listing*, which is the reply of
 //! the same command on its own. The transaction fetches that, and runs again. The listing is then
-//! corrected for what the transaction has changed. `FLUSHDB` deletes the listed keys, and with a
-//! coordinator fetches only those that other commands use.
+//! corrected for what the transaction has changed. `FLUSHDB` deletes the listed keys. With a
+//! coordinator, a listed key that is only deleted is never fetched.
 //!
 //! A coordinator holds the listed shards from before the listing until the commit, which isolates it.
 //! It may do so from outside a strict space's regions, since it may use no key of that space anyway.
@@ -47,6 +47,14 @@ const DRAWS_MAX: usize = 1_023;
 /// At the bound: it draws from a listing of all keys.
 const DELETED_DRAWS_MAX: usize = 8;
 
+/// The listings of an execution that are each fetched before it goes on.
+/// At the bound: it also guesses as many empty replies of `KEYS`, to learn its next patterns.
+const EXACT_LISTINGS_MAX: usize = 4;
+
+/// The listings among which an execution guesses.
+/// At the bound: each further one takes an execution.
+const GUESSED_LISTINGS_MAX: usize = 4_096;
+
 /// Ends a speculative run. No client sees it.
 const UNLISTED: Error = Error::text("ERR the keys have not been listed yet");
 
@@ -65,7 +73,7 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
             let page = listing(worker, args)?;
             let (cursor, _) = page_of(&page).ok_or(UNLISTED)?;
             let mut keys = keys_in(database, &page);
-            keys.retain(|key| !read_set(worker).has_dropped(key));
+            show(worker, &mut keys);
             // New keys go on the last page. The others cost only what they hold.
             let existed = read_set(worker).existed.clone();
             let was_listed = |key: &Vec<u8>| {
@@ -103,6 +111,23 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(database::name_in(database, key)));
     Ok(())
+}
+
+/// Executes a `DEL` with keys that [need no fetching](ActiveReadSet::may_drop).
+pub(crate) fn delete(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) {
+    let (active, mut others, mut count) = (read_set(worker), vec![call.args[0]], 0);
+    for key in &call.args[1..] {
+        match active.may_drop(call.spec, key) {
+            true => count += i64::from(active.drop_key(key)),
+            false => others.push(key),
+        }
+    }
+    if others.len() > 1 {
+        let reply = worker.run_piece(call, &others);
+        let Some(deleted) = number_of(&reply) else { return out.extend(reply) };
+        count += deleted;
+    }
+    Reply::new(out, call.proto).int(count);
 }
 
 /// Makes the transaction wait for the shards of an unused database, as counting its keys does.
@@ -179,7 +204,7 @@ pub(crate) fn record(
     let mut new = keys_in(database::split(&words[0]).0, &reply);
     new.retain(|key| !whole.listed.contains(key));
     let fits = whole.listed.len() + new.len() <= keys_max;
-    if whole.page_ahead.take_if(|page| *page == words).is_some() && !fits {
+    if whole.listings_ahead.remove(&words) && (!fits || reply.starts_with(b"-")) {
         whole.listings.remove(&words);
         return Ok(());
     } else if reply.starts_with(b"-") {
@@ -195,7 +220,7 @@ pub(crate) fn record(
         next[1] = cursor.to_string().into_bytes();
         if !whole.listings.contains_key(&next) {
             whole.listings.insert(next.clone(), None);
-            whole.page_ahead = Some(next);
+            whole.listings_ahead.insert(next);
         }
         whole.pages_ahead -= 1;
     }
@@ -240,11 +265,8 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
             continue;
         }
         for key in matching(worker, call, database, b"*")? {
-            let shard = worker.shards.db.map().place(&key).shard;
-            let may_drop =
-                worker.topology.are_strong([shard].into_iter()) && !read_set(worker).uses(&key);
-            if let Some(dropped) = read_set(worker).dropped.as_mut().filter(|_| may_drop) {
-                Arc::make_mut(dropped).insert(key);
+            if read_set(worker).is_unfetched(&key) {
+                read_set(worker).drop_key(&key);
                 continue;
             }
             worker.driver().extend_read_set(del, &[b"del", &key]);
@@ -255,7 +277,7 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
             }
         }
         let added = added_keys(worker, call, database);
-        read_set(worker).counts.set_base(database, Some(-added));
+        read_set(worker).counts.on_flush(database, added);
     }
     Ok(())
 }
@@ -314,13 +336,43 @@ fn matching(
     database: u8,
     pattern: &[u8],
 ) -> Result<BTreeSet<Vec<u8>>, Error> {
-    let mut keys =
-        keys_in(database, &listing(worker, &[&database::key(database, b"KEYS"), pattern])?);
-    keys.retain(|key| !read_set(worker).has_dropped(key));
+    let words = vec![database::key(database, b"KEYS"), pattern.to_vec()];
+    let mut keys = BTreeSet::new();
+    if !read_set(worker).counts.is_flushed(database) && !guesses_empty(worker, &words) {
+        keys = keys_in(database, &listing_of(worker, words)?);
+        show(worker, &mut keys);
+    }
     for (key, kind) in own_keys(worker, call, &keys, Some((database, pattern))) {
         _ = if kind.is_some() { keys.insert(key) } else { keys.remove(&key) };
     }
     Ok(keys)
+}
+
+/// Whether the execution goes on without a listing that it lacks. A loop over patterns thus takes a
+/// logarithmic number of executions.
+fn guesses_empty(worker: &mut Worker, words: &[Vec<u8>]) -> bool {
+    let active = read_set(worker);
+    let (guessed, all) = (active.guessed_listings.len(), active.listings.len());
+    if active.guessed_listings.iter().any(|it| it == words) {
+        return true;
+    } else if active.listings.contains_key(words)
+        || !(EXACT_LISTINGS_MAX + 2 * guessed..GUESSED_LISTINGS_MAX).contains(&all)
+    {
+        return false;
+    }
+    active.listings.insert(words.to_vec(), None);
+    active.guessed_listings.push(words.to_vec());
+    true
+}
+
+/// Removes from a listing the keys that the transaction has dropped, and records which others it may.
+fn show(worker: &mut Worker, keys: &mut BTreeSet<Vec<u8>>) {
+    let active = worker.cluster.transactions.read_set.as_mut().expect("a read set is active");
+    keys.retain(|key| !active.has_dropped(key));
+    let is_strong = |key: &&Vec<u8>| {
+        worker.topology.are_strong([worker.shards.db.map().place(key).shard].into_iter())
+    };
+    active.note_listed(keys.iter().filter(is_strong));
 }
 
 /// Returns the `listed` keys that the transaction uses and the `matching` ones that it holds, each with

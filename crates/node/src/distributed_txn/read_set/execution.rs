@@ -17,11 +17,13 @@ use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_cluster::config::Limits;
 use quorate_data::Db;
 use quorate_data::command::flag;
+use quorate_data::keyspace::events::Classes;
 use quorate_data::value::entry::Entry;
 use quorate_protocol::plan::{ReadSetCommands, ScriptInputs};
 use quorate_protocol::request::Args;
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// An execution that has not started, has ended, or waits for a step.
 #[derive(Debug)]
@@ -77,13 +79,16 @@ impl Execution {
             wanted: BTreeSet::new(),
             listings: whole.listings.clone(),
             lacks_listing: false,
+            guessed_listings: Vec::new(),
             draws: 0,
             pools: BTreeMap::new(),
             client_node: whole.client_node,
             existed,
             counts,
-            dropped: None,
-            dropped_before_script: None,
+            listed: None,
+            dropped: Arc::default(),
+            dropped_before_script: Arc::default(),
+            has_deletion_events: worker.shards.db.wanted_events().classes.has(Classes::GENERIC),
             calls: 0,
             scouting,
             guesses: 0,
@@ -110,9 +115,9 @@ impl Execution {
         })
     }
 
-    /// Lets a flush delete keys without fetching them, since nobody else can change the listed shards.
+    /// Lets it delete listed keys without fetching them, since nobody else can change their shards.
     pub(crate) fn with_held_shards(mut self) -> Self {
-        self.read_set.dropped = Some(Default::default());
+        self.read_set.listed = Some(BTreeSet::new());
         self
     }
 
@@ -195,6 +200,7 @@ impl Execution {
             db,
             remote,
             listings,
+            guessed_listings,
             later,
             failure,
             again,
@@ -202,6 +208,11 @@ impl Execution {
             dropped,
             ..
         } = read_set;
+        if !guessed_listings.is_empty() {
+            // Only the first of the missing listings is certain to be needed.
+            let new = listings.keys().filter(|it| !whole.listings.contains_key(*it));
+            whole.listings_ahead.extend(new.filter(|it| **it != guessed_listings[0]).cloned());
+        }
         whole.listings = listings;
         let remote = remote.into_iter().filter(|(_, remote)| !remote.effects.is_empty());
         let remote = Vec::from_iter(remote.map(|(key, it)| (db.map().place(&key).shard, it)));
@@ -209,17 +220,7 @@ impl Execution {
         for (shard, remote) in remote {
             effects.entry(shard).or_default().extend(remote.effects);
         }
-        Executed {
-            id,
-            replies,
-            effects,
-            dropped: dropped.unwrap_or_default(),
-            later,
-            lacks,
-            failure,
-            calls,
-            again,
-        }
+        Executed { id, replies, effects, dropped, later, lacks, failure, calls, again }
     }
 
     // --- scouting ----------------------------------------------------------------------------

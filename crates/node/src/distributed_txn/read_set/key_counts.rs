@@ -13,15 +13,24 @@ pub(crate) struct KeyCounts {
     fetched: BTreeMap<u8, u64>,
     /// The keys that the shards reported as missing.
     missing: Vec<Vec<u8>>,
-    /// For each database that was counted or flushed, what the added keys add to; `None` until listed.
-    bases: BTreeMap<u8, Option<i64>>,
-    bases_before_script: BTreeMap<u8, Option<i64>>,
+    totals: Totals,
+    totals_before_script: Totals,
     /// The remote keys that were written since it was last seen whether they exist.
     unchecked: BTreeSet<Vec<u8>>,
     /// The remote keys of each database that were seen to be deleted.
     deleted: BTreeMap<u8, BTreeSet<Vec<u8>>>,
     /// The remote keys that the current script has written.
     written_by_script: BTreeSet<Vec<u8>>,
+}
+
+/// What an aborted script rolls back.
+#[derive(Clone, Default)]
+struct Totals {
+    /// For each database that was counted or flushed, what the added keys add to; `None` until listed.
+    bases: BTreeMap<u8, Option<i64>>,
+    /// The keys of each database that were deleted without being fetched.
+    dropped: BTreeMap<u8, i64>,
+    flushed: BTreeSet<u8>,
 }
 
 impl KeyCounts {
@@ -41,11 +50,26 @@ impl KeyCounts {
     }
 
     pub(crate) fn base(&self, database: u8) -> Option<Option<i64>> {
-        self.bases.get(&database).copied()
+        self.totals.bases.get(&database).copied()
     }
 
     pub(crate) fn set_base(&mut self, database: u8, base: Option<i64>) {
-        self.bases.insert(database, base);
+        self.totals.bases.insert(database, base);
+    }
+
+    /// Records that a database is empty, with `added` more keys than at the start.
+    pub(crate) fn on_flush(&mut self, database: u8, added: i64) {
+        self.set_base(database, Some(-added));
+        self.totals.flushed.insert(database);
+    }
+
+    /// Whether the read set has all keys of a database.
+    pub(crate) fn is_flushed(&self, database: u8) -> bool {
+        self.totals.flushed.contains(&database)
+    }
+
+    pub(super) fn on_dropped(&mut self, key: &[u8]) {
+        *self.totals.dropped.entry(database::split(key).0).or_default() += 1;
     }
 
     pub(crate) fn on_remote_write(&mut self, key: &[u8]) {
@@ -67,16 +91,17 @@ impl KeyCounts {
     pub(crate) fn added(&self, db: &Db, database: u8) -> i64 {
         let deleted = self.deleted.get(&database).map_or(0, BTreeSet::len);
         let before = self.fetched.get(&database).copied().unwrap_or(0);
-        db.keys(database) as i64 - before as i64 - deleted as i64
+        let dropped = self.totals.dropped.get(&database).copied().unwrap_or(0);
+        db.keys(database) as i64 - before as i64 - deleted as i64 - dropped
     }
 
     pub(super) fn begin_script(&mut self) {
-        self.bases_before_script.clone_from(&self.bases);
+        self.totals_before_script.clone_from(&self.totals);
         self.written_by_script.clear();
     }
 
     pub(super) fn roll_back_script(&mut self) {
-        self.bases.clone_from(&self.bases_before_script);
+        self.totals.clone_from(&self.totals_before_script);
         self.unchecked.append(&mut self.written_by_script);
     }
 }
