@@ -20,6 +20,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an unresponsive node is skipped.
 const REST: Duration = Duration::from_secs(10);
 
+/// How long a final cut waits for a replica that does not serve, for example after a restart.
+/// At the bound: its node counts as unreached.
+const REOPENING_MAX: Duration = Duration::from_secs(10);
+
+const REOPENING_PAUSE: Duration = Duration::from_millis(200);
+
 /// Bytes of batches fetched from one node per cut.
 /// At the bound: the rest waits for the next cut. A final cut takes all.
 const CUT_BYTES_MAX: usize = 32 << 20;
@@ -37,6 +43,13 @@ struct Node {
     session: Option<Session>,
     /// When the last request failed; cleared on success.
     failed: Option<Instant>,
+}
+
+/// How much one node is asked for, and how long its replicas may take to serve.
+#[derive(Clone, Copy)]
+struct Bounds {
+    bytes: usize,
+    wait: Duration,
 }
 
 impl Collector {
@@ -77,18 +90,19 @@ impl Collector {
         is_last: bool,
         say: impl Fn(&str),
     ) -> Vec<Record> {
+        let mut bounds = Bounds { bytes: CUT_BYTES_MAX, wait: Duration::ZERO };
         if is_last {
             self.kept.clear();
+            bounds = Bounds { bytes: usize::MAX, wait: REOPENING_MAX };
         }
-        let bytes_max = if is_last { usize::MAX } else { CUT_BYTES_MAX };
-        self.ask_all((at, region), &cut.about, bytes_max, say)
+        self.ask_all((at, region), &cut.about, bounds, say)
     }
 
     fn ask_all(
         &mut self,
         (at, region): (&At, Option<&str>),
         about: &About,
-        bytes_max: usize,
+        bounds: Bounds,
         say: impl Fn(&str),
     ) -> Vec<Record> {
         let Some(map) = archived_map(about) else { return Vec::new() };
@@ -106,7 +120,7 @@ impl Collector {
                     let ask = move || {
                         let mut records = Vec::new();
                         (
-                            node.ask((at, region), member, shards, bytes_max, &mut records),
+                            node.ask((at, region), member, shards, bounds, &mut records),
                             records,
                             node,
                         )
@@ -152,7 +166,7 @@ fn unreached_warning(node: &str, error: &str) -> String {
 /// Returns the nodes that a [`Collector`] could not reach now.
 pub(crate) fn unreachable_nodes(caller: (&At, Option<&str>), about: &About) -> Vec<String> {
     let mut collector = Collector::default();
-    collector.ask_all(caller, about, 1, |_| {});
+    collector.ask_all(caller, about, Bounds { bytes: 1, wait: REOPENING_MAX }, |_| {});
     collector.unreached()
 }
 
@@ -171,7 +185,7 @@ impl Node {
         (at, region): (&At, Option<&str>),
         member: &Member,
         mut shards: Vec<(ShardId, Listed, VersionVector)>,
-        bytes_max: usize,
+        bounds: Bounds,
         records: &mut Vec<Record>,
     ) -> Result<(), String> {
         if self.session.is_none() && self.failed.is_some_and(|failed| failed.elapsed() < REST) {
@@ -185,8 +199,9 @@ impl Node {
                 session
             }
         };
-        let (mut result, mut bytes) = (Ok(()), 0);
-        while !shards.is_empty() && bytes < bytes_max {
+        let (mut result, mut bytes, until) = (Ok(()), 0, Instant::now() + bounds.wait);
+        while !shards.is_empty() && bytes < bounds.bytes {
+            let mut is_reopening = false;
             let mut requests = Vec::new();
             for (shard, _, kept) in &shards {
                 let (shard, mut context) = (shard.to_string(), Vec::new());
@@ -211,6 +226,11 @@ impl Node {
                 if copy != listed.name.id
                     && matches!(listed.state, EventualState::Serving | EventualState::Retired)
                 {
+                    if Instant::now() < until {
+                        shards.push((shard, listed, kept));
+                        is_reopening = true;
+                        continue;
+                    }
                     result = Err(format!("its replica of shard {shard} does not serve"));
                 }
                 bytes += batches.iter().map(Vec::len).sum::<usize>();
@@ -221,6 +241,9 @@ impl Node {
                 if !batches.is_empty() {
                     records.push(Record::Unshared { shard, copy, batches });
                 }
+            }
+            if is_reopening {
+                std::thread::sleep(REOPENING_PAUSE);
             }
         }
         self.session = Some(session);
