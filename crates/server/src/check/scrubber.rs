@@ -82,3 +82,18 @@ impl Scrubber {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_reads_that_fail_differently_after_the_wait_are_unsteady() {
+        for (failures, is_unsteady) in [(["a", "a"], false), (["a", "b"], true)] {
+            let mut scrubber = Scrubber { deadline: Some(Instant::now()), is_unsteady: false };
+            let mut failures = failures.into_iter().map(String::from);
+            scrubber.repeat(|| (BTreeSet::from_iter(failures.next()), ()));
+            assert_eq!(scrubber.is_unsteady(), is_unsteady);
+        }
+    }
+}

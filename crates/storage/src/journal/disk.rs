@@ -1,6 +1,6 @@
 //! The few file operations the journal needs, and their real implementation.
 
-use super::bad_blocks::{BadBlocks, read_around};
+use super::bad_blocks::{BadBlocks, is_device_error, read_around};
 use super::frame::BLOCK_BYTES;
 use crate::durable;
 use std::cell::RefCell;
@@ -153,6 +153,9 @@ const SUFFIX: &str = ".journal";
 const UNFINISHED: &str = "unfinished.tmp";
 const ZEROS_BYTES: usize = 1024 * 1024;
 
+/// The bad blocks that a segment counts for if the device cannot open it. It is then not listed.
+const UNOPENED_BLOCKS: usize = 1024;
+
 /// Larger segments hold one large frame and are not zero-filled, which would double the write time.
 const ZEROED_BYTES_MAX: u64 = if cfg!(test) { 128 * 1024 } else { 64 * 1024 * 1024 };
 
@@ -214,6 +217,16 @@ impl FileDisk {
         Ok(self.open.as_ref().expect("opened above"))
     }
 
+    /// Records unreadable blocks of a segment, and fails if they are too many.
+    fn note_bad(&self, number: u64, offsets: impl Iterator<Item = usize>) -> io::Result<()> {
+        let mut bad_blocks = self.bad_blocks.borrow_mut();
+        bad_blocks.extend(offsets.map(|at| (number, at)));
+        if bad_blocks.len() > self.bad_blocks_max {
+            return Err(rustix::io::Errno::IO.into());
+        }
+        Ok(())
+    }
+
     fn close(&mut self, number: u64) {
         self.open.take_if(|open| open.number == number);
     }
@@ -241,7 +254,12 @@ impl Disk for FileDisk {
             let Some(name) = name.to_str() else { continue };
             let digits = name.strip_suffix(SUFFIX).filter(|digits| digits.len() == 16);
             if let Some(number) = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
-                segments.push((number, entry.metadata()?.len()));
+                match File::open(entry.path()).and_then(|file| file.metadata()) {
+                    Err(error) if is_device_error(&error) => {
+                        self.note_bad(number, (0..UNOPENED_BLOCKS).map(|at| at * BLOCK_BYTES))?;
+                    }
+                    metadata => segments.push((number, metadata?.len())),
+                }
             }
         }
         Ok(segments)
@@ -278,12 +296,7 @@ impl Disk for FileDisk {
         if self.bad_blocks_max == 0 {
             return read(offset, bytes);
         }
-        let mut bad_blocks = self.bad_blocks.borrow_mut();
-        bad_blocks.extend(read_around(read, offset, bytes)?.into_iter().map(|at| (number, at)));
-        if bad_blocks.len() > self.bad_blocks_max {
-            return Err(rustix::io::Errno::IO.into());
-        }
-        Ok(())
+        self.note_bad(number, read_around(read, offset, bytes)?.into_iter())
     }
 
     fn bad_blocks(&self) -> BadBlocks {

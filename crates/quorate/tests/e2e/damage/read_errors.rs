@@ -85,6 +85,20 @@ fn a_check_waits_for_the_read_errors_of_a_table_to_pass() {
 
 #[test]
 #[ignore = "long"]
+fn a_salvage_does_without_a_segment_that_cannot_be_opened() {
+    let (data, sectors) = (written(), BadSectors::new());
+    start(data.path(), &sectors).expect("it is intact").terminate();
+    sectors.set_inode(&frames(data.path())[0].path);
+    let new = tempfile::TempDir::new().expect("a temporary directory");
+    let mut salvage = quorate();
+    salvage.arg("check").arg(data.path()).arg("--salvage").arg(new.path()).envs(sectors.env());
+    let output = salvage.output().expect("it runs");
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    assert_there(new.path(), 0);
+}
+
+#[test]
+#[ignore = "long"]
 fn members_repair_a_bad_sector_in_each_journal() {
     let place = Place::new();
     let mut nodes = joined(&place, &["--workers", "1", "--shards", "1"]);

@@ -31,6 +31,12 @@ impl BadSectors {
             .expect("a file of ours");
     }
 
+    /// Makes this the only damaged file, which cannot even be opened.
+    pub(crate) fn set_inode(&self, path: &Path) {
+        let inode = fs::metadata(path).expect("the file exists").ino();
+        fs::write(self.list(), format!("{inode} -2 {}", i64::MAX)).expect("a file of ours");
+    }
+
     /// Counts the reads that have failed since [`Self::set`].
     pub(crate) fn failures(&self) -> usize {
         let list = fs::read_to_string(self.list()).expect("some bytes are unreadable");
