@@ -34,14 +34,24 @@ pub enum EventualLoad {
     Clocks,
     /// Collections that outgrow memory.
     Collections,
+    /// Like `Merges`, while one replica loses the records of writes that it may not have sent.
+    Backlogs,
 }
 
 impl EventualLoad {
     /// Their names in [`Options::load`].
-    pub const NAMES: [&str; 7] =
-        ["merges", "multikey", "flushes", "cache", "prolonged", "clocks", "collections"];
+    pub const NAMES: [&str; 8] = [
+        "merges",
+        "multikey",
+        "flushes",
+        "cache",
+        "prolonged",
+        "clocks",
+        "collections",
+        "backlogs",
+    ];
 
-    /// Half of the seeds run `merges`. None draws `collections`, which would change the kept seeds.
+    /// Half of the seeds run `merges`. None draws the last two, which would change the kept seeds.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         use Eviction::{AllkeysLfu, AllkeysLru, AllkeysRandom, VolatileLru, VolatileTtl};
         let prng = &mut part(seed, 73);
@@ -57,6 +67,7 @@ impl EventualLoad {
             "prolonged" => Self::Prolonged,
             "clocks" => Self::Clocks,
             "collections" => Self::Collections,
+            "backlogs" => Self::Backlogs,
             other => panic!("{other} is not a load for eventual spaces"),
         }
     }
@@ -92,6 +103,11 @@ impl EventualLoad {
             Self::Merges if options.all_kinds || ppm(prng, 400_000) => Kind::Rot,
             Self::Merges => return,
             Self::Multikey => Kind::Partition,
+            // With earlier retirement the damaged replica could be the only one.
+            Self::Backlogs => {
+                (shape.level, shape.knobs.backlog_bytes) = (LEVEL, BACKLOG_BYTES);
+                Kind::Partition
+            }
             Self::Collections => {
                 shape.knobs.memory_bytes = 12 << 10;
                 // The final reads of thousands of elements must be prompt too.
@@ -125,6 +141,7 @@ impl EventualLoad {
         let warms_up = match self {
             _ if shape.has_wide_damage => true,
             Self::Merges => shape.kinds.contains(&Kind::Rot),
+            Self::Backlogs => true,
             _ => ppm(&mut part(seed, 76), 800_000),
         };
         if warms_up { WARM_UP_US } else { 0 }
@@ -162,6 +179,13 @@ impl EventualLoad {
                     *down_us = 0;
                 }
                 planned.push(Planned { at, fault });
+            }
+        }
+        if self == Self::Backlogs {
+            // The first one that finds stored batches takes effect.
+            for at in (SETUP_US..end).step_by(SECOND as usize / 10) {
+                let (node, seed) = (prng.below(shape.nodes as u64) as usize, prng.next_u64());
+                planned.push(Planned { at, fault: Fault::RotBacklog { node, seed } });
             }
         }
         let steps = self == Self::Clocks || self == Self::Merges && ppm(prng, 300_000);

@@ -257,6 +257,13 @@ pub enum Fault {
         /// The downtime.
         down_us: Micros,
     },
+    /// Some batches in the backlogs of a node's eventual replicas are corrupted.
+    RotBacklog {
+        /// The affected node.
+        node: usize,
+        /// Selects the batches.
+        seed: u64,
+    },
     /// A key-value pair of a table is corrupted.
     RotStore {
         /// The affected node.
@@ -333,6 +340,7 @@ impl Fault {
             Self::SyncError { .. } => "sync error",
             Self::RotJournal { .. } => "journal rot",
             Self::RotJournals { .. } => "journal rot everywhere",
+            Self::RotBacklog { .. } => "backlog rot",
             Self::RotStore { .. } => "store rot",
             Self::RotEverywhere { .. } => "store rot everywhere",
             Self::ReadErrors { .. } => "read errors",
@@ -415,6 +423,7 @@ impl fmt::Display for Planned {
                 let nodes: Vec<_> = nodes.iter().map(|n| (n + 1).to_string()).collect();
                 write!(f, " of nodes {} for {:.0} ms", nodes.join(", "), ms(*for_us))
             }
+            Fault::RotBacklog { node, .. } => write!(f, " of node {}", node + 1),
             Fault::RotJournal { node, down_us, .. } | Fault::RotStore { node, down_us, .. } => {
                 write!(f, " of node {}, down for {:.0} ms", node + 1, ms(*down_us))
             }

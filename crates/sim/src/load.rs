@@ -295,7 +295,9 @@ pub(crate) fn of_eventual_space(
     };
     let (clients, small) = (options.clients, Options { pause_max_us: 150_000, ..options });
     match load {
-        EventualLoad::Merges => play(eventual::Eventual::new(options), &options),
+        EventualLoad::Merges | EventualLoad::Backlogs => {
+            play(eventual::Eventual::new(options), &options)
+        }
         EventualLoad::Multikey => play(Multikey::new(clients, false), &small),
         EventualLoad::Flushes => play(Multikey::new(clients, true), &small),
         EventualLoad::Cache(policy) => play(Cache::new(clients, policy), &small),

@@ -271,6 +271,17 @@ impl SimTable {
         state.damage(&ranges)
     }
 
+    /// Returns the keys with this first byte that have a value.
+    pub(crate) fn keys_of(&self, section: u8) -> Vec<Vec<u8>> {
+        let state = self.state();
+        let pairs = state.live.pairs.range(vec![section]..vec![section + 1]);
+        pairs.filter(|(_, value)| value.is_some()).map(|(key, _)| key.clone()).collect()
+    }
+
+    pub(crate) fn damage_keys(&self, keys: &[Vec<u8>]) {
+        self.state().damage(&Vec::from_iter(keys.iter().map(|key| KeyRange::of(key))));
+    }
+
     /// Returns the switch that makes all reads fail.
     pub(crate) fn outage(&self) -> Outage {
         let mut state = self.state();

@@ -98,6 +98,7 @@ impl World {
             Fault::PowerLoss { nodes, .. } => nodes.iter().any(|node| runs(*node)),
             Fault::RotJournal { node, .. } => runs(*node) && self.may_damage(*node),
             Fault::RotStore { node, .. } => runs(*node) && self.may_damage(*node),
+            Fault::RotBacklog { node, seed } => self.may_rot_backlog(*node, *seed),
             // An eventual replica's journal may have the only copy of a write.
             Fault::RotJournals { .. } => {
                 (0..self.shape.nodes).all(|node| runs(node) && !self.machines[node].damaged)
@@ -211,6 +212,7 @@ impl World {
                 self.stop(node, End::PowerLoss, down_us);
             }
             Fault::RotEverywhere { seed, down_us } => self.rot_everywhere(seed, down_us),
+            Fault::RotBacklog { node, seed } => self.rot_backlog(node, seed),
             Fault::RotJournals { seed, down_us } => self.rot_journals(seed, down_us),
             Fault::ReadErrors { nodes, for_us } => self.fail_reads(&nodes, for_us),
             Fault::RotStore { node, seed, down_us } => {
@@ -312,6 +314,7 @@ fn node_of(fault: &Fault) -> Option<usize> {
         | Fault::DiskFull { node, .. }
         | Fault::SyncError { node, .. }
         | Fault::RotJournal { node, .. }
+        | Fault::RotBacklog { node, .. }
         | Fault::RotStore { node, .. } => Some(*node),
         Fault::PowerLoss { nodes, .. } if nodes.len() == 1 => Some(nodes[0]),
         _ => None,

@@ -81,6 +81,28 @@ impl World {
         }
     }
 
+    /// Whether this is a run's first such damage, and finds batches. Mostly it waits for a partition, which
+    /// keeps them unsent.
+    pub(super) fn may_rot_backlog(&self, node: usize, seed: u64) -> bool {
+        let is_cut_off = (0..self.shape.nodes).all(|peer| self.net.end_of(node, peer).is_none());
+        !self.witness.has_lost_batches
+            && (is_cut_off || seed.is_multiple_of(64))
+            && self.is_replicated()
+            && self.tables_of(node).iter().any(|table| !table.keys_of(BACKLOG).is_empty())
+    }
+
+    /// Damages some stored batches. The keys that they have written stay intact, so no write may be lost.
+    pub(super) fn rot_backlog(&mut self, node: usize, seed: u64) {
+        let mut prng = Prng::new(seed);
+        for table in self.tables_of(node) {
+            let batches = table.keys_of(BACKLOG);
+            let rest = &batches[prng.below(batches.len().max(1) as u64) as usize..];
+            table.damage_keys(&rest[..rest.len().min(1 + prng.below(8) as usize)]);
+        }
+        self.machines[node].note_damage_in_place(true);
+        self.witness.has_lost_batches = true;
+    }
+
     /// Makes all table reads of `nodes` fail for a while.
     pub(super) fn fail_reads(&mut self, nodes: &[usize], for_us: Micros) {
         let mut outages = Vec::new();

@@ -25,6 +25,8 @@ pub(crate) struct Witness {
     has_new_rules: bool,
     /// A node was lost, or its journal or a table was damaged.
     pub(super) has_lost_disk: bool,
+    /// A backlog was damaged, so the peers that lack its batches have to be retired.
+    pub(super) has_lost_batches: bool,
 }
 
 impl Witness {
@@ -124,7 +126,9 @@ impl World {
             }
             // The backlog is not full, so a replica has lost batches that it had sent, or has sent
             // a malformed one.
-            ShardEventKind::ReplicaRetired if has_large_backlog => {
+            ShardEventKind::ReplicaRetired
+                if has_large_backlog && !self.witness.has_lost_batches =>
+            {
                 return self.violate(format!(
                     "the backlog is not full, but node {} reports for {}",
                     node + 1,

@@ -149,6 +149,7 @@ fn each_load_meets_its_faults() {
         let expected = match *load {
             "prolonged" => "adoptions from retired replicas",
             "clocks" => "clock step",
+            "backlogs" => "backlog rot",
             _ => "feature level increases seen by nodes",
         };
         assert!(stats.faults.contains_key(expected) && stats.tally.keys > 100, "{load}: {stats:?}");
