@@ -47,7 +47,7 @@ impl<'a> Caller<'a> {
 
     pub(crate) fn session(self) -> Result<Session, String> {
         match self {
-            Self::Command(at, _) => Session::open(at, REPLY_TIMEOUT),
+            Self::Command(at, _) => Ok(Session::open(at, REPLY_TIMEOUT)?),
             Self::Node(host) => Session::over(host.connect()?, REPLY_TIMEOUT),
         }
     }

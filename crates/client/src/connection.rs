@@ -5,9 +5,8 @@ use crate::certificates::{self, TlsError};
 use crate::dial::connect_now;
 use crate::environment;
 use crate::server::{self, Server};
-use quorate_resp::{
-    self as resp, ErrorCode, ErrorReply, ReplyDecoder, Value as Reply, write_request,
-};
+use quorate_connection::Connection;
+use quorate_resp::{self as resp, ErrorCode, ErrorReply, Value as Reply, write_request};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Map, Number, Value};
@@ -24,9 +23,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// At the bound: the next address is tried.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest reply, and the size of one read.
+/// The longest reply.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
-const READ_BYTES: usize = 64 << 10;
 
 /// Why a server gave no usable reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,7 +132,7 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, StatusError> {
 /// Sends a command to each node of `at` until one replies.
 pub fn ask_any(at: &At, args: &[&str], timeout: Duration) -> Result<Value, RequestError> {
     let reply = try_each(at, |address| request(at, address, args, timeout));
-    reply.map_err(RequestError::Connection)?.map_err(RequestError::Reply)
+    reply?.map_err(RequestError::Reply)
 }
 
 /// Sends a command to the node at `address`.
@@ -159,7 +157,10 @@ fn request(
 
 /// Returns the first success among the addresses of `at`, or the failure at each. A node that
 /// rejects the login is running, so `--at` is suggested only if none did.
-fn try_each<T>(at: &At, attempt: impl Fn(&str) -> Result<T, StatusError>) -> Result<T, String> {
+fn try_each<T>(
+    at: &At,
+    attempt: impl Fn(&str) -> Result<T, StatusError>,
+) -> Result<T, RequestError> {
     let (mut parts, mut has_found_node) = (Vec::new(), false);
     for address in &at.nodes {
         let StatusError { why, cause } = match attempt(address) {
@@ -176,7 +177,7 @@ fn try_each<T>(at: &At, attempt: impl Fn(&str) -> Result<T, StatusError>) -> Res
     if !has_found_node {
         parts.push("specify a running node with --at HOST:PORT".to_owned());
     }
-    Err(parts.join("; "))
+    Err(RequestError::Connection(parts.join("; ")))
 }
 
 /// A TCP or TLS stream.
@@ -187,15 +188,14 @@ impl<S: Read + Write + Send> Stream for S {}
 /// A connection for many commands. If the server does not know `QUORATE`, the request that finds
 /// this out fails with the name of the server.
 pub struct Session {
-    stream: Box<dyn Stream>,
-    replies: ReplyDecoder,
+    connection: Connection<Box<dyn Stream>>,
     timeout: Duration,
     server: Server,
 }
 
 impl Session {
     /// Connects to the first node of `at` that answers, with a timeout for each reply.
-    pub fn open(at: &At, timeout: Duration) -> Result<Self, String> {
+    pub fn open(at: &At, timeout: Duration) -> Result<Self, RequestError> {
         try_each(at, |address| Self::connect(at, address, timeout))
     }
 
@@ -250,14 +250,13 @@ impl Session {
 
     /// Sends requests.
     pub fn send(&mut self, requests: &[u8]) -> Result<(), StatusError> {
-        let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
-        sent.map_err(|error| describe_io_error(&error, self.timeout))
+        self.connection.send(requests).map_err(|error| describe_io_error(&error, self.timeout))
     }
 
     /// Reads the next reply, preserving binary data.
     pub fn receive_value(&mut self) -> Result<Reply, StatusError> {
-        let reply = read_value(&mut self.stream, &mut self.replies)
-            .map_err(|error| describe_io_error(&error, self.timeout))?;
+        let reply =
+            self.connection.receive().map_err(|error| describe_io_error(&error, self.timeout))?;
         match &reply {
             Reply::Error(error) if server::rules_out_quorate(error) => {
                 self.server.mark_foreign();
@@ -273,8 +272,8 @@ impl Session {
     }
 
     fn new(stream: Box<dyn Stream>, address: &str, timeout: Duration) -> Self {
-        let replies = ReplyDecoder::new(ANSWER_BYTES_MAX);
-        Self { stream, replies, timeout, server: Server::at(address) }
+        let connection = Connection::bounded(stream, ANSWER_BYTES_MAX);
+        Self { connection, timeout, server: Server::at(address) }
     }
 
     fn call(&mut self, args: &[&str]) -> Result<Reply, StatusError> {
@@ -383,21 +382,6 @@ fn describe_io_error(error: &Error, timeout: Duration) -> StatusError {
     StatusError::new(Cause::Refused, text)
 }
 
-fn read_value(stream: &mut impl Read, replies: &mut ReplyDecoder) -> Result<Reply, Error> {
-    let nonsense = |error| Error::new(ErrorKind::InvalidData, error);
-    let mut piece = Vec::new();
-    loop {
-        if let Some(reply) = replies.next_value().map_err(nonsense)? {
-            return Ok(reply);
-        }
-        piece.resize(READ_BYTES, 0);
-        match stream.read(&mut piece)? {
-            0 => return Err(ErrorKind::UnexpectedEof.into()),
-            len => replies.feed(&piece[..len]),
-        }
-    }
-}
-
 /// Converts a reply to JSON, or returns the first error in it.
 fn to_json(reply: Reply) -> Result<Value, ErrorReply> {
     let text = |key: Value| match key {
@@ -430,7 +414,7 @@ mod tests {
     use serde_json::json;
 
     fn decode(text: &str) -> Result<Result<Value, ErrorReply>, Error> {
-        read_value(&mut text.as_bytes(), &mut ReplyDecoder::new(ANSWER_BYTES_MAX)).map(to_json)
+        Connection::new(std::io::Cursor::new(text.as_bytes().to_vec())).receive().map(to_json)
     }
 
     #[test]

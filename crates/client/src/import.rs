@@ -14,6 +14,7 @@
 
 mod args;
 mod check;
+mod error;
 mod parts;
 mod report;
 mod source;
@@ -24,6 +25,8 @@ use crate::rdb::{MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX};
 use crate::residency::Rules;
 pub use args::ImportArgs;
 use check::{Discard, DryRun};
+use error::ImportError;
+pub use error::WriteError;
 use quorate_base::text::printable_lines;
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
@@ -63,13 +66,9 @@ fn failed(why: &str) -> ExitCode {
 
 fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     if args.check {
-        return read(
-            args,
-            &Rules::default(),
-            &mut Source::open(&args.file)?,
-            "checking",
-            &mut DryRun::new(args, report),
-        );
+        let (mut source, mut sink) = (Source::open(&args.file)?, DryRun::new(args, report));
+        let done = read(args, &Rules::default(), &mut source, "checking", &mut sink);
+        return done.map_err(|why| why.to_string());
     }
     // Connect first, so that a wrong address fails before a long file is read.
     let mut writer =
@@ -83,7 +82,10 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     }
     let done = read(args, &rules, &mut source, "writing", &mut writer);
     // After bad input too, so that the report counts every key that was written.
-    let finished = if writer.has_failed { Ok(()) } else { writer.finish() };
+    let finished = match done {
+        Err(ImportError::Write(_)) => Ok(()),
+        _ => writer.finish().map_err(ImportError::Write),
+    };
     // Values from a pipe are written before its checksum is known.
     let advice = match args.replace || source.bytes().is_none() {
         true => "run it again with --replace",
@@ -94,8 +96,8 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
 
 /// Receives the keys and function libraries of a file.
 trait Sink {
-    fn key(&mut self, database: u64, item: &Key<'_>) -> Result<(), String>;
-    fn library(&mut self, code: &[u8]) -> Result<(), String>;
+    fn key(&mut self, database: u64, item: &Key<'_>) -> Result<(), ImportError>;
+    fn library(&mut self, code: &[u8]) -> Result<(), ImportError>;
     fn report(&mut self) -> &mut Report;
 }
 
@@ -114,7 +116,8 @@ fn read(
     source: &mut Source,
     doing: &'static str,
     sink: &mut dyn Sink,
-) -> Result<(), String> {
+) -> Result<(), ImportError> {
+    use ImportError::Input;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
     let mut reader = RdbReader::new(STORED_BYTES_MAX);
     let mut progress = ProgressLine::start();
@@ -125,15 +128,15 @@ fn read(
         let item = match reader.next_item() {
             Ok(Some(item)) => item,
             Ok(None) => {
-                let piece = source.read()?;
+                let piece = source.read().map_err(Input)?;
                 if piece.is_empty() {
-                    return Err(source.cut_off(&reader));
+                    return Err(Input(source.cut_off(&reader)));
                 }
                 reader.feed(piece);
                 continue;
             }
-            Err(RdbError::NotRdb) => return Err(source.guess()),
-            Err(error) => return Err(source.explain(&error)),
+            Err(RdbError::NotRdb) => return Err(Input(source.guess())),
+            Err(error) => return Err(Input(source.explain(&error))),
         };
         match item {
             Item::About(name, _) if *name == *MEMBER_EXPIRY_FIELD => {
@@ -142,7 +145,7 @@ fn read(
             Item::About(name, value)
                 if *name == *b"aof-base" && *value == *b"1" && !args.allow_aof_base =>
             {
-                return Err(source::AOF_BASE.into());
+                return Err(Input(source::AOF_BASE.into()));
             }
             Item::ModuleData(name) => sink.report().leave(MODULE_DATA, name.as_bytes(), 0),
             Item::About(..) => {}
@@ -160,7 +163,7 @@ fn read(
                     } else if !value.is_whole() {
                         sink.report().leave("longer than 512 MiB", name, database);
                     } else {
-                        rules.check_key(into, name)?;
+                        rules.check_key(into, name).map_err(Input)?;
                         sink.key(into, &key)?;
                     }
                 }
@@ -175,7 +178,7 @@ fn read(
         }
     }
     drop(progress);
-    source.check_tail(reader.rest())
+    source.check_tail(reader.rest()).map_err(Input)
 }
 
 fn is_wanted(args: &ImportArgs, database: u64, name: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! Residency rules for the tools that carry data themselves: restore, import and drill.
 
-use crate::connection::Session;
+use crate::connection::{Session, StatusError};
 use clap::Args;
 use quorate_cluster::{ClusterMap, Space, regions};
 use quorate_data::database;
@@ -54,7 +54,7 @@ pub struct Rules {
 
 impl Rules {
     /// Asks a node. There are no spaces if it is standalone or older, or the user lacks the permission.
-    pub fn ask(session: &mut Session) -> Result<Self, String> {
+    pub fn ask(session: &mut Session) -> Result<Self, StatusError> {
         let mut ask = |verb| {
             let mut request = Vec::new();
             write_request(&mut request, &["QUORATE", "ARCHIVE", verb]);

@@ -3,15 +3,14 @@
 //! Words may be quoted as in redis-cli: "a\x00b" 'c d'. A line `hello 3` switches to RESP3,
 //! `~` before a command compares its reply's lines in any order.
 
+use quorate_connection::Connection;
 use quorate_data::testing::Harness;
-use quorate_resp::{ReplyDecoder, write_request};
-use std::io::{Read, Write};
 use std::net::TcpStream;
 
 fn main() {
     let port = std::env::args().nth(1).expect("usage: compare PORT < script");
     let stream = TcpStream::connect(format!("127.0.0.1:{port}")).expect("no server there");
-    let mut server = Server { stream, replies: ReplyDecoder::default() };
+    let mut server = Server(Connection::new(stream));
     let mut ours = Harness::new(16);
     ours.now = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64;
     server.call(&[b"FLUSHALL".to_vec()]);
@@ -53,26 +52,13 @@ fn lines_of(reply: &[u8]) -> Vec<&[u8]> {
     lines
 }
 
-struct Server {
-    stream: TcpStream,
-    replies: ReplyDecoder,
-}
+struct Server(Connection<TcpStream>);
 
 impl Server {
     /// Sends a command and returns the bytes of its reply.
     fn call(&mut self, args: &[Vec<u8>]) -> Vec<u8> {
-        let mut request = Vec::new();
-        write_request(&mut request, args);
-        self.stream.write_all(&request).expect("the server reads");
-        loop {
-            if let Some(reply) = self.replies.next_bytes().expect("the server speaks RESP") {
-                return reply.to_vec();
-            }
-            let mut piece = [0; 64 << 10];
-            let len = self.stream.read(&mut piece).expect("the server answers");
-            assert!(len > 0, "the server has closed the connection");
-            self.replies.feed(&piece[..len]);
-        }
+        self.0.send_command(args).expect("the server reads");
+        self.0.receive_bytes().expect("the server answers").to_vec()
     }
 }
 

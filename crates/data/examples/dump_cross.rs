@@ -4,9 +4,8 @@
 //! occurs. `one-way` only restores here, for servers older than 7.0.
 
 use quorate_base::Prng;
+use quorate_connection::Connection;
 use quorate_data::testing::Harness;
-use quorate_resp::{ReplyDecoder, write_request};
-use std::io::{Read, Write};
 use std::net::TcpStream;
 
 const KEY: &[u8] = b"k";
@@ -20,7 +19,7 @@ fn main() {
     let number = |at: usize, or: u64| args.get(at).map_or(or, |n| n.parse().expect("a number"));
     let (seed, rounds, one_way) = (number(2, 1), number(3, 1000), args.len() > 4);
     let stream = TcpStream::connect(format!("127.0.0.1:{port}")).expect("no server there");
-    let mut server = Server { stream, replies: ReplyDecoder::default() };
+    let mut server = Server(Connection::new(stream));
     let mut prng = Prng::new(seed);
     let mut seen = std::collections::BTreeMap::new();
     let mut bad = 0;
@@ -218,25 +217,12 @@ fn bulk(reply: &[u8]) -> Vec<u8> {
     reply[from..reply.len() - 2].to_vec()
 }
 
-struct Server {
-    stream: TcpStream,
-    replies: ReplyDecoder,
-}
+struct Server(Connection<TcpStream>);
 
 impl Server {
     /// Sends a command and returns the bytes of its reply.
     fn call(&mut self, args: &[Vec<u8>]) -> Vec<u8> {
-        let mut request = Vec::new();
-        write_request(&mut request, args);
-        self.stream.write_all(&request).expect("the server reads");
-        loop {
-            if let Some(reply) = self.replies.next_bytes().expect("the server speaks RESP") {
-                return reply.to_vec();
-            }
-            let mut piece = [0; 64 << 10];
-            let len = self.stream.read(&mut piece).expect("the server answers");
-            assert!(len > 0, "the server has closed the connection");
-            self.replies.feed(&piece[..len]);
-        }
+        self.0.send_command(args).expect("the server reads");
+        self.0.receive_bytes().expect("the server answers").to_vec()
     }
 }

@@ -1,5 +1,6 @@
 //! Reads a file without writing to a node.
 
+use super::error::ImportError;
 use super::writer::reason;
 use super::{ImportArgs, Key, NO_DATABASE, Report, Sink};
 use quorate_data::database::DATABASES;
@@ -23,19 +24,18 @@ impl<'a> DryRun<'a> {
         Self { report, names: may_collide.then(HashSet::new) }
     }
 
-    fn is_duplicate(&mut self, name: &[u8]) -> Result<bool, String> {
+    fn is_duplicate(&mut self, name: &[u8]) -> Result<bool, ImportError> {
         let Some(names) = &mut self.names else { return Ok(false) };
         if names.len() >= MERGED_KEYS_MAX {
-            return Err(
-                "too many keys to check --into for duplicates: add --keep or --replace".into()
-            );
+            let why = "too many keys to check --into for duplicates: add --keep or --replace";
+            return Err(ImportError::Input(why.into()));
         }
         Ok(!names.insert(names.hasher().hash_one(name)))
     }
 }
 
 impl Sink for DryRun<'_> {
-    fn key(&mut self, database: u64, key: &Key<'_>) -> Result<(), String> {
+    fn key(&mut self, database: u64, key: &Key<'_>) -> Result<(), ImportError> {
         if database >= DATABASES.into() {
             self.report.leave(NO_DATABASE, key.name, database);
         } else if let Some(error) = key.value.refusal() {
@@ -52,7 +52,7 @@ impl Sink for DryRun<'_> {
         Ok(())
     }
 
-    fn library(&mut self, _: &[u8]) -> Result<(), String> {
+    fn library(&mut self, _: &[u8]) -> Result<(), ImportError> {
         self.report.libraries += 1;
         Ok(())
     }
@@ -67,12 +67,12 @@ impl Sink for DryRun<'_> {
 pub(super) struct Discard(Report);
 
 impl Sink for Discard {
-    fn key(&mut self, _: u64, _: &Key<'_>) -> Result<(), String> {
+    fn key(&mut self, _: u64, _: &Key<'_>) -> Result<(), ImportError> {
         self.0.taken += 1;
         Ok(())
     }
 
-    fn library(&mut self, _: &[u8]) -> Result<(), String> {
+    fn library(&mut self, _: &[u8]) -> Result<(), ImportError> {
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! Writes keys to a node in pipelined batches.
 
+use super::error::{ImportError, WriteError};
 use super::report::Report;
 use super::{Key, NO_DATABASE, Sink, parts};
 use crate::args::At;
@@ -7,7 +8,7 @@ use crate::connection::Session;
 use crate::rdb::put_restore;
 use crate::residency::Rules;
 use quorate_base::Millis;
-use quorate_resp::{ErrorCode, ErrorKind, write_request};
+use quorate_resp::{ErrorCode, ErrorKind, ErrorReply, write_request};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -45,13 +46,11 @@ pub struct Writer<'a> {
     /// Batches awaiting replies, oldest first.
     sent: VecDeque<Batch>,
     /// Keys to write in parts once the pipeline is empty, each with its request and error.
-    oversized: Vec<(Vec<u8>, Vec<u8>, String)>,
+    oversized: Vec<(Vec<u8>, Vec<u8>, ErrorReply)>,
     /// When the current run of retries began.
     repeating: Option<Instant>,
     /// The node's function libraries before the import.
     libraries: Option<Vec<String>>,
-    /// Writing an item of a file failed, so replies may no longer match their requests.
-    pub(super) has_failed: bool,
 }
 
 #[derive(Default)]
@@ -80,14 +79,12 @@ impl<'a> Writer<'a> {
         is_address_named: bool,
         (replace, is_silent): (bool, bool),
         report: &'a mut Report,
-    ) -> Result<Self, String> {
-        let mut session = Session::open(at, TIMEOUT)?;
+    ) -> Result<Self, WriteError> {
+        let mut session = Session::open(at, TIMEOUT).map_err(WriteError::Unreachable)?;
         let server = session.identify()?;
         let is_foreign = server.is_foreign();
         if is_foreign && !is_address_named {
-            return Err(format!(
-                "{server}, so nothing was written; name the target with --at HOST:PORT"
-            ));
+            return Err(WriteError::NotQuorate(server.to_string()));
         }
         eprintln!("target: {server}");
         Ok(Self {
@@ -103,13 +100,12 @@ impl<'a> Writer<'a> {
             oversized: Vec::new(),
             repeating: None,
             libraries: None,
-            has_failed: false,
         })
     }
 
     /// Asks for the node's residency rules. Nothing may have been written yet.
-    pub fn rules(&mut self) -> Result<Rules, String> {
-        if self.is_foreign { Ok(Rules::default()) } else { Rules::ask(&mut self.session) }
+    pub fn rules(&mut self) -> Result<Rules, WriteError> {
+        Ok(if self.is_foreign { Rules::default() } else { Rules::ask(&mut self.session)? })
     }
 
     /// Whether the target is not Quorate.
@@ -118,7 +114,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Waits for all answers.
-    pub fn finish(&mut self) -> Result<(), String> {
+    pub fn finish(&mut self) -> Result<(), WriteError> {
         while !self.next.requests.is_empty() || !self.sent.is_empty() {
             self.send()?;
             while let Some(batch) = self.sent.pop_front() {
@@ -127,9 +123,9 @@ impl<'a> Writer<'a> {
         }
         for (key, request, error) in std::mem::take(&mut self.oversized) {
             match parts::restore(&mut self.session, (&request, error), self.replace)? {
-                Ok(()) => self.report.taken += 1,
-                Err(error) if is_there(&error) && self.keep => {}
-                Err(error) => self.report.leave(reason(&error), &key, self.database),
+                None => self.report.taken += 1,
+                Some(error) if is_there(&error) && self.keep => {}
+                Some(error) => self.report.leave(reason(&error), &key, self.database),
             }
         }
         Ok(())
@@ -142,7 +138,7 @@ impl<'a> Writer<'a> {
         name: &[u8],
         expiry: Millis,
         payload: &[u8],
-    ) -> Result<(), String> {
+    ) -> Result<(), WriteError> {
         self.select(database)?;
         if !self.has_database {
             self.report.leave(NO_DATABASE, name, database);
@@ -155,7 +151,7 @@ impl<'a> Writer<'a> {
         self.push(Some(name.to_vec()), false)
     }
 
-    fn select(&mut self, database: u64) -> Result<(), String> {
+    fn select(&mut self, database: u64) -> Result<(), WriteError> {
         if self.database == database {
             return Ok(());
         }
@@ -169,7 +165,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Returns the code of the libraries that the node had before the import.
-    fn libraries(&mut self) -> Result<&[String], String> {
+    fn libraries(&mut self) -> Result<&[String], WriteError> {
         if self.libraries.is_none() {
             self.finish()?;
             let mut request = Vec::new();
@@ -184,7 +180,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Records the request just appended to the batch, and sends the batch if it is full.
-    fn push(&mut self, key: Option<Vec<u8>>, is_repeated: bool) -> Result<(), String> {
+    fn push(&mut self, key: Option<Vec<u8>>, is_repeated: bool) -> Result<(), WriteError> {
         let end = self.next.bytes.len();
         self.next.requests.push(Request { end, key, is_repeated });
         if end < BATCH_BYTES && self.next.requests.len() < BATCH_REQUESTS {
@@ -203,7 +199,7 @@ impl<'a> Writer<'a> {
         self.sent.iter().map(|batch| batch.bytes.len()).sum()
     }
 
-    fn send(&mut self) -> Result<(), String> {
+    fn send(&mut self) -> Result<(), WriteError> {
         if !self.next.requests.is_empty() {
             self.session.send(&self.next.bytes)?;
             self.sent.push_back(std::mem::take(&mut self.next));
@@ -212,7 +208,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Reads a batch's replies and queues retries in the next batch.
-    fn settle(&mut self, batch: &Batch) -> Result<(), String> {
+    fn settle(&mut self, batch: &Batch) -> Result<(), WriteError> {
         let (mut from, mut repeats) = (0, false);
         for request in &batch.requests {
             let bytes = &batch.bytes[from..request.end];
@@ -225,7 +221,7 @@ impl<'a> Writer<'a> {
             if code.is_transient() {
                 let since = *self.repeating.get_or_insert_with(Instant::now);
                 if since.elapsed() > REPEAT_TIMEOUT {
-                    return Err(format!("a write still fails after retries: {error}"));
+                    return Err(WriteError::StillFailing(error));
                 }
                 repeats = true;
                 let is_repeated = request.is_repeated || code == ErrorCode::Unknown;
@@ -234,9 +230,9 @@ impl<'a> Writer<'a> {
                 let key = request.key.clone();
                 self.next.requests.push(Request { end, key, is_repeated });
             } else if is_fatal(&error) {
-                return Err(format!("the node rejected a write: {error}"));
+                return Err(WriteError::Rejected(error));
             } else if let Some(key) = request.key.as_ref().filter(|_| parts::may_help(&error)) {
-                self.oversized.push((key.clone(), bytes.to_vec(), error.into()));
+                self.oversized.push((key.clone(), bytes.to_vec(), error));
             } else if is_there(&error) && request.is_repeated {
                 self.took(request);
             } else if !(is_there(&error) && self.keep) {
@@ -258,7 +254,7 @@ impl<'a> Writer<'a> {
         *counter += 1;
     }
 
-    fn write_key(&mut self, database: u64, key: &Key<'_>) -> Result<(), String> {
+    fn write_key(&mut self, database: u64, key: &Key<'_>) -> Result<(), WriteError> {
         self.select(database)?;
         if !self.has_database {
             self.report.leave(NO_DATABASE, key.name, database);
@@ -269,7 +265,7 @@ impl<'a> Writer<'a> {
         self.push(Some(key.name.to_vec()), false)
     }
 
-    fn write_library(&mut self, code: &[u8]) -> Result<(), String> {
+    fn write_library(&mut self, code: &[u8]) -> Result<(), WriteError> {
         if !self.replace && self.libraries()?.iter().any(|there| there.as_bytes() == code) {
             self.report.libraries += 1;
             return Ok(());
@@ -282,12 +278,12 @@ impl<'a> Writer<'a> {
 }
 
 impl Sink for Writer<'_> {
-    fn key(&mut self, database: u64, key: &Key<'_>) -> Result<(), String> {
-        self.write_key(database, key).inspect_err(|_| self.has_failed = true)
+    fn key(&mut self, database: u64, key: &Key<'_>) -> Result<(), ImportError> {
+        Ok(self.write_key(database, key)?)
     }
 
-    fn library(&mut self, code: &[u8]) -> Result<(), String> {
-        self.write_library(code).inspect_err(|_| self.has_failed = true)
+    fn library(&mut self, code: &[u8]) -> Result<(), ImportError> {
+        Ok(self.write_library(code)?)
     }
 
     fn report(&mut self) -> &mut Report {

@@ -38,7 +38,7 @@ pub(super) struct Connection {
 pub(super) fn rules(at: &At) -> Result<Rules, String> {
     // This names a missing permission, which would otherwise look like a cluster without rules.
     ask_any(at, &["QUORATE", "ARCHIVE", "DATABASES"], REPLY_TIMEOUT)?;
-    Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)
+    Ok(Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)?)
 }
 
 /// Repeats `attempt` while it fails with a transient error.

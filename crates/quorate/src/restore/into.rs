@@ -90,11 +90,11 @@ pub(super) fn copy_keys(
                 check_copy(space, target_rules.strict_space(target.into(), &name))?;
             }
             target_rules.check_key(target.into(), &name)?;
-            writer.restore(target.into(), &name, expiry, payload)
+            Ok(writer.restore(target.into(), &name, expiry, payload)?)
         })
     });
     // The connection may have been idle for long while the backup was restored.
-    copied.and_then(|()| writer.finish()).map_err(|why| {
+    copied.and_then(|()| Ok(writer.finish()?)).map_err(|why| {
         let advice = if ErrorCode::of(&why) == ErrorCode::Residency {
             ""
         } else {

@@ -6,12 +6,12 @@ use quorate_backup::restore::RestorePoint;
 use quorate_client::dial::socket_pair;
 use quorate_client::os::{random, signal};
 use quorate_client::residency::Destination;
+use quorate_connection::Connection;
 use quorate_data::database::{self, DATABASES};
-use quorate_resp::{ReplyDecoder, Value, write_request};
+use quorate_resp::Value;
 use quorate_server::{Restored, Restoring};
 use std::fs::{DirBuilder, File};
 use std::future::poll_fn;
-use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -41,9 +41,8 @@ const ATTEMPTS_MAX: usize = 5;
 /// At the bound: it is left behind.
 const REMOVALS_MAX: usize = 50;
 
-/// The longest answer, and how much of it is read at once.
+/// The longest reply.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
-const READ_BYTES: usize = 64 << 10;
 
 /// Asks a node which database has which number, which `SWAPDB` changes.
 pub(super) const ASK_NUMBERS: [&str; 3] = ["QUORATE", "ARCHIVE", "DATABASES"];
@@ -98,7 +97,7 @@ impl Scratch {
         let (stream, theirs) = socket_pair()?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         command.stdin(OwnedFd::from(theirs)).stdout(log.try_clone()?).stderr(log);
-        let client = Client { stream, replies: ReplyDecoder::new(ANSWER_BYTES_MAX) };
+        let client = Client(Connection::bounded(stream, ANSWER_BYTES_MAX));
         Ok((Process(command.spawn()?), client))
     }
 
@@ -244,29 +243,17 @@ pub(crate) fn try_out(point: &RestorePoint) -> Result<u64, String> {
 }
 
 /// A binary-safe connection to the temporary node.
-pub(super) struct Client {
-    stream: TcpStream,
-    replies: ReplyDecoder,
-}
+pub(super) struct Client(Connection<TcpStream>);
 
 impl Client {
     /// Sends requests.
     pub(super) fn send(&mut self, requests: &[u8]) -> Result<(), String> {
-        self.stream.write_all(requests).map_err(|error| lost(&error))
+        self.0.send(requests).map_err(|error| lost(&error))
     }
 
     /// Reads the next reply.
     pub(super) fn receive(&mut self) -> Result<Value, String> {
-        let mut piece = vec![0; READ_BYTES];
-        loop {
-            if let Some(value) = self.replies.next_value().map_err(|error| error.to_string())? {
-                return Ok(value);
-            }
-            match self.stream.read(&mut piece).map_err(|error| lost(&error))? {
-                0 => return Err(lost(&std::io::ErrorKind::UnexpectedEof.into())),
-                len => self.replies.feed(&piece[..len]),
-            }
-        }
+        self.0.receive().map_err(|error| lost(&error))
     }
 
     /// Counts the keys in the selected database.
@@ -287,9 +274,6 @@ impl Client {
 
     /// Sends a request and reads its reply.
     pub(super) fn ask<A: AsRef<[u8]>>(&mut self, request: &[A]) -> Result<Value, String> {
-        let mut bytes = Vec::new();
-        write_request(&mut bytes, request);
-        self.send(&bytes)?;
-        self.receive()
+        self.0.call(request).map_err(|error| lost(&error))
     }
 }

@@ -137,9 +137,10 @@ const POLICIES: &[Policy] = &[
         outer: &[],
         rules: Rules::Simulated,
     },
+    Policy { name: "connection", inner: &["resp"], outer: &[], rules: Rules::Anything },
     Policy {
         name: "client",
-        inner: &["base", "resp", "log", "data", "cluster", "plan"],
+        inner: &["base", "resp", "connection", "log", "data", "cluster", "plan"],
         outer: &[
             "clap",
             "rcgen",
@@ -194,6 +195,7 @@ const POLICIES: &[Policy] = &[
         inner: &[
             "base",
             "resp",
+            "connection",
             "data",
             "archive",
             "cluster",
@@ -237,6 +239,7 @@ const POLICIES: &[Policy] = &[
         inner: &[
             "base",
             "resp",
+            "connection",
             "data",
             "archive",
             "cluster",
@@ -267,7 +270,7 @@ const POLICIES: &[Policy] = &[
     // of keys and the protocol.
     Policy {
         name: "xtask",
-        inner: &["base", "resp"],
+        inner: &["base", "resp", "connection"],
         outer: &["bytes", "clap", "h2", "http", "serde_json", "tokio"],
         rules: Rules::Anything,
     },

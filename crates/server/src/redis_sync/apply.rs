@@ -158,7 +158,7 @@ impl Applier {
     pub(super) fn new(node: Trusted, target: Target) -> Result<Self, String> {
         let target = Arc::new(target);
         let queue = Arc::<Queue>::default();
-        let socket = node.socket.try_clone().map_err(|error| error.to_string())?;
+        let socket = node.connection.stream().try_clone().map_err(|error| error.to_string())?;
         let rounds = Rounds {
             node,
             queue: Arc::clone(&queue),
@@ -406,7 +406,8 @@ impl Rounds {
             // A `SELECT` inside a transaction applies only if the transaction executes.
             self.selected = Some(*database).filter(|_| !ends_transaction(bytes));
         }
-        let mut socket = self.node.socket.try_clone().map_err(|error| error.to_string())?;
+        let mut socket =
+            self.node.connection.stream().try_clone().map_err(|error| error.to_string())?;
         let (now, later) = out.split_at(out.len().min(SOCKET_BYTES));
         socket.write_all(now).map_err(|error| error.to_string())?;
         let replies = std::thread::scope(|scope| {
@@ -416,7 +417,7 @@ impl Rounds {
             }
             let replies = self.replies(&selects);
             if replies.is_err() {
-                let _ = self.node.socket.shutdown(Shutdown::Both);
+                let _ = self.node.connection.stream().shutdown(Shutdown::Both);
             }
             replies
         })?;
@@ -440,7 +441,7 @@ impl Rounds {
     }
 
     fn reply<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T, String> {
-        let reply = self.node.receive_bytes();
+        let reply = self.node.connection.receive_bytes();
         reply.map(read).map_err(|error| format!("the node ended the connection: {error}"))
     }
 
@@ -467,7 +468,7 @@ impl Rounds {
         let mut request = Vec::new();
         write_request(&mut request, words);
         loop {
-            self.node.socket.write_all(&request).map_err(|error| error.to_string())?;
+            self.node.connection.send(&request).map_err(|error| error.to_string())?;
             match self.reply(&read)? {
                 Ok(answer) => return Ok(answer),
                 Err(error) if since.elapsed() >= TIMEOUT || !self.queue.pause() => {

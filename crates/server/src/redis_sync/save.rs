@@ -57,7 +57,7 @@ pub(super) struct Saver {
 
 impl Host for Saver {
     fn connect(&self) -> Result<TcpStream, String> {
-        Ok(Trusted::connect(&self.inboxes)?.socket)
+        Ok(Trusted::connect(&self.inboxes)?.connection.into_stream())
     }
 
     fn check_free_space(&self) -> Result<(), String> {

@@ -1,11 +1,12 @@
 //! A minimal blocking client for querying, loading and polling a server.
 
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use quorate_resp::{ReplyDecoder, Value, write_request};
+use quorate_connection::Connection;
+use quorate_resp::{Value, write_request};
 
 use crate::Outcome;
 
@@ -13,18 +14,13 @@ use crate::Outcome;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes in flight on one connection of the loader.
 const LOAD_BATCH: u64 = 512;
-const READ_BYTES: usize = 64 << 10;
 /// Connections of the loader.
 const LOAD_CONNECTIONS: u64 = 4;
 /// Bytes of a loaded value.
 pub(crate) const VALUE_BYTES: usize = 64;
 
 /// One connection to a server on this machine.
-pub(crate) struct Client {
-    stream: TcpStream,
-    replies: ReplyDecoder,
-    buffer: Vec<u8>,
-}
+pub(crate) struct Client(Connection<TcpStream>);
 
 impl Client {
     /// Connects to `127.0.0.1:port`.
@@ -33,15 +29,12 @@ impl Client {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        Ok(Self { stream, replies: ReplyDecoder::default(), buffer: vec![0; READ_BYTES] })
+        Ok(Self(Connection::new(stream)))
     }
 
     /// Sends one command and waits for its reply.
     pub(crate) fn ask(&mut self, arguments: &[&str]) -> io::Result<Value> {
-        let mut request = Vec::with_capacity(128);
-        write_request(&mut request, arguments);
-        self.send(&request)?;
-        self.receive()
+        self.0.call(arguments)
     }
 
     /// Like [`Self::ask`], but an error reply is a failure too.
@@ -54,19 +47,11 @@ impl Client {
 
     /// Waits for the next reply.
     pub(crate) fn receive(&mut self) -> io::Result<Value> {
-        loop {
-            if let Some(reply) = self.replies.next_value().map_err(io::Error::other)? {
-                return Ok(reply);
-            }
-            match self.stream.read(&mut self.buffer)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                len => self.replies.feed(&self.buffer[..len]),
-            }
-        }
+        self.0.receive()
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
+        self.0.send(bytes)
     }
 }
 

@@ -1,9 +1,10 @@
 //! A lossless RESP2 and RESP3 client: equal values imply equal bytes. It has its own value type
 //! because `quorate_resp` does not distinguish the kinds of null.
 
-use quorate_resp::{ReplyDecoder, Token, write_request};
+use quorate_connection::Connection;
+use quorate_resp::{Token, write_request};
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -101,13 +102,9 @@ impl fmt::Debug for Value {
 
 /// One connection.
 pub(crate) struct Client {
-    stream: TcpStream,
-    replies: ReplyDecoder,
+    connection: Connection<TcpStream>,
     unsent: Vec<u8>,
 }
-
-/// Most bytes of replies that are read at once.
-const READ_BYTES: usize = 16 << 10;
 
 impl Client {
     /// Connects. Every wait for a reply is bounded by `timeout`.
@@ -115,7 +112,7 @@ impl Client {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
-        Ok(Self { stream, replies: ReplyDecoder::default(), unsent: Vec::new() })
+        Ok(Self { connection: Connection::new(stream), unsent: Vec::new() })
     }
 
     /// Encodes a command to be sent with the next [`Client::flush`].
@@ -126,21 +123,12 @@ impl Client {
     /// Sends what was queued.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let unsent = std::mem::take(&mut self.unsent);
-        self.stream.write_all(&unsent)
+        self.connection.send(&unsent)
     }
 
     /// Reads one reply.
     pub(crate) fn read(&mut self) -> io::Result<Value> {
-        loop {
-            if let Some(mut reply) = self.replies.next_bytes().map_err(io::Error::other)? {
-                return Ok(Value::take(&mut reply));
-            }
-            let mut piece = [0; READ_BYTES];
-            match self.stream.read(&mut piece)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                len => self.replies.feed(&piece[..len]),
-            }
-        }
+        Ok(Value::take(&mut self.connection.receive_bytes()?))
     }
 
     /// Sends a command and reads its reply.
