@@ -9,11 +9,13 @@ pub(crate) mod demand;
 pub mod flag;
 mod keys;
 mod merging;
+mod traits;
 
 pub use ctx::{Block, Ctx, OnTimeout, Wanted};
 pub use keys::{KeyPositions, KeyUse, Keys};
 pub use merging::Merging;
 pub(crate) use merging::has_option;
+pub use traits::Trait;
 
 use crate::error::Error;
 use crate::keyspace::prepared::Foresee;
@@ -23,6 +25,7 @@ use demand::Demand;
 use keys::KeyUses;
 use merging::Merged;
 use quorate_base::feature::Feature;
+use traits::Traits;
 
 /// Executes one command: writes exactly one reply, or blocks (see [`Ctx::block`]), or returns the
 /// error to reply instead of whatever was written. `args[0]` is the command's name; the arity has
@@ -53,6 +56,7 @@ pub struct Spec<R: 'static = Run> {
     /// The handler.
     pub run: R,
     uses: KeyUses,
+    traits: Traits,
     /// How the command executes if its keys span several shards.
     pub split: Split,
     /// Computes the effects without executing the command. Few commands support this.
@@ -187,6 +191,7 @@ impl<R> Spec<R> {
             keys: Keys::None,
             run,
             uses: KeyUses::Fixed(key_use, key_use),
+            traits: Traits::NONE,
             split: Split::Never,
             foresee: None,
             halve: None,
@@ -221,6 +226,18 @@ impl<R> Spec<R> {
     pub const fn with(mut self, flags: u32) -> Self {
         self.flags |= flags;
         self
+    }
+
+    /// Adds a trait.
+    pub const fn marked(mut self, added: Trait) -> Self {
+        self.traits = self.traits.with(added);
+        self
+    }
+
+    /// Whether the command has a trait. A subcommand does not inherit those of its command.
+    #[inline]
+    pub const fn has(&self, wanted: Trait) -> bool {
+        self.traits.has(wanted)
     }
 
     /// Marks the command as taking constant or logarithmic time.

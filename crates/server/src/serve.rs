@@ -16,6 +16,8 @@
 //! renewal   reloads certificates and warns of their expiry (renewal.rs)
 //! ```
 
+mod storage;
+
 use crate::args::{Reads, ServeArgs};
 use crate::client_tls::ClientAcceptor;
 use crate::clock::Clock;
@@ -35,7 +37,7 @@ use crate::tls::Tls;
 use crate::watch::Watch;
 use crate::{
     backup_history, byzantine, event_loop, first_password, http, ignored_settings, journal,
-    membership, peers, queue, redis_files, redis_sync, renewal, startup, store, watch,
+    membership, peers, queue, redis_files, redis_sync, renewal, store, watch,
 };
 use quorate_base::text::printable;
 use quorate_client::args::Durability;
@@ -43,10 +45,8 @@ use quorate_client::os::{random, signal};
 use quorate_cluster::config::{
     About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
 };
-use quorate_drivers::journal::JournalDriver;
-use quorate_drivers::store::{Settling, StoreDriver};
 use quorate_node::{CLIENTS_MAX, ShardStart, Worker};
-use std::collections::BTreeSet;
+use quorate_storage::store::Store;
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -54,16 +54,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use storage::Storage;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// Unflushed bytes in a shard.
 /// At the bound: the shard is flushed.
 const FLUSH_BYTES: usize = 4 << 20;
-
-/// Journal length, which bounds restart time.
-/// At the bound: the oldest shards are flushed.
-const TAIL_BYTES_MAX: u64 = 256 << 20;
 
 /// Pause after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -281,13 +278,7 @@ impl Node {
             observed: Arc::clone(&observed),
         });
         spawn("purge".into(), || crate::allocator::purge_forever())?;
-        let reader = Arc::<Readers>::default();
-        for _ in 0..Readers::threads(inboxes.len()) {
-            let (reader, inboxes, store) =
-                (Arc::clone(&reader), inboxes.clone(), Arc::clone(&found.store));
-            // Never joined: they only read.
-            spawn("reader".into(), move || reader.serve(&inboxes, &store))?;
-        }
+        let reader = Self::start_readers(&inboxes, &found.store)?;
         let shown = shown.map(Arc::new);
         let renewed = shown.iter().map(|shown| shown.files());
         let renewed: Vec<_> = renewed.chain(brought.iter().filter_map(Tls::files)).collect();
@@ -341,63 +332,16 @@ impl Node {
             replayed: found.replicas.replayed,
             cut_bytes: found.cut_bytes,
         };
-        let bounds = quorate_drivers::journal::Bounds {
-            tail_bytes_max: TAIL_BYTES_MAX,
-            behind_bytes_max: config.journal,
-            segments_prepared: startup::SEGMENTS_PREPARED,
-        };
-        let (located, reads) = channel();
-        let (disk, homes) = (journal.lock().disk().reader(), inboxes.clone());
-        // Never joined: it only reads.
-        spawn("catch-up".into(), move || journal::reader::run(&reads, &disk, &homes))?;
-        let thread = journal::JournalThread {
-            reader: located,
+        let storage = Storage {
             journal: Arc::clone(&journal),
-            driver: JournalDriver::new(found.replicas.durable, bounds, 0),
-            started: Instant::now(),
-            requests: journal_requests,
-            inboxes: inboxes.clone(),
-            store: store_sender,
-            fatal: Fatal,
-            observed: Arc::clone(&observed),
-        };
-        node.storing.push(spawn("journal".into(), move || thread.run())?);
-        let (untidy_sender, untidy) = channel();
-        let thread = store::scrub::ScrubThread {
-            read_errors: store::watch_reads(&found.store, inboxes.clone(), untidy_sender.clone()),
+            durable: found.replicas.durable,
+            journal_requests,
+            behind_bytes_max: config.journal,
             store: Arc::clone(&found.store),
-            inboxes: inboxes.clone(),
-            untidy: untidy_sender.clone(),
-            observed: Arc::clone(&observed),
+            store_requests,
+            unpersisted_bytes: node.memory.unpersisted_bytes(),
         };
-        // Never joined: a scrub is safe to interrupt.
-        spawn("scrub".into(), move || thread.run())?;
-        let thread = store::CompactionThread {
-            store: Arc::clone(&found.store),
-            untidy,
-            tidied: node.store.clone(),
-            inboxes: inboxes.clone(),
-            fatal: Fatal,
-            settling: Settling::default(),
-            started: Instant::now(),
-            postponed: BTreeSet::new(),
-            unreadable: BTreeSet::new(),
-            rewriting: None,
-            redis_sync: redis_sync_sender.clone(),
-        };
-        // Never joined: a compaction is safe to interrupt.
-        spawn("tidy".into(), move || thread.run())?;
-        let thread = store::StoreThread {
-            store: Arc::clone(&found.store),
-            driver: StoreDriver::new(node.memory.unpersisted_bytes(), 0),
-            started: Instant::now(),
-            requests: store_requests,
-            inboxes: inboxes.clone(),
-            journal: journal_sender,
-            fatal: Fatal,
-            untidy: untidy_sender,
-        };
-        node.storing.push(spawn("store".into(), move || thread.run())?);
+        node.storing = storage.start(&outlets)?;
         let thread = redis_sync::RedisSyncThread {
             inboxes: inboxes.clone(),
             observed: Arc::clone(&observed),
@@ -459,6 +403,17 @@ impl Node {
         // Never joined.
         spawn("http".into(), move || runtime.block_on(watch.run(message_batches)))?;
         Ok(node)
+    }
+
+    fn start_readers(inboxes: &Inboxes, store: &Arc<Store>) -> Result<Arc<Readers>, ServeError> {
+        let reader = Arc::<Readers>::default();
+        for _ in 0..Readers::threads(inboxes.len()) {
+            let (reader, inboxes, store) =
+                (Arc::clone(&reader), inboxes.clone(), Arc::clone(store));
+            // Never joined: they only read.
+            spawn("reader".into(), move || reader.serve(&inboxes, &store))?;
+        }
+        Ok(reader)
     }
 
     /// Starts the worker threads and waits until they have replayed their logs. `links` and

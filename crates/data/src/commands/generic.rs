@@ -1,7 +1,7 @@
 //! Commands on keys of any type: deleting, renaming, copying, scanning and inspecting.
 
 use crate::command::demand::Demand;
-use crate::command::{Ctx, KeyUse, Keys, Spec, Split, flag, has_option};
+use crate::command::{Ctx, KeyUse, Keys, Spec, Split, Trait, flag, has_option};
 use crate::commands::element_scan;
 use crate::commands::element_scan::KeyWalk;
 use crate::commands::unmergeable;
@@ -38,6 +38,7 @@ pub(crate) const DEL: Spec = Spec::write("del", -2, Keys::EVERY, del)
     .split(Split::Sum)
     .foreseen(Keyspace::foresee_deletion)
     .demands(Demand::Record(Depth::Head))
+    .marked(Trait::OnlyDeletes)
     .doc("key...", "Deletes keys.");
 
 const UNLINK: Spec = Spec::write("unlink", -2, Keys::EVERY, del)
@@ -48,6 +49,7 @@ const UNLINK: Spec = Spec::write("unlink", -2, Keys::EVERY, del)
     .split(Split::Sum)
     .foreseen(Keyspace::foresee_deletion)
     .demands(Demand::Record(Depth::Head))
+    .marked(Trait::OnlyDeletes)
     .doc("key...", "Deletes keys, and frees their memory later.");
 
 fn del(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

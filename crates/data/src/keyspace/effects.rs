@@ -717,55 +717,14 @@ impl Keyspace {
         let seed = self.index.seed();
         let place = |key: &[u8]| place_hash(seed, key);
         match reader.u8()? {
-            SET => {
-                let flags = reader.u8()?;
-                let expiry = if flags & FLAG_EXPIRES != 0 { Some(reader.u64()?) } else { None };
-                let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
-                let (key, value) = (reader.bytes()?, reader.bytes()?);
-                let (raw, created) = (flags & FLAG_RAW != 0, flags & FLAG_CREATED != 0);
-                if has_flag(flags, FLAG_UNREAD) {
-                    self.set_unread(place(key), key, value, expiry, flags);
-                    return Some(Ok(()));
-                } else if self.recorder.applying_prepared {
-                    let expiry = expiry.map_or(Expiry::Never, Expiry::At);
-                    let set = self.set_string(place(key), key, value, expiry, raw);
-                    return Some(set.map_err(ApplyError::Table));
-                }
-                let accessed = self.uses.changed(self.recorder.now(), 0);
-                self.place_string(place(key), key, value, expiry, raw, created, dead, accessed);
-                Some(Ok(()))
-            }
+            SET => self.replay_set(reader),
             PATCH => {
                 let (key, offset) = (reader.bytes()?, usize::try_from(reader.varint()?).ok()?);
                 let data = reader.bytes()?;
                 Some(self.replay_patch(place(key), key, offset, data))
             }
-            DELETE => {
-                let flags = reader.u8()?;
-                let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
-                let key = reader.bytes()?;
-                if self.recorder.applying_prepared {
-                    return Some(self.delete(place(key), key).map(drop).map_err(ApplyError::Table));
-                }
-                if self.keys == 0 || self.resident && self.index.get(place(key), key).is_none() {
-                    return Some(Err(ApplyError::Unfit("deletes a missing key")));
-                }
-                let old =
-                    self.place_delete(place(key), key, flags & FLAG_BECAUSE_EXPIRED != 0, dead);
-                self.garbage.add_entry(old);
-                Some(Ok(()))
-            }
-            EXPIRE => {
-                let (key, at) = (reader.bytes()?, reader.u64()?);
-                if let Err(error) = self.load_record(place(key), key, super::lookup::Depth::Value) {
-                    return Some(Err(error.into()));
-                }
-                if self.index.get(place(key), key).is_none() {
-                    return Some(Err(ApplyError::Unfit("sets the TTL of a missing key")));
-                }
-                self.place_expiry(place(key), key, (at != 0).then_some(at));
-                Some(Ok(()))
-            }
+            DELETE => self.replay_delete(reader),
+            EXPIRE => self.replay_expire(reader),
             OPEN => self.replay_collection(reader),
             RENAME => {
                 let (from, to) = (reader.bytes()?, reader.bytes()?);
@@ -849,6 +808,55 @@ impl Keyspace {
             }
             _ => None,
         }
+    }
+
+    fn replay_expire(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
+        let (key, at) = (reader.bytes()?, reader.u64()?);
+        let place = place_hash(self.index.seed(), key);
+        if let Err(error) = self.load_record(place, key, super::lookup::Depth::Value) {
+            return Some(Err(error.into()));
+        }
+        if self.index.get(place, key).is_none() {
+            return Some(Err(ApplyError::Unfit("sets the TTL of a missing key")));
+        }
+        self.place_expiry(place, key, (at != 0).then_some(at));
+        Some(Ok(()))
+    }
+
+    fn replay_delete(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
+        let flags = reader.u8()?;
+        let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
+        let key = reader.bytes()?;
+        let place = place_hash(self.index.seed(), key);
+        if self.recorder.applying_prepared {
+            return Some(self.delete(place, key).map(drop).map_err(ApplyError::Table));
+        }
+        if self.keys == 0 || self.resident && self.index.get(place, key).is_none() {
+            return Some(Err(ApplyError::Unfit("deletes a missing key")));
+        }
+        let old = self.place_delete(place, key, flags & FLAG_BECAUSE_EXPIRED != 0, dead);
+        self.garbage.add_entry(old);
+        Some(Ok(()))
+    }
+
+    fn replay_set(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
+        let flags = reader.u8()?;
+        let expiry = if flags & FLAG_EXPIRES != 0 { Some(reader.u64()?) } else { None };
+        let dead = if flags & FLAG_DEAD != 0 { reader.varint()? } else { 0 };
+        let (key, value) = (reader.bytes()?, reader.bytes()?);
+        let place = place_hash(self.index.seed(), key);
+        let (raw, created) = (flags & FLAG_RAW != 0, flags & FLAG_CREATED != 0);
+        if has_flag(flags, FLAG_UNREAD) {
+            self.set_unread(place, key, value, expiry, flags);
+            return Some(Ok(()));
+        } else if self.recorder.applying_prepared {
+            let expiry = expiry.map_or(Expiry::Never, Expiry::At);
+            let set = self.set_string(place, key, value, expiry, raw);
+            return Some(set.map_err(ApplyError::Table));
+        }
+        let accessed = self.uses.changed(self.recorder.now(), 0);
+        self.place_string(place, key, value, expiry, raw, created, dead, accessed);
+        Some(Ok(()))
     }
 
     fn replay_patch(

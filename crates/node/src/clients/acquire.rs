@@ -16,9 +16,11 @@ use crate::worker::dispatch::ShardList;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::{ordered, pipelines};
 use quorate_base::ShardId;
+use quorate_data::command::Block;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, LentShard, Message};
 use quorate_protocol::replies;
+use quorate_protocol::request::Args;
 use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 use std::collections::BTreeMap;
@@ -206,8 +208,42 @@ impl Worker {
             },
             _ => None,
         };
+        let blocked = self.execute_work(&mut job, taken.as_deref_mut());
+        let wants_data = std::mem::take(&mut self.scripts.wants_data);
+        if wants_data || std::mem::take(&mut self.scripts.wants_all) {
+            if let Some(client) = taken {
+                self.put_back(client);
+            }
+            self.release_shards(&job);
+            if wants_data {
+                return self.set_aside(job);
+            } else if let Work::Command { args, .. } = &job.work {
+                job.shards = self.shards_wanted(&args.slices());
+            }
+            return self.start(job);
+        }
+        if let Some((keys, args, block)) = blocked {
+            if let Some(client) = taken {
+                self.put_back(client);
+            }
+            if let Work::Command { args: kept, .. } = &mut job.work {
+                *kept = args;
+            }
+            let (shards, id) = (job.shards.clone(), job.id);
+            self.block(job, keys, &block);
+            return self.release_shards_of(&shards, id);
+        }
+        self.end_job(job, taken);
+    }
+
+    /// Executes a job's command or transaction, and returns what it waits for if it blocks.
+    fn execute_work(
+        &mut self,
+        job: &mut Job,
+        client: Option<&mut Client>,
+    ) -> Option<(Vec<Vec<u8>>, Args, Block)> {
         let mut blocked = None;
-        match (&job.work, taken.as_deref_mut()) {
+        match (&job.work, client) {
             // The rules may have changed while the command waited for its shards.
             (Work::Command { command, args }, Some(client))
                 if let Err(denied) =
@@ -234,31 +270,7 @@ impl Worker {
             }
             (work, _) => unreachable!("{work:?} needs no shards"),
         }
-        let wants_data = std::mem::take(&mut self.scripts.wants_data);
-        if wants_data || std::mem::take(&mut self.scripts.wants_all) {
-            if let Some(client) = taken {
-                self.put_back(client);
-            }
-            self.release_shards(&job);
-            if wants_data {
-                return self.set_aside(job);
-            } else if let Work::Command { args, .. } = &job.work {
-                job.shards = self.shards_wanted(&args.slices());
-            }
-            return self.start(job);
-        }
-        if let Some((keys, args, block)) = blocked {
-            if let Some(client) = taken {
-                self.put_back(client);
-            }
-            if let Work::Command { args: kept, .. } = &mut job.work {
-                *kept = args;
-            }
-            let (shards, id) = (job.shards.clone(), job.id);
-            self.block(job, keys, &block);
-            return self.release_shards_of(&shards, id);
-        }
-        self.end_job(job, taken);
+        blocked
     }
 
     /// Replies with an error instead of doing `work`.

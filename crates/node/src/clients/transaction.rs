@@ -24,7 +24,7 @@ use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::CROSS_SLOT;
 use quorate_base::ShardId;
 use quorate_cluster::Feature;
-use quorate_data::command::{Channels, KeyUse, Keys, flag};
+use quorate_data::command::{Channels, KeyUse, Keys, Trait, flag};
 use quorate_data::{Error, Spec, database};
 use quorate_protocol::request::Args;
 use quorate_resp::error_reply;
@@ -37,6 +37,8 @@ const SWAPPED: &str = "EXECABORT Transaction discarded because of: SWAPDB renumb
 /// The commands of transactions.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("multi", 1, QUICK | flag::UNQUEUED, |worker, conn, _| worker.begin_multi(conn))
+        .marked(Trait::Independent)
+        .marked(Trait::KeepsCaching)
         .doc("", "Begins a transaction."),
     EXEC,
     DISCARD,
@@ -44,8 +46,9 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     UNWATCH,
 ];
 
-const DISCARD: ServerSpec =
-    command("discard", 1, QUICK | flag::UNQUEUED, discard).doc("", "Discards a transaction.");
+const DISCARD: ServerSpec = command("discard", 1, QUICK | flag::UNQUEUED, discard)
+    .marked(Trait::Independent)
+    .doc("", "Discards a transaction.");
 
 fn discard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     if conn.end_multi().is_none() {

@@ -313,28 +313,30 @@ impl Transaction {
                     (None, None) => Next::Execute,
                 }
             }
-            Stage::Deciding { .. } if self.outcome.is_some() => match answer {
-                ShardAnswer::Busy | ShardAnswer::Changed => Next::Abort(AbortReason::Busy),
-                ShardAnswer::Moved => Next::Abort(AbortReason::Moved),
-                ShardAnswer::Refused(reply) => Next::Abort(AbortReason::Answer(reply.to_vec())),
-                ShardAnswer::Error(..) => Next::Answer(reply),
-                _ => match self.take_committed().and_then(|outcome| outcome.again) {
-                    Some(again) => {
-                        self.begin_to_wait(again);
-                        Next::Look
-                    }
-                    None => Next::Answer(reply),
-                },
-            },
-            Stage::Deciding { .. } if answer == ShardAnswer::Busy => Next::Abort(AbortReason::Busy),
-            Stage::Deciding { .. } if answer == ShardAnswer::Moved => {
-                Next::Abort(AbortReason::Moved)
-            }
-            Stage::Deciding { .. } if is_refusal(&reply, division) => {
+            Stage::Deciding { .. } => self.on_decided(reply),
+        }
+    }
+
+    /// Handles the coordinator's reply to the decision.
+    fn on_decided(&mut self, reply: Vec<u8>) -> Next {
+        match ShardAnswer::decode(&reply) {
+            ShardAnswer::Busy => Next::Abort(AbortReason::Busy),
+            ShardAnswer::Moved => Next::Abort(AbortReason::Moved),
+            _ if self.outcome.is_none() && is_refusal(&reply, &self.what.division) => {
                 Next::Abort(AbortReason::Answer(reply))
             }
             // If the outcome is unknown, the participants learn it from the coordinator.
-            Stage::Deciding { .. } => Next::Answer(reply),
+            _ if self.outcome.is_none() => Next::Answer(reply),
+            ShardAnswer::Changed => Next::Abort(AbortReason::Busy),
+            ShardAnswer::Refused(reply) => Next::Abort(AbortReason::Answer(reply.to_vec())),
+            ShardAnswer::Error(..) => Next::Answer(reply),
+            _ => match self.take_committed().and_then(|outcome| outcome.again) {
+                Some(again) => {
+                    self.begin_to_wait(again);
+                    Next::Look
+                }
+                None => Next::Answer(reply),
+            },
         }
     }
 

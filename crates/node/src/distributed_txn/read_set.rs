@@ -58,7 +58,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::config::Limits;
-use quorate_data::command::flag;
+use quorate_data::command::{Trait, flag};
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
@@ -220,7 +220,7 @@ impl ActiveReadSet {
 
     /// Whether a command only deletes such a key. Dropping it causes no keyspace event.
     pub(crate) fn may_drop(&self, spec: &Spec, key: &[u8]) -> bool {
-        matches!(spec.name, "del" | "unlink") && self.is_unfetched(key) && !self.has_deletion_events
+        spec.has(Trait::OnlyDeletes) && self.is_unfetched(key) && !self.has_deletion_events
     }
 
     /// Deletes an [unfetched](Self::is_unfetched) key, and returns whether it still existed.
@@ -325,6 +325,11 @@ impl ActiveReadSet {
 }
 
 impl Executed {
+    /// Whether shards must try its commands on remote keys.
+    pub(crate) fn has_untried_commands(&self) -> bool {
+        self.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()))
+    }
+
     /// Distributes the effects over `parts`, which hold the versions to validate. Also returns the
     /// deferred commands.
     fn deal_out(
@@ -415,26 +420,8 @@ impl Worker {
                 or_abort(Next::Look, AbortReason::Busy)
             };
         }
-        if let Some(MissingInputs { wanted, remote, bulky, .. }) = executed.lacks {
-            // If the wider plan fails, a batch needs the old one to retry its scripts singly.
-            let mut whole = division.whole.clone().expect("it was just seen");
-            whole.more.extend(wanted);
-            whole.bulky.extend(bulky);
-            whole.remote = remote;
-            transaction.widened += 1;
-            let has_changed = self.driver().note_versions(transaction);
-            transaction.looks += u32::from(has_changed);
-            // Progress extends the deadline.
-            transaction.what.until = self.turn.now.mono + REQUEST_MS;
-            let is_tried = whole.remote.values().any(|commands| !commands.is_empty());
-            self.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
-            return match self.driver().plan_read_set(whole) {
-                Ok(_) if transaction.widened > self.config.limits.script_rounds => {
-                    end(replies::error(TOO_MANY_STEPS))
-                }
-                Ok(more) => self.driver().widen(number, transaction, more),
-                Err(text) => end(replies::error(&text)),
-            };
+        if let Some(lacked) = executed.lacks {
+            return self.driver().fetch_missing(number, transaction, lacked).unwrap_or_else(end);
         }
         if executed.effects.values().map(Vec::len).sum::<usize>() > PREPARED_BYTES_MAX {
             return end(replies::error(READ_SET_TOO_LARGE));
@@ -578,6 +565,31 @@ impl Driver<'_> {
         let changed = transaction.versions.iter().any(has_changed);
         transaction.versions = versions;
         changed
+    }
+
+    /// Fetches what an execution has lacked, or returns the error that ends the transaction.
+    fn fetch_missing(
+        &mut self,
+        number: u64,
+        transaction: &mut Transaction,
+        lacked: MissingInputs,
+    ) -> Result<Next, Vec<u8>> {
+        // If the wider plan fails, a batch needs the old one to retry its scripts singly.
+        let mut whole = transaction.what.division.whole.clone().expect("it has a read set");
+        whole.more.extend(lacked.wanted);
+        whole.bulky.extend(lacked.bulky);
+        whole.remote = lacked.remote;
+        transaction.widened += 1;
+        transaction.looks += u32::from(self.note_versions(transaction));
+        // Progress extends the deadline.
+        transaction.what.until = self.turn.now.mono + REQUEST_MS;
+        let is_tried = whole.remote.values().any(|commands| !commands.is_empty());
+        self.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
+        let more = self.plan_read_set(whole).map_err(|text| replies::error(&text))?;
+        if transaction.widened > self.config.limits.script_rounds {
+            return Err(replies::error(TOO_MANY_STEPS));
+        }
+        Ok(self.widen(number, transaction, more))
     }
 
     /// Fetches further keys, locking them if the read set is locked.

@@ -34,7 +34,7 @@ use crate::worker::command::Command;
 use crate::worker::listings::{self, needs_whole_keyspace};
 use quorate_cluster::config::Limits;
 use quorate_data::Error;
-use quorate_data::command::{Block, Halves, Keys, Split, Wait, flag};
+use quorate_data::command::{Block, Halves, Keys, Split, Trait, Wait, flag};
 use quorate_data::commands::{ByStream, demand::key_positions};
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
@@ -345,7 +345,7 @@ impl Worker {
 
 /// Whether a command pops from the first non-empty one of several keys, and cannot block.
 fn pops_first(call: &Call<'_>) -> bool {
-    let pops = matches!(call.spec.name, "lmpop" | "zmpop")
+    let pops = call.spec.has(Trait::PopsFirst)
         || matches!(call.spec.wait, Some(Wait::ToTake(..))) && call.mode.in_transaction;
     pops && key_positions(call.spec, call.args).len() > 1
 }

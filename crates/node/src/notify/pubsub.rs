@@ -13,7 +13,7 @@ use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::Worker;
 use crate::worker::inquiries::{self, Total};
 use quorate_cluster::config::Config;
-use quorate_data::command::{Channels, KeyUse, Keys, Spec, flag};
+use quorate_data::command::{Channels, KeyUse, Keys, Spec, Trait, flag};
 use quorate_data::parse::{glob, is_word};
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::{Kind, Message, Registration, SubscriberQuery};
@@ -176,6 +176,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     )
     .channels(Channels::Published)
     .with(flag::COUNTS_AS_WRITE)
+    .marked(Trait::Reversible)
     .doc("channel message", "Publishes a message to a channel."),
     command(
         "spublish",

@@ -5,7 +5,7 @@ use crate::clients::conn::Conn;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::Worker;
 use quorate_cluster::libraries::{Change, Policy};
-use quorate_data::command::{Family, Keys, flag};
+use quorate_data::command::{Family, Keys, Trait, flag};
 use quorate_data::parse::{glob, is_word};
 use quorate_data::{Ctx, Error, Spec};
 use quorate_protocol::message::Question;
@@ -107,6 +107,7 @@ const FUNCTION_SUBS: &[ServerSpec] = &[
 const SUBS: &[ServerSpec] = &[DEBUG, EXISTS, FLUSH, Spec::help(help), KILL, LOAD];
 
 const LOAD: ServerSpec = command("load", 3, flag::NOSCRIPT | flag::STALE, load)
+    .marked(Trait::LoadsScript)
     .doc("script", "Caches a script without running it.");
 
 fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -179,6 +180,7 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 // --- functions -------------------------------------------------------------------------------
 
 const FUNCTION_LOAD: ServerSpec = command("load", -3, CHANGES | flag::DENYOOM, load_functions)
+    .marked(Trait::ChangesDefinitions)
     .doc("[REPLACE] code", "Loads a library.");
 
 /// `FUNCTION LOAD [REPLACE] code`.
@@ -193,16 +195,18 @@ fn load_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const FUNCTION_DELETE: ServerSpec =
-    command("delete", 3, CHANGES, delete).doc("library", "Deletes a library.");
+const FUNCTION_DELETE: ServerSpec = command("delete", 3, CHANGES, delete)
+    .marked(Trait::ChangesDefinitions)
+    .doc("library", "Deletes a library.");
 
 /// `FUNCTION DELETE library`.
 fn delete(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     worker.change_functions(conn, Change::Delete(args[2].to_vec()));
 }
 
-const FUNCTION_FLUSH: ServerSpec =
-    command("flush", -2, CHANGES, flush_functions).doc("[ASYNC|SYNC]", "Deletes all libraries.");
+const FUNCTION_FLUSH: ServerSpec = command("flush", -2, CHANGES, flush_functions)
+    .marked(Trait::ChangesDefinitions)
+    .doc("[ASYNC|SYNC]", "Deletes all libraries.");
 
 /// `FUNCTION FLUSH [ASYNC|SYNC]`.
 fn flush_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -302,6 +306,7 @@ fn dump(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 const FUNCTION_RESTORE: ServerSpec = command("restore", -3, CHANGES | flag::DENYOOM, restore)
+    .marked(Trait::ChangesDefinitions)
     .doc("payload [FLUSH|APPEND|REPLACE]", "Loads libraries from a FUNCTION DUMP payload.");
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`.

@@ -34,7 +34,7 @@ use quorate_cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEG
 use quorate_cluster::libraries;
 use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
 use quorate_cluster::swaps::SwapOutcome;
-use quorate_data::command::{Keys, flag};
+use quorate_data::command::{Keys, Trait, flag};
 use quorate_data::{Ctx, Error, Keyspace, Spec, database};
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
@@ -334,7 +334,7 @@ impl Worker {
     pub(crate) fn learn_queued_script(&mut self, command: Command, args: &[&[u8]]) {
         let is_eval =
             command.is(flag::SCRIPT) && !command.is(flag::FUNCTION) && !command.is(flag::BY_SHA);
-        let is_load = command.name() == "script" && command.with_args(args).name() == "load";
+        let is_load = command.with_args(args).has(Trait::LoadsScript);
         if let Some(body) = args.get(if is_load { 2 } else { 1 }).filter(|_| is_eval || is_load) {
             // `EXEC` reports compile errors.
             let _ = self.learn_script(body);

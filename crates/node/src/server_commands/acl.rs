@@ -7,7 +7,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
 use quorate_cluster::{Feature, definitions};
-use quorate_data::command::{Spec, flag};
+use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_protocol::event::{Control, Effect};
 use quorate_resp::{ErrorReply, Reply, error_reply};
@@ -22,6 +22,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[ACL];
 
 const ACL: ServerSpec =
     container("acl", SUBS, |worker, conn, args| run_sub(worker, conn, &ACL, args))
+        .marked(Trait::ManagesUsers)
         .doc("", "Manages users and their permissions.");
 
 const SUBS: &[ServerSpec] = &[
@@ -228,6 +229,7 @@ impl Worker {
 
 const SETUSER: ServerSpec = command("setuser", -3, ADMIN, set)
     .with(flag::HAS_SECRETS)
+    .marked(Trait::ChangesDefinitions)
     .doc("username [rule...]", "Creates or modifies a user.");
 
 fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -238,6 +240,7 @@ fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 const DELUSER: ServerSpec = command("deluser", -3, ADMIN, remove)
+    .marked(Trait::ChangesDefinitions)
     .doc("username...", "Removes users, and closes their connections.");
 
 fn remove(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {

@@ -115,22 +115,7 @@ impl Worker {
     /// Merges the answers of all workers and replies.
     pub(crate) fn conclude(&mut self, conn: &mut Conn, question: &Question, answers: Vec<Answer>) {
         match question {
-            Question::Info(sections) => {
-                let (mut all, mut runtime) = (InfoNumbers::default(), RuntimeFacts::default());
-                for answer in answers {
-                    match answer {
-                        Answer::Info(one) => {
-                            all.stats.add(&one.stats);
-                            all.rates.add(&one.rates);
-                            all.calls.add(&one.calls);
-                        }
-                        Answer::RuntimeFacts(facts) => runtime = *facts,
-                        _ => {}
-                    }
-                }
-                let text = self.info(sections, &all, &runtime);
-                conn.reply().verbatim("txt", &text);
-            }
+            Question::Info(sections) => self.conclude_info(conn, sections, answers),
             Question::Monitor { .. } => {
                 conn.is_monitor = true;
                 conn.reply().ok();
@@ -176,55 +161,26 @@ impl Worker {
                 let len = sum(&answers).min(self.settings.slowlog_max_len as u64);
                 conn.reply().int(len as i64);
             }
-            Question::Status => {
-                let (mut workers, mut runtime) = (Vec::new(), None);
-                for answer in answers {
-                    match answer {
-                        Answer::Status(status) => workers.push(*status),
-                        Answer::RuntimeFacts(facts) => runtime = Some(*facts),
-                        _ => {}
-                    }
-                }
-                let status = NodeStatus::new(&self.config, workers, runtime);
-                let status = status.expect("this worker has answered");
-                status.serialize(&mut conn.reply()).expect("a status has no maps of its own");
-            }
+            Question::Status => self.conclude_status(conn, answers),
             Question::Memory { doctor } => super::memory::write(self, conn, &answers, *doctor),
-            Question::Recover(shard, _) => {
-                let mut said = answers.into_iter().filter_map(|answer| match answer {
-                    Answer::Lines(mut lines) => lines.pop(),
-                    _ => None,
-                });
-                match said.next() {
-                    Some((_, why)) if why.is_empty() => conn.reply().ok(),
-                    Some((_, why)) => {
-                        conn.error(&format!("ERR Shard {shard} was not recovered: {why}"));
-                    }
-                    None => {
-                        conn.error("ERR There is no such shard, or this node is not in a cluster");
-                    }
+            Question::Recover(shard, _) => match lines_of(answers).pop() {
+                Some((_, why)) if why.is_empty() => conn.reply().ok(),
+                Some((_, why)) => {
+                    conn.error(&format!("ERR Shard {shard} was not recovered: {why}"));
                 }
-            }
+                None => {
+                    conn.error("ERR There is no such shard, or this node is not in a cluster");
+                }
+            },
             Question::Replicas | Question::Recovery => {
-                let lines = answers.into_iter().filter_map(|answer| match answer {
-                    Answer::Lines(lines) => Some(lines),
-                    _ => None,
-                });
-                let mut lines: Vec<(u64, String)> = lines.flatten().collect();
-                lines.sort_unstable();
+                let lines = lines_of(answers);
                 let mut reply = conn.reply();
                 reply.array(lines.len());
                 lines.iter().for_each(|(_, line)| reply.bulk(line.as_bytes()));
             }
             Question::ClientList(filter) => {
-                let mut lines: Vec<(u64, String)> = Vec::new();
-                for answer in answers {
-                    if let Answer::Lines(mut some) = answer {
-                        lines.append(&mut some);
-                    }
-                }
-                lines.sort_unstable();
-                let text: String = lines.into_iter().map(|(_, line)| line + "\n").collect();
+                let text: String =
+                    lines_of(answers).into_iter().map(|(_, line)| line + "\n").collect();
                 inquiries::reply(self, conn, &[LIST, &filter.encode()], Total::Lines(text));
             }
             Question::ClientKill(filter, old_form) => {
@@ -235,19 +191,7 @@ impl Worker {
                 }
             }
             Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
-            Question::Functions { reply, .. } => {
-                conn.end_change(reply);
-                let (before, now) = (conn.selected, self.databases.database(conn.selected.number));
-                if before != now {
-                    // The client swapped its own database.
-                    conn.selected = now;
-                    conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
-                }
-                if !self.authenticator().renew_access(conn) {
-                    // The client deleted its own user.
-                    conn.parked = Some(Parked::Closing);
-                }
-            }
+            Question::Functions { reply, .. } => self.conclude_change(conn, reply),
             Question::KeepScript(body) => {
                 inquiries::reply(self, conn, &[LOAD, body], Total::Digest(sha1_hex(body)));
             }
@@ -263,6 +207,52 @@ impl Worker {
             | Question::ForgetSlow
             | Question::ForgetDenials
             | Question::ResetStats => conn.reply().ok(),
+        }
+    }
+
+    fn conclude_info(&mut self, conn: &mut Conn, sections: &[Vec<u8>], answers: Vec<Answer>) {
+        let (mut all, mut runtime) = (InfoNumbers::default(), RuntimeFacts::default());
+        for answer in answers {
+            match answer {
+                Answer::Info(one) => {
+                    all.stats.add(&one.stats);
+                    all.rates.add(&one.rates);
+                    all.calls.add(&one.calls);
+                }
+                Answer::RuntimeFacts(facts) => runtime = *facts,
+                _ => {}
+            }
+        }
+        let text = self.info(sections, &all, &runtime);
+        conn.reply().verbatim("txt", &text);
+    }
+
+    fn conclude_status(&self, conn: &mut Conn, answers: Vec<Answer>) {
+        let (mut workers, mut runtime) = (Vec::new(), None);
+        for answer in answers {
+            match answer {
+                Answer::Status(status) => workers.push(*status),
+                Answer::RuntimeFacts(facts) => runtime = Some(*facts),
+                _ => {}
+            }
+        }
+        let status = NodeStatus::new(&self.config, workers, runtime);
+        let status = status.expect("this worker has answered");
+        status.serialize(&mut conn.reply()).expect("a status has no maps of its own");
+    }
+
+    /// Replies to a change of definitions, which may have affected its own client.
+    fn conclude_change(&mut self, conn: &mut Conn, reply: &[u8]) {
+        conn.end_change(reply);
+        let (before, now) = (conn.selected, self.databases.database(conn.selected.number));
+        if before != now {
+            // The client swapped its own database.
+            conn.selected = now;
+            conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
+        }
+        if !self.authenticator().renew_access(conn) {
+            // The client deleted its own user.
+            conn.parked = Some(Parked::Closing);
         }
     }
 
@@ -325,6 +315,18 @@ impl Worker {
         let paused = self.clients.pause.map_or(0, |_| self.clients.paused_clients());
         Stats { now, blocked: self.metrics.stats.blocked + paused, ..self.metrics.stats.clone() }
     }
+}
+
+/// Returns the numbered lines of all workers, in order.
+fn lines_of(answers: Vec<Answer>) -> Vec<(u64, String)> {
+    let mut lines = Vec::new();
+    for answer in answers {
+        if let Answer::Lines(mut some) = answer {
+            lines.append(&mut some);
+        }
+    }
+    lines.sort_unstable();
+    lines
 }
 
 fn sum(answers: &[Answer]) -> u64 {

@@ -13,7 +13,7 @@ use crate::worker::departure;
 use crate::{ConnId, JobId};
 use quorate_base::Millis;
 use quorate_cluster::users::Users;
-use quorate_data::command::{Spec, flag};
+use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::message::{ClientFilter, Question, TrackingMode, TransactionRequest};
@@ -30,6 +30,8 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[CLIENT];
 
 const CLIENT: ServerSpec =
     container("client", SUBS, |worker, conn, args| run_sub(worker, conn, &CLIENT, args))
+        .marked(Trait::KeepsCaching)
+        .marked(Trait::ChangesTracking)
         .doc("", "Client connections.");
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;

@@ -16,7 +16,7 @@ use quorate_cluster::definitions::{self, SharedSettings};
 use quorate_cluster::layout::NewSize;
 use quorate_cluster::users::DEFAULT;
 use quorate_cluster::{Change, Feature};
-use quorate_data::command::{Spec, flag};
+use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::events::Classes;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{glob, integer, is_word};
@@ -383,6 +383,7 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 const SET: ServerSpec = command("set", -4, ADMIN, set)
     .with(flag::HAS_SECRETS)
+    .marked(Trait::ChangesSettings)
     .doc("(setting value)...", "Changes settings until the next start.");
 
 /// Nothing changes unless every name and value is valid.

@@ -6,7 +6,7 @@ use crate::users::rights::Access;
 use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_cluster::users::DEFAULT;
-use quorate_data::command::flag;
+use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_resp::Proto;
 
@@ -18,6 +18,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("echo", 2, flag::LOADING | flag::STALE | flag::FAST, |_, conn, args| {
         conn.reply().bulk(args[1]);
     })
+    .marked(Trait::Independent)
     .doc("message", "Returns the message."),
     HELLO,
     AUTH,
@@ -30,6 +31,7 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 
 pub(crate) const PING: ServerSpec = command("ping", -1, flag::FAST | flag::FOR_SUBSCRIBERS, ping)
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+    .marked(Trait::Independent)
     .doc("[message]", "Checks that the server responds.");
 
 fn ping(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -158,6 +160,7 @@ fn auth(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 pub(crate) const SELECT: ServerSpec =
     command("select", 2, flag::LOADING | flag::STALE | flag::FAST, select)
+        .marked(Trait::Independent)
         .doc("index", "Chooses the database, 0 to 15.");
 
 fn select(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -182,6 +185,7 @@ const SWAPDB: ServerSpec =
         worker.swap_databases(conn, args);
     })
     .categories(&["keyspace", "dangerous"])
+    .marked(Trait::SwapsDatabases)
     .doc("index1 index2", "Swaps two databases.");
 
 /// Commands of this file that Redis lists in the `server` group.

@@ -6,7 +6,7 @@ use crate::clients::wait::Answer;
 use crate::worker::Worker;
 use quorate_base::Prng;
 use quorate_cluster::config::Durability;
-use quorate_data::command::flag;
+use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_protocol::event::Effect;
 
@@ -34,8 +34,10 @@ pub(crate) const GENERIC: &[ServerSpec] = &[WAIT, WAITAOF];
 const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 const SYNTAX: &str = "ERR syntax error";
 
-const TIME: ServerSpec =
-    command("time", 1, QUICK, time).nondeterministic().doc("", "Returns the server time.");
+const TIME: ServerSpec = command("time", 1, QUICK, time)
+    .nondeterministic()
+    .marked(Trait::Reversible)
+    .doc("", "Returns the server time.");
 
 fn time(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     let wall_us = worker.turn.next_time_us() as i64;
@@ -56,6 +58,7 @@ fn timeout_error(text: &[u8]) -> Option<&'static str> {
 const WAIT: ServerSpec = command("wait", 3, 0, wait)
     .categories(&["connection"])
     .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+    .marked(Trait::Waits)
     .doc("numreplicas timeout", "Waits until replicas have the writes of this connection.");
 
 fn wait(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
@@ -85,6 +88,7 @@ fn wait_for_replicas(
 const WAITAOF: ServerSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
     .categories(&["connection"])
     .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+    .marked(Trait::Waits)
     .doc("numlocal numreplicas timeout", "Waits until the writes of this connection are on disk.");
 
 /// Replies are ordered and each waits for its space's durability. So if all spaces are `sync`, the

@@ -4,7 +4,7 @@ use crate::executor::keys_of;
 use crate::server_commands::{self, ServerSpec, other_half};
 use crate::worker::definition_commit;
 use quorate_base::Millis;
-use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, flag};
+use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, Trait, flag};
 use quorate_data::{Spec, database, timeout};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::Part;
@@ -54,6 +54,11 @@ impl Command {
     #[inline]
     pub(crate) fn is(self, flags: u32) -> bool {
         self.flags() & flags == flags
+    }
+
+    #[inline]
+    pub(crate) fn has(self, wanted: Trait) -> bool {
+        ask!(self, spec => spec.has(wanted))
     }
 
     /// Whether it may name another database.

@@ -17,6 +17,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::definition_commit;
 use quorate_cluster::definitions::{Definitions, Known};
+use quorate_data::command::Trait;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
@@ -34,15 +35,11 @@ pub(crate) struct Rehearsal {
 
 /// Whether a queued command may change definitions.
 pub(crate) fn is_change(worker: &Worker, (command, args): &(Command, Args)) -> bool {
-    let Command::Server(spec) = command else { return false };
+    let Command::Server(_) = command else { return false };
     let args = args.slices();
-    match (spec.name, command.with_args(&args).name()) {
-        ("acl", "setuser" | "deluser") | ("function", "load" | "delete" | "flush" | "restore") => {
-            true
-        }
-        ("config", "set") => config::is_persistent(&worker.topology, &args),
-        _ => false,
-    }
+    let sub = command.with_args(&args);
+    sub.has(Trait::ChangesDefinitions)
+        || sub.has(Trait::ChangesSettings) && config::is_persistent(&worker.topology, &args)
 }
 
 /// Makes the client wait until all workers and nodes know the definitions as they are after this step.

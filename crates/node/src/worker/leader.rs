@@ -39,6 +39,7 @@ use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
 use quorate_protocol::peer::message::{
     Body, Cancel, Hold, PeerMessage, Place, Refusal, Request, Sequence,
 };
+use quorate_protocol::plan::Part;
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use quorate_resp::{ErrorReply, Proto, Reply};
@@ -311,28 +312,9 @@ impl Worker {
                     Done { reply: b"+OK\r\n".to_vec(), changed: false, observed: 0 },
                 );
             }
-            Body::Exec { watched, commands } => match self.check_commands(&commands) {
-                Ok(()) => {
-                    self.expect_wanted(&request, commands.iter().map(Args::first));
-                    let done = self.run_transaction(request, proto, &watched, &commands);
-                    match (self.scripts.take_wanted(), done) {
-                        (Some(wanted), _) => self.widen_script(
-                            request,
-                            proto,
-                            Body::Exec { watched, commands },
-                            wanted,
-                        ),
-                        (None, Ok(done)) => self.finish(request, done),
-                        (None, Err(failure)) => {
-                            self.refuse_part(request, replies::error(&abort_text(true, &failure)));
-                        }
-                    }
-                }
-                Err(why) => {
-                    let text = format!("EXECABORT Transaction discarded because of: {why}");
-                    self.hold_answer(request, 0, 0, replies::error(&text));
-                }
-            },
+            Body::Exec { watched, commands } => {
+                self.serve_exec(request, proto, Part { watched, commands })
+            }
             Body::Watch(keys) => {
                 let done = self.read_tokens(shard, &keys);
                 self.finish(request, done);
@@ -400,6 +382,25 @@ impl Worker {
             Body::RequestState(id) => {
                 let done = self.participant().report_decision(shard, id);
                 self.finish(request, done);
+            }
+        }
+    }
+
+    fn serve_exec(&mut self, request: PendingRequest, proto: Proto, part: Part) {
+        let Part { watched, commands } = part;
+        if let Err(why) = self.check_commands(&commands) {
+            let text = format!("EXECABORT Transaction discarded because of: {why}");
+            return self.hold_answer(request, 0, 0, replies::error(&text));
+        }
+        self.expect_wanted(&request, commands.iter().map(Args::first));
+        let done = self.run_transaction(request, proto, &watched, &commands);
+        match (self.scripts.take_wanted(), done) {
+            (Some(wanted), _) => {
+                self.widen_script(request, proto, Body::Exec { watched, commands }, wanted)
+            }
+            (None, Ok(done)) => self.finish(request, done),
+            (None, Err(failure)) => {
+                self.refuse_part(request, replies::error(&abort_text(true, &failure)));
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::definition_changes::{Rehearsal, reply_when_known};
 use quorate_base::mutation::{self, Mutation};
-use quorate_data::command::Channels;
+use quorate_data::command::{Channels, Trait, flag};
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::request::Args;
@@ -64,7 +64,7 @@ impl LocalCommands {
 pub(crate) fn load_scripts(worker: &mut Worker, conn: &mut Conn) {
     let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
     let is_load = |(command, args): &&(Command, Args)| {
-        command.name() == "script" && command.with_args(&args.slices()).name() == "load"
+        command.is(flag::CONTAINER) && command.with_args(&args.slices()).has(Trait::LoadsScript)
     };
     for (command, args) in queued.filter(is_load).cloned().collect::<Vec<_>>() {
         let Command::Server(spec) = command else { continue };

@@ -29,7 +29,7 @@ use crate::worker::definition_commit;
 use quorate_base::mutation::{self, Mutation};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
-use quorate_data::command::{Channels, KeyPositions, flag};
+use quorate_data::command::{Channels, KeyPositions, Trait, flag};
 use quorate_data::{Spec, database, timeout};
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::ids::{ConnId, home};
@@ -41,9 +41,6 @@ use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{ErrorReply, Proto, look_ahead};
 use std::collections::BTreeSet;
-
-/// Server commands that neither see nor affect what earlier commands do.
-pub(super) const INDEPENDENT: [&str; 5] = ["discard", "echo", "multi", "ping", "select"];
 
 /// Requests of one input that are kept to see whether they need several shards.
 /// At the bound: they go to their own shard, and the rest of the pipeline follows them.
@@ -105,7 +102,7 @@ pub(crate) fn admission(
         Command::Data(spec) if needs_whole_keyspace(spec, args) => return Admission::Wait,
         Command::Data(_) => false,
         Command::Server(spec) if spec.is(flag::EXECUTES_QUEUED) => can_order_exec(worker, conn),
-        Command::Server(spec) if INDEPENDENT.contains(&spec.name) => return Admission::Proceed,
+        Command::Server(spec) if spec.has(Trait::Independent) => return Admission::Proceed,
         Command::Server(spec) => is_busy && can_publish_later(worker, spec),
     };
     if is_busy && conn.pipeline.has_messages() && may_publish(conn, command) {

@@ -7,13 +7,13 @@
 
 use super::Worker;
 use super::command::Command;
-use super::ordered::{self, Admission, INDEPENDENT};
+use super::ordered::{self, Admission};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::in_flight::Writes;
 use crate::clients::shared_settings::PipelineOrder;
 use crate::home;
 use quorate_base::mutation::{self, Mutation};
-use quorate_data::command::{Channels, flag};
+use quorate_data::command::{Channels, Trait, flag};
 use quorate_data::database;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::ids::ReplyId;
@@ -41,9 +41,7 @@ pub(crate) fn holds(
         }
     }
     let is_ordered_here = !worker.topology.in_cluster() && ordered::orders_all(worker);
-    if is_ordered_here
-        && (matches!(command, Command::Data(_)) || INDEPENDENT.contains(&command.name()))
-    {
+    if is_ordered_here && (matches!(command, Command::Data(_)) || command.has(Trait::Independent)) {
         // Routing knows its shards.
         return false;
     }

@@ -5,6 +5,7 @@
 
 use super::end;
 use crate::cli::RecoverArgs;
+use quorate_base::ids::NodeId;
 use quorate_base::text::{printable, shell_quote};
 use quorate_client::args::At;
 use quorate_client::connection::RequestError;
@@ -105,41 +106,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> ExitCode {
 fn run(args: &RecoverArgs) -> Result<String, String> {
     let at = &args.at;
     let survey = Survey::take(at);
-    let name = |node: u64| survey.member(node).map_or_else(|| node.to_string(), |m| m.name.clone());
-    let (mut left, mut gone) = (Vec::new(), Vec::new());
-    for surveyed in &survey.nodes {
-        match (&surveyed.answer, &surveyed.address) {
-            (Ok(answer), Some(address)) => {
-                let map = answer.facts.cluster.as_ref().map_or(0, |cluster| cluster.version);
-                let gateway = survey.member(surveyed.node).is_some_and(|member| member.gateway);
-                left.push(Survivor {
-                    name: name(surveyed.node),
-                    address: address.clone(),
-                    gateway,
-                    map,
-                });
-            }
-            // The node is running and may have the newest replicas.
-            (Err(silence), _)
-                if surveyed.node != 0 && (silence.refuses() || survey.is_linked(surveyed.node)) =>
-            {
-                return Err(format!(
-                    "{} is running and must answer before recovery can start: {silence}",
-                    name(surveyed.node)
-                ));
-            }
-            (Err(silence), _) if surveyed.node != 0 => {
-                gone.push((name(surveyed.node), silence.why.clone()));
-            }
-            (Err(why), address) => {
-                let address = address.as_deref().unwrap_or("?");
-                return Err(format!(
-                    "no answer from {address}: {why}; specify a running node with --at"
-                ));
-            }
-            _ => {}
-        }
-    }
+    let (left, gone) = sort_nodes(&survey)?;
     if survey.members().is_empty() {
         return Err(
             "recovery does not apply to a standalone node or static cluster; nothing was changed"
@@ -170,7 +137,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     let mut still_down: Vec<String> = staying_down(&down);
     still_down.extend(nowhere);
     still_down.extend(survey.shards().iter().filter_map(|led| {
-        let (node, shard) = (name(survey.leader_without_replica(led)?), led.shard.shard);
+        let (node, shard) = (name_of(&survey, survey.leader_without_replica(led)?), led.shard.shard);
         Some(format!(
             "{node} has lost the only voting replica of shard {shard}. Stop it and run this again, to \
              continue from the other replica"
@@ -209,6 +176,53 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
              quorate status"
         )),
     }
+}
+
+fn name_of(survey: &Survey, node: NodeId) -> String {
+    survey.member(node).map_or_else(|| node.to_string(), |member| member.name.clone())
+}
+
+/// The name of a node that is gone, and how it has failed to answer.
+type Gone = (String, String);
+
+/// Sorts the nodes into survivors and the others. Fails if one runs but does not answer.
+fn sort_nodes(survey: &Survey) -> Result<(Vec<Survivor>, Vec<Gone>), String> {
+    let name = |node| name_of(survey, node);
+    let (mut left, mut gone) = (Vec::new(), Vec::new());
+    for surveyed in &survey.nodes {
+        match (&surveyed.answer, &surveyed.address) {
+            (Ok(answer), Some(address)) => {
+                let map = answer.facts.cluster.as_ref().map_or(0, |cluster| cluster.version);
+                let gateway = survey.member(surveyed.node).is_some_and(|member| member.gateway);
+                left.push(Survivor {
+                    name: name(surveyed.node),
+                    address: address.clone(),
+                    gateway,
+                    map,
+                });
+            }
+            // The node is running and may have the newest replicas.
+            (Err(silence), _)
+                if surveyed.node != 0 && (silence.refuses() || survey.is_linked(surveyed.node)) =>
+            {
+                return Err(format!(
+                    "{} is running and must answer before recovery can start: {silence}",
+                    name(surveyed.node)
+                ));
+            }
+            (Err(silence), _) if surveyed.node != 0 => {
+                gone.push((name(surveyed.node), silence.why.clone()));
+            }
+            (Err(why), address) => {
+                let address = address.as_deref().unwrap_or("?");
+                return Err(format!(
+                    "no answer from {address}: {why}; specify a running node with --at"
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok((left, gone))
 }
 
 /// Returns advice for shards that cannot restart inside their regions.

@@ -4,7 +4,7 @@ use super::edit::{ListMut, Shrink};
 use super::{End, reply_and_drop};
 use crate::command::Halves;
 use crate::command::demand::Demand;
-use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
+use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Trait, Wait, Wanted};
 use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
@@ -85,6 +85,7 @@ pub(super) const LMPOP: Spec = Spec::write("lmpop", -4, Keys::counted(1), lmpop)
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::List, parts::multi_popped))
+    .marked(Trait::PopsFirst)
     .doc("numkeys key... LEFT|RIGHT [COUNT count]", "Pops elements from the first non-empty list.");
 
 fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

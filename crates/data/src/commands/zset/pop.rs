@@ -1,7 +1,7 @@
 //! Taking the members with the lowest or highest scores, blocking or not.
 
 use crate::command::demand::Demand;
-use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Wait, Wanted};
+use crate::command::{Ctx, KeyUse, Keys, OnTimeout, Spec, Timeout, Trait, Wait, Wanted};
 use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
@@ -111,6 +111,7 @@ pub(super) const ZMPOP: Spec = Spec::write("zmpop", -4, Keys::counted(1), zmpop)
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::Zset, parts::multi_popped))
+    .marked(Trait::PopsFirst)
     .doc(
         "numkeys key... MIN|MAX [COUNT count]",
         "Pops members from the first non-empty sorted set.",

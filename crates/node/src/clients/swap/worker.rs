@@ -8,7 +8,7 @@ use crate::worker::command::Command;
 use quorate_base::Millis;
 use quorate_cluster::swaps::Swaps;
 use quorate_cluster::{Change, definitions};
-use quorate_data::command::{Keys, flag};
+use quorate_data::command::{Keys, Trait, flag};
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::{Message, SwapReady};
 use quorate_protocol::peer::Address;
@@ -71,7 +71,7 @@ pub(crate) fn admit(swapping: &Swapping, conn: &Conn, command: Command, now: Mil
     let may_use_any = command.names_database()
         || command.flags() & (flag::SCRIPT | flag::EXECUTES_QUEUED) != 0
         || matches!(command.keys(), Keys::Everywhere)
-        || command.name() == "swapdb";
+        || command.has(Trait::SwapsDatabases);
     if may_use_any {
         swapping.admit(None, now)
     } else if command.needs_shards() {

@@ -237,10 +237,18 @@ impl Worker {
             }
             return Ok(None);
         }
-        let items = draft.items;
-        let Some(tracker) = self.shards.db.shard(shard).interest().tracker() else {
-            return Ok(None);
-        };
+        Ok(self.finish_piece(shard, outgoing, draft.items, (is_last, is_ready)))
+    }
+
+    /// Seals the migration if that is due, and returns what to send with `items`.
+    fn finish_piece(
+        &mut self,
+        shard: ShardId,
+        mut outgoing: Box<OutgoingMigration>,
+        items: Vec<u8>,
+        (is_last, is_ready): (bool, bool),
+    ) -> Option<Piece> {
+        let tracker = self.shards.db.shard(shard).interest().tracker()?;
         let is_copied = outgoing.from.is_none() && !tracker.is_copying();
         let left = tracker.left();
         if tracker.is_unfinished() {
@@ -288,13 +296,13 @@ impl Worker {
             self.seal(shard, attempt);
         }
         let opens = sealed && (is_last || !NodeGuard::OpenWithLastChanges.is_on());
-        Ok(match (opens, idle) {
+        match (opens, idle) {
             (true, _) => {
                 Some(Piece::Open { items, watches: self.migrator().export_watches(shard) })
             }
             (_, true) => None,
             _ => Some(Piece::Keys(items)),
-        })
+        }
     }
 
     /// Stops serving the migrating keys.

@@ -9,7 +9,7 @@ use crate::worker::Worker;
 use crate::worker::command::Command;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_data::command::flag;
+use quorate_data::command::{Trait, flag};
 use quorate_data::database;
 use quorate_data::watchers::Changes;
 use quorate_protocol::ids::NO_CONN;
@@ -31,7 +31,7 @@ impl Worker {
         let Some(tracking) = &mut conn.tracking else { return };
         let remembers = tracking.remembers();
         // `CLIENT CACHING` before MULTI covers the whole transaction.
-        let goes_on = matches!(command.name(), "client" | "multi");
+        let goes_on = command.has(Trait::KeepsCaching);
         tracking.is_marked &= goes_on;
         if !remembers || goes_on {
             return;
@@ -560,7 +560,7 @@ pub(crate) fn invalidate_after_reply(
 
 /// Whether the commands after this one in a transaction may be tracked though those before it are not.
 pub(crate) fn changes_tracking(command: Command) -> bool {
-    command.name() == "client"
+    command.has(Trait::ChangesTracking)
 }
 
 /// The keys whose values a client may cache after this command.

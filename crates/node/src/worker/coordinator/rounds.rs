@@ -428,14 +428,13 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     let Some(execution) = Execution::new(worker, whole, mode, copied, None) else {
         return refuse(INVALID);
     };
-    let mut executed = execution
+    let executed = execution
         .with_held_shards()
         .with_trials_in(tried_in)
         .run(worker, whole, &stopwatch)
         .finish(&worker.config.limits, whole);
     // Each command on a remote key may take a round, so sharing saves little and delays the first.
-    let is_tried =
-        executed.lacks.as_ref().is_some_and(|lacks| lacks.remote.values().any(|it| !it.is_empty()));
+    let is_tried = executed.has_untried_commands();
     let is_late = is_shared && worker.turn.now.mono >= batch.started_at + CONTENTION_MS;
     let is_long = whole.remote_rounds > PLAIN_ROUNDS_MAX;
     let is_chain = is_shared && executed.lacks.is_some() && batch.rounds >= SHARED_ROUNDS_MAX;
@@ -460,14 +459,26 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     } else if is_dragging {
         return Step::Abort(Failure::Dragging);
     }
-    let lacks_listing = batch.division.missing_listing().is_some();
-    if !lacks_listing && executed.lacks.is_none() {
+    if batch.division.missing_listing().is_none() && executed.lacks.is_none() {
         return commit(worker, batch, executed);
     }
-    batch.rounds += 1;
     if has_new_time {
         batch.time.set_known(&worker.cluster.known_commits, batch.shown.values().copied());
     }
+    next_round(worker, batch, executed, tried_in)
+}
+
+/// Fetches what a speculative execution has lacked. `tried_in` is the shard whose keys it could use.
+fn next_round(
+    worker: &mut Worker,
+    batch: &mut Batch,
+    mut executed: Executed,
+    tried_in: Option<ShardId>,
+) -> Step {
+    let (is_shared, mode) = (batch.members.len() > 1, (batch.class.proto, false));
+    let (lacks_listing, is_tried) =
+        (batch.division.missing_listing().is_some(), executed.has_untried_commands());
+    batch.rounds += 1;
     if batch.rounds > worker.config.limits.script_rounds {
         return refuse(if lacks_listing { TOO_MANY_PAGES } else { TOO_MANY_STEPS });
     }
