@@ -135,7 +135,7 @@ pub use supply::{Elements, Excerpt, Request, Supply, SupplyLimits};
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{ApplyError, ReplayError};
-use crate::keyspace::flush::{BACKLOG_PREFIX, CONFLICTS_KEY, EVENTUAL_KEY, HISTORY_PREFIX};
+use crate::keyspace::flush::{CONFLICTS_KEY, EVENTUAL_KEY, HISTORY_PREFIX};
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, TableError, TableOp};
 use crate::value::entry::Entry;
@@ -520,9 +520,9 @@ impl Keyspace {
     pub(crate) fn load_eventual(&mut self) -> Result<(), TableError> {
         let Some(mut eventual) = self.stored_eventual()? else { return Ok(()) };
         eventual.last_index = self.durable.applied;
-        let all = |prefix| [places::section(prefix)].into_iter().collect();
-        eventual.histories = self.load_histories(&all(HISTORY_PREFIX))?;
-        eventual.backlog = self.load_backlog(&all(BACKLOG_PREFIX), &eventual.seen)?;
+        eventual.histories =
+            self.load_histories(&[places::section(HISTORY_PREFIX)].into_iter().collect())?;
+        eventual.backlog = self.load_backlog(&eventual.seen)?;
         eventual.conflicts = self.load_conflicts()?;
         self.eventual = Some(Box::new(eventual));
         Ok(())

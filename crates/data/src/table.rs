@@ -77,6 +77,10 @@ pub trait Table: Send {
         self.scan(from, to, &mut |key, value| visit(key, value.map(|it| (it, it.len()))))
     }
 
+    /// Visits, in order, keys that a scan of the damaged `range` misses, but [`Table::get`] may still read
+    /// because they are in a newer file than the damage.
+    fn known_keys(&self, _range: &KeyRange, _visit: &mut dyn FnMut(&[u8])) {}
+
     /// Returns false only if `key` is absent. This never reads the disk.
     fn may_contain(&self, _key: &[u8]) -> bool {
         true

@@ -114,6 +114,13 @@ impl MemoryTable {
         content.damaged.add(range);
     }
 
+    /// Damages an old file that spans `range`. Newer files have the pairs that differ from `old`.
+    pub fn damage_old_file(&self, old: &[(Vec<u8>, Vec<u8>)], range: KeyRange) {
+        self.damage_range(range);
+        let newer = self.pairs().into_iter().filter(|pair| !old.contains(pair));
+        newer.for_each(|(key, _)| self.content().rewritten.add(KeyRange::of(&key)));
+    }
+
     /// Whether any key cannot be read.
     pub fn is_damaged(&self) -> bool {
         !self.content().damaged.is_empty()
@@ -142,6 +149,11 @@ impl MemoryTable {
 impl Table for MemoryTable {
     fn get_head(&self, key: &[u8]) -> Result<Option<(Vec<u8>, usize)>, TableError> {
         Ok(self.get(key)?.map(|value| (value[..value.len().min(HEAD_BYTES)].to_vec(), value.len())))
+    }
+
+    fn known_keys(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
+        let pairs = Arc::clone(&self.content().pairs);
+        pairs.range(range.from.clone()..range.to.clone()).for_each(|(key, _)| visit(key));
     }
 
     fn may_contain(&self, key: &[u8]) -> bool {

@@ -8,7 +8,7 @@ use quorate_data::table::{
     Checkpoint, Flush, KeyRange, KeyRanges, Table, TableError, TableOp, Visit,
 };
 use quorate_data::table::{DUPLICATED_KEYS, HEAD_BYTES};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A removed key remains as a tombstone until the next persist, as in an LSM tree.
@@ -39,6 +39,8 @@ pub(crate) struct Content {
     /// Keys with tombstones; some may have been rewritten since.
     removed: Vec<Vec<u8>>,
     damaged: Arc<KeyRanges>,
+    /// Keys in those ranges that a point read finds in a newer file.
+    shadowing: Arc<BTreeSet<Vec<u8>>>,
     /// Shared with snapshots and across restarts.
     outage: Outage,
     mark: Checkpoint,
@@ -282,6 +284,13 @@ impl SimTable {
         self.state().damage(&Vec::from_iter(keys.iter().map(|key| KeyRange::of(key))));
     }
 
+    /// Damages an old file that spans `range`, while newer ones have the pairs of `intact`.
+    pub(crate) fn damage_old_file(&self, range: KeyRange, intact: Vec<Vec<u8>>) {
+        let (mut state, intact) = (self.state(), Arc::new(BTreeSet::from_iter(intact)));
+        (state.live.shadowing, state.durable.shadowing) = (Arc::clone(&intact), intact);
+        state.damage(&[range]);
+    }
+
     /// Returns the switch that makes all reads fail.
     pub(crate) fn outage(&self) -> Outage {
         let mut state = self.state();
@@ -343,12 +352,17 @@ impl Table for Content {
         Ok(self.get(key)?.map(|value| (value[..value.len().min(HEAD_BYTES)].to_vec(), value.len())))
     }
 
+    fn known_keys(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
+        self.shadowing.range(range.from.clone()..range.to.clone()).for_each(|key| visit(key));
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         let value = self.pairs.get(key).cloned().flatten();
         let has_duplicate = matches!(key, [key] if DUPLICATED_KEYS.contains(key))
             && value.as_ref().is_none_or(|value| value.len() <= DUPLICATE_BYTES);
         if self.is_damaged()
             && !has_duplicate
+            && (self.outage.is_on() || !self.shadowing.contains(key))
             && let Some(error) = self.error_in(key, Some(&KeyRange::of(key).to))
         {
             return Err(error);

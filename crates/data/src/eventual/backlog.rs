@@ -8,10 +8,11 @@ use super::IS_EVENTUAL;
 use super::batch::{Batch, Operation};
 use super::dot::{Dot, ReplicaId, VersionVector};
 use super::places::section;
+use super::supply::readable;
 use crate::keyspace::Keyspace;
 use crate::keyspace::checked_table::CheckedTable;
 use crate::keyspace::flush::BACKLOG_PREFIX;
-use crate::table::{KeyRange, KeyRanges, TableError, TableOp};
+use crate::table::{KeyRange, KeyRanges, Table, TableError, TableOp};
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis};
 use std::collections::VecDeque;
@@ -292,6 +293,36 @@ fn key_of(index: Index) -> Vec<u8> {
     [BACKLOG_PREFIX, &index.to_be_bytes()].concat()
 }
 
+/// Receives a batch's table key and payload, and whether it lies in a range that a scan cannot read.
+type VisitStored<'a> = dyn FnMut(&[u8], &[u8], bool) -> bool + 'a;
+
+/// Visits the intact batches of a damaged table in order, until `visit` returns false. Returns the ranges
+/// that a scan cannot read. A batch in one is still intact if its file is newer than the damaged one.
+pub(super) fn each_intact(
+    table: &dyn Table,
+    visit: &mut VisitStored<'_>,
+) -> Result<KeyRanges, TableError> {
+    let sound = readable(table, section(BACKLOG_PREFIX));
+    let damaged = KeyRanges::from_iter([section(BACKLOG_PREFIX)]).without(&sound);
+    let (mut ranges, mut goes_on) = (Vec::from_iter(sound.iter().chain(damaged.iter())), true);
+    ranges.sort_unstable_by(|a, b| a.from.cmp(&b.from));
+    for range in ranges {
+        if damaged.covers(&range) {
+            table.known_keys(&range, &mut |key| {
+                if goes_on && let Ok(Some(payload)) = table.get(key) {
+                    goes_on = visit(key, &payload, true);
+                }
+            });
+        } else if goes_on {
+            table.scan(&range.from, Some(&range.to), &mut |key, payload| {
+                goes_on = payload.is_none_or(|payload| visit(key, payload, false));
+                goes_on
+            })?;
+        }
+    }
+    Ok(damaged)
+}
+
 impl Keyspace {
     /// Returns the batches in `(after, upto]` that `wanted` accepts, stopping once they reach
     /// `bytes_max`. `wanted` receives each dot and whether the batch changes keys.
@@ -316,37 +347,53 @@ impl Keyspace {
         Ok(Stretch { batches, upto: upto.max(after) })
     }
 
-    /// Loads the batches in `ranges`, of a table whose version vector is `seen`.
-    pub(super) fn load_backlog(
+    /// Loads the backlog of a table whose version vector is `seen`.
+    pub(super) fn load_backlog(&self, seen: &VersionVector) -> Result<Backlog, TableError> {
+        let KeyRange { from, to } = section(BACKLOG_PREFIX);
+        self.load_batches(seen, |visit| {
+            self.table
+                .scan(&from, Some(&to), &mut |key, it| it.is_none_or(|it| visit(key, it, false)))?;
+            Ok(KeyRanges::default())
+        })
+    }
+
+    /// Like [`Keyspace::load_backlog`], without the unreadable batches.
+    pub(super) fn load_intact_backlog(&self, seen: &VersionVector) -> Result<Backlog, TableError> {
+        self.load_batches(seen, |visit| each_intact(&*self.table.snapshot(), visit))
+    }
+
+    fn load_batches(
         &self,
-        ranges: &KeyRanges,
         seen: &VersionVector,
+        read: impl FnOnce(&mut VisitStored<'_>) -> Result<KeyRanges, TableError>,
     ) -> Result<Backlog, TableError> {
         let (mut backlog, mut is_sound) = (Backlog::default(), true);
         let mut known = VersionVector::default();
-        for range in ranges.iter() {
-            self.table.scan(&range.from, Some(&range.to), &mut |key, value| {
-                let Some(value) = value else { return true };
-                let index = key[BACKLOG_PREFIX.len()..].try_into().map(Index::from_be_bytes);
-                let (Ok(index), Ok(batch)) = (index, Batch::parse(value)) else {
-                    is_sound = false;
-                    return false;
-                };
-                let changes = batch.operations().filter(Operation::changes_keys).count() as u32;
+        backlog.lost = read(&mut |key, value, is_in_damage| {
+            let index = key[BACKLOG_PREFIX.len()..].try_into().map(Index::from_be_bytes);
+            let (Ok(index), Ok(batch)) = (index, Batch::parse(value)) else {
+                is_sound = false;
+                return false;
+            };
+            let changes = batch.operations().filter(Operation::changes_keys).count() as u32;
+            if is_in_damage || backlog.unstored_bytes > 0 {
+                // The repair deletes the damaged range, so its flush must write these again.
+                backlog.push(index, &batch, changes, value.to_vec());
+            } else {
                 let (dot, now, bytes) = (batch.dot, batch.now, value.len() as u32);
                 backlog.add(BacklogEntry { index, dot, now, changes, bytes, payload: None });
                 backlog.stored = index;
-                backlog.trimmed.join(&batch.context().beyond(&known));
-                known.join(batch.context());
-                known.add(dot);
-                for operation in batch.operations() {
-                    if let Operation::Adopted(adopted) = operation {
-                        known.add(adopted);
-                    }
+            }
+            backlog.trimmed.join(&batch.context().beyond(&known));
+            known.join(batch.context());
+            known.add(batch.dot);
+            for operation in batch.operations() {
+                if let Operation::Adopted(adopted) = operation {
+                    known.add(adopted);
                 }
-                true
-            })?;
-        }
+            }
+            true
+        })?;
         backlog.trimmed.join(&seen.beyond(&known));
         if is_sound { Ok(backlog) } else { Err(self.fail("a backlog batch")) }
     }

@@ -4,14 +4,13 @@
 //! their batches and its own readable ones. Once it has all that any peer has, it also has everything that
 //! it once acknowledged or sent, so it may keep its id.
 
+use super::backlog::each_intact;
 use super::batch::Batch;
 use super::dot::{Dot, ReplicaId, VersionVector};
-use super::places::section;
-use super::supply::readable;
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::ReplayError;
-use crate::keyspace::flush::{BACKLOG_PREFIX, EVENTUAL_KEY};
+use crate::keyspace::flush::EVENTUAL_KEY;
 use crate::table::{Flush, Table};
 use quorate_base::Index;
 use std::collections::BTreeMap;
@@ -61,10 +60,8 @@ impl Holdings {
             }
             bytes < bytes_max
         };
-        for range in readable(table, section(BACKLOG_PREFIX)).iter() {
-            // A failed read costs only batches, whose lack the peer notices.
-            let _ = table.scan(&range.from, Some(&range.to), &mut |_, it| it.is_none_or(&mut add));
-        }
+        // A failed read costs only batches, whose lack the peer notices.
+        let _ = each_intact(table, &mut |_, payload, _| add(payload));
         entries.log.iter().chain(&entries.later).all(|payload| add(payload));
         Self { is_intact: false, seen, batches }
     }

@@ -17,7 +17,7 @@
 //!
 //! If no replica can send a collection whole, `element_repair.rs` repairs just its unreadable range.
 
-use super::backlog::Backlog;
+use super::backlog::each_intact;
 use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
 use super::places::{between, places_beginning_in, places_in, prefixed, section, table_keys};
@@ -70,10 +70,7 @@ impl Keyspace {
             histories = prefixed(HISTORY_PREFIX, &places_in(&histories).without(&lost));
             self.skip(&lost, &unreadable);
             eventual.histories = self.load_histories(&histories)?;
-            let backlog = readable(&*table, section(BACKLOG_PREFIX));
-            eventual.backlog = self.load_backlog(&backlog, &eventual.seen)?;
-            eventual.backlog.lost =
-                KeyRanges::from_iter([section(BACKLOG_PREFIX)]).without(&backlog);
+            eventual.backlog = self.load_intact_backlog(&eventual.seen)?;
             eventual.conflicts = self.load_conflicts().unwrap_or_default();
             eventual.last_index = self.durable.applied;
             self.eventual = Some(Box::new(eventual));
@@ -231,7 +228,12 @@ impl Keyspace {
         if ranges.is_empty() || !places_in(&ranges).is_empty() && batches.any(is_concurrent) {
             return None;
         }
-        let patch = Patch { ranges: ranges.clone(), mark: self.durable, ..Patch::default() };
+        let mut patch = Patch { ranges: ranges.clone(), mark: self.durable, ..Patch::default() };
+        let mut keep = |key: &[u8], payload: &[u8], _| {
+            patch.pairs.extend(ranges.contains(key).then(|| (key.to_vec(), payload.to_vec())));
+            true
+        };
+        each_intact(&*self.table.snapshot(), &mut keep).ok()?;
         self.begin_flush_of(patch);
         Some(ranges)
     }
@@ -239,9 +241,7 @@ impl Keyspace {
     /// Loads nothing but the readable batches of the table and of `log`, so that a replica that is given
     /// up can offer them for adoption. The keyspace must be new.
     pub fn salvage_backlog<'a>(&mut self, log: impl Iterator<Item = (Index, &'a [u8])>) {
-        let stored = readable(&*self.table.snapshot(), section(BACKLOG_PREFIX));
-        let mut backlog: Backlog =
-            self.load_backlog(&stored, &VersionVector::default()).unwrap_or_default();
+        let mut backlog = self.load_intact_backlog(&VersionVector::default()).unwrap_or_default();
         for (index, payload) in log {
             let Ok(batch) = Batch::parse(payload) else { continue };
             let changes = batch.operations().filter(Operation::changes_keys).count() as u32;

@@ -2,16 +2,17 @@
 //! its log, so a replica that cannot replay that log is a source too.
 
 use super::Eventual;
+use super::backlog::each_intact;
 use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
-use super::places::{between, prefixed, section, whole_places};
+use super::places::{between, prefixed, whole_places};
 use super::stored_collection::{
     Generation, SHARED, element_name, find_generation, first_places, moved, records_at,
     recover_record, unneeded_keys,
 };
 use crate::keyspace::flush::{
-    BACKLOG_PREFIX, EVENTUAL_KEY, HISTORY_PREFIX, OWNERSHIP_KEY, element_key, encode_collection,
-    place_of, record_key,
+    EVENTUAL_KEY, HISTORY_PREFIX, OWNERSHIP_KEY, element_key, encode_collection, place_of,
+    record_key,
 };
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, Pair, Patch, Table};
@@ -103,15 +104,9 @@ impl Supply {
             }
             bytes < bytes_max
         };
-        let backlog = section(BACKLOG_PREFIX);
-        let readable = readable(table, backlog.clone());
-        let is_read = readable.iter().all(|range| {
-            let mut visit = |_: &[u8], value: Option<&[u8]>| {
-                value.and_then(|it| Batch::parse(it).ok()).is_none_or(|it| add(&it))
-            };
-            table.scan(&range.from, Some(&range.to), &mut visit).is_ok()
-        });
-        let has_backlog = is_read && readable.covers(&backlog);
+        let mut visit =
+            |_: &[u8], payload: &[u8], _| Batch::parse(payload).ok().is_none_or(|it| add(&it));
+        let has_backlog = each_intact(table, &mut visit).is_ok_and(|damaged| damaged.is_empty());
         if !log.iter().all(&mut add) || bytes >= bytes_max {
             return Self { lacking, is_intact: has_backlog, ..Self::default() };
         }

@@ -588,6 +588,28 @@ fn readable_keys_are_kept_if_their_batch_and_their_histories_are_unreadable() {
 }
 
 #[test]
+fn unsent_writes_in_a_newer_file_survive_the_loss_of_an_older_one() {
+    let mut cluster = cold();
+    let old = cluster.nodes[0].tables[SHARD as usize].pairs();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "INCR e:n0", ":101|");
+    at_once(&mut cluster, 0, "SET e:new 1", "+OK|");
+    flush(&mut cluster, 0);
+    cluster.crash(0);
+    // The store has duplicates of the records in between.
+    let ranges = [(vec![0; 8], vec![0x80]), (vec![0x84], vec![0x86])]
+        .map(|(from, to)| KeyRange { from, to });
+    for range in ranges.clone() {
+        cluster.nodes[0].tables[SHARD as usize].damage_old_file(&old, range);
+    }
+    cluster.restart(0);
+    ranges.into_iter().for_each(|range| scrub(&mut cluster, 0, range));
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$3|101|$3|100|$1|1|");
+}
+
+#[test]
 fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
     for damaged in 0..3 {
         let mut cluster = cold();

@@ -8,7 +8,7 @@ use crate::queue::Micros;
 use crate::table::SimTable;
 use quorate_base::{Index, Prng, ShardId};
 use quorate_cluster::replica_sets::EventualState;
-use quorate_data::table::Table as _;
+use quorate_data::table::{KeyRange, Table as _};
 
 /// The inspections after which a node's scrub finds damage, on average.
 const SCRUB_INSPECTIONS: u64 = 40;
@@ -94,8 +94,14 @@ impl World {
     /// Damages some stored batches. The keys that they have written stay intact, so no write may be lost.
     pub(super) fn rot_backlog(&mut self, node: usize, seed: u64) {
         let mut prng = Prng::new(seed);
+        let is_old_file = prng.below(3) == 0;
         for table in self.tables_of(node) {
             let batches = table.keys_of(BACKLOG);
+            if is_old_file && let Some(last) = batches.last() {
+                let range = KeyRange { from: vec![BACKLOG], ..KeyRange::of(last) };
+                table.damage_old_file(range, batches);
+                continue;
+            }
             let rest = &batches[prng.below(batches.len().max(1) as u64) as usize..];
             table.damage_keys(&rest[..rest.len().min(1 + prng.below(8) as usize)]);
         }

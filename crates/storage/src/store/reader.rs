@@ -3,7 +3,7 @@
 use super::ReadError;
 use super::cursor::Order;
 use super::snapshot::{Extent, Published, Snapshot};
-use quorate_data::table::{Checkpoint, Table, TableError, Visit, VisitHead};
+use quorate_data::table::{Checkpoint, KeyRange, Table, TableError, Visit, VisitHead};
 use std::sync::Arc;
 
 /// A reader of one shard.
@@ -47,6 +47,10 @@ impl Table for Reader {
         visit: &mut VisitHead<'_>,
     ) -> Result<(), TableError> {
         Ok(self.current().scan(from, to, Order::Ascending, Extent::Head, visit)?)
+    }
+
+    fn known_keys(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
+        self.current().known_keys(range, visit);
     }
 
     fn may_contain(&self, key: &[u8]) -> bool {
