@@ -20,7 +20,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an unresponsive node is skipped.
 const REST: Duration = Duration::from_secs(10);
 
-/// How long a final cut waits for a replica that does not serve, for example after a restart.
+/// How long a final cut waits for a replica that cannot supply its writes, for example after a restart.
 /// At the bound: its node counts as unreached.
 const REOPENING_MAX: Duration = Duration::from_secs(10);
 
@@ -214,6 +214,13 @@ impl Node {
             for (shard, listed, mut kept) in std::mem::take(&mut shards) {
                 let answer = match session.receive_value()? {
                     Value::Bulk(bytes) => UnsharedAnswer::decode(&bytes),
+                    Value::Error(error)
+                        if ErrorCode::of(&error) == ErrorCode::Err && Instant::now() < until =>
+                    {
+                        shards.push((shard, listed, kept));
+                        is_reopening = true;
+                        continue;
+                    }
                     Value::Error(error) => {
                         result = Err(error);
                         continue;

@@ -157,8 +157,10 @@ impl SnapshotReceiver {
         (charter, me): (&Charter, MemberId),
         out: &mut Outbox,
     ) {
-        if now >= self.gives_up_at {
-            if self.checkpoint.is_some() {
+        // The deadline counts from the first request, since a read of the own table may have been slow.
+        let is_first = self.asks_at == 0;
+        if is_first || now >= self.gives_up_at {
+            if !is_first && self.checkpoint.is_some() {
                 *self = Self::default();
             }
             self.gives_up_at = now + STALL_TIMEOUTS * charter.timeout_ms;
@@ -194,7 +196,7 @@ impl SnapshotReceiver {
         let sender =
             agreed(Piece::eq).or_else(|| has_waited.then(|| agreed(Piece::begins_with))?)?;
         let piece = self.pieces.remove(&sender)?;
-        Some(self.pass(now, charter, piece))
+        Some(self.pass(now, piece))
     }
 
     /// Whether no better copies of the piece can be expected.
@@ -208,12 +210,11 @@ impl SnapshotReceiver {
     }
 
     /// Continues after `piece`, and returns it.
-    fn pass(&mut self, now: Millis, charter: &Charter, piece: Piece) -> Piece {
+    fn pass(&mut self, now: Millis, piece: Piece) -> Piece {
         *self = Self {
             checkpoint: Some(piece.mark.applied).filter(|_| !piece.next.is_empty()),
             from: piece.next.clone(),
             has_timed_out: self.is_overdue(now) && !piece.next.is_empty(),
-            gives_up_at: now + STALL_TIMEOUTS * charter.timeout_ms,
             ..Self::default()
         };
         piece
@@ -279,6 +280,6 @@ impl Download {
         }
         let (piece, _) = Piece::read(table, &receiver.from, charter);
         self.unreadable_at = piece.is_none().then(|| receiver.from.clone());
-        Some(receiver.pass(now, charter, piece?))
+        Some(receiver.pass(now, piece?))
     }
 }

@@ -2,7 +2,7 @@
 //! sectors, and a worker does not wait at all.
 
 use quorate_storage::journal::{
-    BLOCK_BYTES, BadBlocks, Contents, Disk as _, FileDisk, JournalError,
+    BLOCK_BYTES, BadBlocks, Contents, Disk as _, FileDisk, JournalError, UNOPENED_BLOCKS,
 };
 use quorate_storage::store::Patience;
 use std::cell::Cell;
@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 /// How long a failed read is repeated.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The unreadable blocks of a journal that a start treats as bad sectors.
+/// The unreadable blocks of a journal that a start treats as bad sectors, or one bad inode.
 /// At the bound: they count as an outage of the device, and the start fails.
-pub(crate) const BAD_BLOCKS_MAX: usize = 256;
+pub(crate) const BAD_BLOCKS_MAX: usize = UNOPENED_BLOCKS;
 
 /// The time between two attempts.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ thread_local! {
     static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
 }
 
-/// Keeps this thread from repeating a read of a table that took long to fail.
+/// Keeps this thread from repeating a read of a table that has failed.
 pub(crate) fn never_wait() {
     MAY_WAIT.set(false);
 }

@@ -37,6 +37,7 @@ mod chunks;
 mod cursor;
 mod duplicates;
 mod error;
+mod failed_blocks;
 mod files;
 mod generation;
 mod gone;
@@ -51,7 +52,6 @@ mod recent;
 mod run_writer;
 mod runs;
 mod shard;
-mod slow_failures;
 mod snapshot;
 mod sums;
 mod table_file;
@@ -60,7 +60,7 @@ mod tests;
 mod waste;
 
 pub use error::{ReadError, StoreError};
-pub use slow_failures::Patience;
+pub use failed_blocks::Patience;
 
 use crate::journal::bad_blocks::is_device_error;
 use lsm_tree::{Cache, DescriptorTable};

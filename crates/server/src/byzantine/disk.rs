@@ -148,7 +148,7 @@ fn repair(journal: &Path, checkpoint: Index) -> Result<(), DiskError> {
 /// Moves a corrupt table to `damaged`, and starts with an empty one.
 fn open_store(path: &Path, damaged: &Path) -> Result<Store, DiskError> {
     // The only table is never dropped, so it is needed even if its pointer is gone.
-    let (store, unreadable) = Store::open_intact(path, STORE_OPTIONS, &|_| true)?;
+    let (mut store, unreadable) = Store::open_intact(path, STORE_OPTIONS, &|_| true)?;
     let fault = match check_owner(&path.with_file_name(""), &store) {
         Ok(()) => unreadable.values().next().map(damage::describe),
         Err(mismatch @ Mismatch::Table(_)) => Some(mismatch.to_string()),
@@ -166,9 +166,11 @@ fn open_store(path: &Path, damaged: &Path) -> Result<Store, DiskError> {
         };
         let doing = "move the corrupt table";
         moved.map_err(|source| ServeError::DataDir { doing, path: path.to_owned(), source })?;
-        return Ok(Store::open(path, STORE_OPTIONS)?);
+        store = Store::open(path, STORE_OPTIONS)?;
+    } else {
+        store.remove_leftovers()?;
     }
-    store.remove_leftovers()?;
+    store.set_patience(read_errors::patience());
     Ok(store)
 }
 

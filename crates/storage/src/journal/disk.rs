@@ -154,7 +154,7 @@ const UNFINISHED: &str = "unfinished.tmp";
 const ZEROS_BYTES: usize = 1024 * 1024;
 
 /// The bad blocks that a segment counts for if the device cannot open it. It is then not listed.
-const UNOPENED_BLOCKS: usize = 1024;
+pub const UNOPENED_BLOCKS: usize = 256;
 
 /// Larger segments hold one large frame and are not zero-filled, which would double the write time.
 const ZEROED_BYTES_MAX: u64 = if cfg!(test) { 128 * 1024 } else { 64 * 1024 * 1024 };

@@ -88,7 +88,7 @@ mod wipe;
 
 pub use bad_blocks::{BadBlocks, is_device_error};
 pub use contents::{Contents, Expected, Shortfall};
-pub use disk::{Disk, FileDisk, ROOT_DIRECTORY};
+pub use disk::{Disk, FileDisk, ROOT_DIRECTORY, UNOPENED_BLOCKS};
 pub use error::{JournalError, Lost, Rot};
 pub use extents::Extent;
 pub use frame::BLOCK_BYTES;

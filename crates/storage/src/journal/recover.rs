@@ -93,7 +93,11 @@ pub(super) fn read<D: Disk>(
 
 /// Returns the size of each segment, by number.
 pub(super) fn list<D: Disk>(disk: &mut D) -> Result<BTreeMap<u64, u64>, JournalError> {
-    let segments = disk.list().map_err(|e| io_error(disk, "listing the segments of", 0, e))?;
+    let segments = disk.list().map_err(|error| JournalError::Io {
+        op: "opening the segments in",
+        path: disk.path(0).with_file_name(""),
+        source: Arc::new(error),
+    })?;
     Ok(segments.into_iter().collect())
 }
 

@@ -6,8 +6,8 @@
 //! pass its own checksum, and end with the key and sequence number that the index gives it.
 
 use super::error::{Cause, ReadError};
+use super::failed_blocks::FailedBlocks;
 use super::layout::{self, Layout, PinnedBlock};
-use super::slow_failures::SlowFailures;
 use super::sums::{Medium, Pace, Sums};
 use super::{Shared, files, keys};
 use byteview::ByteView;
@@ -54,7 +54,7 @@ pub(super) struct TableFile {
     is_surveyed: AtomicBool,
     /// The keys of a failed read that has not been repeated with success.
     damage: Mutex<Option<KeyRange>>,
-    slow_failures: SlowFailures,
+    failed_blocks: FailedBlocks,
     /// No manifest names the file, so it is deleted with its last reference.
     is_obsolete: AtomicBool,
 }
@@ -113,7 +113,7 @@ impl TableFile {
             needs_rewrite: AtomicBool::new(false),
             is_surveyed: AtomicBool::new(false),
             damage: Mutex::new(None),
-            slow_failures: SlowFailures::default(),
+            failed_blocks: FailedBlocks::default(),
             is_obsolete: AtomicBool::new(false),
         };
         if let Some(filter) = file.layout.filter {
@@ -400,7 +400,7 @@ impl TableFile {
         };
         let read = || Ok(Block::from_file(&file, handle, CompressionType::None)?);
         match self.dir.shared.patience.get() {
-            Some(patience) => self.slow_failures.read(*patience, *handle.offset(), read),
+            Some(patience) => self.failed_blocks.read(*patience, *handle.offset(), read),
             None => read(),
         }
     }

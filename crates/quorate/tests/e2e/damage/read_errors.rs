@@ -85,7 +85,7 @@ fn a_check_waits_for_the_read_errors_of_a_table_to_pass() {
 
 #[test]
 #[ignore = "long"]
-fn a_salvage_does_without_a_segment_that_cannot_be_opened() {
+fn a_salvage_and_a_start_do_without_a_segment_that_cannot_be_opened() {
     let (data, sectors) = (written(), BadSectors::new());
     start(data.path(), &sectors).expect("it is intact").terminate();
     sectors.set_inode(&frames(data.path())[0].path);
@@ -95,6 +95,8 @@ fn a_salvage_does_without_a_segment_that_cannot_be_opened() {
     let output = salvage.output().expect("it runs");
     assert_eq!(output.status.code(), Some(3), "{output:?}");
     assert_there(new.path(), 0);
+    let node = start(data.path(), &sectors).expect("the tables have every key");
+    assert_eq!(node.client().line("DBSIZE").number(), Some(KEYS as i64));
 }
 
 #[test]

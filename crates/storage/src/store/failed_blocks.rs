@@ -1,7 +1,8 @@
-//! Remembers the blocks of a file whose reads took long to fail.
+//! Remembers the blocks of a file that the device has failed to read.
 //!
-//! A disk retries a bad sector for up to seconds. A worker that waited for that again and again would
-//! lose its links, so it gets the last error instead, until another thread has read the block.
+//! A disk retries a bad sector for up to seconds. A worker that waited for that again and again, or for
+//! many sectors, would lose its links, so it gets the last error instead, until another thread has read
+//! the block.
 
 use super::error::Cause;
 use quorate_base::Millis;
@@ -9,10 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
-/// A failure that takes less is cheap to repeat.
-const SLOW_MS: Millis = 20;
-
-/// The slow failures that are remembered per table file.
+/// The failures that are remembered per table file.
 /// At the bound: further blocks are read each time.
 const FAILURES_MAX: usize = 4_096;
 
@@ -26,7 +24,7 @@ pub struct Patience {
 }
 
 #[derive(Default)]
-pub(super) struct SlowFailures {
+pub(super) struct FailedBlocks {
     /// Spares the reads of an intact file the lock.
     has_any: AtomicBool,
     by_offset: Mutex<BTreeMap<u64, Failure>>,
@@ -39,7 +37,7 @@ struct Failure {
     retry_at: Millis,
 }
 
-impl SlowFailures {
+impl FailedBlocks {
     /// Calls `read` for the block at `offset`, unless its last error stands.
     pub(super) fn read<T>(
         &self,
@@ -55,10 +53,8 @@ impl SlowFailures {
             return Err(failure.cause);
         }
         let result = read();
-        if let Err(cause @ Cause::System(_)) = result
-            && let end = (patience.now)()
-            && end >= start + SLOW_MS
-        {
+        if let Err(cause @ Cause::System(_)) = result {
+            let end = (patience.now)();
             let mut failures = self.lock();
             if failures.len() < FAILURES_MAX || failures.contains_key(&offset) {
                 failures.insert(offset, Failure { cause, retry_at: end + (end - start) });
@@ -81,18 +77,18 @@ mod tests {
     use std::sync::atomic::AtomicU64;
 
     #[test]
-    fn a_worker_repeats_a_slow_failure_only_after_another_thread_has_read_the_block() {
+    fn a_worker_repeats_a_failed_read_only_after_another_thread_has_read_the_block() {
         static NOW: AtomicU64 = AtomicU64::new(0);
         let worker = Patience { now: || NOW.load(Relaxed), may_wait: || false };
         let (reader, failures) =
-            (Patience { may_wait: || true, ..worker }, SlowFailures::default());
+            (Patience { may_wait: || true, ..worker }, FailedBlocks::default());
         let fail_after = |ms| {
             NOW.fetch_add(ms, Relaxed);
             Err::<(), _>(Cause::System(5))
         };
         let can_read = |patience, offset| failures.read(patience, offset, || Ok(())).is_ok();
-        assert!(failures.read(worker, 0, || fail_after(SLOW_MS - 1)).is_err());
-        assert!(can_read(worker, 0));
+        assert!(failures.read(worker, 0, || fail_after(0)).is_err());
+        assert!(!can_read(worker, 0) && can_read(reader, 0));
         assert!(failures.read(worker, 0, || fail_after(300)).is_err());
         assert!(!can_read(worker, 0) && !can_read(reader, 0) && can_read(worker, 4_096));
         NOW.fetch_add(300, Relaxed);
