@@ -56,6 +56,8 @@ struct FanOutCommand {
     share: Option<Vec<(u16, u16)>>,
     /// The client's node, if it is another.
     client_node: Option<NodeId>,
+    /// It is a listing of a transaction that holds the shards.
+    is_held: bool,
     proto: Proto,
     how: How,
     scope: Scope,
@@ -91,6 +93,7 @@ impl FanOutCommand {
             origin,
             share: None,
             client_node: None,
+            is_held: false,
             proto: Proto::Resp2,
             how,
             scope,
@@ -114,13 +117,14 @@ impl FanOutCommand {
 
     /// Builds the request for each of `shards` shards under version `map` of the cluster map.
     fn request(&self, map: u64, shards: usize) -> Body {
+        let part = |args| Body::Part { map, is_held: self.is_held, args };
         match (self.phase, self.scope) {
             // No request has this id, and nodes of every release commit the question.
             (Phase::Probe, _) => Body::Outcome(RequestId { session: 0, number: 0 }),
             (Phase::Execute, Scope::Place(_, place)) => {
-                Body::Part { map, args: scan::part(&self.command, place, shards, &self.scanned) }
+                part(scan::part(&self.command, place, shards, &self.scanned))
             }
-            (Phase::Execute, _) => Body::Part { map, args: self.command.clone() },
+            (Phase::Execute, _) => part(self.command.clone()),
             (Phase::Change, _) => Body::Change(self.then.clone().expect("this phase needs one")),
         }
     }
@@ -128,14 +132,19 @@ impl FanOutCommand {
     /// If this is a transaction's `DBSIZE` with keys, returns `body` with only those of `shard`. The others'
     /// names may not be sent to its regions.
     fn with_own_keys(&self, body: &Body, spaces: &SpaceMap, shard: ShardId) -> Option<Body> {
-        let (Scope::Database(_), How::Sum, Body::Part { map, args }) = (self.scope, self.how, body)
+        let (Scope::Database(_), How::Sum, Body::Part { map, args, .. }) =
+            (self.scope, self.how, body)
         else {
             return None;
         };
         let args = args.slices();
         let own = args[1..].iter().filter(|key| spaces.place(key).shard == shard);
         let own = Vec::from_iter(args[..1].iter().chain(own).copied());
-        (args.len() > 1).then(|| Body::Part { map: *map, args: Args::new(&own) })
+        (args.len() > 1).then(|| Body::Part {
+            map: *map,
+            is_held: self.is_held,
+            args: Args::new(&own),
+        })
     }
 
     /// Leaves out the shards whose keys the client's node may not list. Fails if the command asks only for those.
@@ -438,7 +447,7 @@ impl Worker {
 pub(crate) fn fan_out_for(
     worker: &mut Worker,
     origin: Origin,
-    client_node: Option<NodeId>,
+    (client_node, is_held): (Option<NodeId>, bool),
     spec: &Spec,
     args: &[&[u8]],
 ) {
@@ -446,6 +455,7 @@ pub(crate) fn fan_out_for(
         Ok((how, scope, command)) => {
             worker.gather(FanOutCommand {
                 client_node,
+                is_held,
                 ..FanOutCommand::new(worker, origin, how, scope, command)
             });
         }

@@ -17,11 +17,11 @@ use crate::users::rights::Access;
 use crate::worker::Worker;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
-use crate::worker::definition_changes;
 use crate::worker::dispatch::ShardList;
 use crate::worker::execute::Dependencies;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::CROSS_SLOT;
+use crate::worker::{definition_changes, listings};
 use quorate_base::ShardId;
 use quorate_cluster::Feature;
 use quorate_data::command::{Channels, KeyUse, Keys, Trait, flag};
@@ -182,7 +182,14 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     for (command, args) in &multi.queued {
         if let Command::Data(spec) = command {
             some.clear();
-            shards_in_exec(worker, spec, &args.slices(), &mut some);
+            let args = args.slices();
+            shards_in_exec(worker, spec, &args, &mut some);
+            listings::omit_eventual(
+                worker,
+                (spec, &args),
+                |it| conn.used_shards.all().contains(&it),
+                &mut some,
+            );
             shards.extend_from_slice(&some);
         }
     }

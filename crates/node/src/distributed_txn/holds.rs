@@ -20,6 +20,8 @@ pub(crate) struct Holds {
     by_id: BTreeMap<TransactionId, HeldKeys>,
     /// The transaction that holds every key, existing or not.
     whole: Option<TransactionId>,
+    /// The time at which it began to.
+    whole_since: Millis,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,11 @@ impl Holds {
         self.whole == Some(id)
     }
 
+    /// Returns the time since which the whole shard is held, if it is.
+    pub(crate) fn whole_since(&self) -> Option<Millis> {
+        self.whole.map(|_| self.whole_since)
+    }
+
     /// Returns the time at which a transaction has last read here, if it holds all of `keys`.
     pub(crate) fn read_at<'a>(
         &self,
@@ -76,7 +83,9 @@ impl Holds {
             self.by_id.entry(id).or_insert(HeldKeys { keys: Vec::new(), peer, until: 0, read_at });
         (held.until, held.read_at) = (now + HOLD_MS, read_at);
         let Some(keys) = keys else {
-            self.whole = Some(id);
+            if self.whole.replace(id) != Some(id) {
+                self.whole_since = read_at;
+            }
             return;
         };
         for key in keys {

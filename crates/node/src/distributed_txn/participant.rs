@@ -78,7 +78,7 @@ impl Worker {
     }
 
     /// Runs `act` with the shard's commands seeing `time`, if there is one.
-    fn at_time<T>(
+    pub(crate) fn at_time<T>(
         &mut self,
         shard: ShardId,
         time: Option<Millis>,

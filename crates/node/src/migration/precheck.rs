@@ -37,11 +37,11 @@ pub(crate) fn shards(map: &KnownMap, command: &Args) -> Vec<ShardId> {
 
 /// Returns the request for a shard's next page, if its reply to `request` is a cursor.
 pub(crate) fn next_request(request: &Body, reply: &[u8]) -> Option<Body> {
-    let Body::Part { map, args } = request else { return None };
+    let Body::Part { map, args, .. } = request else { return None };
     let cursor = number_of(reply).filter(|cursor| *cursor > 0)?.to_string();
     let mut args = args.slices();
     args[1] = cursor.as_bytes();
-    Some(Body::Part { map: *map, args: Args::new(&args) })
+    Some(Body::Part { map: *map, is_held: false, args: Args::new(&args) })
 }
 
 /// Returns the prefix of the keys that `change` gives to an eventual space.

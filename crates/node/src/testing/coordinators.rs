@@ -494,6 +494,54 @@ fn a_script_sees_the_listed_keys_that_it_has_deleted() {
 }
 
 #[test]
+fn the_listings_of_a_script_agree_while_keys_expire() {
+    for script in [
+        "return #redis.call('KEYS', 't:*') - #redis.call('KEYS', 't*')",
+        "local keys = redis.call('KEYS', 't:*') redis.call('FLUSHDB') \
+         return redis.call('DEL', unpack(keys))",
+    ] {
+        let mut cluster = far_cluster();
+        let lines = (0..200).map(|n| format!("SET t:{n} 1 PX {}", 1_000 + 20 * n));
+        call(&mut cluster, 0, &Vec::from_iter(lines).join("; "));
+        cluster.advance(1_000);
+        assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0")), ":0|", "{script}");
+    }
+}
+
+#[test]
+fn a_listing_is_isolated_beside_an_eventual_space() {
+    let mut cluster = super::eventual::three();
+    cluster.set_round_trip(0, 1, 20);
+    cluster.set_round_trip(1, 2, 20);
+    cluster.set_round_trip(0, 2, 20);
+    for listing in ["KEYS job:*", "DBSIZE"] {
+        for delay in 0..12 {
+            call(&mut cluster, 0, "FLUSHDB; SET n 0");
+            let reader = send(&mut cluster, 1, &format!("MULTI; {listing}; GET n; EXEC"));
+            cluster.advance(5 * delay);
+            call(&mut cluster, 0, "MULTI; SET job:1 1; INCR n; EXEC");
+            cluster.advance(1_000);
+            let reply = cluster.nodes[1].text(reader);
+            let ends = ["*0|$1|0|", "$5|job:1|$1|1|", ":1|$1|0|", ":2|$1|1|"];
+            assert!(ends.iter().any(|end| reply.ends_with(end)), "{listing}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn an_eventual_key_in_a_branch_that_is_not_taken_fails_no_script() {
+    let mut cluster = super::eventual::three();
+    call(
+        &mut cluster,
+        0,
+        &format!("MSET{}", String::from_iter((0..12).map(|n| format!(" k{n} 1")))),
+    );
+    let script = "for n = 0, 11 do if not redis.call('GET', 'k' .. n) then \
+        redis.call('INCR', 'e:misses') end end return 1";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0; GET e:misses")), ":1|$-1|");
+}
+
+#[test]
 fn a_loop_over_patterns_takes_few_executions() {
     let mut config = Node::config(1, SHARDS, Durability::Sync);
     (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);

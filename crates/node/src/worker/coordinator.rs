@@ -308,13 +308,15 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
     for batch in state(worker, shard).take_batches(is_stalled) {
         failure::abort(worker, batch, &Failure::Stalled);
     }
-    // A new leader lacks the hold that keeps locks out of a listing's way. The listing has no rank, so its
-    // wait for such a lock could close a cycle.
+    // A new leader or shard lacks the hold that keeps locks out of a listing's way. The listing has no rank,
+    // so its wait for such a lock could close a cycle.
     let leader_of = |shard| worker.cluster.routes.get(&shard).and_then(|route| route.leader);
+    let map_version = worker.topology.cluster_map().map_or(0, |map| map.version);
     let has_lost_hold = |batch: &Batch| {
         batch.stage == Stage::Listing
             && now >= batch.requested_at + stall_ms
-            && batch.holding_leaders.iter().any(|&(shard, leader)| leader_of(shard) != leader)
+            && (batch.listing_map != map_version
+                || batch.holding_leaders.iter().any(|&(shard, leader)| leader_of(shard) != leader))
     };
     for batch in worker.shards.replica(shard).coordinator.take_batches(has_lost_hold) {
         failure::abort(worker, batch, &Failure::Conflict);

@@ -303,7 +303,10 @@ impl Worker {
         self.shards.prepare_tokens(shard, &body);
         match body {
             Body::Command(args) => self.serve_command(request, proto, &args),
-            Body::Part { args, .. } => self.serve_command(request, proto, &args),
+            Body::Part { args, is_held, .. } => {
+                let time = self.shards.replica(shard).holds.whole_since().filter(|_| is_held);
+                self.at_time(shard, time, |it| it.serve_command(request, proto, &args));
+            }
             Body::Stale(read) => self.serve_command(request, proto, &read.args),
             Body::Probe => {
                 self.stale_reader().subscribe(shard, request.reply_to);

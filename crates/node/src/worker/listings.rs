@@ -7,11 +7,13 @@
 //! coordinator, a listed key that is only deleted is never fetched.
 //!
 //! A coordinator holds the listed shards from before the listing until the commit, which isolates it.
+//! A shard answers all listings as of the start of that hold, so they agree although keys expire.
 //! It may do so from outside a strict space's regions, since it may use no key of that space anyway.
 //! A client's node, which drives the transaction below level 17 or if it
 //! uses an eventual space, isolates nothing.
 
 use super::command::Command;
+use super::dispatch::ShardList;
 use super::routing::refers_to_keys;
 use super::{Worker, ordered};
 use crate::clients::{fanout, scan};
@@ -60,6 +62,29 @@ const UNLISTED: Error = Error::text("ERR the keys have not been listed yet");
 
 pub(crate) fn needs_whole_keyspace(spec: &Spec, args: &[&[u8]]) -> bool {
     !spec.key_positions(args, &mut KeyPositions::new()) && !refers_to_keys(spec)
+}
+
+/// Leaves the eventual shards out of a queued command's `shards` if it only lists them, since they would
+/// keep its transaction from a coordinator. One that `is_used` by the connection stays, because only the
+/// client's node knows which replica has the connection's writes.
+pub(crate) fn omit_eventual(
+    worker: &Worker,
+    (spec, args): (&Spec, &[&[u8]]),
+    is_used: impl Fn(ShardId) -> bool,
+    shards: &mut ShardList,
+) {
+    let is_strong = |shard: ShardId| worker.topology.are_strong([shard].into_iter());
+    if !worker.topology.has_eventual
+        || !worker.topology.has_coordinators(&worker.links)
+        || !needs_whole_keyspace(spec, args)
+        || !shards.iter().copied().any(is_strong)
+    {
+        return;
+    }
+    let listed =
+        shards_of(worker, &Listings::from([(args.iter().map(|it| it.to_vec()).collect(), None)]));
+    let is_listed = |shard| matches!(spec.keys, Keys::Everywhere) || listed.contains(&shard);
+    shards.retain(|shard| is_strong(*shard) || is_used(*shard) && is_listed(*shard));
 }
 
 /// Executes such a command on the active read set.
@@ -161,10 +186,11 @@ pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, division: 
     let Some(Command::Data(spec)) = worker.commands.get(args[0]) else {
         unreachable!("it has executed")
     };
+    let is_held = matches!(internal, InternalRequest::BatchListing(_));
     fanout::fan_out_for(
         worker,
         Origin::InternalRequest { worker: worker.id, internal },
-        division.whole.as_ref().and_then(|whole| whole.client_node),
+        (division.whole.as_ref().and_then(|whole| whole.client_node), is_held),
         spec,
         // The number of a draw is no argument.
         if spec.split == Split::Any { &args[..1] } else { &args },
@@ -351,6 +377,10 @@ fn matching(
 /// Whether the execution goes on without a listing that it lacks. A loop over patterns thus takes a
 /// logarithmic number of executions.
 fn guesses_empty(worker: &mut Worker, words: &[Vec<u8>]) -> bool {
+    if RuleCheck::local(&worker.topology, &worker.commands).is_some() {
+        // A pattern that only a guess leads to could break a rule, and fail the script.
+        return false;
+    }
     let active = read_set(worker);
     let (guessed, all) = (active.guessed_listings.len(), active.listings.len());
     if active.guessed_listings.iter().any(|it| it == words) {

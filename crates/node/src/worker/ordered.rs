@@ -15,7 +15,7 @@
 
 use super::command::Command;
 use super::dispatch::ShardList;
-use super::listings::needs_whole_keyspace;
+use super::listings::{needs_whole_keyspace, omit_eventual};
 use super::routing::request_bytes;
 use super::{Worker, stale_reads};
 use crate::clients::conn::Conn;
@@ -304,6 +304,7 @@ fn shards_of(worker: &mut Worker, body: &Body) -> ShardList {
     for args in body.commands().iter().map(Args::slices) {
         if let Some(Command::Data(spec)) = worker.commands.get(args[0]) {
             worker.shards_of(spec, &args, &mut some);
+            omit_eventual(worker, (spec, &args), |_| false, &mut some);
             all.extend(some.drain(..));
         }
     }

@@ -163,6 +163,8 @@ pub(crate) struct Batch {
     pub(crate) held: BTreeMap<ShardId, Hold>,
     /// The leaders of the shards that it holds as a whole, as known when it asked for those holds.
     pub(crate) holding_leaders: Vec<(ShardId, Option<NodeId>)>,
+    /// The version of the cluster map under which it has requested its last listing.
+    pub(crate) listing_map: u64,
     /// The shards that were asked to prepare.
     pub(crate) prepared: BTreeSet<ShardId>,
     /// The place hashes of the keys that have changed since an optimistic read.
@@ -204,6 +206,7 @@ impl Batch {
             replies: Replies::new(),
             held: BTreeMap::new(),
             holding_leaders: Vec::new(),
+            listing_map: 0,
             prepared: BTreeSet::new(),
             changed: BTreeSet::new(),
             shown: BTreeMap::new(),

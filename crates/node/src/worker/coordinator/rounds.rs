@@ -7,6 +7,7 @@
 //! ```
 
 use super::failure::{self, Disposition, Failure};
+use super::steps::may_fetch;
 use super::{Step, state};
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
@@ -550,7 +551,11 @@ fn read_set_of(batch: &Batch) -> Result<FetchedKeys, Vec<u8>> {
 }
 
 /// Fetches what an execution has lacked.
-pub(super) fn widen(worker: &mut Worker, batch: &mut Batch, lacked: MissingInputs) -> Step {
+pub(super) fn widen(worker: &mut Worker, batch: &mut Batch, mut lacked: MissingInputs) -> Step {
+    // A key that would end the batch may lie in a branch that only the lack of the others has led to.
+    if lacked.wanted.iter().any(|key| may_fetch(worker, batch, key)) {
+        lacked.wanted.retain(|key| may_fetch(worker, batch, key));
+    }
     let mut whole = batch.division.whole.clone().expect("it has a read set");
     whole.more.extend(lacked.wanted);
     whole.bulky.extend(lacked.bulky);
@@ -586,6 +591,7 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
     }
     batch.division.missing_listing()?;
     listings::request(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
+    batch.listing_map = worker.topology.cluster_map().map_or(0, |map| map.version);
     batch.begin_stage(Stage::Listing, worker.turn.now.mono);
     Some(Step::Wait)
 }

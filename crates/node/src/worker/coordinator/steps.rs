@@ -94,7 +94,7 @@ pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
 }
 
 /// Whether a key is in a strong shard, and under the residency rule of the batch's other keys.
-fn may_fetch(worker: &Worker, batch: &Batch, key: &[u8]) -> bool {
+pub(super) fn may_fetch(worker: &Worker, batch: &Batch, key: &[u8]) -> bool {
     let shard = worker.shards.db.map().place(key).shard;
     let has_same_rule = |rules: RuleCheck<'_>| {
         let mut parts = batch.division.parts.values();

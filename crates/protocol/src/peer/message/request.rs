@@ -75,8 +75,8 @@ pub enum Body {
     /// A linearizable read of no key, which is answered with the leader's position.
     Probe,
     /// The shard's part of a command over the whole keyspace, which was divided by the cluster map
-    /// of this version.
-    Part { map: u64, args: Args },
+    /// of this version. If its transaction holds the shard, it sees the keys as of the hold's start.
+    Part { map: u64, is_held: bool, args: Args },
     /// A transaction: what was watched, and the queued commands.
     Exec { watched: Vec<(Vec<u8>, bool, u64)>, commands: Vec<Args> },
     /// Returns the tokens of the keys to watch.
@@ -134,6 +134,7 @@ wire_tags! {
         Fetch = 17,
         Release = 18,
         TimedPrepare = 19,
+        HeldPart = 20,
     }
 }
 
@@ -331,8 +332,8 @@ impl Body {
                 BodyTag::Command.put(out);
                 put_args(out, args);
             }
-            Self::Part { map, args } => {
-                BodyTag::Part.put(out);
+            Self::Part { map, is_held, args } => {
+                if *is_held { BodyTag::HeldPart } else { BodyTag::Part }.put(out);
                 put_varint(out, *map);
                 put_args(out, args);
             }
@@ -423,7 +424,11 @@ impl Body {
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         Some(match BodyTag::read(reader)? {
             BodyTag::Command => Self::Command(args(reader, 1)?),
-            BodyTag::Part => Self::Part { map: reader.varint()?, args: args(reader, 1)? },
+            tag @ (BodyTag::Part | BodyTag::HeldPart) => Self::Part {
+                map: reader.varint()?,
+                is_held: tag == BodyTag::HeldPart,
+                args: args(reader, 1)?,
+            },
             BodyTag::Exec => {
                 let Part { watched, commands } = part(reader)?;
                 Self::Exec { watched, commands }
