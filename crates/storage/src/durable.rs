@@ -23,10 +23,13 @@ fn create_all(dir: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::
     };
     // An existing directory is synced too: it may have been created just before a crash.
     if !dir.is_dir() {
-        match fs::create_dir(dir) {
+        // Another thread may be creating it too.
+        let create =
+            || fs::create_dir(dir).or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) });
+        match create() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 create_all(parent, sync)?;
-                fs::create_dir(dir)?;
+                create()?;
             }
             done => done?,
         }

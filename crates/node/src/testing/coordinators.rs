@@ -542,6 +542,21 @@ fn an_eventual_key_in_a_branch_that_is_not_taken_fails_no_script() {
 }
 
 #[test]
+fn the_pages_of_a_scan_are_not_taken_for_a_chain_of_keys() {
+    let mut cluster = cluster(1);
+    call(
+        &mut cluster,
+        0,
+        &format!("MSET{}", String::from_iter((0..600).map(|n| format!(" k{n} 1")))),
+    );
+    let script = "local at = '0' repeat local page = redis.call('SCAN', at, 'MATCH', 'k*', 'COUNT', 2) \
+        for _, key in ipairs(page[2]) do redis.call('SET', 'seen:' .. key, 1) end \
+        at = page[1] until at == '0' return 1";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0; DBSIZE")), ":1|:1200|");
+    assert_eq!(reached(&cluster, RarePath::ScriptStepped), 0);
+}
+
+#[test]
 fn a_loop_over_patterns_takes_few_executions() {
     let mut config = Node::config(1, SHARDS, Durability::Sync);
     (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);

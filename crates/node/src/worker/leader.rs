@@ -316,7 +316,7 @@ impl Worker {
                 );
             }
             Body::Exec { watched, commands } => {
-                self.serve_exec(request, proto, Part { watched, commands })
+                self.serve_exec(request, proto, Part { watched, commands });
             }
             Body::Watch(keys) => {
                 let done = self.read_tokens(shard, &keys);
@@ -399,7 +399,7 @@ impl Worker {
         let done = self.run_transaction(request, proto, &watched, &commands);
         match (self.scripts.take_wanted(), done) {
             (Some(wanted), _) => {
-                self.widen_script(request, proto, Body::Exec { watched, commands }, wanted)
+                self.widen_script(request, proto, Body::Exec { watched, commands }, wanted);
             }
             (None, Ok(done)) => self.finish(request, done),
             (None, Err(failure)) => {

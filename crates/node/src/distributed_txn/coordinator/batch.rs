@@ -151,6 +151,8 @@ pub(crate) struct Batch {
     pub(crate) missing: BTreeSet<ShardId>,
     /// How often its scripts have shown that they need more.
     pub(crate) rounds: u32,
+    /// Those among them that lacked a listing.
+    pub(crate) listing_rounds: u32,
     /// One step for each command of each member.
     pub(crate) division: Division,
     /// The execution on a read set that it commits.
@@ -207,6 +209,7 @@ impl Batch {
             held: BTreeMap::new(),
             holding_leaders: Vec::new(),
             listing_map: 0,
+            listing_rounds: 0,
             prepared: BTreeSet::new(),
             changed: BTreeSet::new(),
             shown: BTreeMap::new(),

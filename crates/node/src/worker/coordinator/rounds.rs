@@ -480,6 +480,7 @@ fn next_round(
     let (lacks_listing, is_tried) =
         (batch.division.missing_listing().is_some(), executed.has_untried_commands());
     batch.rounds += 1;
+    batch.listing_rounds += u32::from(lacks_listing);
     if batch.rounds > worker.config.limits.script_rounds {
         return refuse(if lacks_listing { TOO_MANY_PAGES } else { TOO_MANY_STEPS });
     }
@@ -501,7 +502,8 @@ fn next_round(
     {
         return Step::Abort(Failure::Contended((other, Vec::new())));
     }
-    let rounds = (batch.rounds, worker.config.limits.script_rounds);
+    // Only rounds for keys show a chain.
+    let rounds = (batch.rounds - batch.listing_rounds, worker.config.limits.script_rounds);
     let scouting = Scouting::after(rounds, executed.calls, worker.links.farthest_ms());
     if scouting.is_some()
         && scouts
