@@ -270,6 +270,7 @@ impl Worker {
             };
             if phase == SweepPhase::Paused && !may_probe
                 || !self.shards.is_at_home(shard)
+                || self.shards.is_held(shard)
                 || !(self.shards.is_primary(shard) || self.eventual_view().is_evictor(shard))
             {
                 continue;

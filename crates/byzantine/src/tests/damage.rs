@@ -85,6 +85,25 @@ fn a_damaged_replica_that_was_away_takes_a_later_checkpoint() {
     world.expect_agreement();
 }
 
+/// The case of the simulator's seed 885890920042.
+#[test]
+fn a_range_with_one_honest_copy_is_repaired_only_once_the_liar_confirms_it() {
+    let mut world = filled();
+    world.crash_after_flushes(0, usize::MAX);
+    (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
+    world.crash_after_flushes(1, usize::MAX);
+    world.lie(3, &[Lie::WrongPieces]);
+    for at in [0, 1] {
+        world.damage(at, KeyRange::all());
+        world.start(at);
+    }
+    world.run(30_000);
+    assert!([0, 1].iter().all(|at| world.nodes[*at].disk.table.is_damaged()));
+    world.lie(3, &[]);
+    assert!(world.run_until(60_000, is_repaired));
+    assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":61|");
+}
+
 #[test]
 fn idle_replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
     let mut world = filled();

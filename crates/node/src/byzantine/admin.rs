@@ -142,7 +142,7 @@ fn scan(
         fan_out_for(
             worker,
             Origin::Remote { worker: worker.id, conn, reply_id },
-            (None, false),
+            (None, None),
             spec,
             &args,
         );

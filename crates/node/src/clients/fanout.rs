@@ -56,8 +56,8 @@ struct FanOutCommand {
     share: Option<Vec<(u16, u16)>>,
     /// The client's node, if it is another.
     client_node: Option<NodeId>,
-    /// It is a listing of a transaction that holds the shards.
-    is_held: bool,
+    /// The time of the transaction that holds the shards, if this is its listing.
+    time: Option<Millis>,
     proto: Proto,
     how: How,
     scope: Scope,
@@ -93,7 +93,7 @@ impl FanOutCommand {
             origin,
             share: None,
             client_node: None,
-            is_held: false,
+            time: None,
             proto: Proto::Resp2,
             how,
             scope,
@@ -117,7 +117,7 @@ impl FanOutCommand {
 
     /// Builds the request for each of `shards` shards under version `map` of the cluster map.
     fn request(&self, map: u64, shards: usize) -> Body {
-        let part = |args| Body::Part { map, is_held: self.is_held, args };
+        let part = |args| Body::Part { map, time: self.time, args };
         match (self.phase, self.scope) {
             // No request has this id, and nodes of every release commit the question.
             (Phase::Probe, _) => Body::Outcome(RequestId { session: 0, number: 0 }),
@@ -140,11 +140,7 @@ impl FanOutCommand {
         let args = args.slices();
         let own = args[1..].iter().filter(|key| spaces.place(key).shard == shard);
         let own = Vec::from_iter(args[..1].iter().chain(own).copied());
-        (args.len() > 1).then(|| Body::Part {
-            map: *map,
-            is_held: self.is_held,
-            args: Args::new(&own),
-        })
+        (args.len() > 1).then(|| Body::Part { map: *map, time: self.time, args: Args::new(&own) })
     }
 
     /// Leaves out the shards whose keys the client's node may not list. Fails if the command asks only for those.
@@ -447,7 +443,7 @@ impl Worker {
 pub(crate) fn fan_out_for(
     worker: &mut Worker,
     origin: Origin,
-    (client_node, is_held): (Option<NodeId>, bool),
+    (client_node, time): (Option<NodeId>, Option<Millis>),
     spec: &Spec,
     args: &[&[u8]],
 ) {
@@ -455,7 +451,7 @@ pub(crate) fn fan_out_for(
         Ok((how, scope, command)) => {
             worker.gather(FanOutCommand {
                 client_node,
-                is_held,
+                time,
                 ..FanOutCommand::new(worker, origin, how, scope, command)
             });
         }

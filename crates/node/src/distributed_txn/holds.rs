@@ -2,7 +2,7 @@
 //!
 //! A hold costs no log entry and stalls no read. It vanishes with its leader, its coordinator's link
 //! or its timeout, so it only prevents conflicts: the transaction still validates what it has read.
-//! Held keys are not deleted when they expire (`coordinator/time.rs`).
+//! Held keys are not deleted when they expire (`coordinator/time.rs`), and a held shard evicts none.
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
@@ -20,8 +20,6 @@ pub(crate) struct Holds {
     by_id: BTreeMap<TransactionId, HeldKeys>,
     /// The transaction that holds every key, existing or not.
     whole: Option<TransactionId>,
-    /// The time at which it began to.
-    whole_since: Millis,
 }
 
 #[derive(Debug)]
@@ -56,9 +54,9 @@ impl Holds {
         self.whole == Some(id)
     }
 
-    /// Returns the time since which the whole shard is held, if it is.
-    pub(crate) fn whole_since(&self) -> Option<Millis> {
-        self.whole.map(|_| self.whole_since)
+    /// Whether a transaction holds the whole shard.
+    pub(crate) fn has_whole(&self) -> bool {
+        self.whole.is_some()
     }
 
     /// Returns the time at which a transaction has last read here, if it holds all of `keys`.
@@ -83,9 +81,7 @@ impl Holds {
             self.by_id.entry(id).or_insert(HeldKeys { keys: Vec::new(), peer, until: 0, read_at });
         (held.until, held.read_at) = (now + HOLD_MS, read_at);
         let Some(keys) = keys else {
-            if self.whole.replace(id) != Some(id) {
-                self.whole_since = read_at;
-            }
+            self.whole = Some(id);
             return;
         };
         for key in keys {

@@ -267,7 +267,7 @@ impl ActiveReadSet {
     }
 
     /// Whether execution has become speculative.
-    fn is_guess(&self) -> bool {
+    pub(crate) fn is_guess(&self) -> bool {
         self.lacks_listing
             || !self.guessed_listings.is_empty()
             || self.lacks_reply

@@ -294,6 +294,7 @@ impl Worker {
             let half_a_key = bytes / keyspace.keys().max(1) / 2;
             if bytes <= goal.saturating_add(slack + half_a_key)
                 || !self.shards.is_at_home(shard)
+                || self.shards.is_held(shard)
                 || !self.eventual_view().is_evictor(shard)
             {
                 continue;

@@ -41,7 +41,7 @@ pub(crate) fn next_request(request: &Body, reply: &[u8]) -> Option<Body> {
     let cursor = number_of(reply).filter(|cursor| *cursor > 0)?.to_string();
     let mut args = args.slices();
     args[1] = cursor.as_bytes();
-    Some(Body::Part { map: *map, is_held: false, args: Args::new(&args) })
+    Some(Body::Part { map: *map, time: None, args: Args::new(&args) })
 }
 
 /// Returns the prefix of the keys that `change` gives to an eventual space.

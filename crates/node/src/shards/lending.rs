@@ -60,6 +60,11 @@ impl Shards {
         self.get(shard).is_some_and(|local| !local.damage.is_unserved()) && self.is_home(shard)
     }
 
+    /// Whether a transaction has listed the shard's keys, and holds them all.
+    pub(crate) fn is_held(&self, shard: ShardId) -> bool {
+        self[shard].replica.as_ref().is_some_and(|replica| replica.holds.has_whole())
+    }
+
     /// Whether a shard is local and has no unsubmitted change or flush.
     fn is_quiet(&self, shard: ShardId) -> bool {
         let rests = |local: &Shard| local.flush.is_none();

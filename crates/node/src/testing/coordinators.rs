@@ -499,9 +499,14 @@ fn the_listings_of_a_script_agree_while_keys_expire() {
         "return #redis.call('KEYS', 't:*') - #redis.call('KEYS', 't*')",
         "local keys = redis.call('KEYS', 't:*') redis.call('FLUSHDB') \
          return redis.call('DEL', unpack(keys))",
+        "return #redis.call('KEYS', 't:*') - #redis.call('KEYS', 'u:*')",
+        "local n = 0 for _, key in ipairs(redis.call('KEYS', 't:*')) do \
+         n = n + 1 - redis.call('EXISTS', 'u' .. key:sub(2)) end return n",
     ] {
         let mut cluster = far_cluster();
-        let lines = (0..200).map(|n| format!("SET t:{n} 1 PX {}", 1_000 + 20 * n));
+        let first = cluster.nodes[0].now.wall + 1_000;
+        let keys = (0..100).flat_map(|n| ["t", "u"].map(|name| (name, n)));
+        let lines = keys.map(|(name, n)| format!("SET {name}:{n} 1 PXAT {}", first + 40 * n));
         call(&mut cluster, 0, &Vec::from_iter(lines).join("; "));
         cluster.advance(1_000);
         assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0")), ":0|", "{script}");
@@ -543,7 +548,10 @@ fn an_eventual_key_in_a_branch_that_is_not_taken_fails_no_script() {
 
 #[test]
 fn the_pages_of_a_scan_are_not_taken_for_a_chain_of_keys() {
-    let mut cluster = cluster(1);
+    let mut config = Node::config(1, SHARDS, Durability::Sync);
+    config.limits.listed_keys = 1_000;
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
     call(
         &mut cluster,
         0,
@@ -554,6 +562,39 @@ fn the_pages_of_a_scan_are_not_taken_for_a_chain_of_keys() {
         at = page[1] until at == '0' return 1";
     assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0; DBSIZE")), ":1|:1200|");
     assert_eq!(reached(&cluster, RarePath::ScriptStepped), 0);
+}
+
+#[test]
+fn a_shard_evicts_nothing_between_the_listings_of_a_script() {
+    let mut cluster = far_cluster();
+    let lines = (0..150).map(|n| format!("SETRANGE t:{n} 1000 x"));
+    call(&mut cluster, 0, &Vec::from_iter(lines).join("; "));
+    let script = "local before = #redis.call('KEYS', 't*') for n = 1, 3 do redis.call('KEYS', n) end \
+        return before - #redis.call('KEYS', 't:*')";
+    let client = send(&mut cluster, 0, &format!("EVAL \"{script}\" 0"));
+    cluster.advance(3 * ROUND_TRIP_MS);
+    for at in 0..3 {
+        send(&mut cluster, at, "CONFIG SET maxmemory-policy allkeys-random maxmemory 50kb");
+    }
+    cluster.advance(5_000);
+    assert_eq!(cluster.nodes[0].text(client), ":0|");
+    assert_ne!(call(&mut cluster, 0, "DBSIZE"), ":150|");
+}
+
+#[test]
+fn a_listing_in_a_branch_that_is_not_taken_fails_no_script() {
+    let mut config = Node::config(1, SHARDS, Durability::Sync);
+    config.limits.listed_keys = 10;
+    let mut cluster = Cluster::with(3, &config);
+    cluster.elect();
+    call(
+        &mut cluster,
+        0,
+        &format!("MSET{}", String::from_iter((0..12).map(|n| format!(" k{n} 1")))),
+    );
+    let script = "for n = 0, 11 do if not redis.call('GET', 'k' .. n) then \
+        redis.call('FLUSHDB') end end return 1";
+    assert_eq!(call(&mut cluster, 0, &format!("EVAL \"{script}\" 0; DBSIZE")), ":1|:12|");
 }
 
 #[test]

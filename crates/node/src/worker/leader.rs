@@ -303,8 +303,8 @@ impl Worker {
         self.shards.prepare_tokens(shard, &body);
         match body {
             Body::Command(args) => self.serve_command(request, proto, &args),
-            Body::Part { args, is_held, .. } => {
-                let time = self.shards.replica(shard).holds.whole_since().filter(|_| is_held);
+            Body::Part { args, time, .. } => {
+                let time = time.filter(|_| self.shards.is_held(shard));
                 self.at_time(shard, time, |it| it.serve_command(request, proto, &args));
             }
             Body::Stale(read) => self.serve_command(request, proto, &read.args),

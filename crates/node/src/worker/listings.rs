@@ -7,7 +7,7 @@
 //! coordinator, a listed key that is only deleted is never fetched.
 //!
 //! A coordinator holds the listed shards from before the listing until the commit, which isolates it.
-//! A shard answers all listings as of the start of that hold, so they agree although keys expire.
+//! Held shards delete nothing by themselves, and list their keys as of the transaction's time.
 //! It may do so from outside a strict space's regions, since it may use no key of that space anyway.
 //! A client's node, which drives the transaction below level 17 or if it
 //! uses an eventual space, isolates nothing.
@@ -186,11 +186,13 @@ pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, division: 
     let Some(Command::Data(spec)) = worker.commands.get(args[0]) else {
         unreachable!("it has executed")
     };
+    let whole = division.whole.as_ref().expect("it has a read set");
     let is_held = matches!(internal, InternalRequest::BatchListing(_));
+    let time = whole.chance.filter(|_| is_held).map(|inputs| inputs.now);
     fanout::fan_out_for(
         worker,
         Origin::InternalRequest { worker: worker.id, internal },
-        (division.whole.as_ref().and_then(|whole| whole.client_node), is_held),
+        (whole.client_node, time),
         spec,
         // The number of a draw is no argument.
         if spec.split == Split::Any { &args[..1] } else { &args },
@@ -471,6 +473,11 @@ fn listing(worker: &mut Worker, args: &[&[u8]]) -> Result<Arc<[u8]>, Error> {
 
 fn listing_of(worker: &mut Worker, words: Vec<Vec<u8>>) -> Result<Arc<[u8]>, Error> {
     let read_set = read_set(worker);
+    if read_set.listings.is_empty() && read_set.is_guess() {
+        // The keys that it lacks may show that it need not hold and list the database.
+        read_set.lacks_listing = true;
+        return Err(UNLISTED);
+    }
     let reply = read_set.listings.entry(words).or_default().clone();
     read_set.lacks_listing |= reply.is_none();
     reply.ok_or(UNLISTED)

@@ -5,6 +5,7 @@
 //!   gone there, so the batch runs again.
 //! - *A read set* executes at a time that is no earlier than anything it shows. A later round that may show
 //!   a later change or expiry advances the time. Otherwise it stays, since scripts derive keys from it.
+//!   Listings are taken as of that time, so they are repeated if it advances.
 //! - *Keys that expire meanwhile* would fail every validation of a large read set. So shards keep held keys,
 //!   and validate them as of the fetch, or as of the latest expiry that any command has seen there.
 
@@ -54,8 +55,8 @@ impl BatchTime {
         self.is_behind |= commit == UNVOUCHED || observed > self.known.of(shard);
     }
 
-    /// Takes note of a listing, which omits the keys that have expired by now.
-    pub(crate) fn on_listing(&mut self) {
+    /// Takes note of holds on whole shards, whose listings show all changes until now.
+    pub(crate) fn on_hold(&mut self) {
         self.is_behind = true;
     }
 

@@ -140,7 +140,9 @@ pub(super) fn on_answer(
                             .get(&shard)
                             .is_none_or(|old| tokens_of(old) != tokens_of(&answer))
                     {
-                        batch.time.on_news(shard, shown.index, commit);
+                        // A shard that is held as a whole has not changed since the time was set.
+                        let is_held = batch.held.get(&shard) == Some(&Hold::Shard);
+                        batch.time.on_news(shard, if is_held { 0 } else { shown.index }, commit);
                     }
                     batch.fetched.insert(shard, answer);
                 }
@@ -407,7 +409,7 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
             return Step::Abort(Failure::Conflict);
         }
     }
-    if let Some(step) = list(worker, batch) {
+    if let Some(step) = hold_listed(worker, batch) {
         return step;
     }
     let whole = batch.division.whole.as_ref().expect("it has a read set");
@@ -416,6 +418,9 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return fetch_read_set(worker, batch, whole, &[]);
     }
     let has_new_time = set_time(worker, batch);
+    if batch.division.missing_listing().is_some() {
+        return list(worker, batch, has_new_time);
+    }
     let copied = match read_set_of(batch) {
         Ok(copied) => copied,
         Err(reply) => return Step::Abort(Failure::Error(None, reply)),
@@ -530,6 +535,7 @@ fn set_time(worker: &mut Worker, batch: &mut Batch) -> bool {
         let now = batch.shown.values().map(|it| it.time).fold(worker.turn.now.wall, Millis::max);
         let seed = whole.chance.map_or_else(|| worker.turn.prng.next_u64(), |it| it.seed);
         whole.chance = Some(ScriptInputs { time_us: worker.turn.next_time_us(), now, seed });
+        whole.listings.values_mut().for_each(|reply| *reply = None);
     }
     is_due
 }
@@ -555,19 +561,23 @@ fn read_set_of(batch: &Batch) -> Result<FetchedKeys, Vec<u8>> {
 /// Fetches what an execution has lacked.
 pub(super) fn widen(worker: &mut Worker, batch: &mut Batch, mut lacked: MissingInputs) -> Step {
     // A key that would end the batch may lie in a branch that only the lack of the others has led to.
-    if lacked.wanted.iter().any(|key| may_fetch(worker, batch, key)) {
+    let mut whole = batch.division.whole.clone().expect("it has a read set");
+    let is_untried = |(key, commands): (&Vec<u8>, &Vec<Vec<u8>>)| {
+        !commands.is_empty() && whole.remote.get(key) != Some(commands)
+    };
+    if lacked.remote.iter().any(is_untried)
+        || lacked.wanted.iter().any(|key| may_fetch(worker, batch, key))
+    {
         lacked.wanted.retain(|key| may_fetch(worker, batch, key));
     }
-    let mut whole = batch.division.whole.clone().expect("it has a read set");
     whole.more.extend(lacked.wanted);
     whole.bulky.extend(lacked.bulky);
     whole.remote = lacked.remote;
     fetch_read_set(worker, batch, whole, &[])
 }
 
-/// Holds the shards that the commands list, and then fetches a missing listing. Returns `None` if all
-/// listings are there.
-fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
+/// Holds the shards that the commands list. Returns `None` if it has them all.
+fn hold_listed(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
     let whole = batch.division.whole.as_mut().filter(|whole| !whole.listings.is_empty())?;
     if batch.class.access == Access::Optimistic {
         return Some(Step::Abort(Failure::Conflict));
@@ -586,16 +596,24 @@ fn list(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
     }
     shards
         .retain(|shard| batch.held.get(shard) != Some(&Hold::Shard) && is_listable(worker, *shard));
-    if !shards.is_empty() {
-        whole.listings.values_mut().for_each(|reply| *reply = None);
-        let whole = whole.clone();
-        return Some(fetch_read_set(worker, batch, whole, &shards));
+    if shards.is_empty() {
+        return None;
     }
-    batch.division.missing_listing()?;
+    whole.listings.values_mut().for_each(|reply| *reply = None);
+    let whole = whole.clone();
+    batch.time.on_hold();
+    Some(fetch_read_set(worker, batch, whole, &shards))
+}
+
+/// Fetches the missing listings.
+fn list(worker: &mut Worker, batch: &mut Batch, has_new_time: bool) -> Step {
+    if has_new_time {
+        batch.time.set_known(&worker.cluster.known_commits, batch.shown.values().copied());
+    }
     listings::request(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
     batch.listing_map = worker.topology.cluster_map().map_or(0, |map| map.version);
     batch.begin_stage(Stage::Listing, worker.turn.now.mono);
-    Some(Step::Wait)
+    Step::Wait
 }
 
 pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) -> Step {
@@ -604,7 +622,6 @@ pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) 
     if let Err(failure) = recorded.and_then(|()| check_placement(worker, batch)) {
         return Step::Abort(failure);
     }
-    batch.time.on_listing();
     if batch.division.missing_listing().is_none() {
         return Step::Execute;
     }

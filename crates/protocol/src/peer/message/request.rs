@@ -75,8 +75,8 @@ pub enum Body {
     /// A linearizable read of no key, which is answered with the leader's position.
     Probe,
     /// The shard's part of a command over the whole keyspace, which was divided by the cluster map
-    /// of this version. If its transaction holds the shard, it sees the keys as of the hold's start.
-    Part { map: u64, is_held: bool, args: Args },
+    /// of this version. A transaction that holds the shard lists its keys as of its own `time`.
+    Part { map: u64, time: Option<Millis>, args: Args },
     /// A transaction: what was watched, and the queued commands.
     Exec { watched: Vec<(Vec<u8>, bool, u64)>, commands: Vec<Args> },
     /// Returns the tokens of the keys to watch.
@@ -134,7 +134,7 @@ wire_tags! {
         Fetch = 17,
         Release = 18,
         TimedPrepare = 19,
-        HeldPart = 20,
+        TimedPart = 20,
     }
 }
 
@@ -332,8 +332,9 @@ impl Body {
                 BodyTag::Command.put(out);
                 put_args(out, args);
             }
-            Self::Part { map, is_held, args } => {
-                if *is_held { BodyTag::HeldPart } else { BodyTag::Part }.put(out);
+            Self::Part { map, time, args } => {
+                if time.is_some() { BodyTag::TimedPart } else { BodyTag::Part }.put(out);
+                time.iter().for_each(|time| put_varint(out, *time));
                 put_varint(out, *map);
                 put_args(out, args);
             }
@@ -424,11 +425,10 @@ impl Body {
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         Some(match BodyTag::read(reader)? {
             BodyTag::Command => Self::Command(args(reader, 1)?),
-            tag @ (BodyTag::Part | BodyTag::HeldPart) => Self::Part {
-                map: reader.varint()?,
-                is_held: tag == BodyTag::HeldPart,
-                args: args(reader, 1)?,
-            },
+            tag @ (BodyTag::Part | BodyTag::TimedPart) => {
+                let time = if tag == BodyTag::TimedPart { Some(reader.varint()?) } else { None };
+                Self::Part { map: reader.varint()?, time, args: args(reader, 1)? }
+            }
             BodyTag::Exec => {
                 let Part { watched, commands } = part(reader)?;
                 Self::Exec { watched, commands }

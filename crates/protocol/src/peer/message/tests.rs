@@ -43,8 +43,8 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
     let pairs = vec![(b"k".to_vec(), b"v".to_vec())];
     vec![
         request(Body::Command(args.clone())),
-        request(Body::Part { map: 300, is_held: false, args: args.clone() }),
-        request(Body::Part { map: 300, is_held: true, args: args.clone() }),
+        request(Body::Part { map: 300, time: None, args: args.clone() }),
+        request(Body::Part { map: 300, time: Some(400), args: args.clone() }),
         request(Body::Deliver(Box::new(Delivery {
             id: 300,
             from: 7,
