@@ -77,9 +77,9 @@ pub trait Table: Send {
         self.scan(from, to, &mut |key, value| visit(key, value.map(|it| (it, it.len()))))
     }
 
-    /// Visits, in order, keys that a scan of the damaged `range` misses, but [`Table::get`] may still read
-    /// because they are in a newer file than the damage.
-    fn known_keys(&self, _range: &KeyRange, _visit: &mut dyn FnMut(&[u8])) {}
+    /// Visits, in order, the pairs of a damaged `range` that some intact file has. The damaged one may have
+    /// replaced or deleted them.
+    fn surviving_pairs(&self, _range: &KeyRange, _visit: &mut dyn FnMut(&[u8], &[u8])) {}
 
     /// Returns false only if `key` is absent. This never reads the disk.
     fn may_contain(&self, _key: &[u8]) -> bool {

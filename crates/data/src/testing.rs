@@ -151,9 +151,14 @@ impl Table for MemoryTable {
         Ok(self.get(key)?.map(|value| (value[..value.len().min(HEAD_BYTES)].to_vec(), value.len())))
     }
 
-    fn known_keys(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
-        let pairs = Arc::clone(&self.content().pairs);
-        pairs.range(range.from.clone()..range.to.clone()).for_each(|(key, _)| visit(key));
+    fn surviving_pairs(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        let (pairs, rewritten) = {
+            let content = self.content();
+            (Arc::clone(&content.pairs), content.rewritten.clone())
+        };
+        let surviving =
+            pairs.iter().filter(|(key, _)| range.contains(key) && rewritten.contains(key));
+        surviving.for_each(|(key, value)| visit(key, value));
     }
 
     fn may_contain(&self, key: &[u8]) -> bool {

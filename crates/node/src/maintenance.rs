@@ -25,8 +25,10 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::stats::Stats;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::sweep::SweepPhase;
+use quorate_data::table::Patch;
 use quorate_data::table::{Checkpoint, TableError};
 use quorate_protocol::event::Effect;
+use quorate_protocol::event::PatchRead;
 use quorate_protocol::ids::{WorkerId, home};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -110,6 +112,8 @@ pub(crate) struct Maintenance {
     pub(crate) has_repairs: bool,
     /// Damage that was found while its shard was lent.
     pub(crate) damaged_while_lent: BTreeMap<ShardId, TableError>,
+    /// Likewise, what a repair has read from the disk.
+    pub(crate) reread_while_lent: BTreeMap<ShardId, (PatchRead, Patch)>,
     pub(crate) comparisons: comparison::Schedule,
     /// When shutdown began.
     pub(crate) stopping_since: Option<Millis>,

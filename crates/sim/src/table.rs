@@ -352,8 +352,12 @@ impl Table for Content {
         Ok(self.get(key)?.map(|value| (value[..value.len().min(HEAD_BYTES)].to_vec(), value.len())))
     }
 
-    fn known_keys(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
-        self.shadowing.range(range.from.clone()..range.to.clone()).for_each(|key| visit(key));
+    fn surviving_pairs(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        for key in self.shadowing.range(range.from.clone()..range.to.clone()) {
+            if let Ok(Some(value)) = self.get(key) {
+                visit(key, &value);
+            }
+        }
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {

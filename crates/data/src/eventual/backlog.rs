@@ -297,7 +297,8 @@ fn key_of(index: Index) -> Vec<u8> {
 type VisitStored<'a> = dyn FnMut(&[u8], &[u8], bool) -> bool + 'a;
 
 /// Visits the intact batches of a damaged table in order, until `visit` returns false. Returns the ranges
-/// that a scan cannot read. A batch in one is still intact if its file is newer than the damaged one.
+/// that a scan cannot read. A batch never changes, so any file's copy of one is valid. If the damaged file
+/// has deleted it, it is stable, and is trimmed again.
 pub(super) fn each_intact(
     table: &dyn Table,
     visit: &mut VisitStored<'_>,
@@ -308,10 +309,8 @@ pub(super) fn each_intact(
     ranges.sort_unstable_by(|a, b| a.from.cmp(&b.from));
     for range in ranges {
         if damaged.covers(&range) {
-            table.known_keys(&range, &mut |key| {
-                if goes_on && let Ok(Some(payload)) = table.get(key) {
-                    goes_on = visit(key, &payload, true);
-                }
+            table.surviving_pairs(&range, &mut |key, payload| {
+                goes_on = goes_on && visit(key, payload, true)
             });
         } else if goes_on {
             table.scan(&range.from, Some(&range.to), &mut |key, payload| {

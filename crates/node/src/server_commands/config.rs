@@ -324,9 +324,7 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         limits::SETTINGS.map(|limit| (limit.name, limit.value(settings, config).to_string())),
     );
     let mut shared = shared_settings::values(settings);
-    let is_upgrading =
-        worker.topology.in_cluster() && !worker.topology.has_coordinators(&worker.links);
-    if is_upgrading && worker.clients.settings.order == PipelineOrder::Strong {
+    if !can_order_pipelines(worker) && worker.clients.settings.order == PipelineOrder::Strong {
         shared[0].1 = text("signals");
     }
     all.extend(shared);
@@ -425,6 +423,11 @@ pub(crate) fn set_on_node(worker: &mut Worker, values: Vec<(String, String)>) {
     }
 }
 
+/// Whether `pipeline-order strong` has an effect, which it has not during an upgrade.
+fn can_order_pipelines(worker: &Worker) -> bool {
+    !worker.topology.in_cluster() || worker.topology.has_coordinators(&worker.links)
+}
+
 /// Whether a setting is stored with the users and functions.
 fn is_shared(name: &str) -> bool {
     [NOTIFY, BY_ADDRESS].contains(&name)
@@ -510,6 +513,11 @@ fn valid(worker: &Worker, pairs: &[(String, &[u8])]) -> Result<Vec<(String, Stri
             appendfsync(worker, text)
         } else if name == NOTIFY {
             notify(text)
+        } else if name == "pipeline-order"
+            && is_word(text, "strong")
+            && !can_order_pipelines(worker)
+        {
+            Err("it cannot be strong before all nodes are upgraded".into())
         } else if let Some((_, words)) = CHOICES.iter().find(|it| it.0 == name) {
             shared_settings::parse(words, text)
         } else if let Some(limit) = limits::Setting::find(name) {

@@ -598,6 +598,13 @@ fn a_listing_in_a_branch_that_is_not_taken_fails_no_script() {
 }
 
 #[test]
+fn the_order_of_all_commands_is_not_promised_during_an_upgrade() {
+    let (mut cluster, _) = super::distributed_txn::cluster_at(16, 1);
+    let reply = call(&mut cluster, 0, "CONFIG SET pipeline-order strong");
+    assert!(reply.ends_with("before all nodes are upgraded|"), "{reply}");
+}
+
+#[test]
 fn a_loop_over_patterns_takes_few_executions() {
     let mut config = Node::config(1, SHARDS, Durability::Sync);
     (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);

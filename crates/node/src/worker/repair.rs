@@ -226,6 +226,9 @@ impl Worker {
         for (shard, error) in std::mem::take(&mut self.maintenance.damaged_while_lent) {
             self.report_damage(shard, &error);
         }
+        for (read, patch) in std::mem::take(&mut self.maintenance.reread_while_lent).into_values() {
+            self.on_patch_read(read, patch);
+        }
         for shard in self.shards.ids() {
             let Some(local) = self.shards.get_mut(shard) else {
                 // A lent shard may return with damage.
@@ -303,6 +306,9 @@ impl Worker {
         let PatchRead { shard, peer, attempt } = read;
         if let Some(peer) = peer {
             source::answer(self, (shard, peer), attempt, Repairing::Patch(patch));
+        } else if self.shards.get(shard).is_none() && !self.topology.in_cluster() {
+            self.maintenance.reread_while_lent.insert(shard, (read, patch));
+            self.maintenance.has_repairs = true;
         } else if self.shards.get(shard).is_some_and(|local| local.damage.is_attempt(attempt)) {
             attempts::on_patch(self, shard, Source::OwnDisk, patch);
         }

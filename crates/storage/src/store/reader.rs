@@ -49,8 +49,8 @@ impl Table for Reader {
         Ok(self.current().scan(from, to, Order::Ascending, Extent::Head, visit)?)
     }
 
-    fn known_keys(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8])) {
-        self.current().known_keys(range, visit);
+    fn surviving_pairs(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        self.current().surviving_pairs(range, visit);
     }
 
     fn may_contain(&self, key: &[u8]) -> bool {

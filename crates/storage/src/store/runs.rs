@@ -64,6 +64,12 @@ impl Runs {
         self.parts_for(key).find_map(|part| part.get(key, hash).transpose()).transpose()
     }
 
+    /// Like [`Runs::get`], as if the unreadable blocks had nothing.
+    pub(super) fn get_surviving(&self, key: &[u8]) -> Option<InternalValue> {
+        let hash = Builder::get_hash(key);
+        self.parts_for(key).find_map(|part| part.get(key, hash).ok().flatten())
+    }
+
     /// Whether a read of a tree key would need a block of the file `id`.
     pub(super) fn needs_file(&self, key: &[u8], id: u64) -> bool {
         let hash = Builder::get_hash(key);

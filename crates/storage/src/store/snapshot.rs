@@ -52,6 +52,8 @@ pub(super) struct View {
     /// Newer than the files.
     recent: Recent,
     gone: RangeTombstones,
+    /// Point reads pass over unreadable files, so they may be outdated.
+    skips_damage: bool,
 }
 
 /// Where a shard publishes its newest snapshot.
@@ -171,6 +173,18 @@ impl Snapshot {
         }
     }
 
+    /// See [`quorate_data::table::Table::surviving_pairs`].
+    pub(super) fn surviving_pairs(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        let Some(view) = self.view.clone().map(|view| View { skips_damage: true, ..view }) else {
+            return;
+        };
+        self.known_keys(range, &mut |key| {
+            if let Ok(Some((value, _))) = view.get(key, Extent::Whole) {
+                visit(key, &value);
+            }
+        });
+    }
+
     /// Like `scan`, but also passes the stored pairs, and does not sort groups of long keys.
     pub(super) fn walk(
         &self,
@@ -217,7 +231,7 @@ impl View {
             recent.add_holes_to(&mut runs);
             files = Arc::new(Runs::new(files.version, runs));
         }
-        Self { files, generation: Arc::clone(generation), recent, gone }
+        Self { files, generation: Arc::clone(generation), recent, gone, skips_damage: false }
     }
 
     pub(super) fn files(&self) -> &Runs {
@@ -237,6 +251,7 @@ impl View {
     pub(super) fn pair(&self, stored: &[u8]) -> Result<Option<InternalValue>, ReadError> {
         match self.recent.get(stored) {
             Some(pair) => Ok(Some(pair).filter(|pair| is_live(pair)).cloned()),
+            None if self.skips_damage => Ok(self.files.get_surviving(stored).filter(is_live)),
             None => Ok(self.files.get(stored)?.filter(is_live)),
         }
     }

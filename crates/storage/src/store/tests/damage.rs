@@ -240,6 +240,26 @@ fn a_lost_file_costs_its_range_and_damage_outside_its_blocks_nothing() {
 }
 
 #[test]
+fn the_pairs_of_an_older_or_newer_file_survive_a_lost_one() {
+    for lost in [0, 1] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        // The two files span each other's keys, and one value of each is in chunks.
+        let pairs = [[(1, 10), (3, 200_000), (8, 10)], [(2, 10), (4, 200_000), (9, 10)]]
+            .map(|pairs| pairs.map(|(n, len)| (key(n), vec![n as u8; len])));
+        pairs.iter().for_each(|it| commit(&store, it.iter().map(|(key, value)| put(key, value))));
+        drop(store);
+        fs::remove_file(file(dir.path(), lost)).unwrap();
+        let mut found = Vec::new();
+        let mut visit = |key: &[u8], value: &[u8]| found.push((key.to_vec(), value.to_vec()));
+        open(dir.path())
+            .table(0)
+            .surviving_pairs(&KeyRange { from: key(0), to: key(10) }, &mut visit);
+        assert!(found == pairs[1 - lost as usize], "file {lost}: {} pairs", found.len());
+    }
+}
+
+#[test]
 fn one_failed_read_leads_to_the_repair_of_a_whole_truncated_file() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
