@@ -107,7 +107,7 @@ pub(super) struct Segment<'a, D> {
     pub(super) number: u64,
     pub(super) len: usize,
     /// The id of the journal that wrote its first recognisable frame; 0: it has none.
-    pub(super) journal: u64,
+    journal: u64,
     /// The buffered bytes and their offset.
     window: Vec<u8>,
     window_start: usize,
@@ -149,10 +149,15 @@ struct Newest {
 }
 
 impl<'a, D: Disk> Segment<'a, D> {
-    /// Begins to read a segment, reusing the buffer `window`.
-    pub(super) fn new(disk: &'a D, number: u64, len: u64, mut window: Vec<u8>) -> Self {
+    /// Begins to read a segment of `journal`, reusing the buffer `window`.
+    pub(super) fn new(
+        disk: &'a D,
+        (journal, number): (u64, u64),
+        len: u64,
+        mut window: Vec<u8>,
+    ) -> Self {
         window.clear();
-        Self { disk, number, len: len as usize, journal: 0, window, window_start: 0 }
+        Self { disk, number, len: len as usize, journal, window, window_start: 0 }
     }
 
     /// Whether the segment ends within the frame at `offset`, or has no room for one.
@@ -389,7 +394,8 @@ impl<'a, D: Disk> Reading<'a, D> {
         if len > SEGMENT_BYTES_MAX {
             return Err(self.rot_at(number, place, "too long for a segment", Vec::new()));
         }
-        let mut segment = Segment::new(self.disk, number, len, std::mem::take(&mut self.window));
+        let mut segment =
+            Segment::new(self.disk, (0, number), len, std::mem::take(&mut self.window));
         let version = stated_version(segment.bytes(0, BLOCK_BYTES)?);
         if let Some(found) = version.filter(|&version| version > VERSION) {
             let path = self.disk.path(number);

@@ -95,8 +95,9 @@ pub(super) fn read<D: Disk>(
         }
         let number = found.header.segment;
         let same = last.map(|(segment, ..)| segment).filter(|segment| segment.number == number);
-        let mut segment =
-            same.unwrap_or_else(|| Segment::new(disk, number, segments[&number], Vec::new()));
+        let mut segment = same.unwrap_or_else(|| {
+            Segment::new(disk, (found.header.journal, number), segments[&number], Vec::new())
+        });
         let body = found.body(segment.bytes(offset, found.padded_bytes())?);
         let has_records = salvage.on_frame(found.header.kind, body);
         is_closed &= !has_records || root.is_some_and(|root| sequence <= root.sequence);
@@ -115,8 +116,12 @@ pub(super) fn read<D: Disk>(
             let may_follow = root.is_none() && matches!(next, Some(..SEGMENT_BYTES_MIN));
             let is_whole = segment.len as u64 == found.header.segment_bytes;
             let end = offset + found.padded_bytes();
-            let mut spare = Segment::new(disk, segment.number + 1, *next.unwrap_or(&0), Vec::new());
-            spare.journal = segment.journal;
+            let mut spare = Segment::new(
+                disk,
+                (found.header.journal, segment.number + 1),
+                *next.unwrap_or(&0),
+                Vec::new(),
+            );
             let is_hidden = segment.hides_frame(end)? || spare.hides_frame(0)?;
             !may_follow && !is_hidden && (is_whole || !segment.ends_at(end)?)
         }
@@ -142,14 +147,13 @@ fn scan<D: Disk>(
     let readable = || segments.iter().filter(|(_, len)| **len <= SEGMENT_BYTES_MAX);
     for (&number, &len) in readable().rev() {
         // Only a start frame cannot be forged by a value.
-        let mut segment = Segment::new(disk, number, len, Vec::new());
+        let mut segment = Segment::new(disk, (0, number), len, Vec::new());
         let start = Found::parse(segment.bytes(0, BLOCK_BYTES)?);
         journal = journal.or(start.map(|start| start.header.journal));
     }
     let Some(journal) = journal else { return Ok((frames, synced, salvage)) };
     for (&number, &len) in readable() {
-        let mut segment = Segment::new(disk, number, len, Vec::new());
-        segment.journal = journal;
+        let mut segment = Segment::new(disk, (journal, number), len, Vec::new());
         let mut offset = 0;
         while let Some((at, found)) = segment.header_from(offset)? {
             offset = at + BLOCK_BYTES;

@@ -95,6 +95,7 @@ impl Generation {
             let parts = files.into_iter().map(|listed| open_part(&dir, listed));
             runs.push(Run { level, parts: parts.collect::<Result<_, _>>()? });
         }
+        runs.iter().for_each(Run::set_rooms);
         let generation = Self::new(number, dir, Runs::new(manifest.version, runs), manifest.state);
         generation.needs_manifest.store(needs_manifest, Relaxed);
         Ok(generation)

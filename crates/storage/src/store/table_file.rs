@@ -49,6 +49,8 @@ pub(super) struct TableFile {
     has_sought_sums: Mutex<bool>,
     /// The file fails the manifest's checksum, and nothing tells which block is wrong.
     is_distrusted: AtomicBool,
+    /// The first and last key that its neighbours in the run leave to it.
+    room: OnceLock<(Vec<u8>, Vec<u8>)>,
     /// The file is damaged in a way that loses no pair.
     needs_rewrite: AtomicBool,
     is_surveyed: AtomicBool,
@@ -110,6 +112,7 @@ impl TableFile {
             sums: OnceLock::new(),
             has_sought_sums: Mutex::new(false),
             is_distrusted: AtomicBool::new(false),
+            room: OnceLock::new(),
             needs_rewrite: AtomicBool::new(false),
             is_surveyed: AtomicBool::new(false),
             damage: Mutex::new(None),
@@ -127,6 +130,19 @@ impl TableFile {
         file
     }
 
+    pub(super) fn set_room(&self, min: Vec<u8>, max: Vec<u8>) {
+        self.room.get_or_init(|| (min, max));
+    }
+
+    /// Returns its first and last key. An old manifest does not list them, so those of a distrusted file may
+    /// have come from another file.
+    pub(super) fn bounds(&self) -> (&[u8], &[u8]) {
+        match self.is_distrusted.load(Relaxed).then(|| self.room.get()).flatten() {
+            Some((min, max)) => (min, max),
+            None => (&self.layout.min, &self.layout.max),
+        }
+    }
+
     /// Returns a range that contains all its keys.
     pub(super) fn range(&self) -> KeyRange {
         self.range_of(&self.all_keys())
@@ -134,7 +150,7 @@ impl TableFile {
 
     pub(super) fn range_of(&self, block: &BlockKeys) -> KeyRange {
         let next = |key: &Slice| [key, &[0][..]].concat();
-        let from = block.above.as_ref().map_or_else(|| self.layout.min.clone(), next);
+        let from = block.above.as_ref().map_or_else(|| self.bounds().0.to_vec(), next);
         keys::whole_groups(&from, &next(&block.last))
     }
 
@@ -307,7 +323,7 @@ impl TableFile {
     }
 
     fn all_keys(&self) -> BlockKeys {
-        BlockKeys { above: None, last: Slice::new(&self.layout.max) }
+        BlockKeys { above: None, last: Slice::new(self.bounds().1) }
     }
 
     fn index(&self) -> Result<&IndexBlock, Cause> {

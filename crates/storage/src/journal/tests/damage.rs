@@ -42,6 +42,21 @@ fn a_segment_cut_within_its_frames_is_rot_even_without_a_root() {
 }
 
 #[test]
+fn a_cut_anywhere_in_a_long_frame_leaves_the_end_of_the_log_unknown() {
+    let (mut journal, _) = open_with_root(MemoryDisk::default()).unwrap();
+    journal.append(&[state(1, b"vote"), entry(1, 1, "x")], true).unwrap();
+    let start = journal.tail as usize;
+    journal.append(&[entry(1, 2, vec![7; 2 * BLOCK_BYTES])], true).unwrap();
+    let (end, disk) = (journal.tail as usize, journal.into_disk());
+    assert_eq!(end, start + 3 * BLOCK_BYTES);
+    for len in (start..end).step_by(BLOCK_BYTES / 2) {
+        let mut disk = disk.clone();
+        disk.bytes_mut(1).unwrap().truncate(len);
+        assert_eq!(read(&mut disk).take(1, 0).1, Some(Shortfall::Unknown), "{len} bytes");
+    }
+}
+
+#[test]
 fn either_copy_of_the_root_reveals_a_deleted_segment() {
     for lost_copy in 0..ROOT_COPIES {
         let mut disk = rooted().into_disk();

@@ -205,8 +205,11 @@ fn a_block_that_only_the_whole_checksum_exposes_is_not_served() {
         if !has_sums {
             fs::remove_dir_all(dir.path().join("0/1/sums")).unwrap();
         }
-        let failed = check_around_damage(&*open(dir.path()).table(0), &model).1;
+        let store = open(dir.path());
+        let failed = check_around_damage(&*store.table(0), &model).1;
         assert_eq!(failed, if has_sums { 14 } else { 300 });
+        // Without sums the whole file may be another one, whose bounds say nothing.
+        assert_eq!(store.table(0).get(&key(400)).is_ok(), has_sums);
     }
 }
 
