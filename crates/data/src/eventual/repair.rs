@@ -25,17 +25,18 @@ use super::supply::{Excerpt, readable, reduced};
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::flush::{
     BACKLOG_PREFIX, CONFLICTS_KEY, HISTORY_PREFIX, RECORD, REQUESTS_KEY, TIMESTAMPS_PREFIX,
-    split_key,
+    decode_head, split_key,
 };
+use crate::keyspace::lookup::Depth;
 use crate::keyspace::{Keyspace, version};
 use crate::place::place_hash;
 use crate::table::{
     Checkpoint, KeyRange, KeyRanges, Pair, Patch, Table, TableError, TableOp, Visit,
 };
-use crate::value::entry::Entry;
+use crate::value::entry::{Entry, Kind};
 use crate::value::sorted::Sub;
 use quorate_base::{Index, Term};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
@@ -171,18 +172,53 @@ impl Keyspace {
         self.stop_skipping(&unneeded);
     }
 
+    /// Takes out of `patches`, which lack a lost batch, the strings and deletions that the replica can still
+    /// read: they are right. Returns their table keys, which the flush must write again.
+    pub fn keep_readable_keys(&mut self, patches: &mut [Patch]) -> KeyRanges {
+        let (table, mut kept) = (self.table.snapshot(), KeyRanges::default());
+        for patch in patches {
+            let mut keys = BTreeSet::from_iter(patch.pairs.iter().map(|(key, _)| key.clone()));
+            for range in patch.ranges.iter() {
+                table.surviving_pairs(&range, &mut |key, _| _ = keys.insert(key.to_vec()));
+            }
+            let mut places = KeyRanges::default();
+            for stored in keys.iter().filter(|key| key[..] < *REQUESTS_KEY) {
+                let Some((place, RECORD, key)) = split_key(stored) else { continue };
+                let is_whole = |record: Option<Vec<u8>>| {
+                    record
+                        .is_none_or(|it| decode_head(&it).is_some_and(|it| it.kind == Kind::String))
+                };
+                if !self.skipped().contains(stored)
+                    && table.get(stored).is_ok_and(is_whole)
+                    && self.load_record(place, key, Depth::Value).is_ok()
+                    && !matches!(self.index.get(place, key), Some(Entry::Coll(_)))
+                {
+                    if self.index.get(place, key).is_some() {
+                        self.change(place, key, |_| {});
+                    }
+                    places.add(between(place, place + 1));
+                }
+            }
+            let own = table_keys(&places);
+            patch.ranges = patch.ranges.without(&own);
+            patch.pairs.retain(|(key, _)| !own.contains(key));
+            kept.extend(own.iter());
+        }
+        kept
+    }
+
     /// Has the keys counted again after the next merged flush, whose patches may add or remove some.
     pub fn forget_key_count(&mut self) {
         self.eventual.as_mut().expect(IS_EVENTUAL).has_skipped = true;
     }
 
-    /// Begins the flush that installs `patches`, which must cover what was skipped and not overlap.
-    /// Returns the keys that it makes readable, or `None` instead if none of them is `unreadable`. The
+    /// Begins the flush that installs `patches`, which must cover what was skipped and not overlap, and
+    /// rewrites the `kept` keys. Returns the keys that it makes readable, or `None` instead if none of them is `unreadable`. The
     /// keyspace must be reopened afterwards.
     pub fn begin_merged_flush(
         &mut self,
         (applied, term): (Index, Term),
-        patches: Vec<Patch>,
+        (patches, kept): (Vec<Patch>, KeyRanges),
         unreadable: &KeyRanges,
     ) -> Option<KeyRanges> {
         let mut all = Patch { mark: Checkpoint { applied, term, keys: 0 }, ..Patch::default() };
@@ -199,7 +235,7 @@ impl Keyspace {
         all.mark.keys = self.keys;
         let mut dropped = eventual.rewritable(unreadable, false);
         dropped.extend(std::mem::take(&mut eventual.backlog.lost).iter());
-        dropped.add(section(HISTORY_PREFIX));
+        dropped.extend(kept.iter().chain([section(HISTORY_PREFIX)]));
         let mut repaired = dropped.clone();
         repaired.extend(all.ranges.iter().chain([section(BACKLOG_PREFIX)]));
         if unreadable.without(&repaired) == *unreadable {

@@ -610,6 +610,30 @@ fn unsent_writes_in_a_newer_file_survive_the_loss_of_an_older_one() {
 }
 
 #[test]
+fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
+    let mut cluster = cold();
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "INCRBY e:n0 1000", ":1100|");
+    at_once(&mut cluster, 0, "SET e:new 1", "+OK|");
+    flush(&mut cluster, 0);
+    let old = cluster.nodes[0].tables[SHARD as usize].pairs();
+    at_once(&mut cluster, 0, "INCR e:n0", ":1101|");
+    at_once(&mut cluster, 0, "INCR e:new", ":2|");
+    flush(&mut cluster, 0);
+    cluster.crash(0);
+    let ranges = [(vec![0; 8], vec![0x80]), (vec![0x84], vec![0x86])]
+        .map(|(from, to)| KeyRange { from, to });
+    for range in ranges.clone() {
+        cluster.nodes[0].tables[SHARD as usize].damage_old_file(&old, range);
+    }
+    cluster.restart(0);
+    ranges.into_iter().for_each(|range| scrub(&mut cluster, 0, range));
+    cluster.isolate(0, false);
+    assert_repaired(&mut cluster, 2);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
+}
+
+#[test]
 fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
     for damaged in 0..3 {
         let mut cluster = cold();

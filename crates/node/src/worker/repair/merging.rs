@@ -197,7 +197,7 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
         forgo_histories(worker, shard);
     }
     let may_be_empty = is_lasting && (!has_gaps || has_only_gaps);
-    if (may_be_empty || !patches.is_empty()) && flush(worker, shard, patches) {
+    if (may_be_empty || !patches.is_empty()) && flush(worker, shard, patches, has_skipped) {
         return;
     }
     let after = progress(worker, shard);
@@ -387,7 +387,7 @@ fn is_replay_covered(worker: &mut Worker, shard: ShardId) -> bool {
 }
 
 /// Installs the patches of the kept excerpts, if they cover what was skipped.
-fn flush(worker: &mut Worker, shard: ShardId, patches: Vec<Patch>) -> bool {
+fn flush(worker: &mut Worker, shard: ShardId, mut patches: Vec<Patch>, lack_batches: bool) -> bool {
     if !is_replay_covered(worker, shard) {
         return false;
     }
@@ -395,7 +395,10 @@ fn flush(worker: &mut Worker, shard: ShardId, patches: Vec<Patch>) -> bool {
     let applied = local.applied();
     let repair = local.damage.repair_mut().expect("the table is being repaired");
     repair.drop_excerpts();
-    let Some(repaired) = keyspace.begin_merged_flush(applied, patches, repair.unreadable()) else {
+    let kept =
+        if lack_batches { keyspace.keep_readable_keys(&mut patches) } else { KeyRanges::default() };
+    let Some(repaired) = keyspace.begin_merged_flush(applied, (patches, kept), repair.unreadable())
+    else {
         return false;
     };
     enter(worker, shard, Step::Flushing(applied.0, repaired));
