@@ -605,6 +605,18 @@ fn the_order_of_all_commands_is_not_promised_during_an_upgrade() {
 }
 
 #[test]
+fn a_listing_in_a_transaction_sees_its_connection_s_eventual_writes() {
+    let mut cluster = super::eventual::three();
+    call(&mut cluster, 0, "SET k v");
+    [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(a, b)| cluster.set_round_trip(a, b, 20));
+    for at in 0..3 {
+        let replies =
+            call(&mut cluster, at, &format!("SET e:{at} 1; MULTI; GET k; KEYS e:{at}; EXEC"));
+        assert!(replies.ends_with(&format!("*1|$3|e:{at}|")), "{replies}");
+    }
+}
+
+#[test]
 fn a_loop_over_patterns_takes_few_executions() {
     let mut config = Node::config(1, SHARDS, Durability::Sync);
     (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);

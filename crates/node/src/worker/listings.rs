@@ -379,10 +379,6 @@ fn matching(
 /// Whether the execution goes on without a listing that it lacks. A loop over patterns thus takes a
 /// logarithmic number of executions.
 fn guesses_empty(worker: &mut Worker, words: &[Vec<u8>]) -> bool {
-    if RuleCheck::local(&worker.topology, &worker.commands).is_some() {
-        // A pattern that only a guess leads to could break a rule, and fail the script.
-        return false;
-    }
     let active = read_set(worker);
     let (guessed, all) = (active.guessed_listings.len(), active.listings.len());
     if active.guessed_listings.iter().any(|it| it == words) {
@@ -392,9 +388,23 @@ fn guesses_empty(worker: &mut Worker, words: &[Vec<u8>]) -> bool {
     {
         return false;
     }
+    if !is_in_listed_shards(worker, words) {
+        return false;
+    }
+    let active = read_set(worker);
     active.listings.insert(words.to_vec(), None);
     active.guessed_listings.push(words.to_vec());
     true
+}
+
+/// Whether a listing needs only shards that the first ones do. One that only a guess leads to must not
+/// reach another space, whose residency rule could fail the script.
+fn is_in_listed_shards(worker: &Worker, words: &[Vec<u8>]) -> bool {
+    let active = worker.cluster.transactions.read_set.as_ref().expect("a read set is active");
+    let known =
+        active.listings.iter().filter(|(_, reply)| reply.is_some()).take(EXACT_LISTINGS_MAX);
+    let listed = shards_of(worker, &known.map(|(words, _)| (words.clone(), None)).collect());
+    shards_of(worker, &Listings::from([(words.to_vec(), None)])).is_subset(&listed)
 }
 
 /// Removes from a listing the keys that the transaction has dropped, and records which others it may.

@@ -204,7 +204,7 @@ pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &
         }
     }
     if let [shard] = shards
-        && shards_of(worker, &request.body).is_empty()
+        && shards_of(worker, &request.body, &[]).is_empty()
     {
         // A script without declared keys goes to the shard of one that it has tried to use.
         request.route = Route::Shard(*shard);
@@ -298,13 +298,14 @@ fn send(
 
 // --- choosing a shard ------------------------------------------------------------------------
 
-/// Returns the shards that a request is known to need, ascending.
-fn shards_of(worker: &mut Worker, body: &Body) -> ShardList {
+/// Returns the shards that a request is known to need, ascending. Its connection has `used` these eventual
+/// ones.
+fn shards_of(worker: &mut Worker, body: &Body, used: &[ShardId]) -> ShardList {
     let (mut all, mut some) = (ShardList::new(), ShardList::new());
     for args in body.commands().iter().map(Args::slices) {
         if let Some(Command::Data(spec)) = worker.commands.get(args[0]) {
             worker.shards_of(spec, &args, &mut some);
-            omit_eventual(worker, (spec, &args), |_| false, &mut some);
+            omit_eventual(worker, (spec, &args), |it| used.contains(&it), &mut some);
             all.extend(some.drain(..));
         }
     }
@@ -584,7 +585,7 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
     // Unordered requests that a migration has parted may lie in between.
     let has_gaps = conn.output.owed() > conn.pipeline.len();
     while let Some((reply_id, mut request)) = conn.pipeline.pop_unsent() {
-        let shards = shards_of(worker, &request.body);
+        let shards = shards_of(worker, &request.body, conn.used_shards.all());
         let target = match conn.pipeline.target() {
             Some(_) if has_gaps || matches!(request.body, Body::Stale(_)) => None,
             None if let (Body::Stale(_), &Route::Shard(shard)) =
@@ -638,7 +639,7 @@ fn execute_unordered(worker: &mut Worker, origin: Origin, request: Unsent) {
     }
     if let Route::Here(more) = &route
         && let Some(key) = more.first().filter(|_| had_changes)
-        && shards_of(worker, &body).is_empty()
+        && shards_of(worker, &body, &[]).is_empty()
     {
         // Without its changes, it would have gone to the shard of its script's first key.
         route = Route::Shard(worker.shards.db.map().place(key).shard);
@@ -673,7 +674,7 @@ fn divide(
     body: Body,
     mut more: BTreeSet<Vec<u8>>,
 ) -> Result<Division, ErrorReply> {
-    let (names_none, (exec, part)) = (shards_of(worker, &body).is_empty(), body.into_unit());
+    let (names_none, (exec, part)) = (shards_of(worker, &body, &[]).is_empty(), body.into_unit());
     if names_none && more.is_empty() {
         // A transaction needs a shard to coordinate it.
         more.insert(Vec::new());
