@@ -538,7 +538,7 @@ impl Driver<'_> {
         Some(self.shards.db.map().place(&key).shard)
     }
 
-    pub(super) fn keys_of_whole(&self, whole: &ReadSetCommands) -> BTreeSet<Vec<u8>> {
+    pub(crate) fn keys_of_whole(&self, whole: &ReadSetCommands) -> BTreeSet<Vec<u8>> {
         let mut keys = whole.more.clone();
         for args in &whole.commands {
             if let Some(Command::Data(spec)) = self.commands.get(args.first()) {

@@ -605,7 +605,7 @@ fn the_order_of_all_commands_is_not_promised_during_an_upgrade() {
 }
 
 #[test]
-fn a_listing_in_a_transaction_sees_its_connection_s_eventual_writes() {
+fn a_listing_sees_its_connection_s_eventual_writes() {
     let mut cluster = super::eventual::three();
     call(&mut cluster, 0, "SET k v");
     [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(a, b)| cluster.set_round_trip(a, b, 20));
@@ -613,6 +613,11 @@ fn a_listing_in_a_transaction_sees_its_connection_s_eventual_writes() {
         let replies =
             call(&mut cluster, at, &format!("SET e:{at} 1; MULTI; GET k; KEYS e:{at}; EXEC"));
         assert!(replies.ends_with(&format!("*1|$3|e:{at}|")), "{replies}");
+        for keys in ["0", "1 k"] {
+            let script = format!("EVAL \"return #redis.call('KEYS', 'e:s')\" {keys}");
+            let lines = format!("SET e:s 1; {script}; DEL e:s; {script}");
+            assert_eq!(call(&mut cluster, at, &lines), "+OK|:1|:1|:0|", "{keys} at {at}");
+        }
     }
 }
 

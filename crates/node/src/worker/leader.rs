@@ -215,7 +215,7 @@ impl Worker {
     /// Whether an earlier request of the same connection was returned, so that this one must not execute.
     #[inline]
     pub(crate) fn is_recalled(&mut self, request: &PendingRequest) -> bool {
-        let Some(Sequence { client, place }) = request.sequence else { return false };
+        let Some(Sequence { client, place, .. }) = request.sequence else { return false };
         let (peer, replica) = (request.reply_to.peer(), self.shards.replica(request.shard));
         place == Place::Recalled
             || replica.recalled.contains_key(&(peer, client))

@@ -594,6 +594,16 @@ fn hold_listed(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
         }
         shards = visible;
     }
+    let uses_eventual =
+        |member: &Member| member.request.sequence.is_some_and(|it| it.uses_eventual);
+    if batch.members.iter().any(uses_eventual)
+        && !worker.topology.are_strong(shards.iter().copied())
+    {
+        // Another replica may lack the connection's writes. Its node executes a request with further keys.
+        let any_key = worker.driver().keys_of_whole(whole).pop_first();
+        whole.more.insert(any_key.unwrap_or_default());
+        return Some(Step::Abort(Failure::Unsupported));
+    }
     shards
         .retain(|shard| batch.held.get(shard) != Some(&Hold::Shard) && is_listable(worker, *shard));
     if shards.is_empty() {

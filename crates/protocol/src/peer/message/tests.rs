@@ -220,7 +220,8 @@ fn the_requests_of_coordinators_round_trip() {
         else {
             unreachable!("the samples have requests")
         };
-        let sequence = Some(Sequence { client: ConnId(300), place: Place::Recalled });
+        let sequence =
+            Some(Sequence { client: ConnId(300), place: Place::Recalled, uses_eventual: true });
         PeerMessage::Request(Request {
             sequence,
             on_behalf_of: Some(9),
