@@ -70,11 +70,6 @@ impl ByzantinePlan {
         Self { load, charter, first_gateway, faulty, deletes_in_bulk: prng.below(4) == 0, next }
     }
 
-    /// Whether a faulty replica never supplies a usable piece of its table.
-    pub(crate) fn denies_pieces(&self) -> bool {
-        self.faulty.values().flatten().any(|lie| matches!(lie, Lie::Mute | Lie::WrongPieces))
-    }
-
     /// Keeps honest clocks within the fault model.
     pub(crate) fn fit_faults(&self, faults: &mut Vec<Planned>) {
         let mut jumped = BTreeSet::new();

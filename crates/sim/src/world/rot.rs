@@ -3,7 +3,6 @@
 use super::What;
 use super::World;
 use super::faults::Ending;
-use crate::byzantine::ByzantinePlan;
 use crate::machine::{End, Input};
 use crate::queue::Micros;
 use crate::table::SimTable;
@@ -49,9 +48,6 @@ impl World {
         let (nodes, share) = (self.shape.nodes as u64, 1 + seed % 4);
         let by_element = (seed / 4).is_multiple_of(2);
         let is_byzantine_intact = !self.byzantine.has_damaged_table();
-        // A byzantine repair needs f+1 equal copies of one checkpoint. If a liar denies its own, two
-        // damaged replicas that restart from different checkpoints have too few.
-        let damages_all = !self.shape.byzantine.as_ref().is_some_and(ByzantinePlan::denies_pieces);
         for node in 0..self.shape.nodes {
             let is_hit = |group: &[u8]| {
                 let hash = quorate_base::hash::hash64(seed, group);
@@ -76,7 +72,7 @@ impl World {
                 });
             }
             self.machines[node].note_damage_in_place(is_damaged);
-            if is_byzantine_intact && (damages_all || node as u64 == seed % nodes) {
+            if is_byzantine_intact {
                 self.rot_byzantine_table(node, is_hit);
             }
         }
