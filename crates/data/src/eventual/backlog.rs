@@ -310,7 +310,7 @@ pub(super) fn each_intact(
     for range in ranges {
         if damaged.covers(&range) {
             table.surviving_pairs(&range, &mut |key, payload| {
-                goes_on = goes_on && visit(key, payload, true)
+                goes_on = goes_on && visit(key, payload, true);
             });
         } else if goes_on {
             table.scan(&range.from, Some(&range.to), &mut |key, payload| {
