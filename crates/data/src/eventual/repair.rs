@@ -213,8 +213,8 @@ impl Keyspace {
     }
 
     /// Begins the flush that installs `patches`, which must cover what was skipped and not overlap, and
-    /// rewrites the `kept` keys. Returns the keys that it makes readable, or `None` instead if none of them is `unreadable`. The
-    /// keyspace must be reopened afterwards.
+    /// rewrites the `kept` keys. Returns the keys that it makes readable, or `None` instead if none of them
+    /// is `unreadable`. The keyspace must be reopened afterwards.
     pub fn begin_merged_flush(
         &mut self,
         (applied, term): (Index, Term),
