@@ -129,6 +129,11 @@ impl Agreement {
         self.vote_state.proves_loss(next, locked.is_some())
     }
 
+    /// Whether this replica has seen a quorum vote on the state after block `index`, or on a later one.
+    pub(crate) fn proves_quorum_after(&self, index: Index) -> bool {
+        self.vote_state.proves_loss(index + 1, false)
+    }
+
     /// Returns the proposer of the current round.
     pub(crate) fn proposer(&self) -> Option<MemberId> {
         self.engine.as_ref().map(|engine| engine.proposer(engine.round()))

@@ -5,7 +5,8 @@
 
 use crate::charter::{Charter, MemberId};
 use crate::outbox::{Notice, Outbox};
-use crate::snapshot::{Piece, SnapshotReceiver};
+use crate::piece::Piece;
+use crate::snapshot::SnapshotReceiver;
 use crate::state_machine::{ANSWER_PREFIX, HEAD_KEY};
 use quorate_base::{Index, Millis};
 use quorate_data::table::{Table, TableError};
@@ -50,7 +51,7 @@ impl Audit {
         out.write_unaudited(self.0.as_ref().map(|pending| pending.last));
     }
 
-    pub(crate) fn on_piece(&mut self, from: MemberId, piece: &[u8]) {
+    pub(crate) fn on_piece(&mut self, from: MemberId, piece: Piece) {
         if let Some(pending) = &mut self.0 {
             pending.receiver.on_piece(from, piece);
         }

@@ -1,5 +1,6 @@
 //! SHA-256 and Ed25519. Only digests are signed.
 
+use crate::mac::MacKey;
 use quorate_base::hash::hash64;
 use ring::digest::{Context, SHA256};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
@@ -16,6 +17,7 @@ pub(crate) enum Domain {
     Vote,
     Answer,
     State,
+    MacKey,
 }
 
 pub(crate) struct Hasher(Context);
@@ -50,21 +52,32 @@ pub struct PublicKey(pub [u8; 32]);
 
 /// A member's private key. It must be stored in the journal and lost with it, so that a replica
 /// which has lost its votes cannot vote again.
-pub struct SecretKey(Ed25519KeyPair);
+pub struct SecretKey {
+    pair: Ed25519KeyPair,
+    mac_key: MacKey,
+}
 
 impl SecretKey {
     /// Derives the key from 32 random bytes.
     pub fn new(seed: &[u8; 32]) -> Self {
-        Self(Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a key"))
+        let derived = digest(Domain::MacKey, &[seed]);
+        Self {
+            pair: Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a key"),
+            mac_key: MacKey::new(derived.first_chunk().expect("a digest has 32 bytes")),
+        }
+    }
+
+    pub(crate) fn mac_key(&self) -> MacKey {
+        self.mac_key
     }
 
     /// Returns the public key.
     pub fn public(&self) -> PublicKey {
-        PublicKey(self.0.public_key().as_ref().try_into().expect("a public key has 32 bytes"))
+        PublicKey(self.pair.public_key().as_ref().try_into().expect("a public key has 32 bytes"))
     }
 
     pub(crate) fn sign(&self, digest: &Digest) -> Signature {
-        self.0.sign(digest).as_ref().try_into().expect("a signature has 64 bytes")
+        self.pair.sign(digest).as_ref().try_into().expect("a signature has 64 bytes")
     }
 }
 

@@ -19,6 +19,10 @@ pub struct Restored {
     pub state: Option<Vec<u8>>,
     /// The journal's last [`Record::Unaudited`](crate::Record::Unaudited).
     pub unaudited: Option<Index>,
+    /// The journal's last [`Record::Macs`](crate::Record::Macs); empty if there is none.
+    pub macs: Vec<u8>,
+    /// The journal's last [`Record::Redo`](crate::Record::Redo); empty if there is none.
+    pub redo: Vec<u8>,
 }
 
 /// The decoded journal.

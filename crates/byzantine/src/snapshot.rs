@@ -1,28 +1,24 @@
 //! Transfers the table to a replica that is new, far behind or corrupt.
 //!
-//! The receiver requests each piece from all replicas and accepts it once f+1 copies are equal, so
-//! tables never need to be hashed. It collects the pieces in memory, and replaces its table in one
-//! atomic flush.
+//! The receiver requests each piece from all replicas and accepts it once f+1 copies are equal. It
+//! collects the pieces in memory, and replaces its table in one atomic flush.
 //!
 //! A sender with a damaged table ends its piece before the damage. If no f+1 copies are equal, the
 //! receiver takes the longest one that f+1 begin with, so each range needs only f+1 intact copies.
-//! A receiver that repairs its own table needs them only for the ranges that it cannot read.
-//!
-//! ```text
-//! piece   checkpoint │ keys │ first key │ next key, empty after the last pair │ (key │ value) …
-//! ```
+//! A receiver that repairs its own table needs them only for the ranges that it cannot read. If there
+//! are fewer, it falls back on `mac_download.rs`.
 
 use crate::bug::{self, Bug};
 use crate::charter::{Charter, MemberId};
+use crate::mac::{CheckpointMac, MacKey};
+use crate::mac_download::MacDownload;
 use crate::outbox::Outbox;
-use crate::state_machine::HEAD_KEY;
-use crate::wire::{Message, strings};
-use quorate_base::codec::{Reader, put_bytes, put_varint};
+use crate::piece::Piece;
+use crate::redo::Redo;
+use crate::wire::Message;
 use quorate_base::{Index, Millis};
-use quorate_data::table::{Checkpoint, Flush, KeyRange, Run, Table, TableError, TableOp};
+use quorate_data::table::{Flush, Table, TableError, TableOp};
 use std::collections::BTreeMap;
-
-const PIECE_BYTES: usize = 1 << 20;
 
 /// Charter timeouts that a snapshot may go without progress.
 /// At the bound: senders release it, and the receiver starts again.
@@ -38,15 +34,22 @@ impl SnapshotSender {
         &mut self,
         (now, charter): (Millis, &Charter),
         (to, checkpoint, from): (MemberId, Option<Index>, &[u8]),
-        table: &dyn Table,
+        (table, redo): (&dyn Table, Option<&Redo>),
         out: &mut Outbox,
     ) -> Result<(), TableError> {
+        if let Some(staged) = checkpoint.filter(|it| *it > table.mark().applied) {
+            let piece = Piece::read_at((table, redo), staged, from, charter);
+            piece.iter().for_each(|piece| out.send(to, &Message::Piece(piece.encode())));
+            return Ok(());
+        }
         // A repair may have replaced the table since the first piece.
         let is_current = checkpoint.is_none_or(|it| it == table.mark().applied);
         if is_current {
             self.0.insert(to, (table.snapshot(), 0));
         }
-        let Some((table, until)) = self.0.get_mut(&to) else { return Ok(()) };
+        let pinned = self.0.get_mut(&to);
+        let pinned = pinned.filter(|(it, _)| is_current || Some(it.mark().applied) == checkpoint);
+        let Some((table, until)) = pinned else { return Ok(()) };
         *until = now + STALL_TIMEOUTS * charter.timeout_ms;
         let (piece, read) = Piece::read(&**table, from, charter);
         piece.iter().for_each(|piece| out.send(to, &Message::Piece(piece.encode())));
@@ -58,77 +61,6 @@ impl SnapshotSender {
         self.0.retain(|_, (_, until)| now < *until);
         self.0.values().map(|(table, _)| table.mark().applied).min()
     }
-}
-
-/// A range of a table.
-#[derive(PartialEq, Eq)]
-pub(crate) struct Piece {
-    pub(crate) mark: Checkpoint,
-    /// Empty in the first piece.
-    pub(crate) from: Vec<u8>,
-    /// Empty in the last piece.
-    pub(crate) next: Vec<u8>,
-    encoded_pairs: Vec<u8>,
-}
-
-impl Piece {
-    /// Returns what is readable of the piece at `from`, if anything, and the error that has cut it short.
-    fn read(
-        table: &dyn Table,
-        from: &[u8],
-        charter: &Charter,
-    ) -> (Option<Self>, Result<(), TableError>) {
-        let (mut pairs, mut next) = (Vec::new(), Vec::new());
-        // Equal tables differ in their tombstones, so those must not count.
-        let read = table.scan(from, None, &mut |key, value| {
-            let Some(value) = value else { return true };
-            if pairs.len() >= charter.profile.choose(PIECE_BYTES, 256) {
-                next = key.to_vec();
-                return false;
-            }
-            put_bytes(&mut pairs, key);
-            put_bytes(&mut pairs, value);
-            key != HEAD_KEY
-        });
-        if read.is_err() {
-            let Some((last, _)) = pairs_in(&pairs).last() else { return (None, read) };
-            next = KeyRange::of(last).to;
-        }
-        (Some(Self { mark: table.mark(), from: from.to_vec(), next, encoded_pairs: pairs }), read)
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        put_varint(&mut bytes, self.mark.applied);
-        put_varint(&mut bytes, self.mark.keys);
-        put_bytes(&mut bytes, &self.from);
-        put_bytes(&mut bytes, &self.next);
-        bytes.extend_from_slice(&self.encoded_pairs);
-        bytes
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes);
-        let mark = Checkpoint { applied: reader.varint()?, term: 0, keys: reader.varint()? };
-        let (from, next) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
-        Some(Self { mark, from, next, encoded_pairs: reader.rest().to_vec() })
-    }
-
-    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        pairs_in(&self.encoded_pairs)
-    }
-
-    /// Whether `part`, which starts at the same key, has exactly this piece's pairs in its range.
-    fn begins_with(&self, part: &Self) -> bool {
-        let covers_it = self.next.is_empty() || self.next >= part.next;
-        let own = self.pairs().take_while(|(key, _)| *key < &part.next[..]);
-        self.mark == part.mark && part.next > part.from && covers_it && own.eq(part.pairs())
-    }
-}
-
-fn pairs_in(encoded: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let mut strings = strings(encoded);
-    std::iter::from_fn(move || strings.next().zip(strings.next()))
 }
 
 /// Fetches the pieces of a snapshot in order.
@@ -146,9 +78,10 @@ pub(crate) struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn on_piece(&mut self, from: MemberId, piece: &[u8]) {
-        self.pieces
-            .extend(Piece::decode(piece).filter(|it| it.from == self.from).map(|it| (from, it)));
+    pub(crate) fn on_piece(&mut self, from: MemberId, piece: Piece) {
+        if piece.from == self.from {
+            self.pieces.insert(from, piece);
+        }
     }
 
     pub(crate) fn ask(
@@ -206,7 +139,11 @@ impl SnapshotReceiver {
     }
 
     fn is_overdue(&self, now: Millis) -> bool {
-        self.has_timed_out || self.asks_at > 0 && now >= self.gives_up_at
+        self.has_timed_out || self.has_stalled(now)
+    }
+
+    fn has_stalled(&self, now: Millis) -> bool {
+        self.asks_at > 0 && now >= self.gives_up_at
     }
 
     /// Continues after `piece`, and returns it.
@@ -221,6 +158,21 @@ impl SnapshotReceiver {
     }
 }
 
+/// What a replica contributes to its own download.
+pub(crate) struct Local<'a> {
+    /// Its table, if the readable parts are right, and the changes up to the next checkpoint.
+    pub(crate) damaged: Option<(&'a dyn Table, Option<&'a Redo>)>,
+    pub(crate) key: MacKey,
+    /// The checkpoints that it can verify and may install.
+    pub(crate) macs: Vec<CheckpointMac>,
+}
+
+/// A flush that replaces the table, by what has verified it.
+pub(crate) enum Downloaded {
+    ByPeers(Flush),
+    ByMac(Flush),
+}
+
 /// Collects the replacement for a replica's table.
 #[derive(Default)]
 pub(crate) struct Download {
@@ -229,42 +181,59 @@ pub(crate) struct Download {
     ops: Vec<TableOp>,
     /// The key at which the replica's own table has last failed.
     unreadable_at: Option<Vec<u8>>,
+    /// Takes over after each stall of `receiver`, until it has failed too.
+    fallback: Option<MacDownload>,
+    stalls: u64,
 }
 
 impl Download {
-    pub(crate) fn on_piece(&mut self, from: MemberId, piece: &[u8]) {
-        self.receiver.on_piece(from, piece);
+    pub(crate) fn on_piece(&mut self, from: MemberId, piece: Piece) {
+        match &mut self.fallback {
+            Some(fallback) => fallback.on_piece(from, piece),
+            None => self.receiver.on_piece(from, piece),
+        }
     }
 
-    /// Returns the flush that installs a complete snapshot, whose checkpoint `wants` selects.
-    /// `damaged` is the replica's own table, if its readable parts are right.
+    /// Returns a complete snapshot. `wants` selects the checkpoints that peers may agree on.
     pub(crate) fn advance(
         &mut self,
         now: Millis,
         (charter, me): (&Charter, MemberId),
         wants: impl Fn(Index) -> bool,
-        damaged: Option<&dyn Table>,
+        Local { damaged, key, macs }: Local<'_>,
         out: &mut Outbox,
-    ) -> Option<Flush> {
+    ) -> Option<Downloaded> {
+        self.fallback.take_if(|it| it.has_failed());
+        if let Some(fallback) = &mut self.fallback {
+            let read_own = |at, from: &[u8]| Piece::read_at(damaged?, at, from, charter);
+            let flush = fallback.advance(now, charter, read_own, out)?;
+            // The replica may have overtaken the checkpoint by executing blocks.
+            return macs.iter().any(|it| it.mark == flush.mark).then_some(Downloaded::ByMac(flush));
+        }
         let agreed = self.receiver.take(now, charter, &wants);
-        if let Some(piece) = agreed.or_else(|| self.read_own(now, charter, damaged?)) {
+        if let Some(piece) = agreed.or_else(|| self.read_own(now, charter, damaged?.0)) {
             if piece.from.is_empty() {
                 self.ops.clear();
             }
-            let mut run = Run::new(Vec::new());
-            piece.pairs().for_each(|(key, value)| run.put(key, value));
-            self.ops.extend((!run.is_empty()).then_some(TableOp::Run(run)));
-            // The replica may have overtaken the snapshot by executing blocks.
+            self.ops.extend(piece.to_op());
             if piece.next.is_empty() && wants(piece.mark.applied) {
                 let ops = std::mem::take(&mut self.ops);
-                return Some(Flush { shard: 0, mark: piece.mark, clear: true, durable: true, ops });
+                let flush = Flush { shard: 0, mark: piece.mark, clear: true, durable: true, ops };
+                return Some(Downloaded::ByPeers(flush));
             }
             if damaged.is_some() {
                 // The next turn tries the own table first.
                 return None;
             }
         }
-        self.receiver.ask(now, (charter, me), out);
+        if self.receiver.has_stalled(now) && !macs.is_empty() {
+            // Slow links get more time after each failure.
+            let stalls = STALL_TIMEOUTS.min(self.stalls + 1);
+            let fallback = MacDownload::new((charter, me), key, &macs, stalls * charter.timeout_ms);
+            *self = Self { fallback: Some(fallback), stalls, ..Self::default() };
+        } else {
+            self.receiver.ask(now, (charter, me), out);
+        }
         None
     }
 

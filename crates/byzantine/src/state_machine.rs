@@ -1,8 +1,8 @@
 //! Executes decided blocks deterministically.
 //!
 //! All data is in memory. The table changes only at checkpoints, which every replica takes at the
-//! same index, so honest replicas have equal tables. A checkpoint waits until the next block has
-//! confirmed the state hash, and forgets whatever a restart would forget.
+//! same index, so honest replicas have equal tables. A checkpoint forgets whatever a restart would
+//! forget.
 //!
 //! ```text
 //! table key     value (besides the records of `quorate_data::keyspace::flush`)
@@ -346,6 +346,16 @@ impl StateMachine {
             put_varint(&mut key, u64::from(*member));
             flush.ops.push(TableOp::Put(key, answer.clone()));
         }
+        flush.ops.push(self.head());
+        flush
+    }
+
+    /// Brings the flush of a checkpoint up to date with an adopted state hash.
+    pub(crate) fn rewrite_head(&self, flush: &mut Flush) {
+        *flush.ops.last_mut().expect("a checkpoint ends with its head") = self.head();
+    }
+
+    fn head(&self) -> TableOp {
         let mut head = Vec::new();
         put_varint(&mut head, self.time);
         put_varint(&mut head, u64::from(self.leader));
@@ -355,8 +365,7 @@ impl StateMachine {
             put_varint(&mut head, u64::from(*member));
             head.extend_from_slice(fingerprint);
         }
-        flush.ops.push(TableOp::Put(HEAD_KEY.to_vec(), head));
-        flush
+        TableOp::Put(HEAD_KEY.to_vec(), head)
     }
 
     /// Returns the fingerprint of the next charter that each replica has approved.

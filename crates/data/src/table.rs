@@ -29,6 +29,9 @@ pub type VisitHead<'a> = dyn FnMut(&[u8], Option<(&[u8], usize)>) -> bool + 'a;
 /// A table cuts no value to less than this, which covers the header of every record.
 pub const HEAD_BYTES: usize = 128;
 
+/// The length of the prefix that the keys of a collection's elements share.
+pub const ELEMENT_PREFIX_BYTES: usize = 17;
+
 /// The keys of one byte under which a shard has its own records. A table may keep a second copy of each, so
 /// that [`Table::get`] succeeds where a scan fails. No [`TableOp::DeletePrefix`] covers one.
 pub const DUPLICATED_KEYS: std::ops::RangeInclusive<u8> = 0x80..=0x92;

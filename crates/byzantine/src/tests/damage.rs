@@ -39,7 +39,7 @@ fn idle_replicas_repair_each_other_while_running_and_after_a_restart() {
         let intact = world.nodes[0].disk.table.pairs();
         for at in 0..4 {
             if restarts {
-                world.crash_after_flushes(at, usize::MAX);
+                world.crash(at, usize::MAX);
             }
             // These pairs are in one piece.
             damage(&mut world, at, at);
@@ -59,7 +59,7 @@ fn a_replica_needs_peers_only_for_the_ranges_that_it_cannot_read() {
     for places in [&[0, 0, 60, 60][..], &[0, 1, 70], &[3, 40]] {
         let mut world = filled();
         let intact = world.nodes[0].disk.table.pairs();
-        (0..4).for_each(|at| world.crash_after_flushes(at, usize::MAX));
+        (0..4).for_each(|at| world.crash(at, usize::MAX));
         places.iter().enumerate().for_each(|(at, nth)| damage(&mut world, at, *nth));
         (0..places.len().max(3)).for_each(|at| world.start(at));
         assert!(world.run_until(120_000, is_repaired), "{places:?}");
@@ -77,7 +77,7 @@ fn a_table_names_its_space() {
 #[test]
 fn a_damaged_replica_that_was_away_takes_a_later_checkpoint() {
     let mut world = filled();
-    world.crash_after_flushes(0, usize::MAX);
+    world.crash(0, usize::MAX);
     damage(&mut world, 0, 50);
     (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
     world.start(0);
@@ -85,23 +85,79 @@ fn a_damaged_replica_that_was_away_takes_a_later_checkpoint() {
     world.expect_agreement();
 }
 
+fn checkpoint(world: &World, at: usize) -> u64 {
+    world.nodes[at].disk.table.mark().applied
+}
+
 /// The case of the simulator's seed 885890920042.
 #[test]
-fn a_range_with_one_honest_copy_is_repaired_only_once_the_liar_confirms_it() {
+fn one_honest_copy_repairs_a_table_beside_a_liar() {
+    for lie in [Lie::WrongPieces, Lie::Mute] {
+        let mut world = filled();
+        world.crash(0, usize::MAX);
+        (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
+        world.crash(1, usize::MAX);
+        world.lie(3, &[lie]);
+        for at in [0, 1] {
+            world.damage(at, KeyRange::all());
+            world.start(at);
+        }
+        assert!(world.run_until(120_000, is_repaired), "{lie:?}");
+        assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":61|");
+        world.expect_agreement();
+    }
+}
+
+/// No table has the newest value of the keys that the replica with the newest table has lost.
+#[test]
+fn honest_replicas_at_three_checkpoints_repair_each_other() {
     let mut world = filled();
-    world.crash_after_flushes(0, usize::MAX);
-    (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
-    world.crash_after_flushes(1, usize::MAX);
+    world.crash(0, usize::MAX);
+    let write = |world: &mut World, round: u64| {
+        let fields = repeated(&format!("HSET l:hash{round}"), "# v", 0..200);
+        let old = format!("DEL l:hash{} l:{round}", round.saturating_sub(20));
+        let strings = repeated("MSET", &format!("l:# {round}"), round + 1..100);
+        let request = [fields, old, strings][round as usize % 3].clone();
+        world.call(WRITER, command(&request), false);
+    };
+    (0..40).for_each(|round| write(&mut world, round));
+    world.nodes[1].disk.loses_flushes = true;
+    let last = (40..).find(|round| {
+        write(&mut world, *round);
+        world.run(50);
+        checkpoint(&world, 2) > checkpoint(&world, 1)
+    });
+    let before = world.call(WRITER, command(&repeated("MGET", "l:#", 0..100)), false);
+    assert!(checkpoint(&world, 0) < checkpoint(&world, 1) && last < Some(60));
+    world.nodes[1].disk.loses_flushes = false;
     world.lie(3, &[Lie::WrongPieces]);
-    for at in [0, 1] {
-        world.damage(at, KeyRange::all());
+    for at in 0..3 {
+        world.crash(at, usize::MAX);
+        let pairs = world.nodes[at].disk.table.pairs();
+        let hit = pairs.iter().filter(|(key, _)| usize::from(key[0]) % 8 == at);
+        hit.for_each(|(key, _)| world.damage(at, KeyRange::of(key)));
         world.start(at);
     }
-    world.run(30_000);
-    assert!([0, 1].iter().all(|at| world.nodes[*at].disk.table.is_damaged()));
+    assert!(world.run_until(600_000, is_repaired));
+    assert_eq!(world.call(WRITER, command(&repeated("MGET", "l:#", 0..100)), false), before);
+    world.expect_agreement();
+}
+
+#[test]
+fn a_liar_with_the_only_readable_copy_cannot_change_it() {
+    let mut world = filled();
+    let intact = world.nodes[0].disk.table.pairs();
+    world.lie(3, &[Lie::WrongPieces]);
+    for at in 0..3 {
+        world.crash(at, usize::MAX);
+        damage(&mut world, at, 50);
+        world.start(at);
+    }
+    world.run(120_000);
+    assert!((0..3).all(|at| own_state(&mut world, at) == ReplicaState::Damaged));
     world.lie(3, &[]);
-    assert!(world.run_until(60_000, is_repaired));
-    assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":61|");
+    assert!(world.run_until(120_000, is_repaired));
+    assert!((0..4).all(|at| world.nodes[at].disk.table.pairs() == intact));
 }
 
 #[test]
@@ -118,7 +174,7 @@ fn idle_replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
     assert_eq!(world.executed(0), idle, "the padding ends");
     assert!((0..4).all(|at| own_state(&mut world, at) == ReplicaState::Ok));
     for at in 0..4 {
-        world.crash_after_flushes(at, usize::MAX);
+        world.crash(at, usize::MAX);
         world.start(at);
     }
     let exists = command(&repeated("EXISTS", "l:#", 0..100));

@@ -33,7 +33,7 @@ fn checkpoint(world: &mut World) {
 fn restart(world: &mut World, replicas: Range<usize>) {
     world.run(50);
     for at in replicas {
-        world.crash_after_flushes(at, usize::MAX);
+        world.crash(at, usize::MAX);
         world.nodes[at].is_released = false;
         world.start(at);
     }
@@ -82,7 +82,7 @@ fn a_scan_after_many_deletions_replays_exactly() {
         call(&mut world, "SCAN 0");
         call(&mut world, "SET l:balance 100");
         for at in 0..4 {
-            world.crash_after_flushes(at, usize::MAX);
+            world.crash(at, usize::MAX);
             world.start(at);
             assert_eq!(call(&mut world, "GET l:balance"), "$3|100|");
         }
@@ -147,7 +147,7 @@ fn an_adopted_hash_does_not_hide_wrong_data_even_across_a_restart() {
         world.run_until(100, |world| checkpoint_of(world, 0) > 0);
     }
     // The journal must remember the audit once the block has left it.
-    world.crash_after_flushes(0, 0);
+    world.crash(0, 0);
     world.start(0);
     assert_eq!((adoptions(&world, 0), divergences(&world, 0)), (1, 0));
     assert!(world.run_until(5_000, |world| transfers(world, 0) == 1));
@@ -214,9 +214,10 @@ fn a_replica_keeps_its_files_wherever_a_transfer_is_interrupted() {
             // Fetching the blocks again must not erase the later ones from the journal.
             let has_one = |world: &World| world.executed(0) > checkpoint_of(world, 0);
             assert!(world.run_until(1_000, has_one));
-            assert!(world.nodes[0].disk.unsynced.iter().all(|frame| frame.records.is_empty()));
+            let mut records = world.nodes[0].disk.unsynced.iter().flat_map(|frame| &frame.records);
+            assert!(records.all(|record| matches!(record, crate::Record::Macs(_))));
         }
-        world.crash_after_flushes(0, usize::MAX);
+        world.crash(0, usize::MAX);
         let state = export(&world, 0, None).unwrap();
         assert_eq!(state.entries(0).len(), 102, "after {ms} ms");
         assert_eq!(value_in(&state, "l:k"), Some(&b"right"[..]));
@@ -235,7 +236,7 @@ fn an_export_has_the_last_acknowledged_block_after_a_power_cut() {
     world.crash(3, 0);
     assert_eq!(call(&mut world, "INCR l:n"), ":1|");
     for at in 0..3 {
-        world.crash_after_flushes(at, 0);
+        world.crash(at, 0);
         let state = export(&world, at, None).unwrap();
         assert_eq!((value_in(&state, "l:n"), state.is_decided()), (Some(&b"1"[..]), false));
     }
@@ -259,7 +260,7 @@ fn stopped_after(increments: usize) -> (World, Index) {
     (0..increments).for_each(|_| drop(call(&mut world, "INCR l:n")));
     world.run(50);
     let last = world.executed(0);
-    (0..4).for_each(|at| world.crash_after_flushes(at, usize::MAX));
+    (0..4).for_each(|at| world.crash(at, usize::MAX));
     (world, last)
 }
 

@@ -541,7 +541,7 @@ pub(crate) fn encode_collection(entry: &Entry) -> Vec<u8> {
 }
 
 pub(crate) fn element_key(place: u64, generation: u64, sub: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(17 + sub.len());
+    let mut out = Vec::with_capacity(crate::table::ELEMENT_PREFIX_BYTES + sub.len());
     out.extend_from_slice(&place.to_be_bytes());
     out.push(ELEMENT);
     out.extend_from_slice(&generation.to_be_bytes());

@@ -5,6 +5,7 @@
 //! shard 1  state: format u8 = 1 │ the member's private key, 32
 //! shard 2  state: the block that awaits an audit, u64; absent if none
 //! shard 3  state: 1, once the journal has a root
+//! shard 4  state: the MACs of the latest checkpoints; entries: the changes that lead to a checkpoint
 //! ```
 //!
 //! The key is in the journal so that it is lost with the votes: a replica that has forgotten them
@@ -30,6 +31,7 @@ pub const BLOCKS: ShardId = 0;
 const KEY: ShardId = 1;
 const UNAUDITED: ShardId = 2;
 const HAS_ROOT: ShardId = 3;
+const CHECKPOINTS: ShardId = 4;
 
 /// Why a space cannot use its journal.
 #[derive(Debug, thiserror::Error)]
@@ -130,6 +132,11 @@ impl<D: Disk> SpaceJournal<D> {
                 SpaceRecord::Unaudited(index) => {
                     (UNAUDITED, Body::State(index.into_iter().flat_map(u64::to_le_bytes).collect()))
                 }
+                SpaceRecord::Macs(bytes) => (CHECKPOINTS, Body::State(bytes)),
+                SpaceRecord::Redo(checkpoint, bytes) => {
+                    let (index, payload) = (last_entry_of(checkpoint), bytes.into());
+                    (CHECKPOINTS, Body::Entry(Entry { term: 0, index, payload }))
+                }
             };
             if matches!(body, Body::State(_)) {
                 // On a full disk, votes would otherwise pile up.
@@ -199,6 +206,7 @@ pub fn repair_journal<D: Disk>(
         (KEY, key),
         (HAS_ROOT, vec![1]),
         (UNAUDITED, unaudited.to_le_bytes().into()),
+        (CHECKPOINTS, damaged.take(CHECKPOINTS, applied).0.state),
         (BLOCKS, state),
     ];
     let states = states.map(|(shard, state)| Record { shard, body: Body::State(state) });
@@ -217,8 +225,11 @@ fn restored(mut recovered: Recovered, table: Box<dyn Fn() -> Box<dyn Table> + Se
     let RecoveredShard { state, mut entries, .. } = take(BLOCKS);
     entries.extend(recovered.cut_off.remove(&BLOCKS).unwrap_or_default());
     let entries = entries.into_iter().map(|it| (it.index, Arc::unwrap_or_clone(it.payload)));
+    let RecoveredShard { state: macs, entries: mut redo, .. } = take(CHECKPOINTS);
     Restored {
         table,
+        macs,
+        redo: redo.pop().map(|it| Arc::unwrap_or_clone(it.payload)).unwrap_or_default(),
         entries: entries.collect(),
         state: Some(state).filter(|state| !state.is_empty()),
         unaudited: take(UNAUDITED).state.first_chunk().copied().map(u64::from_le_bytes),
@@ -322,6 +333,24 @@ mod tests {
             );
             assert_eq!(Vec::from_iter(restored.entries.into_keys()), kept);
         }
+    }
+
+    #[test]
+    fn the_latest_macs_and_changes_are_restored_and_pin_no_segment_once_flushed() {
+        let mut disk = SpaceJournal::create(MemoryDisk::default(), 1, &[7; 32]).unwrap();
+        for n in 1..20 {
+            let (mut journal, ..) = open(disk).unwrap();
+            let (checkpoint, redo) = (16 * u64::from(n), vec![n; SEGMENT_BYTES_MIN as usize / 2]);
+            let records =
+                vec![SpaceRecord::Macs(vec![n]), SpaceRecord::Redo(checkpoint, redo.clone())];
+            journal.push(Frame { ticket: 1, records, sync: true });
+            journal.write(true).unwrap();
+            journal.trim(checkpoint - 16).unwrap();
+            let (journal, _, restored) = open(journal.journal.into_disk()).unwrap();
+            assert!(restored.macs == [n] && restored.redo == redo);
+            disk = journal.journal.into_disk();
+        }
+        assert!(disk.numbers().len() < 8, "{:?}", disk.numbers());
     }
 
     #[test]

@@ -152,8 +152,8 @@ fn read_journal(path: &Path, store: Arc<Store>, block: Option<Index>) -> Result<
     // A replica records its votes when it first starts.
     match read.and_then(|it| it.state.is_some().then_some(it).ok_or("it has no votes".into())) {
         Err(_) if block == Some(checkpoint) => {
-            let (entries, state, unaudited) = Default::default();
-            Ok(Restored { table: Box::new(table), entries, state, unaudited })
+            let (entries, state, unaudited, macs, redo) = Default::default();
+            Ok(Restored { table: Box::new(table), entries, state, unaudited, macs, redo })
         }
         read => read.map_err(|why| {
             format!("cannot use the replica's journal: {why}; --block {checkpoint} exports the table alone")

@@ -1,6 +1,6 @@
 //! Runs with a byzantine space.
 
-use quorate_sim::{Options, Stats, run_seed};
+use quorate_sim::{Kind, Options, SECOND, Stats, run_seed};
 
 #[test]
 #[ignore = "long"]
@@ -22,4 +22,17 @@ fn lies_are_detected_and_change_nothing() {
         assert!(stats.faults.contains_key(event), "no seed has {event}");
     }
     assert_eq!(run_seed(1, &options).trace_hash, run_seed(1, &options).trace_hash);
+}
+
+/// In these seeds replicas with damaged tables restarted from different checkpoints.
+#[test]
+#[ignore = "long"]
+fn damaged_replicas_repair_each_other_from_single_copies() {
+    let options = Options { byzantine: true, faults_us: 10 * SECOND, ..Options::default() };
+    for (seed, options) in [
+        (885_890_920_042, Options { load: Some("registers"), ..options.clone() }),
+        (9_403_005, Options { kinds: vec![Kind::Rot, Kind::Crash], ..options }),
+    ] {
+        assert_eq!(run_seed(seed, &options).failure.map(|it| it.what), None, "seed {seed}");
+    }
 }
